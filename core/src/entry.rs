@@ -7,7 +7,7 @@
 //! | 7 | no-op | none |
 //! | 8 | configuration | [`Configuration::encode`](crate::paxos::Configuration::encode) |
 //! | 12 | split | [`Split::to_bytes`](crate::split::Split::to_bytes) |
-//! | 14 | compound | a [`Record`] of the group's change feed, from which [all its rows](crate::changes::rows) follow |
+//! | 14 | compound | a [`ArchiveRecord`] of the group's change feed, from which [all its rows](crate::changes::rows) follow |
 //! | 15 | queued | a [record](changes::Record) of the group's change queue, likewise |
 //!
 //! A WAL record has the kind byte in its header; other kind bytes denote records that are not
@@ -17,7 +17,7 @@
 //! The checksum of the record or frame covers the payload.
 
 use crate::changes;
-use crate::changes::feed::Record;
+use crate::changes::feed::ArchiveRecord;
 use crate::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 use crate::paxos::EntryKind;
 
@@ -69,7 +69,7 @@ pub enum Entry<'a> {
     /// Changes an item.
     Write(Write<'a>),
     /// Appends a record to the change feed, and makes its writes.
-    Compound(Record<'a>),
+    Compound(ArchiveRecord<'a>),
     /// Appends a record to the change queue, and makes its write.
     Queued(changes::Record<'a>),
     /// Changes the membership.
@@ -132,7 +132,7 @@ impl<'a> Entry<'a> {
                 (key, Some(item))
             }
             DELETE => (payload, None),
-            COMPOUND => return Record::parse(payload).map(Entry::Compound),
+            COMPOUND => return ArchiveRecord::parse(payload).map(Entry::Compound),
             QUEUED => return changes::Record::parse(payload).map(Entry::Queued),
             NO_OP => return Some(Entry::NoOp),
             CONFIGURATION => return Some(Entry::Configuration(payload)),

@@ -5,7 +5,7 @@
 //! replication, its index's tombstone, the trim of its record) never waits behind what only takes space.
 
 use crate::changes::Body;
-use crate::changes::feed::{Control, Event, Stop};
+use crate::changes::feed::{Event, RunUpdate, Stop};
 use crate::changes::rows::{Compound, TransactionRow, transaction_row};
 use crate::derived::{self, Row, stream};
 use crate::entry::Write;
@@ -62,7 +62,7 @@ impl Claim {
                 // A delete's record is small, but it stays while the object store is down. So do ticks.
                 None => Claim::Completion,
                 Some(_) if planted::has(Bug::RejectCursorWhenFull) => Claim::Growth,
-                Some(Control { event: Event::Tick(_), trimmed_rows: 0, state, .. })
+                Some(RunUpdate { event: Event::Tick(_), trimmed_rows: 0, state, .. })
                     if matches!(state.stop, Stop::Running(_)) =>
                 {
                     // Uploads and backups wait for ticks, so no table's old images may starve them.

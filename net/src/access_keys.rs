@@ -19,7 +19,7 @@ use crate::replication::KeyList;
 /// cluster starts without keys, at revision 0.
 const CONCURRENT_NANOS: u64 = Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// The newest list of access keys that a server has received.
 #[derive(Debug, Default)]
 pub(crate) struct KeyCache {
     copy: Option<Copy>,

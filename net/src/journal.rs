@@ -8,7 +8,7 @@ use forebay_core::message::JournalCursor;
 /// Removals that are remembered at least. When they are forgotten, all readers start again.
 const REMOVED_MIN: usize = 16_384;
 
-/// See the module's docs.
+/// A set whose entries are ordered by their last change.
 #[derive(Debug)]
 pub(crate) struct Journal<K> {
     head: JournalCursor,

@@ -32,7 +32,7 @@ pub(crate) use tables::{TableCounter, table_of};
 
 use crate::link::handshake::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
-use crate::refusals::RefusalDetails;
+use crate::rejections::RefusalDetails;
 use crate::replication::{CopyStatus, MovesStatus, TableHeat};
 
 /// Groups led by a shard that could not outlive the loss of another member, for one reason.

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::Sender;
 
-/// See the module's docs. A node from before cluster version 13 responds with `UnsupportedVersion`.
+/// The bit in a frame's version that marks a request with a router's tag. A node from before cluster version 13 responds with `UnsupportedVersion`.
 pub const TAGGED: u16 = 1 << 15;
 /// The error for a revoked certificate.
 pub(crate) const REVOKED: &str =

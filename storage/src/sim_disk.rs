@@ -328,6 +328,14 @@ pub struct SimDisk {
     stats: SimDiskStats,
 }
 
+impl crate::store::BlockingDisk for SimDisk {
+    fn carry_out(&mut self, op: DiskOp) -> DiskDone {
+        self.submit(op);
+        let op = self.in_flight().last().expect("it was just submitted");
+        self.complete(op).expect("it is in flight")
+    }
+}
+
 impl SimDisk {
     /// A device with a prewritten (zero) log and a page file of these lengths.
     #[must_use]

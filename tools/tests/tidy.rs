@@ -304,13 +304,13 @@ fn core_reads_no_clock_and_touches_nothing_outside() {
 #[test]
 fn the_shard_knows_no_ring_and_no_runtime() {
     let sources = sources();
-    let machines = ["net/src/shard/", "net/src/link/"];
+    let machines = ["net/src/shard/", "net/src/partition/", "net/src/link/"];
     let is_machine = |path: &str| machines.iter().any(|folder| path.starts_with(folder));
     let shard: Vec<_> = sources.iter().filter(|source| is_machine(&source.path)).collect();
     let words =
         ["ring", "tokio", "glommio", "io_uring", "std::fs", "std::net", "std::thread", "libc"];
     let findings = find_words(&shard, Source::production, &words);
-    assert_none("net/src/shard and net/src/link work without a system call", findings);
+    assert_none("shards, partitions and links work without a system call", findings);
 }
 
 /// These wait for whoever reads, and panic if nobody does.

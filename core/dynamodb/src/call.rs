@@ -96,7 +96,7 @@ pub enum Step {
     Respond(Response),
 }
 
-/// See the module's docs.
+/// The state machine of one API call, which issues native requests until it has a response.
 #[derive(Debug)]
 pub struct Call {
     operation: Box<dyn Operation>,

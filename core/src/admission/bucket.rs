@@ -30,7 +30,7 @@ pub(super) fn during(rate: i64, seconds: i64) -> i64 {
     rate.saturating_mul(UNIT / UNIT_A_SECOND).saturating_mul(seconds)
 }
 
-/// See the module's docs.
+/// Tokens that accrue at a rate, up to a burst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {
     level: i64,

@@ -135,7 +135,7 @@ impl Sum {
     }
 }
 
-/// See the module's docs.
+/// The shards' reported demand for each table, from which a GAC server computes their grants.
 #[derive(Debug, Default)]
 pub struct GrantServer {
     shards: BTreeMap<Peer, Shard>,

@@ -62,7 +62,7 @@ pub(super) fn wait_nanos(amount: i64, rate: i64) -> u64 {
     micros.saturating_mul(Nanos::PER_MICRO).min(WAIT_NANOS_MAX)
 }
 
-/// See the module's docs. Amounts and rates are those of [`super::bucket`].
+/// The units promised to throttled requests. Amounts and rates are those of [`super::bucket`].
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     /// Ordered by due time.

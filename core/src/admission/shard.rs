@@ -190,7 +190,7 @@ struct Metered {
     shares: [Option<Share>; 2],
 }
 
-/// See the module's docs.
+/// A shard's token buckets: its own, its tables' and its partitions'.
 #[derive(Debug)]
 pub struct Admission {
     caps: Caps,

@@ -46,7 +46,7 @@ struct ServerGrant {
     ahead: i64,
 }
 
-/// See the module's docs.
+/// A table's token bucket on one shard, and the grants that set its rate.
 #[derive(Debug)]
 pub(super) struct Share {
     table: u64,

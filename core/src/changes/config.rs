@@ -9,7 +9,7 @@ use crate::table::{Index, KeySchema, Stream, TableSettings};
 /// DynamoDB takes an older TTL for a mistake, such as another unit, and keeps the item.
 pub const TTL_AGE_SECONDS_MAX: u64 = 5 * 365 * 86_400;
 
-/// See the module's docs.
+/// A partition's consumers and expiry rules, by the kind of its table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Config {
     /// Of a base table's partition.

@@ -10,7 +10,7 @@ use crate::global::Regions;
 /// By the id of the peer's table, which no other replica ever has (**Rule (cursors)**).
 pub type Cursors = BTreeMap<u64, Cursor>;
 
-/// See the module's docs.
+/// What one other region has received from a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     /// The last record that the peer has. None: the backlog grew too large, and only the next copy makes up for it.

@@ -17,7 +17,7 @@
 //! |---|---|---|
 //! | each global index, the local indexes, the stream | a [`Consumer`]'s | writes are slowed, and then rejected |
 //! | each other region | [`Cursor`] | the cursor is dropped, and a copy follows |
-//! | the archive | in [`feed::State`] | its run ends, and a new base follows the gap |
+//! | the archive | in [`feed::RunState`] | its run ends, and a new base follows the gap |
 //!
 //! # Rows
 //!
@@ -41,7 +41,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `queue` | [`Queue`]: the leader's state machine for records, cursors and trims |
+//! | `log` | [`ChangeLog`]: turns a write into one record for all consumers |
+//! | `queue` | [`Queue`]: the configuration, cursors and trims of all consumers but the archive |
 //! | `consumer`, `cursor` | the progress of derived tables, and of other regions |
 //! | [`feed`] | the archive's records, runs and cursor |
 //! | `record`, [`rows`] | the format of the queue's records, and the rows that each record writes |
@@ -54,6 +55,7 @@ mod config;
 mod consumer;
 mod cursor;
 pub mod feed;
+mod log;
 mod queue;
 mod record;
 pub mod rows;
@@ -65,6 +67,7 @@ mod tests;
 pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
 pub use consumer::{Consumer, LAG_THROTTLE, lagging_index};
 pub use cursor::{Cursor, Cursors};
+pub use log::{Cause, ChangeLog, FULL_DISK_BUDGET_PART, LeaderWrite, QueuePhase, RecordBuffers};
 pub use queue::{Backfill, Inheritance, Queue, Span, State, Tail};
 pub use record::{Body, Change, Control, Note, Place, Record, TRIM_ROWS_MAX};
 pub use search::Search;

@@ -141,7 +141,7 @@ impl From<Record<'_>> for Tail {
     }
 }
 
-/// See the module's docs.
+/// A partition's configuration, its last record, and the cursors of its indexes, stream and regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queue {
     group: u64,
@@ -326,7 +326,7 @@ impl Queue {
             && self.cursor(Consumer::Stream).is_none_or(has_config)
     }
 
-    /// See there.
+    /// What the leader reports to the pump and the coordinator.
     #[must_use]
     pub fn status(&self, now_micros: u64) -> QueueStatus {
         let consumers = self.deliveries.iter().map(|it| ConsumerStatus {
@@ -553,20 +553,10 @@ impl Queue {
         now_micros.max(self.head.time_micros + 1)
     }
 
-    /// The record of a write. The queue fills in [`Change::stream`].
+    /// The record of a write, with [`Change::stream`] filled in. Its row is also the archive's, if the rows that the
+    /// archive holds are within `held_bytes_max`.
     #[inline]
     pub fn change<'a>(
-        &self,
-        change: Change<'_>,
-        now_micros: u64,
-        to: &'a mut Vec<u8>,
-    ) -> Record<'a> {
-        self.change_sharing(change, None, now_micros, to)
-    }
-
-    /// Like [`Queue::change`]. Its row is also the archive's, if the rows that the archive holds are within a limit.
-    #[inline]
-    pub fn change_sharing<'a>(
         &self,
         change: Change<'_>,
         held_bytes_max: Option<u64>,

@@ -14,7 +14,7 @@
 //! | 1 | view | the stream's [`StreamView`]; 0 without a stream |
 //! | 8 | shard | when its stream shard was opened |
 //! | 4 + n | old image | empty if there was no item |
-//! | the rest | write | a [feed record](feed::Record) of one write; or the key (4 + n) and the new image |
+//! | the rest | write | a [feed record](feed::ArchiveRecord) of one write; or the key (4 + n) and the new image |
 //!
 //! A control record goes on with:
 //!
@@ -76,7 +76,7 @@ pub struct Change<'a> {
     /// The stream's view, and when the change's shard was opened.
     pub stream: Option<(StreamView, u64)>,
     /// The archive's record of the write, while the feed runs.
-    pub archived: Option<feed::Record<'a>>,
+    pub archived: Option<feed::ArchiveRecord<'a>>,
 }
 
 impl<'a> Change<'a> {
@@ -116,9 +116,9 @@ pub struct Note {
 /// What a record says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body<'a> {
-    /// See there.
+    /// A write.
     Change(Change<'a>),
-    /// See there.
+    /// A new state, configuration or trim.
     Control(Control<'a>),
 }
 
@@ -184,7 +184,7 @@ impl<'a> Record<'a> {
     #[must_use]
     pub fn parse(bytes: &'a [u8]) -> Option<Record<'a>> {
         let record = Record(bytes);
-        let is_valid = match record.decode(feed::Record::parse)? {
+        let is_valid = match record.decode(feed::ArchiveRecord::parse)? {
             Body::Change(change) => KeyRef::validate(change.write.key).is_ok(),
             Body::Control(Control { trim: (after, last), state, .. }) => {
                 after <= last && last < record.place().position && !state.is_empty()
@@ -203,7 +203,7 @@ impl<'a> Record<'a> {
     #[inline]
     fn decode(
         &self,
-        feed_record: impl FnOnce(&'a [u8]) -> Option<feed::Record<'a>>,
+        feed_record: impl FnOnce(&'a [u8]) -> Option<feed::ArchiveRecord<'a>>,
     ) -> Option<Body<'a>> {
         let (&[first, ..], mut rest) = self.0.split_first_chunk::<HEADER_BYTES>()?;
         if first & HAS_SHARED != 0 {
@@ -242,7 +242,8 @@ impl<'a> Record<'a> {
     /// What it says.
     #[must_use]
     pub fn body(&self) -> Body<'a> {
-        self.decode(|bytes| Some(feed::Record::trusted(bytes))).expect("the record was parsed")
+        self.decode(|bytes| Some(feed::ArchiveRecord::trusted(bytes)))
+            .expect("the record was parsed")
     }
 
     /// The write of a change.
@@ -264,7 +265,7 @@ impl<'a> Record<'a> {
 
     /// The archive's record of a change, if no other row stores it.
     #[must_use]
-    pub fn shared(&self) -> Option<feed::Record<'a>> {
+    pub fn shared(&self) -> Option<feed::ArchiveRecord<'a>> {
         let Body::Change(change) = self.body() else { return None };
         change.archived.filter(|it| it.position() == self.shared_position())
     }

@@ -12,7 +12,7 @@
 //! one slot (**Rule (atomic records)**). They count for the content digest, but not as items or for a partition's size.
 //! No split cuts through them: the parent keeps its rows, and the child starts with none.
 
-use super::feed::Record;
+use super::feed::ArchiveRecord;
 use crate::changes::{self, Body};
 use crate::entry::{Entry, Write};
 use crate::ids::GroupId;
@@ -57,7 +57,7 @@ pub fn bounds(group: GroupId) -> (RowKey, RowKey) {
     (key(group, 0, 0), key(group, u8::MAX, u64::MAX))
 }
 
-/// The key of the group's [`State`](super::feed::State).
+/// The key of the group's [`State`](super::feed::RunState).
 #[must_use]
 pub fn state_key(group: GroupId) -> RowKey {
     key(group, STATE, 0)
@@ -155,7 +155,7 @@ pub fn lock_bounds(group: GroupId) -> (RowKey, RowKey) {
 #[derive(Clone, Copy, Debug)]
 pub enum Compound<'a> {
     /// Of the feed.
-    Feed(Record<'a>),
+    Feed(ArchiveRecord<'a>),
     /// Of the change queue.
     Queue(changes::Record<'a>),
 }
@@ -167,7 +167,7 @@ impl<'a> Compound<'a> {
     pub fn entry_of(key: &[u8], record: &'a [u8]) -> Entry<'a> {
         match key[GROUP_END] {
             QUEUE => Entry::Queued(changes::Record::trusted(record)),
-            _ => Entry::Compound(Record::trusted(record)),
+            _ => Entry::Compound(ArchiveRecord::trusted(record)),
         }
     }
 
@@ -244,7 +244,7 @@ impl<'a> Compound<'a> {
 #[inline]
 pub fn for_each<E>(
     group: GroupId,
-    record: Record<'_>,
+    record: ArchiveRecord<'_>,
     mut visit: impl FnMut(Write<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     visit(Write { key: &feed_key(group, record.position()), item: Some(record.bytes()) })?;

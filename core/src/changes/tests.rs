@@ -48,7 +48,7 @@ fn log(
 }
 
 fn write(queue: &mut Queue, now_micros: u64) -> Place {
-    Record::trusted(&log(queue, now_micros, |queue, to| queue.change(CHANGE, now_micros, to)))
+    Record::trusted(&log(queue, now_micros, |queue, to| queue.change(CHANGE, None, now_micros, to)))
         .place()
 }
 
@@ -66,7 +66,7 @@ fn note(record: Record<'_>) -> Note {
 #[test]
 fn the_layout_of_a_change_is_fixed_and_damaged_records_never_panic() {
     let (mut queue, control) = configured();
-    let change = log(&mut queue, 0, |queue, to| queue.change(CHANGE, 0, to));
+    let change = log(&mut queue, 0, |queue, to| queue.change(CHANGE, None, 0, to));
     assert_eq!(change[..17], *b"\x01\x02\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0");
     assert_eq!(
         change[25..],

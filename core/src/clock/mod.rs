@@ -67,7 +67,7 @@ struct Reading {
     steady: Option<i64>,
 }
 
-/// See the module's docs.
+/// The cluster's time of day, from the votes of the nodes' clocks.
 #[derive(Clone, Debug)]
 pub struct WallClock {
     system: i64,

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Row;
 use crate::changes::{push_part, take_part};
-use crate::expression::{ArchivedSortKeyCondition, SortKeyCondition};
+use crate::expression::SortKeyCondition;
 use crate::key::KeyRef;
 
 /// How long a stream keeps a record, by default and at most.
@@ -73,34 +73,6 @@ pub fn entries_from(time_micros: u64) -> SortKeyCondition {
     SortKeyCondition::Between(time_micros.to_be_bytes().to_vec(), u64::MAX.to_be_bytes().to_vec())
 }
 
-/// A follower or router of commit 9d1ece1. It assumes the default retention and cannot decode a stub, so the stream
-/// table's leader checks stubs for it.
-#[derive(Clone, Copy, Debug)]
-pub struct LegacyReader {
-    /// When it started; 0 if it has read a record of the shard.
-    started_micros: u64,
-}
-
-impl LegacyReader {
-    /// The reader that queries entries with this condition. Later releases use [`entries_from`].
-    #[must_use]
-    pub fn of(condition: &ArchivedSortKeyCondition, now_micros: u64) -> Option<LegacyReader> {
-        use ArchivedSortKeyCondition::{Greater, GreaterOrEqual};
-        let (Greater(bound) | GreaterOrEqual(bound)) = condition else { return None };
-        // The bound is the last record that it has read, or else 24 hours before its start.
-        let started_micros =
-            u64::from_be_bytes(bound.as_slice().try_into().ok()?).saturating_add(RETENTION_MICROS);
-        let is_start = started_micros <= now_micros.saturating_add_signed(CLOCK_LAG_MICROS_MAX);
-        Some(LegacyReader { started_micros: if is_start { started_micros } else { 0 } })
-    }
-
-    /// Whether it should have read this stub's record. Otherwise it starts after the stub.
-    #[must_use]
-    pub fn has_missed(self, stub_micros: u64) -> bool {
-        stub_micros >= self.started_micros
-    }
-}
-
 /// Identifies a shard among all of a table's streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ShardId {
@@ -118,7 +90,7 @@ impl ShardId {
     }
 }
 
-/// See the module's docs.
+/// A stream shard: the changes of one partition during one period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     /// Its stream's [`created`](crate::table::Stream::created).

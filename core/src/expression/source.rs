@@ -39,7 +39,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// See the module's docs.
+/// An update's view of the old item.
 pub(super) struct Source<'a> {
     item: ItemRef<'a>,
     root: Node<'a>,

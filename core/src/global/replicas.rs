@@ -162,12 +162,12 @@ pub struct Observed {
     pub backlog_bytes: Option<u64>,
 }
 
-/// See the module's docs.
+/// The regions of a global table, and the state of each replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replicas {
     /// Equal in all regions. It tells the table from others of its name.
     pub id: u64,
-    /// See there.
+    /// What the table's partitions know of the replicas.
     pub regions: Regions,
     /// The replicas' tables that have got a complete copy. Only they serve clients.
     pub filled: BTreeSet<u64>,

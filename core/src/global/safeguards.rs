@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{Greeting, Member, Replicas};
 use crate::planted::{self, Bug};
 
-/// See the module's docs. Replicas are named by the ids of their tables.
+/// The drains and resyncs of a global table. Replicas are named by the ids of their tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Safeguards {
     /// The replicas that are being removed. Peers merge it.

@@ -36,12 +36,12 @@ pub enum Content<'a> {
     },
 }
 
-/// See the module's docs.
+/// An item or a tombstone, with the version that orders it across regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versioned<'a> {
-    /// See there.
+    /// Decides between the values of two regions.
     pub version: Version,
-    /// See there.
+    /// The item, or its tombstone.
     pub content: Content<'a>,
 }
 

@@ -13,7 +13,7 @@
 //! | 7 | 1 | zero | |
 //! | 8 | 8 | epoch | |
 //! | 16 | 24 | origin | if it has one: the parent's group, slot of the split, epoch of what was divided |
-//! | | 32 | inheritance | with flag 2: its [`Inheritance`] |
+//! | | 32 | inheritance | with flag 2: its [`ParentRun`] |
 //! | | 48 | inheritance | with flag 4: [that of its queue](changes::Inheritance) |
 //! | | 20 + k | inheritance | with flag 8: [that of its transactions](transaction::Inheritance), k (4 bytes), the parent's first key |
 //! | | n | first key | inclusive |
@@ -21,7 +21,7 @@
 //! | | | splits | of each: slot (8 bytes), bytes (4), the [entry](Split) |
 
 use super::{Split, derived_member};
-use crate::changes::feed::Inheritance;
+use crate::changes::feed::ParentRun;
 use crate::changes::{self, push_part, take_part};
 use crate::ids::{GroupId, Slot};
 use crate::paxos::MemberId;
@@ -57,13 +57,13 @@ impl Origin {
     }
 }
 
-/// See the module's docs. It belongs to a slot, like the items.
+/// A group's key range, epoch and recent splits. It belongs to a slot, like the items.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lineage {
     range: KeyRange,
     epoch: u64,
     origin: Option<Origin>,
-    feed: Option<Inheritance>,
+    feed: Option<ParentRun>,
     queue: Option<changes::Inheritance>,
     transactions: Option<(transaction::Inheritance, Vec<u8>)>,
     /// This group's splits, in slot order.
@@ -111,7 +111,7 @@ impl Lineage {
 
     /// The parent and its change feed, if that was running at the split that created the group.
     #[must_use]
-    pub fn inherited_feed(&self) -> Option<(GroupId, Inheritance)> {
+    pub fn inherited_feed(&self) -> Option<(GroupId, ParentRun)> {
         Some((self.origin?.parent, self.feed?))
     }
 
@@ -243,7 +243,7 @@ impl Lineage {
         } else {
             (None, rest)
         };
-        let feed = if flags & 2 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
+        let feed = if flags & 2 != 0 { Some(ParentRun::take(&mut rest)?) } else { None };
         let queue =
             if flags & 4 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
         let transactions = match flags & 8 {

@@ -34,7 +34,7 @@
 //! | 6 | 2 | m | bytes of the end key; 0: to the end of the order |
 //! | 8 | 8 | epoch | of the partition that is divided |
 //! | 16 | 16 + 24 × members | members | a [configuration with its slot](ConfigurationAt) |
-//! | after it | 32 | inheritance | with flag 1: the child's [`Inheritance`] |
+//! | after it | 32 | inheritance | with flag 1: the child's [`ParentRun`] |
 //! | | 48 | inheritance | with flag 2: [that of its queue](changes::Inheritance) |
 //! | | 16 | inheritance | with flag 4: [that of its transactions](transaction::Inheritance) |
 //! | | n | first key | inclusive |
@@ -48,7 +48,7 @@ mod lineage;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::changes;
-use crate::changes::feed::Inheritance;
+use crate::changes::feed::ParentRun;
 use crate::ids::GroupId;
 use crate::paxos::{CONFIGURATION_AT_BYTES_MAX, Configuration, ConfigurationAt, MemberId};
 use crate::routing::{KeyRange, SEPARATOR_BYTES_MAX, Separator};
@@ -61,7 +61,7 @@ const HEADER_BYTES: usize = 16;
 /// Bytes of the longest entry.
 pub const SPLIT_BYTES_MAX: usize = HEADER_BYTES
     + CONFIGURATION_AT_BYTES_MAX
-    + size_of::<Inheritance>()
+    + size_of::<ParentRun>()
     + size_of::<changes::Inheritance>()
     + size_of::<transaction::Inheritance>()
     + 3 * SEPARATOR_BYTES_MAX;
@@ -69,14 +69,14 @@ pub const SPLIT_BYTES_MAX: usize = HEADER_BYTES
 /// "fb-split": the ids of children are part of the format.
 const SEED: u64 = u64::from_le_bytes(*b"fb-split");
 
-/// A log entry that splits its group's partition. See the module's docs.
+/// A log entry that splits its group's partition. The log entry that gives the upper part of a partition's keys to a new group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Split {
     epoch: u64,
     range: KeyRange,
     members: ConfigurationAt,
     cut: Separator,
-    feed: Option<Inheritance>,
+    feed: Option<ParentRun>,
     queue: Option<changes::Inheritance>,
     transactions: Option<transaction::Inheritance>,
 }
@@ -114,7 +114,7 @@ impl Split {
 
     /// The same split, whose child continues the parent's change feed.
     #[must_use]
-    pub fn with_feed(self, feed: Option<Inheritance>) -> Split {
+    pub fn with_feed(self, feed: Option<ParentRun>) -> Split {
         Split { feed, ..self }
     }
 
@@ -211,7 +211,7 @@ impl Split {
         let [VERSION, flags @ 0..8, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
         let (members, taken) = ConfigurationAt::decode_prefix(rest)?;
         let mut rest = &rest[taken..];
-        let feed = if flags & 1 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
+        let feed = if flags & 1 != 0 { Some(ParentRun::take(&mut rest)?) } else { None };
         let queue =
             if flags & 2 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
         let transactions =
@@ -289,7 +289,7 @@ mod tests {
         key.advance_past_key();
         let inside_a_key = Separator::from_bytes(key.as_bytes()).unwrap();
         let deep = Split::new(1, KeyRange::ALL, members(0), inside_a_key).unwrap();
-        let feed = Inheritance { incarnation: 1, position: 2, time_micros: 3, budget_bytes: 4 };
+        let feed = ParentRun { incarnation: 1, position: 2, time_micros: 3, budget_bytes: 4 };
         let floor = transaction::Inheritance { floor_micros: 5, split_micros: 6 };
         for split in [split(), split().with_feed(Some(feed)).with_transactions(Some(floor)), deep] {
             let bytes = split.to_bytes();

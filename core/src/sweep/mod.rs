@@ -94,7 +94,7 @@ fn policy(config: &Config) -> (Option<&str>, u64) {
     }
 }
 
-/// See the module's docs.
+/// Tracks when each span of a partition has expired rows, and chooses the next slice to read.
 #[derive(Debug)]
 pub struct Sweeper {
     policy: (Option<String>, u64),

@@ -15,7 +15,7 @@ use crate::derived::stream::{RETENTION_MICROS, RETENTION_MICROS_MIN};
 /// The largest on-demand maximum or warm throughput, in units a second.
 pub const THROUGHPUT_UNITS_MAX: u64 = 1_000_000;
 
-/// See the module's docs.
+/// The settings of a table that need cluster version 13 or later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExtendedSettings {

@@ -33,7 +33,7 @@ pub fn partitions_a_range(partitions: usize) -> usize {
     partitions.div_ceil(RANGES_MAX).max(1)
 }
 
-/// See the module's docs.
+/// A table without its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableRecord {
     /// Identity; a table created again under the same name has another one.

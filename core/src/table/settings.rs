@@ -35,7 +35,7 @@ const EXTENDED: &str = "extended";
 const FEATURES: &str = "features";
 const FEATURE_STATE: &str = "feature_state";
 
-/// See the module's docs. A table created through the native protocol has the default.
+/// A table's DynamoDB settings. A table created through the native protocol has the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableSettings {
     /// Counts the changes, so that concurrent updates do not overwrite each other.

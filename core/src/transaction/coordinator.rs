@@ -107,7 +107,7 @@ impl Votes {
     }
 }
 
-/// See the module's docs.
+/// The state machine of one transactional write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(Hash))]
 pub struct Coordinator {

@@ -29,7 +29,7 @@ pub(super) struct Held {
     pub(super) written: Option<u8>,
 }
 
-/// See the module's docs.
+/// A partition's locked keys, unfinished commits and watched keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Locks {
     /// As stored; None until the partition's first transaction.

@@ -22,11 +22,11 @@ pub enum ReadOutcome {
     Items(Vec<(Cost, Option<Vec<u8>>)>),
     /// Writes kept interfering. It has an entry for each read.
     Cancelled(Vec<Option<Reason>>),
-    /// See there.
+    /// A partition has returned this error.
     Failed(Failure),
 }
 
-/// See the module's docs.
+/// The state machine of one transactional read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(Hash))]
 pub struct Reader {

@@ -13,7 +13,7 @@ use forebay_core::version::ClusterVersion;
 
 use super::{Begin, Chosen, NotStored, Order, Topology, TopologyNode, Write, items, system_key};
 
-/// See the module's docs.
+/// The node list, the active version, and the writes and orders that wait to be sent.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(super) random_state: u64,

@@ -172,7 +172,7 @@ pub(crate) enum Known {
     /// A table, whose partitions have items of their own.
     Table(TableRecord),
     /// A table with its partitions.
-    Whole(TableDescription),
+    InlineTable(TableDescription),
     /// A partition.
     Partition(PartitionRecord),
 }
@@ -217,7 +217,7 @@ pub(crate) fn read(key: &[u8], item: &[u8]) -> Option<Known> {
         return PartitionRecord::from_bytes(record).map(Known::Partition);
     }
     if let Ok(table) = TableDescription::from_item(item) {
-        return Some(Known::Whole(table));
+        return Some(Known::InlineTable(table));
     }
     TableRecord::from_item(item).ok().map(Known::Table)
 }
@@ -243,7 +243,7 @@ pub(crate) fn read_tables<'a>(
             | Known::Archive(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),
-            Known::Whole(table) => {
+            Known::InlineTable(table) => {
                 table
                     .partitions
                     .iter()

@@ -57,8 +57,8 @@ impl SystemState {
         let settings = || TableSettings::from_item(ItemRef::trusted(item)).map_err(|_| malformed);
         let known = read(key, item).ok_or(malformed)?;
         self.audit.load_carried(ItemRef::trusted(item));
-        if let Known::Table(TableRecord { id, .. }) | Known::Whole(TableDescription { id, .. }) =
-            &known
+        if let Known::Table(TableRecord { id, .. })
+        | Known::InlineTable(TableDescription { id, .. }) = &known
         {
             if KeyRef::trusted(key).partition_key() == retired_name(id.0).as_bytes() {
                 self.catalog.retired.insert(*id);
@@ -107,7 +107,7 @@ impl SystemState {
                 self.known(&record);
                 Ok((1, None))
             }
-            Known::Whole(description) => {
+            Known::InlineTable(description) => {
                 let (table, count) = (description.id, description.partitions.len());
                 let record = TableRecord::from_item(ItemRef::trusted(item));
                 let record = record.map_err(|_| malformed)?;
@@ -127,7 +127,7 @@ impl SystemState {
     pub(crate) fn put_together(&mut self, now: Nanos) -> Result<bool, Malformed> {
         for _ in 0..SLICE {
             let loading = self.loading.as_mut().expect("it is loading");
-            let Some((id, (record, settings, item, is_whole))) = loading.tables.pop_first() else {
+            let Some((id, (record, settings, item, is_inline))) = loading.tables.pop_first() else {
                 // Partitions without a table are left from an unfinished creation, or from a deletion.
                 let remains = std::mem::take(&mut loading.partitions);
                 let remains = remains.into_values();
@@ -149,9 +149,9 @@ impl SystemState {
                 self.telling.begin(id, now);
             }
             self.deriving.note(id, &settings);
-            self.catalog.insert(Table { record, settings, partitions, logged: status, is_whole });
-            if is_whole {
-                self.whole.insert(id);
+            self.catalog.insert(Table { record, settings, partitions, logged: status, is_inline });
+            if is_inline {
+                self.inline.insert(id);
             }
             match status {
                 // An initial member may have been down when the table was created.
@@ -179,9 +179,9 @@ pub(super) struct Remains {
 }
 
 impl SystemState {
-    pub(super) fn leave(&mut self, partitions: Partitions, is_whole: bool) {
+    pub(super) fn leave(&mut self, partitions: Partitions, is_inline: bool) {
         // A table in the old format also has partition items if its migration had begun.
-        let have_items = !is_whole || self.context.writes_partitions();
+        let have_items = !is_inline || self.context.writes_partitions();
         self.remains.push_back(Remains { partitions, have_items });
     }
 

@@ -85,9 +85,9 @@ use tables::capacity::Telling;
 use tables::catalog::{Catalog, Table};
 pub(crate) use tables::changes::NewTable;
 use tables::changes::{Changes, Creation};
+use tables::compat::InlineTables;
 use tables::features::Deriving;
 pub(crate) use tables::homes::HEALTHY_HOME;
-use tables::members::Whole;
 pub(crate) use tables::members::{exact_range, with_boundaries};
 pub(crate) use tables::settings::NotStored;
 pub(crate) use tables::splits::Heard;
@@ -224,7 +224,7 @@ pub(crate) struct SystemState {
     pub(crate) changes: Changes,
     /// Groups whose membership needs to be recorded.
     dirty: BTreeSet<GroupId>,
-    whole: Whole,
+    inline: InlineTables,
     telling: Telling,
     /// Partitions of deleted tables, waiting for removal.
     remains: VecDeque<Remains>,
@@ -254,7 +254,7 @@ impl SystemState {
             creations: VecDeque::new(),
             changes: Changes::default(),
             dirty: BTreeSet::new(),
-            whole: Whole::default(),
+            inline: InlineTables::default(),
             telling: Telling::default(),
             remains: VecDeque::new(),
             answers: Vec::new(),
@@ -285,7 +285,7 @@ impl SystemState {
         }
         self.derive_some(now);
         self.create_some();
-        self.take_over_some();
+        self.migrate_slice();
         self.write_members(now);
         self.remove_some();
         self.retire_one(now);
@@ -300,7 +300,7 @@ impl SystemState {
             !(self.creations.is_empty() && self.dirty.is_empty() && self.remains.is_empty())
                 || self.changes.is_busy()
                 || self.deriving.is_busy()
-                || self.takes_over();
+                || self.is_migrating();
         has_work && !self.is_loading() && self.context.writes.is_empty()
     }
 
@@ -309,7 +309,7 @@ impl SystemState {
         let asks = self.changes.wake_at();
         let retires = self.unflushed.values().map(|it| it.due_at).min();
         let drains = self.home_drain.as_ref().map(|it| it.due_at);
-        let timers = [asks, self.whole.write_at(), self.telling.wake_at(), retires, drains];
+        let timers = [asks, self.inline.write_at(), self.telling.wake_at(), retires, drains];
         timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
     }
 
@@ -322,7 +322,7 @@ impl SystemState {
         let table = self.catalog.get_mut(record.id).expect("the table is known");
         table.logged = record.status;
         self.deriving.note(record.id, &table.settings);
-        let item = match table.is_whole {
+        let item = match table.is_inline {
             true => {
                 let count = table.partitions.len();
                 record.add_capacity(record.describe(count, |at| table.partitions.get(at)).to_item())

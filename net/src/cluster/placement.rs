@@ -129,7 +129,7 @@ enum Next {
     Promote(MemberId, Peer),
 }
 
-/// The placement state machine. See the module's docs.
+/// The placement state machine. Each group's reported members, and the membership changes in progress.
 #[derive(Debug)]
 pub(crate) struct Placement {
     /// A shard that is unreachable for this long counts as dead.

@@ -199,7 +199,7 @@ impl World {
             let table = self.state.catalog.get(*table).expect("it has a name");
             assert_eq!(table.record.status, TableStatus::Active);
             assert_eq!(table.describe().validate(), Ok(()));
-            partitions += if table.is_whole { 0 } else { table.partitions.len() };
+            partitions += if table.is_inline { 0 } else { table.partitions.len() };
             for record in table.partitions.some(0, table.partitions.len()) {
                 let members = record.members.configuration.members().iter();
                 groups.extend(members.map(|member| (record.group, member.peer)));
@@ -332,7 +332,7 @@ fn tables_of_earlier_programs_are_taken_over_wherever_the_lead_changes() {
             assert_eq!(world.state.catalog.written(group), Some(known));
         }
         for table in tables {
-            assert!(!world.state.catalog.get(table).expect("it exists").is_whole);
+            assert!(!world.state.catalog.get(table).expect("it exists").is_inline);
         }
     }
 }

@@ -92,7 +92,7 @@ use forebay_core::version::ClusterVersion;
 
 use crate::frame::Inbox;
 use crate::machine::{CloseReason, ConnId};
-use crate::refusals::RefusalDetails;
+use crate::rejections::RefusalDetails;
 use backlog::Waiting;
 use certificates::CertificatePolicy;
 use outbox::Outbox;

@@ -1,4 +1,4 @@
-//! Turns the shards' counters of rejected peer messages into rate-limited log lines. See `crate::refusals`.
+//! Turns the shards' counters of rejected peer messages into rate-limited log lines. See `crate::rejections`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use forebay_core::message::peer::HelloRefusal;
 
 use super::ShardMetrics;
-use crate::refusals::Log;
+use crate::rejections::Log;
 
 /// A log line about a peer message that a shard rejected, or about a peer that rejected the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ mod tests {
 
     use super::*;
     use crate::metrics::MetricNames;
-    use crate::refusals::{LOG_INTERVAL, RefusalDetails};
+    use crate::rejections::{LOG_INTERVAL, RefusalDetails};
 
     #[test]
     fn a_name_is_spoken_of_once_an_interval_with_its_count_and_its_newest_words() {

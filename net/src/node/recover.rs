@@ -171,7 +171,7 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
             for (key, item) in &items {
                 match cluster::read(key, item) {
                     Some(Known::Archive(stored)) => archive = Some(stored),
-                    Some(Known::Table(_) | Known::Whole(_)) => {
+                    Some(Known::Table(_) | Known::InlineTable(_)) => {
                         definitions.extend(read_definition(item))
                     }
                     _ => {}

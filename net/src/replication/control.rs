@@ -17,7 +17,7 @@ use super::{
     SplitOrder, halves, reachability,
 };
 use crate::cluster::{Seen, node_of, peer_of};
-use crate::refusals::RefusalDetails;
+use crate::rejections::RefusalDetails;
 
 impl Replication {
     /// For simulations: drops a peer and adds it again. Safety must not depend on when peers are dropped.

@@ -13,7 +13,7 @@ use forebay_core::ids::{Ballot, GroupId};
 use forebay_core::liveness::{Liveness, PairMessage, Peer};
 use forebay_core::paxos::MemberId;
 
-use crate::refusals::RefusalDetails;
+use crate::rejections::RefusalDetails;
 
 /// Counts of misdirected and stale peer messages.
 #[derive(Debug, Default)]

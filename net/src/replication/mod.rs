@@ -94,7 +94,7 @@ mod staleness;
 pub mod state_transfer;
 mod status;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod trim;
 mod wal_check;
 mod within_node;

@@ -1,7 +1,7 @@
 //! The entries that change a group's rows, as the leader proposes them and followers receive them.
 
 use forebay_core::changes;
-use forebay_core::changes::feed::Record;
+use forebay_core::changes::feed::ArchiveRecord;
 use forebay_core::changes::rows::Compound;
 use forebay_core::entry::Write;
 use forebay_core::paxos::Handle;
@@ -15,7 +15,7 @@ pub enum Proposal<'a> {
     /// A put or a delete.
     Write(Write<'a>),
     /// A compound entry.
-    Record(Record<'a>),
+    Record(ArchiveRecord<'a>),
     /// A record of the change queue.
     Queued(changes::Record<'a>),
 }

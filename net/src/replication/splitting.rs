@@ -13,7 +13,7 @@
 //! leader asks those without one to write it now.
 
 use forebay_core::changes;
-use forebay_core::changes::feed::Inheritance;
+use forebay_core::changes::feed::ParentRun;
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::{SLOT_MAX, SnapshotAsk};
 use forebay_core::paxos::{At, NotSplit, Replica, Settings, SplitEntry, SplitTerms};
@@ -44,7 +44,7 @@ pub struct SplitOrder {
     /// Storage replicas that the cluster could give it.
     pub storage_replicas: usize,
     /// What the child takes over, if the partition's feed runs.
-    pub feed: Option<Inheritance>,
+    pub feed: Option<ParentRun>,
     /// And if it has a change queue.
     pub queue: Option<changes::Inheritance>,
     /// And if it has served transactions.

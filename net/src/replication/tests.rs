@@ -21,10 +21,10 @@ use forebay_core::paxos::{
     At, Az, Change, ConfigurationAt, Handle, Input, Message, Offered, Payload,
 };
 use forebay_core::version::ClusterVersion;
-use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, ShardFile};
+use forebay_storage::block::{BLOCK_BYTES, BlockBuf, ShardFile};
 use forebay_storage::log::LogConfig;
 use forebay_storage::sim_disk::{SimDisk, SimRandom};
-use forebay_storage::store::{self, BlockingDisk, RangeEnd, Read, StoreConfig, Visit};
+use forebay_storage::store::{self, RangeEnd, Read, StoreConfig, Visit};
 
 use super::*;
 use crate::machine::{CloseReason, SendBuf};
@@ -32,17 +32,7 @@ use crate::machine::{CloseReason, SendBuf};
 const NODES: usize = 3;
 const GROUP: GroupId = GroupId(7);
 
-struct Blocking<'a>(&'a mut SimDisk);
-
-impl BlockingDisk for Blocking<'_> {
-    fn carry_out(&mut self, op: DiskOp) -> DiskDone {
-        self.0.submit(op);
-        let op = self.0.in_flight().last().expect("just submitted");
-        self.0.complete(op).expect("in flight")
-    }
-}
-
-fn store_config() -> StoreConfig {
+pub(crate) fn store_config() -> StoreConfig {
     let log = LogConfig {
         shard: ShardId(0),
         log_id: 7,
@@ -108,10 +98,10 @@ fn topology() -> Topology {
     }
 }
 
-fn open(number: usize, config: StoreConfig, disk: &mut SimDisk, now: Nanos) -> Store {
+pub(crate) fn open(number: usize, config: StoreConfig, disk: &mut SimDisk, now: Nanos) -> Store {
     let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
     let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
-    let (id, disk) = (number as u128 + 1, &mut Blocking(disk));
+    let id = number as u128 + 1;
     store::open(config, id, buffers, disk, now, 1, &mut |_| {}).expect("the disk is intact").store
 }
 

@@ -34,7 +34,7 @@ impl Shard {
 
     /// Supplies the time of the node's last run, and the id of this boot, before [`Shard::set_wall_clock`].
     pub fn recall_clock(&mut self, last: forebay_core::clock::LastRun, boot: String) {
-        self.groups.recall_clock(last, boot);
+        self.groups.clock.recall(last, boot);
     }
 
     /// Supplies the system clock. From the first call on, the shard [checks it](forebay_core::clock) against its peers'.
@@ -179,7 +179,7 @@ impl Shard {
         let groups: Vec<GroupOrdinal> = of_tables.map(|(group, _, _)| group).collect();
         // Outside its key range, a group's tree may hold another group's items.
         let holds = |group: &GroupOrdinal| {
-            self.groups.range(*group).is_some_and(|range| range.contains(key))
+            self.groups.replica(*group).range().is_some_and(|range| range.contains(key))
         };
         let mut able = groups
             .iter()

@@ -1,7 +1,7 @@
 //! A shard: the state machine of one event loop, with its own connections, partitions and storage.
 //!
 //! ```text
-//!   frame ─► request ─► admission ─► items ─► groups ─► Paxos, WAL, overlay, B-tree
+//!   frame ─► request ─► admission ─► items ─► groups ─► partition ─► Paxos, WAL, overlay, B-tree
 //!                                     ▲  │ needs a page, space, a split to end, or a quorum
 //!                           run again │  ▼
 //!   response ◄─────────────────── request::waiting
@@ -12,7 +12,7 @@
 //! | `request` | `Requests` | connections, dispatch, waiting requests, responses |
 //! | `admission` | `Metering` | capacity units, throttling, fair queuing, hot partitions |
 //! | `items` | `Items` | handlers for reads and writes |
-//! | `groups` | `Groups` | the store and the Paxos members: proposals, leases, fences |
+//! | `groups` | `Groups` | the store, the Paxos members and their leases; finds the partition of a key |
 //! | `control` | `Control` | tables, nodes, replica replacement, splits, routes, admin commands |
 //! | `observe` | `Observer` | metrics and status |
 //! | `turn` | | the steps of one iteration of the event loop |
@@ -136,7 +136,7 @@ pub enum Unreadable {
     },
 }
 
-/// See the module's docs.
+/// One core's part of a node, driven as a [`Machine`].
 #[derive(Debug)]
 pub struct Shard {
     requests: Requests,

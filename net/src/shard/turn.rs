@@ -8,12 +8,12 @@ use forebay_core::message::ErrorCode;
 use forebay_core::time::Nanos;
 use forebay_storage::store::StoreFailure;
 
-use super::groups::Mark;
 use super::observe::observe_leave;
-use super::request::refusal::Refusal;
 use super::request::waiting::Wait;
 use super::{Clock, Shard};
 use crate::machine::Effects;
+use crate::partition::{Mark, Partition};
+use crate::refusal::Refusal;
 use crate::replication::Event;
 
 /// How long a stopping shard tries to transfer its leaderships.
@@ -39,7 +39,7 @@ impl Shard {
         self.serve_unpaused_connections(now);
         let sweeps_at = self.groups.check_sweeps();
         let queues_at = earliest([
-            self.groups.load_new_queues(),
+            self.groups.load_new_partitions(),
             self.groups.tidy_logs(),
             self.resume_queue_waits(),
         ]);
@@ -82,7 +82,9 @@ impl Shard {
             }
         }
         self.take_events(now);
-        self.groups.probe_clocks();
+        if let Some(replication) = self.groups.replication.as_deref_mut() {
+            self.groups.clock.probe(replication, now);
+        }
     }
 
     fn take_events(&mut self, now: Nanos) {
@@ -92,18 +94,18 @@ impl Shard {
         for event in events.drain(..) {
             match event {
                 Event::Applied(group, slot) => {
-                    self.groups.notify_followers(group);
-                    self.groups.queues.has_news |= self.control.system.group == Some(group);
-                    self.groups.tidy_soon(group);
+                    self.groups.notify_services(group);
+                    self.groups.agenda.has_news |= self.control.system.group == Some(group);
+                    self.groups.visit(group, Partition::tidy_soon);
                     self.resume_all(Wait::Chosen(Mark::Slot(group, slot, self.groups.term(group))));
                 }
                 Event::Leads(group) => {
-                    self.groups.queues.unloaded.push(group);
+                    self.groups.partitions.unloaded.push(group);
                     self.groups.watch.touched.insert(group);
                     self.groups.tables.follow(&self.groups.store, group);
                     self.control.leadership_changed(group);
                     self.items.metering.leadership_changed(&self.groups, group);
-                    self.groups.feed_news.note(group, self.groups.now);
+                    self.groups.agenda.feed_news.note(group, self.groups.now);
                     self.groups.context.metrics.leads_won.add(1);
                     if self.control.system.group == Some(group) {
                         self.control.system.forget();
@@ -220,7 +222,7 @@ impl Shard {
         let is_queued = self.requests.fair.end_turn(self.items.metering.admission.served_halves());
         fx.run_again |= is_queued || !self.arrived.is_empty();
         fx.run_again |= self.requests.waiting.counts().turn > 0;
-        fx.run_again |= self.groups.holds.forget_ended();
+        fx.run_again |= self.groups.agenda.holds.forget_ended();
     }
 
     /// Ends a clean stop once all requests have responses and the store is closed. Clients get a

@@ -55,7 +55,7 @@ struct Secured {
     is_due: bool,
 }
 
-/// See the module's docs.
+/// The TLS sessions of one thread's connections.
 #[derive(Debug)]
 pub(crate) struct Layer {
     refusals: Arc<Refusals>,

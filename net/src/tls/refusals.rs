@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use super::Refusal;
-use crate::refusals;
+use crate::rejections;
 
 const COUNT: usize = Refusal::ALL.len();
 
-/// All refusals of a node. See the module's docs.
+/// All refusals of a node. Counters and a rate-limited log of TLS failures.
 #[derive(Debug, Default)]
 pub struct Refusals {
     counts: [AtomicU64; COUNT],
@@ -54,7 +54,7 @@ impl Refusals {
 /// What the log has said so far.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
-    said: refusals::Log<Refusal>,
+    said: rejections::Log<Refusal>,
 }
 
 impl Log {
@@ -78,7 +78,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::refusals::LOG_INTERVAL;
+    use crate::rejections::LOG_INTERVAL;
 
     #[test]
     fn each_name_is_logged_once_an_interval_with_its_count() {

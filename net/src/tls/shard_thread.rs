@@ -36,7 +36,7 @@ struct Adopting {
     source: Option<SocketAddr>,
 }
 
-/// See the module's docs.
+/// A shard's TLS sessions, and its queues to and from the handshaker.
 #[derive(Debug)]
 pub(crate) struct ShardTls {
     tls: Arc<NodeTls>,

@@ -93,7 +93,7 @@ struct Node {
     slots: u32,
 }
 
-/// See the module's docs.
+/// Three shards of one group, in memory.
 struct Bench {
     nodes: Vec<Node>,
     now: Nanos,

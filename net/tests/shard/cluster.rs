@@ -23,7 +23,7 @@ use forebay_net::replication::{
 use forebay_net::shard::{
     Clock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };
-use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
+use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskOp, OpId, ShardFile};
 use forebay_storage::sim_disk::{Fault, SimDisk, SimRandom};
 use forebay_storage::store::{self, BlockingDisk};
 
@@ -34,22 +34,6 @@ const NATIVE_PORT: u16 = 4700;
 const PEER_PORT: u16 = 4800;
 /// Steps in which something must have an answer.
 const PATIENCE: usize = 10_000;
-
-struct Blocking<'a>(&'a mut SimDisk);
-
-impl BlockingDisk for Blocking<'_> {
-    fn carry_out(&mut self, op: DiskOp) -> DiskDone {
-        let id = match &op {
-            DiskOp::Read { op, .. }
-            | DiskOp::Write { op, .. }
-            | DiskOp::Flush { op, .. }
-            | DiskOp::Grow { op, .. }
-            | DiskOp::Punch { op, .. } => *op,
-        };
-        self.0.submit(op);
-        self.0.complete(id).expect("just submitted")
-    }
-}
 
 /// Where a wire ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +69,7 @@ pub(crate) struct Node {
     pub(crate) metrics: Option<Arc<ShardMetrics>>,
 }
 
-/// See the module's docs.
+/// Nodes of one shard each, with simulated disks and links.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) now: Nanos,
@@ -106,7 +90,7 @@ fn empty_disk() -> SimDisk {
     let mut disk = SimDisk::new(config.segment_bytes * u64::from(config.segments), 0);
     let end_bytes = 64 * BLOCK_BYTES as u64;
     let grow = DiskOp::Grow { op: OpId(1), file: ShardFile::Pages, offset_bytes: 0, end_bytes };
-    Blocking(&mut disk).carry_out(grow);
+    disk.carry_out(grow);
     disk
 }
 
@@ -193,15 +177,8 @@ impl Cluster {
         let node = &mut self.nodes[place];
         let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
         let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
-        let opened = store::open(
-            config,
-            node.node_id,
-            buffers,
-            &mut Blocking(&mut node.disk),
-            now,
-            1,
-            &mut |_| {},
-        );
+        let opened =
+            store::open(config, node.node_id, buffers, &mut node.disk, now, 1, &mut |_| {});
         let turn_end_nanos = Arc::clone(&node.turn_end_nanos);
         let context = ShardContext {
             shard: ShardId(0),

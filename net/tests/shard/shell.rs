@@ -17,7 +17,7 @@ use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::ReplicationIdentity;
 use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext, Shown};
-use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
+use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskOp, OpId, ShardFile};
 use forebay_storage::log::LogConfig;
 use forebay_storage::sim_disk::{SimDisk, SimRandom};
 use forebay_storage::store::{self, BlockingDisk, NewIdentity, Opened, Salvage, StoreConfig};
@@ -71,7 +71,7 @@ pub(crate) struct Host {
     files: HashMap<OpId, ShardFile>,
 }
 
-/// See the module's docs.
+/// One node's shards, with simulated disks, connections and time.
 pub(crate) struct Sim {
     pub(crate) hosts: Vec<Host>,
     pub(crate) now: Nanos,
@@ -152,16 +152,6 @@ impl SimConfig {
     }
 }
 
-struct Blocking<'a>(&'a mut SimDisk);
-
-impl BlockingDisk for Blocking<'_> {
-    fn carry_out(&mut self, op: DiskOp) -> DiskDone {
-        let id = op_id(&op).0;
-        self.0.submit(op);
-        self.0.complete(id).expect("just submitted")
-    }
-}
-
 fn op_id(op: &DiskOp) -> (OpId, ShardFile) {
     match op {
         DiskOp::Read { op, file, .. }
@@ -178,16 +168,9 @@ impl Host {
         let buffers = (0..store_config.log.buffers_wanted())
             .map(|_| BlockBuf::zeroed(store_config.log.batch_bytes_max as usize / BLOCK_BYTES))
             .collect();
-        let Opened { store, .. } = store::open(
-            store_config,
-            config.node_id,
-            buffers,
-            &mut Blocking(&mut disk),
-            now,
-            1,
-            &mut |_| {},
-        )
-        .expect("the store opens");
+        let Opened { store, .. } =
+            store::open(store_config, config.node_id, buffers, &mut disk, now, 1, &mut |_| {})
+                .expect("the store opens");
         let id = ShardId(shard as u16);
         let metrics = Arc::new(ShardMetrics::new(id, METRIC_NAMES));
         let context = ShardContext {
@@ -353,7 +336,7 @@ impl Sim {
                     offset_bytes: 0,
                     end_bytes: 64 * BLOCK_BYTES as u64,
                 };
-                Blocking(&mut disk).carry_out(grow);
+                disk.carry_out(grow);
                 disk
             })
             .collect();
@@ -405,15 +388,14 @@ impl Sim {
     pub(crate) fn after_recover(&mut self, held: Option<forebay_core::ids::GroupId>) -> Sim {
         let mut disk = self.hosts[0].disk.after_process_crash(&mut self.random);
         let (store, old_id) = (self.config.store(0), self.config.node_id);
-        let mut salvage =
-            Salvage::read(store, old_id, &mut Blocking(&mut disk), &mut |_| {}).unwrap();
+        let mut salvage = Salvage::read(store, old_id, &mut disk, &mut |_| {}).unwrap();
         held.into_iter().for_each(|group| salvage.hold_writes(group).unwrap());
         let node_id = old_id + 1;
         let me = ReplicationIdentity::alone(node_id.to_be_bytes(), ShardId(0));
         let member = &|group| me.sole_member(group).0;
         let identity =
             NewIdentity { node_id, log_id: node_id as u64, peer: me.peer, az: Az(0), member };
-        salvage.refound(&identity, &mut Blocking(&mut disk), self.now).unwrap();
+        salvage.refound(&identity, &mut disk, self.now).unwrap();
         Sim::over(SimConfig { node_id, ..self.config }, vec![disk], self.random.bits())
     }
 

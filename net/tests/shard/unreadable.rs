@@ -11,22 +11,13 @@ use forebay_net::machine::{Effects, Machine};
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::ReplicationIdentity;
 use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext, Unreadable};
-use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp};
+use forebay_storage::block::{BLOCK_BYTES, BlockBuf};
 use forebay_storage::sim_disk::SimDisk;
 use forebay_storage::store::{self, BlockingDisk, GroupDescriptor, Store, sole};
 
 use crate::shell::SimConfig;
 
-struct Blocking(SimDisk);
-
-impl BlockingDisk for Blocking {
-    fn carry_out(&mut self, op: DiskOp) -> DiskDone {
-        self.0.submit(op);
-        self.0.complete_next().expect("one at a time")
-    }
-}
-
-fn open(disk: &mut Blocking) -> Store {
+fn open(disk: &mut SimDisk) -> Store {
     let config = SimConfig::SMALL.store(0);
     let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
     let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
@@ -35,9 +26,9 @@ fn open(disk: &mut Blocking) -> Store {
 }
 
 /// A disk on which a store wrote these groups, with an item each.
-fn disk_with(groups: &[(GroupId, &[u8], &[u8])]) -> Blocking {
+fn disk_with(groups: &[(GroupId, &[u8], &[u8])]) -> SimDisk {
     let config = SimConfig::SMALL.store(0);
-    let mut disk = Blocking(SimDisk::new(config.log.capacity_bytes(), 2 * BLOCK_BYTES as u64));
+    let mut disk = SimDisk::new(config.log.capacity_bytes(), 2 * BLOCK_BYTES as u64);
     let mut store = open(&mut disk);
     for (id, payload, item) in groups {
         let descriptor = GroupDescriptor { id: *id, payload };
@@ -57,7 +48,7 @@ fn disk_with(groups: &[(GroupId, &[u8], &[u8])]) -> Blocking {
     disk
 }
 
-fn shard(disk: &mut Blocking) -> Shard {
+fn shard(disk: &mut SimDisk) -> Shard {
     let context = ShardContext {
         shard: ShardId(0),
         node_id: [7; 16],
@@ -76,7 +67,7 @@ fn shard(disk: &mut Blocking) -> Shard {
 }
 
 /// Turns until the shard asks to be stopped.
-fn stops(shard: &mut Shard, disk: &mut Blocking) -> bool {
+fn stops(shard: &mut Shard, disk: &mut SimDisk) -> bool {
     let mut now = Nanos(3);
     for _ in 0..10_000 {
         let mut fx = Effects::default();

@@ -1,6 +1,6 @@
 //! What the archive holds of one run, in a size that does not grow with its records.
 
-use forebay_core::changes::feed::{Base, Control, Event, Record, Stop, StopReason};
+use forebay_core::changes::feed::{ArchiveRecord, Base, Event, RunUpdate, Stop, StopReason};
 use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
 
@@ -158,7 +158,11 @@ impl Run {
         });
     }
 
-    fn add_control(&mut self, record: Record<'_>, Control { event, state, range, .. }: Control) {
+    fn add_control(
+        &mut self,
+        record: ArchiveRecord<'_>,
+        RunUpdate { event, state, range, .. }: RunUpdate,
+    ) {
         let (time_micros, until_micros) = (record.time_micros(), record.closed_micros());
         match (event, state.stop) {
             (Event::Begin(parent), Stop::Running(previous_stop)) => {

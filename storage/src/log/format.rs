@@ -166,7 +166,7 @@ impl RecordKind {
     pub const SPLIT: RecordKind = RecordKind(entry::SPLIT);
     /// A member begins as the child's of a split; payload: see [`super::member::MemberBirth`].
     pub const BIRTH: RecordKind = RecordKind(13);
-    /// A compound entry; payload: [`forebay_core::changes::feed::Record`].
+    /// A compound entry; payload: [`forebay_core::changes::feed::ArchiveRecord`].
     pub const COMPOUND: RecordKind = RecordKind(entry::COMPOUND);
     /// A record of a change queue; see [`entry`].
     pub const QUEUED: RecordKind = RecordKind(entry::QUEUED);

@@ -1,22 +1,22 @@
 //! Reads the applied rows of a group's [change log](forebay_core::changes).
 
-use forebay_core::changes::feed::{Head, Record};
-use forebay_core::changes::{self, Search, Tail, rows};
+use forebay_core::changes::feed::{ArchiveRecord, Head};
+use forebay_core::changes::{self, Place, Search, Tail, rows};
 
 use super::{GroupOrdinal, RangeEnd, Store, Visit};
 
-/// See the module's docs.
-pub struct ChangeLog<'a> {
+/// Reads one group's change log from the overlay and the page cache.
+pub struct ChangeLogReader<'a> {
     pub(super) store: &'a mut Store,
     pub(super) group: GroupOrdinal,
 }
 
-impl ChangeLog<'_> {
+impl ChangeLogReader<'_> {
     /// Visits the archive's applied records from `position` on: its own rows, merged with the shared changes.
     pub fn records(
         &mut self,
         mut position: u64,
-        visit: &mut dyn FnMut(Record<'_>) -> Visit,
+        visit: &mut dyn FnMut(ArchiveRecord<'_>) -> Visit,
     ) -> RangeEnd {
         loop {
             let (mut resume_at, mut step) = (u64::MAX, Visit::Continue);
@@ -80,6 +80,14 @@ impl ChangeLog<'_> {
         Ok(self.first_queued(u64::MAX, true, |row| Tail::from(row))?.unwrap_or_default())
     }
 
+    /// The place of the queue's last applied record up to `position`, unless all those are trimmed.
+    ///
+    /// # Errors
+    /// A page is missing or corrupt.
+    pub fn place_at(&mut self, position: u64) -> Result<Option<Place>, RangeEnd> {
+        self.first_queued(position, true, |record| record.place())
+    }
+
     /// The queue position from which on the rows have the shared changes at `feed_position` and later. None if no such
     /// change is applied.
     ///
@@ -111,7 +119,7 @@ impl ChangeLog<'_> {
         Ok(Some(search.position()))
     }
 
-    /// Reads the first record that [`ChangeLog::queued`] visits.
+    /// Reads the first record that [`ChangeLogReader::queued`] visits.
     ///
     /// # Errors
     /// A page is missing or corrupt.
@@ -129,17 +137,17 @@ impl ChangeLog<'_> {
         Ok(first)
     }
 
-    /// Like [`ChangeLog::queued`], for the rows that only the archive reads.
+    /// Like [`ChangeLogReader::queued`], for the rows that only the archive reads.
     fn own_records(
         &mut self,
         position: u64,
         descending: bool,
-        visit: &mut dyn FnMut(Record<'_>) -> Visit,
+        visit: &mut dyn FnMut(ArchiveRecord<'_>) -> Visit,
     ) -> RangeEnd {
         let key = |position| rows::feed_key(self.store.groups.id(self.group), position).to_vec();
         let (first, end) = span(position, descending);
         self.store.walk(self.group, key(first), Some(key(end)), descending, &mut |_, row| {
-            visit(Record::trusted(row))
+            visit(ArchiveRecord::trusted(row))
         })
     }
 

@@ -7,7 +7,7 @@ use forebay_core::digest::Digest;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 
-use super::{ChangeLog, GroupOrdinal, RangeEnd, Refused, Store, Visit};
+use super::{ChangeLogReader, GroupOrdinal, RangeEnd, Refused, Store, Visit};
 use crate::log::format::record_bytes;
 use crate::overlay::KeyHash;
 use crate::tree::{PageRef, halve};
@@ -33,7 +33,7 @@ impl Store {
     /// Whether the group has reserved rows, or has inherited a feed or a change queue. False needs no page to be read.
     #[inline]
     #[must_use]
-    pub fn has_feed(&self, group: GroupOrdinal) -> bool {
+    pub fn may_have_records(&self, group: GroupOrdinal) -> bool {
         let state = self.groups.get(group);
         state.has_reserved
             || state
@@ -55,8 +55,8 @@ impl Store {
     }
 
     /// The reader of the group's change log.
-    pub fn change_log(&mut self, group: GroupOrdinal) -> ChangeLog<'_> {
-        ChangeLog { store: self, group }
+    pub fn change_log(&mut self, group: GroupOrdinal) -> ChangeLogReader<'_> {
+        ChangeLogReader { store: self, group }
     }
 
     /// Visits the applied reserved rows from the first bound up to the second.

@@ -83,7 +83,7 @@ use page_mover::MoverTurn;
 use wal::PendingEntry;
 
 pub use catch_up::CatchUp;
-pub use change_log::ChangeLog;
+pub use change_log::ChangeLogReader;
 pub use checkpoint::Checkpointer;
 pub use compactor::Compactor;
 pub use groups::{DigestAt, Divided, GroupDescriptor, GroupOrdinal, Groups, LostMember};

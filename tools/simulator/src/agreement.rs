@@ -35,7 +35,7 @@ struct Said {
     checkpoint_slot: u64,
 }
 
-/// See the module's docs.
+/// What the replicas have applied, for comparison.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
     /// By group and slot: the digest, and who said so first.

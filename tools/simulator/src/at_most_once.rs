@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_storage::store::ChosenEntry;
 
-/// See the module's docs.
+/// The writes that have taken effect.
 #[derive(Debug, Default)]
 pub(super) struct Once {
     chosen: HashMap<u128, (GroupId, Slot)>,

@@ -192,7 +192,7 @@ impl Candidates for Known<'_> {
     }
 }
 
-/// See the module's docs.
+/// One client's connections and outstanding requests.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) number: usize,

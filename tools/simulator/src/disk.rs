@@ -43,7 +43,7 @@ pub(super) struct Strike {
     pub(super) done: bool,
 }
 
-/// See the module's docs.
+/// One shard's disk, with its latencies and faults.
 #[derive(Debug)]
 pub(super) struct Disk {
     sim: SimDisk,

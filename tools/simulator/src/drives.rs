@@ -37,7 +37,7 @@ struct Incident {
     members: Vec<(GroupId, MemberId)>,
 }
 
-/// See the module's docs.
+/// The drive failures of a run.
 #[derive(Debug, Default)]
 pub(super) struct Drives {
     count: u64,

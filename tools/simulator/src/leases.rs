@@ -20,7 +20,7 @@ use super::splits;
 use super::workload::Target;
 use super::world::World;
 
-/// See the module's docs.
+/// The leases and leaders that a run has seen.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     /// How often members began to lead.

@@ -40,7 +40,7 @@ pub(super) struct Reading {
     expected: bool,
 }
 
-/// See the module's docs.
+/// The acknowledged writes that must survive.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     entries: Vec<Entry>,

@@ -147,7 +147,7 @@ pub(super) enum Listening {
     Silent,
 }
 
-/// See the module's docs.
+/// All connections, and the bytes in flight on them.
 #[derive(Debug)]
 pub(super) struct Network {
     wires: Vec<Wire>,

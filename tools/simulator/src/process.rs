@@ -381,7 +381,7 @@ impl Wake for Woken {
     }
 }
 
-/// See the module's docs.
+/// An executor for async code on simulated time.
 pub(super) struct Process<S> {
     tasks: Vec<(Arc<Woken>, LocalBoxFuture<'static, ()>)>,
     host: Rc<Host<S>>,

@@ -77,7 +77,7 @@ impl Ord for Event {
     }
 }
 
-/// See the module's docs.
+/// Events in order of time.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     heap: BinaryHeap<Reverse<Event>>,

@@ -139,7 +139,7 @@ enum Counted {
     Nothing,
 }
 
-/// See the module's docs.
+/// One simulated process that is not a node.
 pub(super) struct Role {
     number: usize,
     duty: Duty,

@@ -40,7 +40,7 @@ pub(super) const PLOT_NANOS: (u64, u64) = (1_600 * MILLI, 3_500 * MILLI);
 /// Until a member that hears its leader no more misses it: a lease, and a little.
 const MISSED_NANOS: (u64, u64) = (410 * MILLI, 700 * MILLI);
 
-/// See the module's docs.
+/// A targeted fault scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plot {
     /// One that lags behind may be elected.

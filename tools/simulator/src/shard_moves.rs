@@ -28,7 +28,7 @@ const PART: u64 = 0x72_6573_697a;
 /// Divides the delays before rebalancing.
 pub(super) const HASTE: u64 = 20;
 
-/// See the module's docs.
+/// The changes of shard counts in a run.
 #[derive(Debug)]
 pub(super) struct ShardMoves {
     random: SimRandom,

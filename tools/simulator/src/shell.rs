@@ -85,7 +85,7 @@ impl Conns {
     }
 }
 
-/// See the module's docs.
+/// The connections and timers of one simulated state machine.
 #[derive(Debug)]
 pub(super) struct Shell {
     pub(super) clock: Clock,

@@ -27,7 +27,7 @@ use super::ledger::Ledger;
 use super::shell::Host;
 
 const MILLI: u64 = 1_000_000;
-/// See the module's docs.
+/// How much older than its reported age a read may be.
 const ALLOWED_NANOS: u64 = 100 * MILLI;
 /// From the end of a fault of a link until nothing that it held back is still on its way.
 const HELD_BACK_NANOS: u64 = 1_200 * MILLI;

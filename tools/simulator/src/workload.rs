@@ -93,7 +93,7 @@ pub struct Operations {
     pub too_stale: u64,
 }
 
-/// See the module's docs.
+/// The table and the history that all clients share.
 #[derive(Debug)]
 pub(super) struct Workload {
     pub(super) stage: Stage,

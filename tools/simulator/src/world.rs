@@ -69,7 +69,7 @@ const LOCKSTEP_NANOS: u64 = 5 * MILLI;
 /// Events in one simulated millisecond that mean that nothing ends any more.
 const EVENTS_PER_MILLI_MAX: u32 = 50_000;
 
-/// See the module's docs.
+/// All nodes, clients and checks of one run.
 pub(super) struct World {
     pub(super) options: Options,
     pub(super) plan: Plan,

@@ -119,7 +119,7 @@ pub async fn run(client: Client, name: &str, stop: Arc<AtomicBool>) -> Result<u6
     Ok(number)
 }
 
-/// See the module's docs.
+/// Runs the application against the nodes and the table that its arguments name.
 #[allow(dead_code, reason = "only where it is a program of its own")]
 #[tokio::main]
 async fn main() {

@@ -11,7 +11,7 @@ use super::{AccessKey, KeyInfo, Secret};
 use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response, split};
 
-/// See the module's docs.
+/// Checks SigV4 signatures against the cluster's access keys.
 #[derive(Default)]
 pub struct Verifier {
     by_id: HashMap<String, Entry>,

@@ -8,7 +8,7 @@
 //!
 //! A *run* of the feed starts with [`Event::Begin`], has a random incarnation, and ends with [`Event::Stop`]. Replaying
 //! a run from nothing gives the partition's items, once its base is complete. The child of a split begins a run of its
-//! own, whose [`Inheritance`] names the parent's last record before the split.
+//! own, whose [`ParentRun`] names the parent's last record before the split.
 //!
 //! | module | job |
 //! |---|---|
@@ -22,7 +22,9 @@ mod state;
 mod tests;
 mod writer;
 
-pub use record::{Control, Event, Head, Inheritance, Record, Records, Times, Writes, push_record};
+pub use record::{
+    ArchiveRecord, Event, Head, ParentRun, Records, RunUpdate, Times, Writes, push_record,
+};
 pub(crate) use record::{push_numbers, take_numbers};
-pub use state::{Base, FeedStatus, State, Stop, StopReason};
+pub use state::{Base, FeedStatus, RunState, Stop, StopReason};
 pub use writer::{Feed, Stamp, TRIM_ROWS_MAX};

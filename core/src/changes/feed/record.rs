@@ -17,9 +17,9 @@
 //! | bytes | field | meaning |
 //! |---|---|---|
 //! | 2 | n | bytes of the state |
-//! | n | state | the [`State`] after this record |
+//! | n | state | the [`RunState`] after this record |
 //! | 4 + m | range | the partition's keys: lengths of the first key and the end, then both |
-//! | 2 | trimmed rows | unless it is 0, this record deletes the rows up to [`State::trimmed`]: their number, or 64 for more |
+//! | 2 | trimmed rows | unless it is 0, this record deletes the rows up to [`RunState::trimmed`]: their number, or 64 for more |
 //! | 1 | flag | of begin and tick only: 1 if the next field is present |
 //! | 40 | inheritance | of begin: parent group, and its incarnation, position, time and budget |
 //! | 24 | digest | of tick: slot, and the content digest of the items at that slot |
@@ -28,7 +28,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{State, TRIM_ROWS_MAX};
+use super::{RunState, TRIM_ROWS_MAX};
 use crate::digest::Digest;
 use crate::entry::Write;
 use crate::ids::{GroupId, Slot};
@@ -63,25 +63,25 @@ pub struct Head {
 
 /// What the child of a split takes over from its parent's feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Inheritance {
+pub struct ParentRun {
     /// Of the parent's run, and of the child's first one.
     pub incarnation: u64,
     /// The parent's last record before the split. Later ones write no key of the child.
     pub position: u64,
     /// Of that record. All of the child's records are later.
     pub time_micros: u64,
-    /// The [budget](State::budget_bytes) of both.
+    /// The [budget](RunState::budget_bytes) of both.
     pub budget_bytes: u64,
 }
 
-impl Inheritance {
+impl ParentRun {
     pub(crate) fn encode(&self, to: &mut Vec<u8>) {
         push_numbers(&[self.incarnation, self.position, self.time_micros, self.budget_bytes], to);
     }
 
-    pub(crate) fn take(bytes: &mut &[u8]) -> Option<Inheritance> {
+    pub(crate) fn take(bytes: &mut &[u8]) -> Option<ParentRun> {
         let [incarnation, position, time_micros, budget_bytes] = take_numbers(bytes)?;
-        Some(Inheritance { incarnation, position, time_micros, budget_bytes })
+        Some(ParentRun { incarnation, position, time_micros, budget_bytes })
     }
 }
 
@@ -98,7 +98,7 @@ pub struct Times {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A run begins. A split's child names its parent.
-    Begin(Option<(GroupId, Inheritance)>),
+    Begin(Option<(GroupId, ParentRun)>),
     /// The record's writes are current items, for the base. They change nothing.
     Copy,
     /// Time has passed, or the cursor has moved. It may carry the digest of the items right after an earlier slot.
@@ -109,19 +109,19 @@ pub enum Event {
 
 /// What every record but a client's write carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Control {
+pub struct RunUpdate {
     /// Why it was written.
     pub event: Event,
     /// The feed's state from this record on.
-    pub state: State,
+    pub state: RunState,
     /// The partition's keys. Unless the feed is stopped, every write to them until now has a record, here or in an
     /// ancestor (**Rule (coverage)**).
     pub range: KeyRange,
-    /// How many feed rows it deletes, or [`TRIM_ROWS_MAX`] for more. The last one is at [`State::trimmed`].
+    /// How many feed rows it deletes, or [`TRIM_ROWS_MAX`] for more. The last one is at [`RunState::trimmed`].
     pub trimmed_rows: u16,
 }
 
-impl Control {
+impl RunUpdate {
     fn kind(&self) -> u8 {
         match self.event {
             Event::Begin(_) => BEGIN,
@@ -154,9 +154,9 @@ impl Control {
         }
     }
 
-    fn take(kind: u8, bytes: &mut &[u8]) -> Option<Control> {
+    fn take(kind: u8, bytes: &mut &[u8]) -> Option<RunUpdate> {
         let state_bytes = u16::from_le_bytes(take(bytes)?);
-        let state = State::from_bytes(bytes.split_off(..usize::from(state_bytes))?)?;
+        let state = RunState::from_bytes(bytes.split_off(..usize::from(state_bytes))?)?;
         let lengths = take(bytes)?;
         let (range, rest) = KeyRange::read(lengths, bytes)?;
         *bytes = rest;
@@ -165,7 +165,7 @@ impl Control {
         let number = |bytes: &mut &[u8]| take(bytes).map(u64::from_le_bytes);
         let event = match (kind, flag) {
             (BEGIN, 0) => Event::Begin(None),
-            (BEGIN, 1) => Event::Begin(Some((GroupId(number(bytes)?), Inheritance::take(bytes)?))),
+            (BEGIN, 1) => Event::Begin(Some((GroupId(number(bytes)?), ParentRun::take(bytes)?))),
             (COPY, _) => Event::Copy,
             (TICK, 0) => Event::Tick(None),
             (TICK, 1) => {
@@ -175,29 +175,29 @@ impl Control {
             _ => return None,
         };
         let fits = trimmed_rows <= TRIM_ROWS_MAX && u64::from(trimmed_rows) <= state.trimmed;
-        fits.then_some(Control { event, state, range, trimmed_rows })
+        fits.then_some(RunUpdate { event, state, range, trimmed_rows })
     }
 }
 
 /// A valid record, read in place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record<'a> {
+pub struct ArchiveRecord<'a> {
     bytes: &'a [u8],
     writes_at: usize,
 }
 
-impl<'a> Record<'a> {
+impl<'a> ArchiveRecord<'a> {
     /// Replaces the contents of `to` with the record that follows `previous`.
     pub(super) fn encode<'w>(
         previous: Head,
         (slot, time_micros, times): (Slot, u64, Times),
-        control: Option<&Control>,
+        control: Option<&RunUpdate>,
         writes: impl IntoIterator<Item = Write<'w>>,
         to: &'a mut Vec<u8>,
-    ) -> Record<'a> {
+    ) -> ArchiveRecord<'a> {
         to.clear();
         let is_timed = times != Times::default();
-        to.push(control.map_or(WRITES, Control::kind) | if is_timed { TIMED } else { 0 });
+        to.push(control.map_or(WRITES, RunUpdate::kind) | if is_timed { TIMED } else { 0 });
         let Head { position, offset_bytes, hash, .. } = previous;
         push_numbers(&[position + 1, slot.0, time_micros, offset_bytes, hash], to);
         if is_timed {
@@ -213,16 +213,16 @@ impl<'a> Record<'a> {
             to.extend_from_slice(key);
             to.extend_from_slice(item.unwrap_or_default());
         }
-        Record { bytes: to, writes_at }
+        ArchiveRecord { bytes: to, writes_at }
     }
 
     /// Checks the record's structure and keys, but not its items. None if this release could not have written it.
     #[must_use]
-    pub fn parse(bytes: &'a [u8]) -> Option<Record<'a>> {
+    pub fn parse(bytes: &'a [u8]) -> Option<ArchiveRecord<'a>> {
         let first = *bytes.first().filter(|_| bytes.len() <= ENCODED_ITEM_BYTES_MAX)?;
         let (kind, mut rest) = (first & !TIMED, bytes.get(header_bytes(first)..)?);
-        let control = if kind == WRITES { None } else { Some(Control::take(kind, &mut rest)?) };
-        let record = Record { bytes, writes_at: bytes.len() - rest.len() };
+        let control = if kind == WRITES { None } else { Some(RunUpdate::take(kind, &mut rest)?) };
+        let record = ArchiveRecord { bytes, writes_at: bytes.len() - rest.len() };
         let mut writes = record.writes();
         let are_valid = writes.all(|write| {
             KeyRef::validate(write.key).is_ok()
@@ -241,10 +241,10 @@ impl<'a> Record<'a> {
     /// Here or in any method, if it was not.
     #[inline]
     #[must_use]
-    pub fn trusted(bytes: &'a [u8]) -> Record<'a> {
+    pub fn trusted(bytes: &'a [u8]) -> ArchiveRecord<'a> {
         match bytes[0] & !TIMED {
-            WRITES => Record { bytes, writes_at: header_bytes(bytes[0]) },
-            _ => Record::parse(bytes).expect("the record was parsed"),
+            WRITES => ArchiveRecord { bytes, writes_at: header_bytes(bytes[0]) },
+            _ => ArchiveRecord::parse(bytes).expect("the record was parsed"),
         }
     }
 
@@ -314,12 +314,12 @@ impl<'a> Record<'a> {
 
     /// None for a client's write.
     #[must_use]
-    pub fn control(&self) -> Option<Control> {
+    pub fn control(&self) -> Option<RunUpdate> {
         let mut control = &self.bytes[header_bytes(self.bytes[0])..];
         if self.changes_items() {
             None
         } else {
-            Control::take(self.bytes[0] & !TIMED, &mut control)
+            RunUpdate::take(self.bytes[0] & !TIMED, &mut control)
         }
     }
 
@@ -334,7 +334,7 @@ fn header_bytes(kind: u8) -> usize {
     HEADER_BYTES + if kind & TIMED == 0 { 0 } else { TIMES_BYTES }
 }
 
-/// The writes of a [`Record`].
+/// The writes of a [`ArchiveRecord`].
 #[derive(Clone, Debug)]
 pub struct Writes<'a>(&'a [u8]);
 
@@ -367,12 +367,12 @@ pub fn push_record(record: &[u8], to: &mut Vec<u8>) {
 pub struct Records<'a>(pub &'a [u8]);
 
 impl<'a> Iterator for Records<'a> {
-    type Item = Option<Record<'a>>;
+    type Item = Option<ArchiveRecord<'a>>;
 
-    fn next(&mut self) -> Option<Option<Record<'a>>> {
+    fn next(&mut self) -> Option<Option<ArchiveRecord<'a>>> {
         let mut rest = Some(std::mem::take(&mut self.0)).filter(|rest| !rest.is_empty())?;
         let bytes = take(&mut rest).and_then(|n| rest.split_off(..u32::from_le_bytes(n) as usize));
-        Some(bytes.and_then(Record::parse).inspect(|_| self.0 = rest))
+        Some(bytes.and_then(ArchiveRecord::parse).inspect(|_| self.0 = rest))
     }
 }
 

@@ -58,9 +58,9 @@ pub enum Base {
     Complete,
 }
 
-/// See the module's docs.
+/// A run's incarnation, cursor, budget and base.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct State {
+pub struct RunState {
     /// Identifies the run.
     pub incarnation: u64,
     /// The leader stops the feed when the backlog exceeds this.
@@ -77,7 +77,7 @@ pub struct State {
     pub base: Base,
 }
 
-impl State {
+impl RunState {
     /// Whether writes get records.
     #[must_use]
     pub fn is_running(&self) -> bool {
@@ -87,7 +87,7 @@ impl State {
     /// Its encoding.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let State { incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, .. } = *self;
+        let RunState { incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, .. } = *self;
         let (stopped_at, reason) = match self.stop {
             Stop::Running(reason) => (0, reason),
             Stop::Stopped { position, reason } => (position, Some(reason)),
@@ -109,7 +109,7 @@ impl State {
 
     /// None unless this release could have written the bytes.
     #[must_use]
-    pub fn from_bytes(mut bytes: &[u8]) -> Option<State> {
+    pub fn from_bytes(mut bytes: &[u8]) -> Option<RunState> {
         use StopReason::{Budget, DiskFull, Recovered, Requested};
         let [incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, position] =
             take_numbers(&mut bytes)?;
@@ -128,7 +128,7 @@ impl State {
             }
             _ => return None,
         };
-        Some(State { incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, stop, base })
+        Some(RunState { incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, stop, base })
     }
 }
 
@@ -136,7 +136,7 @@ impl State {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FeedStatus {
     /// As of the head.
-    pub state: State,
+    pub state: RunState,
     /// The last record. It may still be in flight.
     pub head: Head,
 }

@@ -34,7 +34,7 @@ impl Leader {
     }
 
     fn apply(&mut self, bytes: Vec<u8>) {
-        let record = Record::parse(&bytes).unwrap();
+        let record = ArchiveRecord::parse(&bytes).unwrap();
         self.feed.proposed(record);
         let Ok(()) = rows::for_each::<Infallible>(GROUP, record, |Write { key, item }| {
             if let Some(trim) = Trim::of(Write { key, item }) {
@@ -49,7 +49,7 @@ impl Leader {
         self.records.push(bytes);
     }
 
-    fn log(&mut self, control: impl FnOnce(&Feed) -> Control, items: &[Write<'_>]) {
+    fn log(&mut self, control: impl FnOnce(&Feed) -> RunUpdate, items: &[Write<'_>]) {
         let mut bytes = Vec::new();
         self.feed.control(self.stamp(), &control(&self.feed), items.iter().copied(), &mut bytes);
         self.apply(bytes);
@@ -67,7 +67,7 @@ impl Leader {
 
     fn advance(&mut self, cursor: u64, rows_max: u16) {
         let trimmed = self.feed.next_trimmed(cursor, rows_max.into());
-        let trimmed = Record::parse(&self.records[trimmed as usize - 1]).unwrap().head();
+        let trimmed = ArchiveRecord::parse(&self.records[trimmed as usize - 1]).unwrap().head();
         self.log(|feed| feed.advance(KeyRange::ALL, cursor, trimmed), &[]);
     }
 
@@ -84,7 +84,7 @@ impl Leader {
 /// One record of each kind.
 fn samples() -> Vec<Vec<u8>> {
     let mut leader = Leader { now_micros: 0x0100, ..Leader::default() };
-    let inheritance = Inheritance { incarnation: 3, position: 4, time_micros: 5, budget_bytes: 6 };
+    let inheritance = ParentRun { incarnation: 3, position: 4, time_micros: 5, budget_bytes: 6 };
     leader.log(
         |_| Feed::inherit(KeyRange::of_hashes(1 << 56, 1 << 57), GroupId(2), inheritance),
         &[],
@@ -110,7 +110,7 @@ fn the_layouts_are_fixed() {
         "01 0200000000000000 0300000000000000 0400000000000000 0500000000000000 0600000000000000",
     );
     assert_eq!(hex(&samples[0]), begin.replace(' ', ""));
-    let previous = hex(&Record::parse(&samples[0]).unwrap().head().hash.to_le_bytes());
+    let previous = hex(&ArchiveRecord::parse(&samples[0]).unwrap().head().hash.to_le_bytes());
     let put = format!(
         "01 0200000000000000 0b00000000000000 0101000000000000 9500000000000000 {previous} 0b00 01000000 {} 76",
         hex(KEY)
@@ -126,7 +126,7 @@ fn the_layouts_are_fixed() {
 fn records_travel_as_entries_and_in_lists_and_damaged_ones_never_panic() {
     let mut list = Vec::new();
     for bytes in samples() {
-        let entry = Entry::Compound(Record::parse(&bytes).unwrap());
+        let entry = Entry::Compound(ArchiveRecord::parse(&bytes).unwrap());
         let mut message = Vec::new();
         entry.append_to_message(&mut message);
         assert_eq!(Entry::from_message(entry.kind(), &message), Some(entry));
@@ -134,8 +134,9 @@ fn records_travel_as_entries_and_in_lists_and_damaged_ones_never_panic() {
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();
             flipped[at] ^= 0x81;
-            for record in [&flipped[..], &bytes[..at]].into_iter().filter_map(Record::parse) {
-                assert_ne!(record.head(), Record::trusted(&bytes).head());
+            for record in [&flipped[..], &bytes[..at]].into_iter().filter_map(ArchiveRecord::parse)
+            {
+                assert_ne!(record.head(), ArchiveRecord::trusted(&bytes).head());
                 rows::for_each::<()>(GROUP, record, |_| Ok(())).unwrap();
             }
         }
@@ -190,7 +191,7 @@ fn the_cursor_only_rises_and_rows_are_trimmed_behind_it_in_steps() {
     assert_eq!(leader.feed_rows().map(|row| row.len() as u64).sum::<u64>(), status.backlog_bytes());
     assert!(!leader.feed.is_over_budget());
     assert_eq!(leader.rows[KEY], b"v");
-    assert_eq!(State::from_bytes(&leader.rows[&rows::state_key(GROUP)[..]]), Some(status.state));
+    assert_eq!(RunState::from_bytes(&leader.rows[&rows::state_key(GROUP)[..]]), Some(status.state));
 }
 
 #[test]
@@ -206,7 +207,7 @@ fn a_run_begins_only_when_the_one_before_is_delivered_or_discarded() {
         leader.advance(3, TRIM_ROWS_MAX);
         assert_eq!((leader.feed_rows().count(), leader.status().is_trim_due()), (1, false));
         leader.begin(2);
-        let State { cursor, stop, .. } = leader.status().state;
+        let RunState { cursor, stop, .. } = leader.status().state;
         assert_eq!((cursor, stop), (4, Stop::Running(Some(StopReason::Budget))));
     }
 }

@@ -5,7 +5,8 @@
 //! its [`Feed`] from the applied rows.
 
 use super::{
-    Base, Control, Event, FeedStatus, Head, Inheritance, Record, State, Stop, StopReason, Times,
+    ArchiveRecord, Base, Event, FeedStatus, Head, ParentRun, RunState, RunUpdate, Stop, StopReason,
+    Times,
 };
 use crate::digest::Digest;
 use crate::entry::Write;
@@ -23,21 +24,21 @@ pub struct Stamp {
     pub slot: Slot,
     /// The wall clock, in microseconds since 1970.
     pub now_micros: u64,
-    /// See there.
+    /// The times of the partition's transactions.
     pub times: Times,
 }
 
-/// See the module's docs. The default is a partition that never had a feed.
+/// The archive's current run and its last record. The default is a partition that never had a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Feed {
     head: Head,
-    state: Option<State>,
+    state: Option<RunState>,
 }
 
 impl Feed {
     /// The feed whose last applied record and state are these.
     #[must_use]
-    pub fn new(head: Head, state: State) -> Feed {
+    pub fn new(head: Head, state: RunState) -> Feed {
         Feed { head, state: Some(state) }
     }
 
@@ -45,7 +46,7 @@ impl Feed {
     #[must_use]
     pub fn recovered(trimmed: Head, head: Head) -> Feed {
         let position = head.position.max(1);
-        let state = State {
+        let state = RunState {
             incarnation: 0,
             budget_bytes: 0,
             cursor: position,
@@ -73,7 +74,7 @@ impl Feed {
     #[inline]
     #[must_use]
     pub fn is_running(&self) -> bool {
-        self.state.as_ref().is_some_and(State::is_running)
+        self.state.as_ref().is_some_and(RunState::is_running)
     }
 
     /// Whether the feed must stop before the next write.
@@ -81,11 +82,11 @@ impl Feed {
     #[must_use]
     pub fn is_over_budget(&self) -> bool {
         let backlog_bytes =
-            |state: &State| self.head.offset_bytes.saturating_sub(state.trimmed_bytes);
+            |state: &RunState| self.head.offset_bytes.saturating_sub(state.trimmed_bytes);
         self.state.as_ref().is_some_and(|state| backlog_bytes(state) > state.budget_bytes)
     }
 
-    /// See [`State::budget_bytes`]; 0 if there never was a feed.
+    /// See [`RunState::budget_bytes`]; 0 if there never was a feed.
     #[inline]
     #[must_use]
     pub fn budget_bytes(&self) -> u64 {
@@ -100,16 +101,16 @@ impl Feed {
 
     /// What a split proposed now passes to the child; None unless the feed runs.
     #[must_use]
-    pub fn inheritance(&self) -> Option<Inheritance> {
-        let State { incarnation, budget_bytes, .. } =
+    pub fn inheritance(&self) -> Option<ParentRun> {
+        let RunState { incarnation, budget_bytes, .. } =
             *self.state.as_ref().filter(|state| state.is_running())?;
         let Head { position, time_micros, .. } = self.head;
-        Some(Inheritance { incarnation, position, time_micros, budget_bytes })
+        Some(ParentRun { incarnation, position, time_micros, budget_bytes })
     }
 
     /// The record has its slot.
     #[inline]
-    pub fn proposed(&mut self, record: Record<'_>) {
+    pub fn proposed(&mut self, record: ArchiveRecord<'_>) {
         self.head = record.head();
         if let Some(control) = record.control() {
             self.state = Some(control.state);
@@ -126,23 +127,34 @@ impl Feed {
 
     /// The record of a client's write.
     #[inline]
-    pub fn write<'a>(&self, stamp: Stamp, write: Write<'_>, to: &'a mut Vec<u8>) -> Record<'a> {
-        Record::encode(self.head, Feed::time_after(stamp, self.head.time_micros), None, [write], to)
+    pub fn write<'a>(
+        &self,
+        stamp: Stamp,
+        write: Write<'_>,
+        to: &'a mut Vec<u8>,
+    ) -> ArchiveRecord<'a> {
+        ArchiveRecord::encode(
+            self.head,
+            Feed::time_after(stamp, self.head.time_micros),
+            None,
+            [write],
+            to,
+        )
     }
 
     /// The record with a control part that one of the methods below has made. `items` are those of a copy.
     pub fn control<'a, 'w>(
         &self,
         stamp: Stamp,
-        control: &Control,
+        control: &RunUpdate,
         items: impl IntoIterator<Item = Write<'w>>,
         to: &'a mut Vec<u8>,
-    ) -> Record<'a> {
+    ) -> ArchiveRecord<'a> {
         let previous_micros = match control.event {
             Event::Begin(Some((_, inheritance))) => inheritance.time_micros,
             _ => self.head.time_micros,
         };
-        Record::encode(
+        ArchiveRecord::encode(
             self.head,
             Feed::time_after(stamp, previous_micros),
             Some(control),
@@ -153,7 +165,7 @@ impl Feed {
 
     /// Begins a run. None while the run before it is not [finished](FeedStatus::is_finished).
     #[must_use]
-    pub fn begin(&self, range: KeyRange, incarnation: u64, budget_bytes: u64) -> Option<Control> {
+    pub fn begin(&self, range: KeyRange, incarnation: u64, budget_bytes: u64) -> Option<RunUpdate> {
         let (mut trimmed, mut trimmed_bytes, mut reason) = (0, 0, None);
         if let Some(status) = self.status() {
             let Stop::Stopped { reason: why, .. } = status.state.stop else { return None };
@@ -163,8 +175,9 @@ impl Feed {
         }
         let (cursor, stop, base) =
             (self.head.position, Stop::Running(reason), Base::Copying(Vec::new()));
-        let state = State { incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, stop, base };
-        Some(Control { event: Event::Begin(None), state, range, trimmed_rows: 0 })
+        let state =
+            RunState { incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, stop, base };
+        Some(RunUpdate { event: Event::Begin(None), state, range, trimmed_rows: 0 })
     }
 
     /// Begins the first run of a split's child.
@@ -172,7 +185,7 @@ impl Feed {
     /// **Rule (child's base).** The child takes a base of its own. So it needs the parent's records only for the time
     /// until then, and a backlog that the parent discards cannot leave a lasting gap in the child's keys.
     #[must_use]
-    pub fn inherit(range: KeyRange, parent: GroupId, inheritance: Inheritance) -> Control {
+    pub fn inherit(range: KeyRange, parent: GroupId, inheritance: ParentRun) -> RunUpdate {
         let begin = Feed::default().begin(range, inheritance.incarnation, inheritance.budget_bytes);
         let mut control = begin.expect("a child has no earlier run");
         control.event = Event::Begin(Some((parent, inheritance)));
@@ -182,27 +195,32 @@ impl Feed {
         control
     }
 
-    fn changed(&self, event: Event, range: KeyRange, change: impl FnOnce(&mut State)) -> Control {
+    fn changed(
+        &self,
+        event: Event,
+        range: KeyRange,
+        change: impl FnOnce(&mut RunState),
+    ) -> RunUpdate {
         let mut state = self.state.clone().expect("a run has begun");
         change(&mut state);
-        Control { event, state, range, trimmed_rows: 0 }
+        RunUpdate { event, state, range, trimmed_rows: 0 }
     }
 
     /// A slice of the base. `base` is how far it is with that slice.
     #[must_use]
-    pub fn copy(&self, range: KeyRange, base: Base) -> Control {
+    pub fn copy(&self, range: KeyRange, base: Base) -> RunUpdate {
         self.changed(Event::Copy, range, |state| state.base = base)
     }
 
     /// Marks the time, and perhaps logs a digest.
     #[must_use]
-    pub fn tick(&self, range: KeyRange, digest: Option<(Slot, Digest)>) -> Control {
+    pub fn tick(&self, range: KeyRange, digest: Option<(Slot, Digest)>) -> RunUpdate {
         self.changed(Event::Tick(digest), range, |_| {})
     }
 
     /// Ends the run, unless it has ended. With `discards`, the consumer never gets the backlog.
     #[must_use]
-    pub fn stop(&self, range: KeyRange, reason: StopReason, discards: bool) -> Control {
+    pub fn stop(&self, range: KeyRange, reason: StopReason, discards: bool) -> RunUpdate {
         let (position, is_running) = (self.head.position + 1, self.is_running());
         self.changed(if is_running { Event::Stop } else { Event::Tick(None) }, range, |state| {
             if is_running {
@@ -225,7 +243,7 @@ impl Feed {
 
     /// Moves the cursor, and deletes the rows up to `trimmed`: the head at [`Feed::next_trimmed`].
     #[must_use]
-    pub fn advance(&self, range: KeyRange, cursor: u64, trimmed: Head) -> Control {
+    pub fn advance(&self, range: KeyRange, cursor: u64, trimmed: Head) -> RunUpdate {
         let status = self.status().expect("a run has begun");
         let control = self.changed(Event::Tick(None), range, |state| {
             state.cursor = state.cursor.max(cursor.min(status.end()));
@@ -233,6 +251,6 @@ impl Feed {
             state.trimmed_bytes = state.trimmed_bytes.max(trimmed.offset_bytes);
         });
         let rows = trimmed.position - status.state.trimmed;
-        Control { trimmed_rows: rows.min(TRIM_ROWS_MAX.into()) as u16, ..control }
+        RunUpdate { trimmed_rows: rows.min(TRIM_ROWS_MAX.into()) as u16, ..control }
     }
 }

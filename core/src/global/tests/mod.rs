@@ -145,7 +145,7 @@ fn a_peer_holds_the_backlog_until_its_cursor_is_dropped_and_a_new_copy_restarts_
             stream: None,
             archived: None,
         };
-        let record = queue.change(change, 1, &mut bytes);
+        let record = queue.change(change, None, 1, &mut bytes);
         queue.proposed(record, 1);
         queue.note_delivered(Consumer::All, record.place(), 1);
         queue.drop_cursors(1);

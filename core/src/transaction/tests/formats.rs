@@ -1,6 +1,6 @@
 //! The bytes that transactions store, which every later version must read.
 
-use crate::changes::feed::{Feed, Record, Stamp, Times};
+use crate::changes::feed::{ArchiveRecord, Feed, Stamp, Times};
 use crate::changes::rows::TransactionRow;
 use crate::entry::Write;
 use crate::ids::{GroupId, Slot};
@@ -94,7 +94,8 @@ fn a_committed_write_has_its_commit_time_and_a_timestamp_that_is_not_earlier() {
     );
     assert_eq!(encode(9, Some(5), Some(7)), golden);
     let times = |bytes: &[u8]| {
-        Record::parse(bytes).map(|it| (it.closed_micros(), it.effective_micros(), it.time_micros()))
+        ArchiveRecord::parse(bytes)
+            .map(|it| (it.closed_micros(), it.effective_micros(), it.time_micros()))
     };
     assert_eq!(times(&golden), Some((5, 7, 9)));
     assert_eq!(times(&encode(6, Some(5), Some(7))), Some((5, 7, 7)), "a slow clock");

@@ -93,7 +93,7 @@ mod tests {
                 stream: None,
                 archived: None,
             };
-            let rows = of_changes(&config, &index, &[queue.change(change, 1, &mut bytes)]);
+            let rows = of_changes(&config, &index, &[queue.change(change, None, 1, &mut bytes)]);
             rows.iter().map(|(_, row)| Row::parse(row).unwrap().payload.to_vec()).collect()
         };
         assert!(payloads(None, &unfit).is_empty());

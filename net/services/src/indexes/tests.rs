@@ -109,7 +109,7 @@ impl Shard {
         };
         let mut logs = self.logs.borrow_mut();
         let (queue, records) = logs.entry(group).or_insert_with(|| (queue(group), Vec::new()));
-        let record = queue.change(change, time_micros, &mut bytes);
+        let record = queue.change(change, None, time_micros, &mut bytes);
         queue.proposed(record, time_micros);
         records.push(bytes);
         queue.behind().for_each(|consumer| deliveries.wake(&base(group), consumer));

@@ -30,7 +30,7 @@ const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 /// Nodes whose directory ids are stored. Every claim logs them again.
 const DIRECTORIES_MAX: usize = 16;
 
-/// See the module's docs.
+/// The archive's settings, and what each node's archiver has reported.
 #[derive(Debug, Default)]
 pub(crate) struct Archiving {
     pub(super) stored: Option<ClusterArchive>,

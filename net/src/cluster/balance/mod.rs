@@ -132,7 +132,7 @@ struct Column {
     leads_at: Nanos,
 }
 
-/// See the module's docs.
+/// The sizes and loads of groups and shards, from which moves are chosen.
 #[derive(Debug, Default)]
 pub(crate) struct Balance {
     /// By place.

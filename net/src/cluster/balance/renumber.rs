@@ -27,7 +27,7 @@ const PLAN_NANOS: u64 = 150 * Nanos::PER_MILLI;
 /// The most groups that change their number at a time.
 const TARGETS_MAX: usize = 256;
 
-/// See the module's docs.
+/// The groups that are moving to another shard number.
 #[derive(Debug, Default)]
 pub(super) struct Renumbering {
     /// The groups' new numbers.

@@ -11,7 +11,7 @@ use forebay_core::version::ClusterVersion;
 use crate::cluster::items::{DRAINS_KEY, drains_item};
 use crate::cluster::{Context, Placement, SystemState, name_of};
 
-/// See the module's docs.
+/// The nodes that are being drained.
 #[derive(Debug, Default)]
 pub(crate) struct Drains {
     nodes: BTreeSet<[u8; 16]>,

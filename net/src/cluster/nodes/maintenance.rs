@@ -10,7 +10,7 @@ use forebay_core::version::ClusterVersion;
 use crate::cluster::items::{MAINTENANCE_KEY, maintenance_item};
 use crate::cluster::{Context, Placement, SystemState};
 
-/// See the module's docs.
+/// The nodes in announced maintenance.
 #[derive(Debug, Default)]
 pub(crate) struct Maintenance {
     /// By node id, in wall-clock milliseconds: the next leader has another clock.

@@ -119,7 +119,7 @@ impl TopologyNode {
     }
 }
 
-/// See the module's docs.
+/// A cluster's id, its active version, and its nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
     /// Random, drawn when the cluster was made.
@@ -430,7 +430,7 @@ impl Topology {
             if self.nodes.len() >= NODES_MAX {
                 return Err(TopologyError::Full { max: NODES_MAX });
             }
-            // See the module's docs.
+            // Release 3cbff81 notices only a longer list.
             let echo = node.clone();
             new.nodes.push(echo);
         }
@@ -443,7 +443,7 @@ impl Topology {
         self.nodes.get(place).is_some_and(|node| self.place_of(&node.node_id) != Some(place))
     }
 
-    /// What both lists know. See the module's docs.
+    /// What both lists know. Each place takes the later entry, and the higher version wins.
     ///
     /// # Errors
     /// If they are not of the same cluster, or have other nodes in the same places.

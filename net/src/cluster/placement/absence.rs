@@ -28,7 +28,7 @@ const DRIVELESS_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// A second replica that is silent for less than this has only paused. A copy that has begun is not stopped.
 const DOUBT_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// The absent members whose replacement is delayed.
 #[derive(Debug, Default)]
 pub(crate) struct Absences {
     /// The delay, counted from the start of the absence.

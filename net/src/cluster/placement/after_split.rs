@@ -19,7 +19,7 @@ const RELIEF_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// Between two orders to the same leader.
 const AGAIN_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
-/// See the module's docs.
+/// The children of splits that wait for a leader transfer.
 #[derive(Debug, Default)]
 pub(super) struct Relief {
     groups: VecDeque<GroupId>,

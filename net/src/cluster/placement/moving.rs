@@ -51,7 +51,7 @@ pub(crate) struct Moved {
     pub(crate) leads: u64,
 }
 
-/// See the module's docs.
+/// The state of replica moves.
 #[derive(Debug, Default)]
 pub(super) struct Moving {
     /// The cluster's version knows it.

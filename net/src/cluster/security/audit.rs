@@ -22,7 +22,7 @@ pub(crate) const RECORDS_MAX: u64 = 50_000;
 const REFUSAL_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const ATTRIBUTE: &str = "audit";
 
-/// See the module's docs.
+/// The leader's state of the audit log.
 #[derive(Debug, Default)]
 pub(crate) struct Auditing {
     /// Each log's last sequence number.

@@ -101,9 +101,9 @@ impl SystemState {
                 self.context.version
             ));
         }
-        let takes_over = self.takes_over();
+        let is_migrating = self.is_migrating();
         let table = self.catalog.get_mut(id).ok_or("there is no such table")?;
-        if table.record.status != TableStatus::Active || (table.is_whole && takes_over) {
+        if table.record.status != TableStatus::Active || (table.is_inline && is_migrating) {
             return Err("the table is changing at this moment; try again".to_owned());
         }
         if table.settings.derived.is_some() {

@@ -148,7 +148,7 @@ pub(crate) struct Table {
     /// The status that is logged, and in force when that is chosen.
     pub(crate) logged: TableStatus,
     /// Its item holds the partitions too.
-    pub(crate) is_whole: bool,
+    pub(crate) is_inline: bool,
 }
 
 impl Table {
@@ -165,7 +165,7 @@ struct Place {
     hash: u64,
 }
 
-/// See the module's docs.
+/// The cluster's tables and partitions.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
     tables: BTreeMap<TableId, Table>,

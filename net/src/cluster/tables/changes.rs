@@ -65,7 +65,7 @@ pub(crate) struct Creation {
     pub(crate) settings: TableSettings,
     count: usize,
     partitions: Partitions,
-    is_whole: bool,
+    is_inline: bool,
 }
 
 /// When to ask again, for which part of which table.
@@ -250,9 +250,9 @@ impl SystemState {
             0 => self.context.shard_count(),
             count => count as usize,
         };
-        let (partitions, is_whole) = (Partitions::default(), !self.context.writes_partitions());
+        let (partitions, is_inline) = (Partitions::default(), !self.context.writes_partitions());
         let settings = TableSettings::default();
-        self.creations.push_back(Creation { record, settings, count, partitions, is_whole });
+        self.creations.push_back(Creation { record, settings, count, partitions, is_inline });
         id
     }
 
@@ -262,7 +262,7 @@ impl SystemState {
         for _ in 0..SLICE.min(creation.count - creation.partitions.len()) {
             let record = self.new_partition(&creation);
             self.known(&record);
-            if !creation.is_whole {
+            if !creation.is_inline {
                 self.context.write_partition(&record, None);
             }
             creation.partitions.push(record);
@@ -270,7 +270,7 @@ impl SystemState {
         if creation.partitions.len() < creation.count {
             return self.creations.push_front(creation);
         }
-        let Creation { record, settings, mut partitions, is_whole, .. } = creation;
+        let Creation { record, settings, mut partitions, is_inline, .. } = creation;
         assert!(partitions.settle(), "even ranges cover all hashes");
         let id = record.id;
         let logged = record.status;
@@ -279,10 +279,10 @@ impl SystemState {
             settings,
             partitions,
             logged,
-            is_whole,
+            is_inline,
         });
-        if is_whole {
-            self.whole.insert(id);
+        if is_inline {
+            self.inline.insert(id);
         }
         let first_incarnations = Some(BTreeMap::new());
         self.changes
@@ -351,7 +351,7 @@ impl SystemState {
         match write.then {
             Some(Chosen::Creating(_)) => {
                 self.changes.by_table.remove(&id);
-                self.whole.remove(id);
+                self.inline.remove(id);
                 self.remove_table(id);
             }
             None if write.item.is_some() && self.begins(id) => {
@@ -359,7 +359,7 @@ impl SystemState {
                 if let Some(at) = self.creations.iter().position(is_it)
                     && let Some(creation) = self.creations.remove(at)
                 {
-                    self.leave(creation.partitions, creation.is_whole);
+                    self.leave(creation.partitions, creation.is_inline);
                 }
                 self.remove_table(id);
                 self.changes.by_table.remove(&id);
@@ -377,7 +377,7 @@ impl SystemState {
         if let Some(table) = self.catalog.remove(id) {
             self.deriving.forget(id, &table.settings);
             self.archiving.note_table(id, false);
-            self.leave(table.partitions, table.is_whole);
+            self.leave(table.partitions, table.is_inline);
         }
     }
 
@@ -410,7 +410,7 @@ impl SystemState {
                 let is_replaced = self.is_replaced_home(id);
                 self.answer(id);
                 self.changes.by_table.remove(&id);
-                self.whole.remove(id);
+                self.inline.remove(id);
                 self.remove_table(id);
                 // Released Rust clients keep the old id until they find a new one.
                 if is_replaced && self.named(HOME_TABLE).is_none() && !self.is_creating(HOME_TABLE)
@@ -427,7 +427,7 @@ impl SystemState {
                 self.telling.begin(id, now);
             }
             Chosen::Members(group, slot, epoch) => self.written(group, slot, epoch),
-            Chosen::MembersOf(table) => self.whole_written(table),
+            Chosen::MembersOf(table) => self.inline_written(table),
             Chosen::Capacity(table) => self.telling.begin(table, now),
         }
     }
@@ -479,7 +479,7 @@ impl SystemState {
         if at == count || open >= PARTS_AT_ONCE {
             return;
         }
-        let len = if table.is_whole && at == 0 { count } else { PART.min(count - at) };
+        let len = if table.is_inline && at == 0 { count } else { PART.min(count - at) };
         let waits_for = all_founders(table, at, len);
         let first = table.partitions.get(at).group;
         let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
@@ -624,7 +624,7 @@ impl SystemState {
         if change.dropping || !is_asked || table.record.status != TableStatus::Active {
             return;
         }
-        let is_news = !std::mem::replace(&mut table.record.founded, true) && !table.is_whole;
+        let is_news = !std::mem::replace(&mut table.record.founded, true) && !table.is_inline;
         let record = table.record.clone();
         self.changes.by_table.remove(&id);
         if is_news {
@@ -691,7 +691,7 @@ impl SystemState {
         self.changes.due.remove(&Due { at: part.again_at, table: id, part: GroupId::SYSTEM });
         if !std::mem::replace(&mut change.finished, true) {
             // Nothing is written to the item any more.
-            self.whole.remove(id);
+            self.inline.remove(id);
             let mut key = KeyBuf::new();
             system_key(&self.catalog.name_of(&table.record), &mut key);
             let then = Some(Chosen::Deleted(id));

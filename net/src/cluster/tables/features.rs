@@ -29,7 +29,7 @@ const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// A derived table begins with its base table's number of partitions, up to this. It splits as it grows.
 const PARTITIONS_MAX: usize = 64;
 
-/// See the module's docs.
+/// The pending work on derived tables.
 #[derive(Debug, Default)]
 pub(crate) struct Deriving {
     /// Derived tables, and tables that have or had features.

@@ -3,26 +3,18 @@
 //! The groups' logs are authoritative, and a report from a later slot replaces the record. A member may be dropped
 //! only when the record is as new as the configuration that excludes it. So an initial member that was replaced is
 //! never created again.
-//!
-//! **Migration.** Once the cluster version allows it, partitions that are stored in their table's item get their
-//! own items: first all partitions, then the table's item without them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use forebay_core::ids::{GroupId, Slot, TableId};
+use forebay_core::ids::{GroupId, Slot};
 use forebay_core::item::{Item, ItemRef, ValueRef};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::MemberId;
 use forebay_core::random;
 use forebay_core::routing::{KeyRange, Separator};
-use forebay_core::table::{TableRecord, TableStatus};
+use forebay_core::table::TableStatus;
 use forebay_core::time::Nanos;
 
 use crate::cluster::{Chosen, SLICE, Seen, SystemState, mark_closed};
-
-/// The minimum interval between writes of a table item that contains all its partitions.
-const WHOLE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
 /// Attributes of a new member's description, which otherwise has only hashes: the partition's boundaries, if they
 /// lie within a partition key. Older releases ignore them.
@@ -47,36 +39,6 @@ pub(crate) fn exact_range(description: ItemRef<'_>, hashes: &KeyRange) -> Option
         first.unwrap_or_else(|| hashes.first().clone()),
         end.or_else(|| hashes.end().cloned()),
     )
-}
-
-/// Tables in the old format, whose items contain their partitions.
-#[derive(Debug, Default)]
-pub(crate) struct Whole {
-    tables: BTreeSet<TableId>,
-    /// The table that is being migrated, and how many of its partitions have items.
-    taken: Option<(TableId, usize)>,
-    /// Tables whose membership needs to be recorded.
-    dirty: BTreeSet<TableId>,
-    /// The memberships in writes that are not chosen yet.
-    writing: BTreeMap<TableId, Vec<(GroupId, Slot, u64)>>,
-    written_at: Nanos,
-}
-
-impl Whole {
-    pub(crate) fn insert(&mut self, table: TableId) {
-        self.tables.insert(table);
-    }
-
-    pub(crate) fn remove(&mut self, table: TableId) {
-        self.tables.remove(&table);
-        self.dirty.remove(&table);
-        self.writing.remove(&table);
-    }
-
-    /// When the next table may be written.
-    pub(crate) fn write_at(&self) -> Option<Nanos> {
-        (!self.dirty.is_empty()).then_some(self.written_at + WHOLE_NANOS)
-    }
 }
 
 impl SystemState {
@@ -110,71 +72,15 @@ impl SystemState {
         for _ in 0..SLICE {
             let Some(group) = self.dirty.pop_first() else { break };
             let Some((table, index)) = self.catalog.find(group) else { continue };
-            if table.is_whole && !self.context.writes_partitions() {
-                self.whole.dirty.insert(table.record.id);
+            if table.is_inline && !self.context.writes_partitions() {
+                self.inline.dirty.insert(table.record.id);
                 continue;
             }
             let record = table.partitions.get(index).clone();
             let then = Chosen::Members(group, record.members.slot, record.epoch);
             self.context.write_partition(&record, Some(then));
         }
-        if self.whole.write_at().is_some_and(|at| at <= now) {
-            self.write_whole(now);
-        }
-    }
-
-    fn write_whole(&mut self, now: Nanos) {
-        self.whole.written_at = now;
-        let writing = &self.whole.writing;
-        let next = self.whole.dirty.iter().find(|table| !writing.contains_key(*table)).copied();
-        let Some(id) = next else { return };
-        self.whole.dirty.remove(&id);
-        let Some(table) = self.catalog.get(id) else { return };
-        let all = table.partitions.some(0, table.partitions.len());
-        let slots = all.map(|record| (record.group, record.members.slot, record.epoch)).collect();
-        let record = table.record.clone();
-        self.whole.writing.insert(id, slots);
-        self.write_table(&record, Some(Chosen::MembersOf(id)));
-    }
-
-    pub(crate) fn whole_written(&mut self, table: TableId) {
-        for (group, slot, epoch) in self.whole.writing.remove(&table).unwrap_or_default() {
-            self.catalog.write(group, slot, epoch);
-        }
-    }
-
-    /// Whether tables are waiting for migration.
-    pub(crate) fn takes_over(&self) -> bool {
-        self.context.writes_partitions() && !self.whole.tables.is_empty()
-    }
-
-    /// Migrates one slice of partitions to their own items. After a table's last one, rewrites its item without
-    /// them.
-    pub(crate) fn take_over_some(&mut self) {
-        if !self.takes_over() {
-            return;
-        }
-        let taken = self.whole.taken.take().filter(|(id, _)| self.whole.tables.contains(id));
-        let Some((id, from)) = taken.or_else(|| Some((*self.whole.tables.first()?, 0))) else {
-            return;
-        };
-        let Some(table) = self.catalog.get(id) else { return self.whole.remove(id) };
-        let some: Vec<_> = table.partitions.some(from, SLICE).cloned().collect();
-        let upto = from + some.len();
-        let is_last = upto == table.partitions.len();
-        for record in some {
-            let then = Chosen::Members(record.group, record.members.slot, record.epoch);
-            self.context.write_partition(&record, Some(then));
-        }
-        if !is_last {
-            self.whole.taken = Some((id, upto));
-            return;
-        }
-        self.whole.remove(id);
-        let table = self.catalog.get_mut(id).expect("just found");
-        table.is_whole = false;
-        let record = TableRecord { status: table.logged, ..table.record.clone() };
-        self.write_table(&record, None);
+        self.write_inline(now);
     }
 
     /// The membership orders that are due, and whether more will follow soon.

@@ -102,9 +102,9 @@ impl SystemState {
 
     /// The table, if its item may be rewritten now.
     pub(crate) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
-        let takes_over = self.takes_over();
+        let is_migrating = self.is_migrating();
         let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;
-        let is_changing = table.settings.is_restoring() || (table.is_whole && takes_over);
+        let is_changing = table.settings.is_restoring() || (table.is_inline && is_migrating);
         if table.record.status != TableStatus::Active || is_changing {
             return Err(NotStored::Busy);
         }

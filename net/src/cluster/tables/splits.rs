@@ -43,7 +43,7 @@ impl SystemState {
             return if begins { Heard::Later } else { Heard::Gone };
         };
         // One whose item still holds its partitions is taken over first.
-        if table.record.status != TableStatus::Active || table.is_whole || epoch == 0 {
+        if table.record.status != TableStatus::Active || table.is_inline || epoch == 0 {
             return Heard::Later;
         }
         if is_new && planted::has(Bug::DropUnrecorded) {

@@ -20,7 +20,7 @@ const BURST: u64 = 64;
 /// reserved.
 const HOLD_NANOS_MAX: u64 = 40 * Nanos::PER_MILLI;
 
-/// See the module's docs.
+/// A shard's budget for throttling errors.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Pacing {
     /// Connections with queued throttling errors, and since when.

@@ -37,7 +37,7 @@ struct TableQueue {
     partitions: VecDeque<(GroupOrdinal, usize)>,
 }
 
-/// See the module's docs.
+/// The order in which a saturated shard serves its waiting requests.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct FairQueue {
     /// More than one table was used during the last second.

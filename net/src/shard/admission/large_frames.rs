@@ -36,7 +36,7 @@ pub(in crate::shard) const KEEPALIVE_NANOS: u64 = 150 * Nanos::PER_MILLI;
 /// A connection that sends nothing for this long loses its reservation to waiting connections.
 const IDLE_NANOS: u64 = 3 * Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// The memory that connections have reserved for large frames.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct FrameMemory {
     taken_bytes: usize,

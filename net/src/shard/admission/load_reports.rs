@@ -32,7 +32,7 @@ fn rank(consumed: &Consumed, lock_conflicts: u64) -> Reverse<(u64, u64)> {
 
 /// The lock conflicts of the last second, and the encoded key with the most.
 fn contention(groups: &Groups, group: GroupOrdinal) -> (u64, Option<&[u8]>) {
-    groups.led(group).map_or((0, None), |led| led.contention.in_last_second(groups.now))
+    groups.partition(group).map_or((0, None), |led| led.contention.in_last_second(groups.now))
 }
 
 /// The partition key, and the sort key if the table has one.
@@ -112,7 +112,7 @@ impl Metering {
         tables.sort_by_key(|load| std::cmp::Reverse(load.read_half_units + 6 * load.write_units));
         tables.truncate(HEAT_MAX);
         ShardLoad {
-            peers: longest_lags(groups.peer_loads()),
+            peers: longest_lags(peer_loads(groups)),
             phase: metrics.phase().name().to_owned(),
             leads: metrics.groups_led.get(),
             connections: metrics.connections_open.get(),
@@ -193,8 +193,11 @@ impl Metering {
     /// Publishes the last second's hottest partitions and the recent split decisions to the
     /// control lane.
     pub(super) fn publish_heat(&self, groups: &Groups) {
-        let contended =
-            groups.used_locks().map(|it| it.0).filter(|it| contention(groups, *it).0 > 0);
+        let contended = groups
+            .partitions
+            .used_locks(&groups.store)
+            .map(|it| it.0)
+            .filter(|it| contention(groups, *it).0 > 0);
         let requested = self.admission.requested().map(GroupOrdinal);
         let ids = BTreeSet::from_iter(
             requested.chain(contended).filter_map(|it| groups.tables.table_of(it)),
@@ -225,4 +228,28 @@ impl Metering {
         };
         groups.context.metrics.publish_heat(tables.into_iter().map(whole).collect());
     }
+}
+
+/// What the partitions that are led here have yet to send to other regions, one entry for each partition and peer.
+fn peer_loads(groups: &Groups) -> Vec<PeerLoad> {
+    let mut loads = Vec::new();
+    for (group, _) in
+        groups.partitions.iter(&groups.store).filter(|(group, _)| groups.leads(*group))
+    {
+        let Some((queue, table)) = groups.queue(group).zip(groups.tables.name_of(group)) else {
+            continue;
+        };
+        if queue.config().regions().is_none() {
+            continue;
+        }
+        let status = queue.status(groups.unix_micros());
+        loads.extend(status.peer_regions().map(|(region, lag, needs_copy)| PeerLoad {
+            table: table.to_owned(),
+            region: region.to_owned(),
+            lag_micros: lag.micros,
+            backlog_bytes: lag.bytes,
+            copies: needs_copy.into(),
+        }));
+    }
+    loads
 }

@@ -33,7 +33,7 @@ struct Note {
     note: SplitNote,
 }
 
-/// See the module's docs.
+/// The partitions whose load is being watched for a split.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct HotPartitions {
     /// The `split_by_load` setting.

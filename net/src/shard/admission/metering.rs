@@ -27,12 +27,12 @@ use super::sample::Sample;
 use super::throttle::ReasonKey;
 use super::warm_splits::WarmSplits;
 use crate::cluster::CapacityNotice;
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::Items;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 
 /// How often the shard recomputes its default shares from the partitions that it leads.
 const REFRESH_NANOS: u64 = Nanos::PER_SECOND / 4;
@@ -43,7 +43,7 @@ const REFRESH_TABLES: usize = 64;
 /// second.
 const GAC_SILENT_NANOS: u64 = 3 * Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// A shard's capacity limits and consumed units.
 #[derive(Debug)]
 pub(in crate::shard) struct Metering {
     pub(in crate::shard) admission: Admission,

@@ -68,7 +68,7 @@ impl SampleBatch {
     }
 }
 
-/// See the module's docs.
+/// The keys sampled in one second.
 #[derive(Debug)]
 pub(in crate::shard) struct Sample {
     ends_at: Nanos,

@@ -22,11 +22,11 @@ use forebay_storage::store::GroupOrdinal;
 
 use super::cost::{RequestCost, Target, continues_page};
 use super::metering::Metering;
+use crate::refusal::Refusal;
 use crate::replication::Replication;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::Items;
-use crate::shard::request::refusal::Refusal;
 
 /// The inputs of a throttling message: partition, epoch, cause, operation and limit.
 pub(in crate::shard) type ReasonKey = (GroupId, Option<u64>, u8, u8, u64);

@@ -15,7 +15,7 @@ const RETRY_NANOS: u64 = Nanos::PER_SECOND / 4;
 /// Splits that one turn proposes.
 const SPLITS_MAX: usize = 16;
 
-/// See the module's docs.
+/// The tables whose partitions must split for their warm throughput.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct WarmSplits {
     /// The equal partitions that each table needs, until none of its replicas here is too wide.

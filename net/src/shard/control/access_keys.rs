@@ -4,12 +4,12 @@ use forebay_core::message::ErrorCode;
 
 use super::Control;
 use super::admin::accepted;
+use crate::refusal::Refusal;
 use crate::replication::{AdminAnswer, KeyCommand, KeyList, SECRETS_DENIED};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 impl Control {

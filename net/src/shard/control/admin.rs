@@ -19,6 +19,7 @@ use forebay_storage::store::{GroupOrdinal, Refused};
 use super::Control;
 use super::nodes::NOT_SYSTEM_LEADER;
 use super::splits::NoMidpoint;
+use crate::refusal::Refusal;
 use crate::replication::{
     ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, CopyStatus, GroupDescription, Instance, Joined,
     MemberState, MemberStatus, NodeDescription, NodeSeen, NotDivided, TableCapacity, Topology,
@@ -28,7 +29,6 @@ use crate::shard::admission::metering::Metering;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 /// Groups in one page.

@@ -8,12 +8,12 @@ use forebay_core::time::Nanos;
 
 use super::system_group::named;
 use super::{Control, Relay, System};
+use crate::refusal::Refusal;
 use crate::replication::{AdminAnswer, ArchiveCommand, ArchiveState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// How long [`ArchiveCommand::AwaitDeletion`] waits.
@@ -80,7 +80,8 @@ impl Control {
                 {
                     let group = system.expect("this shard leads it");
                     // Uploads wait for it, and they free the backlogs.
-                    let propose = |it: &mut Groups| it.propose(group, key.as_bytes(), Some(&item));
+                    let propose =
+                        |it: &mut Groups| it.propose_row(group, key.as_bytes(), Some(&item));
                     let Some(mark) = groups.claiming(Claim::Release, propose)? else {
                         return Ok(Outcome::Wait(Wait::Space, None));
                     };

@@ -13,12 +13,12 @@ use super::Control;
 use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
 use crate::cluster::SystemState;
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::deliver::may_wait;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 /// A page ends at this size, or with this many tables, which bounds the work of one turn.

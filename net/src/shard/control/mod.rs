@@ -70,7 +70,7 @@ use system_group::System;
 /// An attribute of the description in an order to create partitions. Older binaries ignore it.
 const FIRST_INCARNATION: &str = "first_incarnation";
 
-/// See the module's docs.
+/// A shard's control-plane state: the system group if it leads that, its timers, and its pending messages.
 #[derive(Debug)]
 pub(super) struct Control {
     pub(super) system: System,

@@ -31,7 +31,7 @@ const TURNS: u32 = 10;
 /// The fewest group ordinals that one report covers.
 const PLACES_MIN: u32 = 64;
 
-/// See the module's docs.
+/// The state of a shard's load reports.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Loads {
     tell_at: Nanos,

@@ -175,9 +175,9 @@ impl Control {
         let stamped = self.system.leader().and_then(|lead| lead.audit.stamp(&key, &bytes));
         let bytes = stamped.unwrap_or(bytes);
         let group = self.system.group.ok_or(NOT_SYSTEM_LEADER)?;
-        match groups
-            .claiming(Claim::Release, |groups| groups.propose(group, key.as_bytes(), Some(&bytes)))
-        {
+        match groups.claiming(Claim::Release, |groups| {
+            groups.propose_row(group, key.as_bytes(), Some(&bytes))
+        }) {
             Ok(Some(mark)) => {
                 self.system
                     .leader_mut()

@@ -5,12 +5,12 @@ use forebay_core::message::{ArchivedReplicaAction, ErrorCode, ReplicaAction};
 
 use super::Control;
 use crate::cluster::SystemState;
+use crate::refusal::Refusal;
 use crate::replication::{AdminAnswer, RegionCommand, SECRETS_DENIED};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 impl Control {

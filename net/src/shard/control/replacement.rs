@@ -25,9 +25,9 @@ use forebay_storage::store::{GroupOrdinal, LostMember, Refused};
 
 use super::Control;
 use super::table_changes::Step;
+use crate::partition::Mark;
 use crate::replication::{MemberState, Promotion};
 use crate::shard::groups::Groups;
-use crate::shard::groups::Mark;
 use crate::shard::request::Requests;
 
 /// The interval for sending reports and orders.

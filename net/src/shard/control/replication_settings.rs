@@ -3,7 +3,7 @@
 use crate::replication::state_transfer::CopyBudget;
 use crate::replication::{CompareSettings, Instance, Replication, SnapshotSettings};
 
-/// See the module's docs.
+/// Settings that are kept until replication starts.
 #[derive(Debug)]
 pub(in crate::shard) struct ReplicationSettings {
     pub(in crate::shard) snapshots: SnapshotSettings,

@@ -23,12 +23,12 @@ use super::table_settings::{definition_of, partitions_for};
 use super::{Control, System};
 use crate::audit::{Record, Verdict};
 use crate::cluster::{NewTable, NotStored, RESTORES_MAX};
+use crate::refusal::Refusal;
 use crate::replication::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 const POLL_NANOS: u64 = Nanos::PER_SECOND;
@@ -50,7 +50,7 @@ struct Pending {
     record: Option<Record>,
 }
 
-/// See the module's docs. Both queues are in order of arrival.
+/// Passes backup calls from routers to the archiver that serves them. Both queues are in order of arrival.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Relay {
     calls: VecDeque<Pending>,

@@ -11,12 +11,12 @@ use super::Control;
 use super::admin::accepted;
 use crate::audit::{Record, Verdict};
 use crate::machine::ConnId;
+use crate::refusal::Refusal;
 use crate::replication::AdminAnswer;
 use crate::rights::{Limit, Policy, REVOKED, RightsCommand};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Envelope, ShardMessage};
 

@@ -27,12 +27,12 @@ use forebay_storage::store::GroupOrdinal;
 use super::Control;
 use crate::cluster::Chosen;
 use crate::machine::Effects;
+use crate::refusal::Refusal;
 use crate::replication::{ROUTES_PAGE, RouteDescription, RoutesPage, peer_of};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use journal::Journal;
 
 /// Entries per response, and entries checked per turn: some tens of microseconds of work.
@@ -118,7 +118,7 @@ impl List {
     }
 }
 
-/// See the module's docs.
+/// The routes that a shard has published, and the MemDS servers that poll them.
 #[derive(Debug)]
 pub(in crate::shard) struct Routes {
     partitions: List,

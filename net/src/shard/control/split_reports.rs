@@ -38,7 +38,7 @@ const DESCRIBED_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// The most partitions reported at a time.
 const AT_ONCE: usize = 64;
 
-/// See the module's docs.
+/// The splits that the system group has not recorded yet.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct SplitReports {
     open: BTreeSet<GroupOrdinal>,

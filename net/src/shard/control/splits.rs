@@ -12,12 +12,10 @@
 use std::collections::BTreeMap;
 
 use forebay_core::changes::Queue;
-use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::ids::GroupId;
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
-use forebay_core::transaction::Inheritance;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused};
 use forebay_storage::tree::PageRef;
@@ -34,7 +32,7 @@ const PAGE_NANOS: u64 = 2 * Nanos::PER_MILLI;
 /// Partitions looked at in one turn.
 const LOOKED_AT_ONCE: u32 = 1_024;
 
-/// See the module's docs.
+/// Finds and splits the partitions that exceed the size limit.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct SizeSplits {
     /// A larger partition is split. `None` disables size-based splits.
@@ -69,37 +67,27 @@ impl Groups {
         }
         let group = self.store.groups.ordinal(group).ok_or(NotDivided::NotHere)?;
         let (_, founded, epoch) = self.tables.partition_of(group).ok_or(NotDivided::NotHere)?;
-        let inherits = self
-            .store
-            .groups
-            .lineage(group)
-            .is_some_and(|it| it.inherited_transactions().is_some());
+        let inherits =
+            self.replica(group).lineage().is_some_and(|it| it.inherited_transactions().is_some());
         if self.leads(group)
-            && (self.has_feed(group) || inherits)
-            && !self.load_queue(group).unwrap_or(false)
+            && (self.needs_partition(group) || inherits)
+            && self.load_queue(group).is_err()
         {
             return Err(Refused::Overloaded.into());
         }
-        if self.is_heir(group) || self.awaits_config(group) || self.is_draining_home(group) {
+        let partition = self.partition(group);
+        if partition.is_some_and(|it| it.is_heir() || it.awaits_config())
+            || self.is_draining_home(group)
+        {
             return Err(Refused::Overloaded.into());
         }
         let queue = self.queue(group).map(Queue::inheritance);
-        let feed = self.led(group).and_then(|led| led.feed.inheritance());
-        let mut transactions = self.locks(group).and_then(|it| it.inheritance(self.unix_micros()));
-        // **Rule (rising timestamps).** A stopped feed passes nothing on, so a timestamp in the future goes with the
-        // transactions' clock.
-        let last_micros = self.led(group).map_or(0, |led| led.feed.time_micros());
-        if feed.is_none()
-            && last_micros > self.unix_micros() + SKEW_MICROS_MAX
-            && self.cluster().is_none_or(|it| it.version() >= ClusterVersion::TRANSACTIONS)
-        {
-            let passed =
-                transactions.get_or_insert(Inheritance { floor_micros: 0, split_micros: 0 });
-            passed.split_micros = passed.split_micros.max(last_micros);
-        }
+        let feed = partition.and_then(|it| it.changes.feed.inheritance());
+        let transactions =
+            partition.and_then(|it| it.clock_for_child(self.replica(group), self.unix_micros()));
         // **Rule (steps by key).** Locks are reserved rows, which would stay with the parent.
-        let has_locks = self.locks(group).is_some_and(|it| it.count() > 0)
-            && !planted::has(Bug::SplitWithLocks);
+        let has_locks =
+            partition.is_some_and(|it| it.locks.count() > 0) && !planted::has(Bug::SplitWithLocks);
         let replication = self.replication.as_deref_mut().ok_or(NotDivided::NotHere)?;
         let nodes = match replication.topology() {
             // **Rule (minimum version).**

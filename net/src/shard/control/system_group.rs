@@ -42,12 +42,12 @@ use crate::cluster::{
     Answer, Begin, CLOSED, DEAD_AFTER_NANOS, Malformed, NewTable, NotStored, Order, SystemState,
     Topology, audit_end, exact_range,
 };
+use crate::partition::Mark;
+use crate::refusal::{NO_CLUSTER, Refusal};
 use crate::shard::groups::Groups;
-use crate::shard::groups::Mark;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::{NO_CLUSTER, Refusal};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Unreadable};
 
@@ -58,7 +58,7 @@ const READ_AT_ONCE: usize = 32;
 /// The interval between attempts to read a corrupt page, which a peer may repair.
 const DAMAGED_NANOS: u64 = Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// A shard's member of the system group, and the state machine while that member leads.
 #[derive(Debug)]
 pub(in crate::shard) struct System {
     pub(in crate::shard) group: Option<GroupOrdinal>,
@@ -204,7 +204,7 @@ impl System {
             let item = write.item.as_deref();
             let stamped = self.leader().and_then(|lead| lead.audit.stamp(&write.key, item?));
             let begun = groups.claiming(claim, |groups| {
-                groups.propose(group, write.key.as_bytes(), stamped.as_deref().or(item))
+                groups.propose_row(group, write.key.as_bytes(), stamped.as_deref().or(item))
             });
             let Some(lead) = self.leader_mut() else { return };
             let refusal = match begun {

@@ -14,11 +14,11 @@ use super::Control;
 use super::regions::replica_change;
 use super::system_group::{named, new_table};
 use crate::cluster::{NotStored, SystemState};
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 impl Control {

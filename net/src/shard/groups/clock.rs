@@ -7,13 +7,15 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use super::Groups;
-use crate::cluster::node_of;
+use crate::cluster::{TopologyNode, node_of};
 use crate::metrics::Gauge;
+use crate::replication::Replication;
+use crate::shard::ShardContext;
 
 /// Timestamps wait for the first reading, so it is requested more often.
 const FIRST_PROBE_NANOS: u64 = 20 * Nanos::PER_MILLI;
 
-/// See the module's docs.
+/// A shard's wall clock, and the timers that check it.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Timekeeping {
     /// None until the shell has supplied the system clock.
@@ -23,6 +25,56 @@ pub(in crate::shard) struct Timekeeping {
     probe_at: Nanos,
     /// When the timestamps of all logs are next compared with the clock.
     walk_at: Nanos,
+}
+
+/// The nodes that may have a vote, including removed ones.
+fn voters(cluster: Option<&Replication>) -> &[TopologyNode] {
+    let topology = cluster.and_then(Replication::topology);
+    topology.filter(|it| it.version >= ClusterVersion::COMPLETENESS).map_or(&[], |it| &it.nodes)
+}
+
+impl Timekeeping {
+    /// Whether the time is unconfirmed, or has jumped and may jump back.
+    pub(in crate::shard) fn is_doubtful(&self) -> bool {
+        let is_doubtful = |it: &WallClock| it.steady_zero_millis() == 0 || it.jump_millis() != 0;
+        self.last_run.is_some() || self.wall.as_ref().is_some_and(is_doubtful)
+    }
+
+    /// **Rule (checked clock).** Whether timestamps and expiry have to wait for a first reading.
+    pub(super) fn awaits_reading(&self, cluster: Option<&Replication>, now: Nanos) -> bool {
+        self.wall.as_ref().is_some_and(|it| !it.has_compared(now))
+            && !voters(cluster).is_empty()
+            && cluster.is_some_and(|it| it.linked_elsewhere().next().is_some())
+    }
+
+    pub(in crate::shard) fn recall(&mut self, last: LastRun, boot: String) {
+        self.last_run = Some((last, boot));
+    }
+
+    /// Sends the probes that are due. It needs no timer, because heartbeats are more frequent.
+    #[inline]
+    pub(in crate::shard) fn probe(&mut self, cluster: &mut Replication, now: Nanos) {
+        let Some(wall) = self.wall.as_ref().filter(|_| now >= self.probe_at) else {
+            return;
+        };
+        let is_first = !wall.has_compared(now);
+        self.probe_at = now + if is_first { FIRST_PROBE_NANOS } else { PROBE_NANOS };
+        if !voters(Some(cluster)).is_empty() {
+            cluster.probe_clocks(is_first, now);
+        }
+    }
+
+    fn update(&mut self, context: &mut ShardContext, cluster: Option<&Replication>, now: Nanos) {
+        let nodes = voters(cluster).iter().filter(|it| !it.is_gone()).count().max(1);
+        let knows_nodes =
+            context.cluster.is_none() || cluster.is_some_and(|it| it.topology().is_some());
+        let Some(wall) = &mut self.wall else { return };
+        if let Some((last, boot)) = self.last_run.take_if(|_| knows_nodes) {
+            wall.recall(&last, &boot, now);
+        }
+        wall.update(nodes, now);
+        context.unix_millis_at_zero = wall.stamp_zero_millis();
+    }
 }
 
 impl Groups {
@@ -37,78 +89,26 @@ impl Groups {
         self.unix_micros().saturating_sub(jump_millis.unsigned_abs() * 1_000)
     }
 
-    /// Whether the time is unconfirmed, or has jumped and may jump back.
-    pub(in crate::shard) fn doubts_clock(&self) -> bool {
-        let is_doubtful = |it: &WallClock| it.steady_zero_millis() == 0 || it.jump_millis() != 0;
-        self.clock.last_run.is_some() || self.clock.wall.as_ref().is_some_and(is_doubtful)
-    }
-
-    /// The nodes that may have a vote, including removed ones.
-    fn clock_places(&self) -> std::ops::Range<usize> {
-        let cluster = self.cluster().filter(|it| it.version() >= ClusterVersion::COMPLETENESS);
-        0..cluster.and_then(|it| it.topology()).map_or(0, |it| it.nodes.len())
-    }
-
-    /// **Rule (checked clock).** Whether timestamps and expiry have to wait for a first reading.
-    pub(super) fn awaits_clock(&self) -> bool {
-        self.clock.wall.as_ref().is_some_and(|it| !it.has_compared(self.now))
-            && !self.clock_places().is_empty()
-            && self.cluster().is_some_and(|it| it.linked_elsewhere().next().is_some())
-    }
-
-    pub(in crate::shard) fn recall_clock(&mut self, last: LastRun, boot: String) {
-        self.clock.last_run = Some((last, boot));
-    }
-
     pub(in crate::shard) fn set_system_clock(&mut self, zero_millis: u64) {
         self.clock.wall.get_or_insert_with(|| WallClock::new(zero_millis)).set_system(zero_millis);
-        self.update_clock();
+        self.clock.update(&mut self.context, self.replication.as_deref(), self.now);
         self.report_clock();
-    }
-
-    /// Sends the probes that are due. It needs no timer, because heartbeats are more frequent.
-    #[inline]
-    pub(in crate::shard) fn probe_clocks(&mut self) {
-        let now = self.now;
-        let Some(wall) = self.clock.wall.as_ref().filter(|_| now >= self.clock.probe_at) else {
-            return;
-        };
-        let is_first = !wall.has_compared(now);
-        self.clock.probe_at = now + if is_first { FIRST_PROBE_NANOS } else { PROBE_NANOS };
-        if !self.clock_places().is_empty()
-            && let Some(cluster) = self.cluster_mut()
-        {
-            cluster.probe_clocks(is_first, now);
-        }
     }
 
     pub(in crate::shard) fn clock_step(&mut self, from: Peer, step: ClockStep) {
         // Until this shard counts the other nodes' votes, its time must not pass for a confirmed one.
-        if self.clock_places().is_empty() {
+        if voters(self.cluster()).is_empty() {
             return;
         }
-        self.update_clock();
+        self.clock.update(&mut self.context, self.replication.as_deref(), self.now);
         let Some(wall) = &mut self.clock.wall else { return };
         match wall.receive(node_of(from), step, self.now).zip(self.cluster_mut()) {
-            Some((response, cluster)) => cluster.mesh.send_clock(from, response),
+            Some((response, cluster)) => cluster.send_clock(from, response),
             None => {
-                self.update_clock();
-                self.cluster_mut().into_iter().for_each(|it| it.mesh.share_clock(from, step));
+                self.clock.update(&mut self.context, self.replication.as_deref(), self.now);
+                self.cluster_mut().into_iter().for_each(|it| it.share_clock(from, step));
             }
         }
-    }
-
-    fn update_clock(&mut self) {
-        let listed = self.cluster().and_then(|it| it.topology()).map_or(&[][..], |it| &it.nodes);
-        let nodes = listed[self.clock_places()].iter().filter(|it| !it.is_gone()).count().max(1);
-        let knows_nodes = self.context.cluster.is_none()
-            || self.cluster().is_some_and(|it| it.topology().is_some());
-        let Some(wall) = &mut self.clock.wall else { return };
-        if let Some((last, boot)) = self.clock.last_run.take_if(|_| knows_nodes) {
-            wall.recall(&last, &boot, self.now);
-        }
-        wall.update(nodes, self.now);
-        self.context.unix_millis_at_zero = wall.stamp_zero_millis();
     }
 
     fn report_clock(&mut self) {
@@ -143,11 +143,10 @@ impl Groups {
             return;
         }
         self.clock.walk_at = self.now + self.walk_pause_nanos();
-        let newest = |group: &_| {
-            let queue_micros = self.queue(*group).map_or(0, |queue| queue.next_time(0));
-            Some(self.led(*group)?.feed.time_micros().max(queue_micros))
-        };
-        let newest_micros = self.feeds.led.keys().filter_map(newest).max().unwrap_or(0);
+        let logs = self.partitions.iter(&self.store).map(|(_, it)| &it.changes);
+        let times =
+            logs.map(|it| it.feed.time_micros().max(it.queue().map_or(0, |it| it.next_time(0))));
+        let newest_micros = times.max().unwrap_or(0);
         let ahead_micros = newest_micros.saturating_sub(self.unix_micros());
         let ahead_millis = if ahead_micros > SKEW_MICROS_MAX { ahead_micros / 1_000 } else { 0 };
         if let Some(seconds) = begins(&metrics.timestamps_ahead_nanoseconds, ahead_millis as i64) {

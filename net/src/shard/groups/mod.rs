@@ -10,31 +10,22 @@
 //! ```
 //!
 //! [`tables`] maps keys to groups, and [`siblings`] to other shards of the node.
-//! [`feeds`] and [`queues`] add records to writes, and [`trims`] deletes them.
-//! [`locks`] keeps writes off the keys of transactions, and
-//! [`retired`] off deleted tables; [`space`] handles full disks, and [`divergence`] logs replicas that disagree.
-//! [`watch`] notifies the services of changed queues.
+//! [`partitions`] passes writes to the [partitions](crate::partition) that are led here, and [`watch`] notifies the
+//! services of their changes. [`locks`] has what waits for transactions, and [`retired`] closes deleted tables.
+//! [`clock`] keeps the time of day, and [`divergence`] logs replicas that disagree.
 
 mod clock;
-mod contention;
 mod divergence;
-pub(super) mod feeds;
-pub(super) mod holds;
 pub(super) mod locks;
-mod news;
-pub(super) mod queues;
+mod partitions;
 mod retired;
 pub(super) mod siblings;
-mod space;
-pub(super) mod sweepers;
 pub(super) mod tables;
-mod trims;
 pub(super) mod watch;
 
 use std::cell::Cell;
 
-use forebay_core::entry::Write;
-use forebay_core::ids::{GroupId, Slot};
+use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{ErrorCode, Lag};
 use forebay_core::paxos::{Az, Configuration, MemberId};
@@ -44,52 +35,21 @@ use forebay_storage::store::{GroupOrdinal, Refused, Ticket};
 
 use crate::frame::PROTOCOL_VERSION;
 use crate::machine::ConnId;
-use crate::replication::{
-    MemberState, NotProposed, Proposal, Replication, ReplicationIdentity, peer_of,
-};
+use crate::partition::{Agenda, Mark, Term};
+use crate::refusal::{QUORUM_LOST, Refusal};
+use crate::replication::{MemberState, Replication, ReplicationIdentity, peer_of};
 use crate::shard::ShardContext;
 use crate::shard::items::read::Consistency;
-use crate::shard::request::refusal::{QUORUM_LOST, RETRY_NANOS, Refusal};
-use feeds::{Cause, Feeds};
 use forebay_core::message::{DescribeNodeReply, ShardAddress};
 use forebay_storage::store::Store;
 use locks::LockWaits;
-use queues::Queues;
 use tables::Tables;
 
 /// How long requests wait for a split's child to elect its first leader. The member on the parent
 /// leader's shard usually wins within milliseconds.
 const FIRST_ELECTION_NANOS_MAX: u64 = 500 * Nanos::PER_MILLI;
 
-/// A position in the WAL or in a group's log that a response waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Mark {
-    /// The WAL is durable up to this ticket. Used when a group is created or dropped.
-    Ticket(Ticket),
-    /// The group has applied this slot, and this member has been its leader throughout. Under
-    /// another leader, the same slot could hold a different entry.
-    Slot(GroupOrdinal, Slot, Term),
-}
-
-/// A local counter that identifies one uninterrupted period of leadership by this member.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Term(u32);
-
-impl Mark {
-    /// Whether reaching `later` implies reaching this mark.
-    #[inline]
-    pub(super) fn is_within(self, later: Mark) -> bool {
-        match (self, later) {
-            (Mark::Ticket(own), Mark::Ticket(later)) => own <= later,
-            (Mark::Slot(group, own, term), Mark::Slot(other, later, its)) => {
-                (group, term) == (other, its) && own <= later
-            }
-            _ => false,
-        }
-    }
-}
-
-/// See the module's docs.
+/// A shard's store, its Paxos members, and the partitions that they lead.
 #[derive(Debug)]
 pub(super) struct Groups {
     pub(super) context: ShardContext,
@@ -97,14 +57,11 @@ pub(super) struct Groups {
     /// The Paxos members. In a cluster, this is `None` until the shard knows the topology.
     pub(super) replication: Option<Box<Replication>>,
     pub(super) tables: Tables,
-    pub(super) feeds: Feeds,
-    pub(super) queues: Queues,
+    pub(super) partitions: partitions::Partitions,
+    pub(super) agenda: Agenda,
     pub(super) watch: watch::Watch,
-    pub(super) sweepers: sweepers::Sweepers,
     pub(super) lock_waits: LockWaits,
-    pub(super) holds: holds::Holds,
-    pub(super) feed_news: news::FeedNews,
-    clock: clock::Timekeeping,
+    pub(super) clock: clock::Timekeeping,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
     /// Children of splits that this shard led, each with the deadline for its first election.
@@ -126,19 +83,16 @@ impl Groups {
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });
-        let (tables, feeds, queues, lock_waits, terms, new_children) = Default::default();
+        let (tables, partitions, agenda, lock_waits, terms, new_children) = Default::default();
         Groups {
             watch: watch::Watch::new(context.random_seed ^ now.0),
             context,
             store,
             replication,
             tables,
-            feeds,
-            queues,
-            sweepers: sweepers::Sweepers::default(),
+            partitions,
+            agenda,
             lock_waits,
-            holds: holds::Holds::default(),
-            feed_news: news::FeedNews::default(),
             clock: clock::Timekeeping::default(),
             terms,
             new_children,
@@ -194,84 +148,6 @@ impl Groups {
         }
     }
 
-    /// Proposes a put, or a delete if `item` is `None`. Returns `None` if the write has to stall:
-    /// the store has no space right now, or the group is changing its members or leader. Stalling
-    /// hides replica replacement from clients, and reduces a leader transfer to a delay of
-    /// milliseconds.
-    #[inline(always)]
-    pub(super) fn propose(
-        &mut self,
-        group: GroupOrdinal,
-        key: &[u8],
-        item: Option<&[u8]>,
-    ) -> Result<Option<Mark>, Refusal> {
-        let write = Write { key, item };
-        let proposed = match self.has_feed(group) {
-            true => self.propose_with_feed(group, write, Cause::Client),
-            false => self.propose_entry(group, Proposal::Write(write)),
-        };
-        proposed.map_err(|refusal| {
-            self.make_space(group, item.is_none(), &refusal);
-            self.explain_full_disk(group, item.is_none(), refusal)
-        })
-    }
-
-    /// Like [`Groups::propose`], for a reserved row, which gets no record.
-    pub(in crate::shard) fn propose_row(
-        &mut self,
-        group: GroupOrdinal,
-        key: &[u8],
-        item: Option<&[u8]>,
-    ) -> Result<Option<Mark>, Refusal> {
-        let proposed = self.propose_entry(group, Proposal::Write(Write { key, item }));
-        proposed.inspect_err(|refusal| self.shed_backlogs(refusal))
-    }
-
-    #[inline(always)]
-    fn propose_entry(
-        &mut self,
-        group: GroupOrdinal,
-        proposal: Proposal<'_>,
-    ) -> Result<Option<Mark>, Refusal> {
-        let Some(replication) = self.replication.as_deref_mut() else {
-            return Err(self.not_leader(group));
-        };
-        let is_fenced = |replication: &Replication| {
-            replication.fence(group).is_some_and(|cut| proposal.has_key(|key| cut <= key))
-        };
-        if replication.holds_writes() && replication.leads(group) && !self.queues.is_trimming {
-            return if is_fenced(replication) { Err(Refusal::at_fence(group)) } else { Ok(None) };
-        }
-        if !self.holds.is_empty() && proposal.has_key(|key| self.holds.has(key)) {
-            return Ok(None);
-        }
-        if replication.followers_reject(&self.store, group, proposal, self.now) {
-            return Err(space::followers_full());
-        }
-        match replication.propose(&mut self.store, group, proposal) {
-            Ok(slot) => Ok(Some(Mark::Slot(group, slot, self.term(group)))),
-            Err(NotProposed::Changing) if is_fenced(replication) => Err(Refusal::at_fence(group)),
-            Err(NotProposed::Refused(Refused::Overloaded) | NotProposed::Changing) => Ok(None),
-            Err(NotProposed::Refused(Refused::Failed)) => Err(self.not_started()),
-            Err(NotProposed::Refused(Refused::DiskFull { .. }))
-                if replication.yields_when_full(&mut self.store, group, proposal, self.now) =>
-            {
-                Ok(None)
-            }
-            Err(NotProposed::Refused(refused)) => Err(refused.into()),
-            Err(NotProposed::NotLeading) if self.expects_leader(group) => {
-                Err(Refusal::at_fence(group))
-            }
-            Err(NotProposed::NotLeading) if self.takes_over(group) => Ok(None),
-            Err(NotProposed::NotLeading) => Err(self.not_leader(group)),
-            Err(NotProposed::NotNow) => Err(Refusal::constant(
-                ErrorCode::Overloaded,
-                "too many writes are waiting for the group's other replicas",
-            )
-            .retry_after(RETRY_NANOS)),
-        }
-    }
-
     /// The current term, or the next one if this member is not the leader.
     #[inline]
     pub(super) fn term(&self, group: GroupOrdinal) -> Term {
@@ -280,9 +156,9 @@ impl Groups {
 
     /// Ends the current term, so that its marks are never reached.
     pub(super) fn end_term(&mut self, group: GroupOrdinal) {
-        self.forget_feed(group);
-        self.report_status(group);
-        self.feed_news.note_loss(self.now);
+        self.partitions.remove(group, &mut self.agenda);
+        self.agenda.report_status(group);
+        self.agenda.feed_news.note_loss(self.now);
         let index = group.0 as usize;
         if self.terms.len() <= index {
             self.terms.resize(index + 1, Term::default());
@@ -292,7 +168,7 @@ impl Groups {
 
     /// The error that a failed shard returns for a request that it has not started.
     pub(super) fn not_started(&self) -> Refusal {
-        if self.is_clustered() { Refusal::failed_elsewhere() } else { Refusal::failed() }
+        Refusal::not_started(self.is_clustered())
     }
 
     /// Whether stalled writes can resume.
@@ -356,7 +232,7 @@ impl Groups {
     #[inline(always)]
     pub(super) fn readable_key(&mut self, group: GroupOrdinal, key: &[u8]) -> Result<(), Refusal> {
         self.readable(group)?;
-        if self.is_fenced(group, key) { Err(Refusal::at_fence(group)) } else { Ok(()) }
+        if self.replica(group).is_fenced(key) { Err(Refusal::at_fence(group)) } else { Ok(()) }
     }
 
     /// Whether a read needs the leader. On a standalone node, every read does.
@@ -373,7 +249,7 @@ impl Groups {
         consistency: Consistency,
     ) -> Result<Lag, Refusal> {
         let lag = self.readable_as(group, consistency)?;
-        match self.is_strong(consistency) && self.is_fenced(group, key) {
+        match self.is_strong(consistency) && self.replica(group).is_fenced(key) {
             true => Err(Refusal::at_fence(group)),
             false => Ok(lag),
         }
@@ -426,13 +302,10 @@ impl Groups {
         });
         let has_lost_quorum =
             |replication: &Replication| replication.has_lost_quorum(group, self.now);
-        let words = match leader.is_none() && replication.is_some_and(has_lost_quorum) {
-            true => QUORUM_LOST,
-            false => "this member does not lead the group",
-        };
-        let mut refusal = Refusal::constant(ErrorCode::NotLeader, words);
-        refusal.leader = leader;
-        if leader.is_none() { refusal.retry_after(RETRY_NANOS) } else { refusal }
+        match leader.is_none() && replication.is_some_and(has_lost_quorum) {
+            true => Refusal { message: QUORUM_LOST.into(), ..Refusal::not_leader(None) },
+            false => Refusal::not_leader(leader),
+        }
     }
 
     /// Whether a connection is a peer link, not a client's.
@@ -516,18 +389,6 @@ impl Groups {
             leader.is_some_and(|leader| leader != replication.me().peer)
         };
         self.new_children.iter().any(is_awaited) && !replication.leads(group) && !leads_elsewhere()
-    }
-
-    /// Whether `key` is in the upper half of a split that the leader on this shard has proposed.
-    #[inline]
-    pub(super) fn is_fenced(&self, group: GroupOrdinal, key: &[u8]) -> bool {
-        let fence = self.replication.as_deref().and_then(|replication| replication.fence(group));
-        fence.is_some_and(|cut| cut <= key)
-    }
-
-    /// Whether the leader on this shard has proposed a split that is not applied yet.
-    pub(super) fn is_splitting(&self, group: GroupOrdinal) -> bool {
-        self.replication.as_deref().is_some_and(|replication| replication.is_dividing(group))
     }
 
     /// Stops waiting for first elections that are overdue. Returns the next deadline.

@@ -11,6 +11,7 @@ use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Read};
 
 use super::Groups;
+use crate::partition::Catalog;
 
 /// Rows that one order proposes or fetches. The order is repeated.
 const ROWS_AT_ONCE: usize = 64;
@@ -39,7 +40,7 @@ impl Groups {
     /// up for its backlog, so that never gives way to an absent replica.
     pub(in crate::shard) fn table_lacks_space(&self, table: TableId) -> bool {
         let mut held = self.tables.get(table.0).into_iter().flat_map(|table| table.partitions());
-        held.any(|(group, _)| self.lacks_space(group, u64::MAX))
+        held.any(|(group, _)| self.replica(group).lacks_space(u64::MAX))
     }
 
     /// Whether the group is of the table of homes, and takes no new decisions.
@@ -56,8 +57,7 @@ impl Groups {
         homes.retain(|&group| {
             self.readable(group).is_ok()
                 && matches!(self.retired_row(group), Read::Item(_))
-                && self.load_feed(group).unwrap_or(false)
-                && self.locks(group).is_some_and(|it| !it.has_attempts())
+                && self.load(group).is_ok_and(|(it, _)| !it.locks.has_attempts())
         });
         homes
     }
@@ -66,14 +66,9 @@ impl Groups {
         self.store.get(group, &retired_key(self.store.groups.id(group)))
     }
 
-    /// Whether the group has the row, or may have.
-    pub(super) fn may_be_retired(&self, group: GroupOrdinal) -> bool {
-        self.store.has_records(group) && !matches!(self.retired_row(group), Read::Absent)
-    }
-
     /// Reads the row for a new leader. False if its request has to run again: a page is missing, or the row is news.
     pub(super) fn load_retirement(&mut self, group: GroupOrdinal) -> bool {
-        if !self.may_be_retired(group) || planted::has(Bug::ForgetRetirement) {
+        if !self.replica(group).may_have_row(retired_key) || planted::has(Bug::ForgetRetirement) {
             return true;
         }
         match self.retired_row(group) {

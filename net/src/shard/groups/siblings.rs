@@ -18,12 +18,12 @@ use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::TableDescription;
 
 use super::tables::Position;
-use crate::shard::request::refusal::{RETRY_NANOS, Refusal};
+use crate::refusal::{RETRY_NANOS, Refusal};
 
 /// The most changes that a shard publishes in one turn.
 const CHANGES_MAX: usize = 256;
 
-/// See the module's docs. Clones share the directory.
+/// Which shard of a node holds each partition. Clones share the directory.
 #[derive(Clone, Debug, Default)]
 pub struct Siblings(Arc<RwLock<IdMap<TableId, Listing>>>);
 

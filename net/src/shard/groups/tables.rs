@@ -15,7 +15,8 @@ use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::siblings::{Change, Entry, Publisher, Siblings};
-use crate::shard::request::refusal::Refusal;
+use crate::partition::Catalog;
+use crate::refusal::Refusal;
 
 /// A partition of this shard.
 #[derive(Clone, Debug)]
@@ -159,7 +160,7 @@ impl Table {
     }
 }
 
-/// See the module's docs.
+/// The tables that have replicas on this shard, and their partitions.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Tables {
     by_id: IdMap<TableId, Table>,
@@ -261,12 +262,6 @@ impl Tables {
             self.withdraw(group);
         }
         true
-    }
-
-    pub(in crate::shard) fn is_retired(&self, group: GroupOrdinal) -> bool {
-        self.table_of(group)
-            .and_then(|id| self.by_id.get(&id))
-            .is_some_and(|table| table.is_retired)
     }
 
     /// Stops serving a table. Returns its groups.
@@ -403,6 +398,18 @@ impl Tables {
 
     pub(in crate::shard) fn partition_count(&self) -> usize {
         self.by_id.values().map(|table| table.partitions.len()).sum()
+    }
+}
+
+impl Catalog for Tables {
+    fn range_and_epoch(&self, group: GroupOrdinal) -> Option<(&KeyRange, u64)> {
+        self.locate(group).map(|(_, partition)| (&partition.range, partition.epoch))
+    }
+
+    fn is_retired(&self, group: GroupOrdinal) -> bool {
+        self.table_of(group)
+            .and_then(|id| self.by_id.get(&id))
+            .is_some_and(|table| table.is_retired)
     }
 }
 

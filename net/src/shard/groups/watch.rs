@@ -3,17 +3,19 @@
 //! | event | readers learn |
 //! |---|---|
 //! | a watched queue has a new record | that, at once |
-//! | a queue is [stirred](super::queues::Queues::stirred): it arrives, leaves or is configured | its status, at once |
+//! | a queue arrives, leaves or is configured | its status, at once |
 //! | any other entry is applied, or a consumer lags | its status, within a second |
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_core::changes::check::Order;
 use forebay_core::changes::{Config, Queue};
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Groups;
 use crate::journal::Journal;
+use crate::partition::{Catalog, Partition};
 
 /// How often the status of a busy queue is reported.
 const STATUS_NANOS: u64 = Nanos::PER_SECOND;
@@ -34,7 +36,7 @@ struct Tombstones {
     floor: u64,
 }
 
-/// See the module's docs.
+/// What the services that follow this shard's queues have yet to learn.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Watch {
     pub(in crate::shard) journal: Journal<News>,
@@ -45,6 +47,10 @@ pub(in crate::shard) struct Watch {
     report_at: Nanos,
     tombstones: BTreeMap<GroupOrdinal, Tombstones>,
     serial: u64,
+    /// The orders of verifications, by group id and target, each with the time at which it lapses.
+    pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
+    /// When the requests that wait for the queues run again in any case.
+    pub(in crate::shard) look_at: Nanos,
 }
 
 impl Watch {
@@ -87,38 +93,33 @@ impl Watch {
 }
 
 impl Groups {
-    /// Notifies the followers that an entry of the group was applied.
+    /// Notifies the services that an entry of the group was applied.
     #[inline]
-    pub(in crate::shard) fn notify_followers(&mut self, group: GroupOrdinal) {
+    pub(in crate::shard) fn notify_services(&mut self, group: GroupOrdinal) {
         if self.watch.listed.is_empty() {
             return;
         }
-        let Some((queue, is_watched)) = self.queue_mut(group) else { return };
-        let has_records = *is_watched && queue.behind().next().is_some();
+        let Some(queue) = self.queue(group) else { return };
         let is_global = !queue.state().cursors.is_empty();
-        *is_watched &= !has_records;
+        let has_records =
+            queue.behind().next().is_some() && std::mem::take(&mut self.loaded(group).0.is_watched);
         self.watch.touched.insert(group);
         if has_records {
-            self.queues.has_news = true;
+            self.agenda.has_news = true;
             // Only a status shows which regions lack the records.
             match self.watch.listed.get(&group).filter(|_| !is_global) {
                 Some(id) => self.watch.journal.note(News::Records(*id)),
-                None => self.report_status(group),
+                None => self.agenda.report_status(group),
             }
         }
-    }
-
-    /// Makes the followers get the group's status, or learn that it has left.
-    pub(in crate::shard) fn report_status(&mut self, group: GroupOrdinal) {
-        self.queues.stirred.insert(group);
-        self.queues.has_news = true;
     }
 
     /// Whether the group's queue is loaded here, or waits for its parent's configuration.
     pub(in crate::shard) fn is_followed(&self, group: GroupOrdinal) -> bool {
         self.tables.table_of(group).is_some()
             && !self.tables.is_retired(group)
-            && (self.queue(group).is_some() || self.is_heir(group))
+            && (self.queue(group).is_some()
+                || self.partition(group).is_some_and(Partition::is_heir))
     }
 
     /// Brings the journal up to date, before it is read.
@@ -129,13 +130,13 @@ impl Groups {
             changed.append(&mut self.watch.touched);
             changed.extend(self.full_streams());
         }
-        changed.append(&mut self.queues.stirred);
+        changed.append(&mut self.agenda.unreported);
         for group in changed {
             let is_led = self.tables.table_of(group).is_some() && self.leads(group);
             // A load fails on a full disk, for example. It also makes a running queue follow the cluster version.
             let is_unloaded = is_led
-                && (self.queue(group).is_some() || self.may_have_queue(group))
-                && !self.load_queue(group).unwrap_or(false);
+                && (self.queue(group).is_some() || self.replica(group).may_have_queue())
+                && self.load_queue(group).is_err();
             let id = self.is_followed(group).then(|| self.store.groups.id(group).0);
             if is_unloaded || id.is_some() && self.queue(group).is_none_or(is_unfinished) {
                 self.watch.touched.insert(group);

@@ -10,8 +10,8 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::GroupOrdinal;
 
 use super::feed::{NotLogged, STALLED, require_version};
+use crate::refusal::Refusal;
 use crate::shard::groups::Groups;
-use crate::shard::request::refusal::Refusal;
 
 /// An order lapses unless the coordinator repeats it within this time.
 const ORDER_NANOS: u64 = 60 * Nanos::PER_SECOND;
@@ -22,7 +22,7 @@ const REQUEST_BYTES_MAX: usize = 48 << 10;
 pub(super) fn orders(groups: &Groups, group: GroupOrdinal) -> Option<Vec<Order>> {
     require_version(groups, ClusterVersion::CHANGE_LOG, "a verification").ok()?;
     let id = groups.store.groups.id(group).0;
-    let held = groups.queues.checks.range((id, 0)..=(id, u64::MAX)).map(|(_, held)| held);
+    let held = groups.watch.checks.range((id, 0)..=(id, u64::MAX)).map(|(_, held)| held);
     Some(held.filter(|(_, until)| groups.now < *until).map(|(order, _)| order.clone()).collect())
 }
 
@@ -42,7 +42,7 @@ pub(super) fn forget_removed(groups: &mut Groups, group: GroupOrdinal, former: V
     }
     let (id, current) = (groups.store.groups.id(group), targets(groups, group));
     for target in former.into_iter().filter(|it| !current.contains(it)) {
-        groups.queues.checks.remove(&(id.0, target));
+        groups.watch.checks.remove(&(id.0, target));
         // A row that stays is harmless, because no other table gets this id.
         let _ = groups
             .claiming(Claim::Release, |it| it.propose_row(group, &check_key(id, target), None));
@@ -63,17 +63,17 @@ pub(super) fn serve(
     | CheckRequest::Store(Findings { pass, .. })) = request;
     let (id, now) = (groups.store.groups.id(group), groups.now);
     let (key, row) = ((id.0, pass.target), check_key(id, pass.target));
-    let range = groups.unfenced_range(group).ok_or_else(Refusal::not_here)?;
+    let range = groups.replica(group).unfenced_range().ok_or_else(Refusal::not_here)?;
     let end = range.end().map(|end| end.as_bytes().to_vec());
     let is_current = |it: &Findings| it.pass == pass && it.end == end;
-    let mut stored = groups.stored_json::<Findings>(group, &row)?.filter(is_current);
+    let mut stored = groups.replica(group).json_row::<Findings>(|_| row)?.filter(is_current);
     let is_complete = |it: &Option<Findings>| it.as_ref().is_some_and(|it| it.next.is_none());
-    groups.queues.checks.retain(|_, (_, until)| now < *until);
-    let is_ordered = groups.queues.checks.get(&key).is_some_and(|(it, _)| it.pass == pass);
+    groups.watch.checks.retain(|_, (_, until)| now < *until);
+    let is_ordered = groups.watch.checks.get(&key).is_some_and(|(it, _)| it.pass == pass);
     match request {
         CheckRequest::Order(order) if !is_complete(&stored) => {
-            groups.queues.checks.insert(key, (order, now + ORDER_NANOS));
-            groups.report_status(group);
+            groups.watch.checks.insert(key, (order, now + ORDER_NANOS));
+            groups.agenda.report_status(group);
         }
         CheckRequest::Store(findings) if is_ordered && is_current(&findings) => {
             // A rejection by a full disk would discard the backlogs of the archive and the regions.
@@ -87,7 +87,7 @@ pub(super) fn serve(
     }
     // If the entry is lost, the coordinator's next order finds the findings incomplete.
     if is_ordered && is_complete(&stored) {
-        groups.queues.checks.remove(&key);
+        groups.watch.checks.remove(&key);
     }
     reply.records.extend(stored.map(|it| to_json(&it).into_bytes()));
     Ok(())

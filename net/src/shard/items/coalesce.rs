@@ -19,12 +19,12 @@ use forebay_storage::store::{GroupOrdinal, Read, TOGETHER_MAX};
 use forebay_storage::tree::PageRef;
 
 use super::Items;
-use super::read::{Consistency, damaged};
+use super::read::Consistency;
+use crate::refusal::Refusal;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Payload, message};
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Shard};
 
@@ -152,7 +152,7 @@ impl Shard {
                     Ok(Outcome::Done)
                 }
                 End::Deferred => Ok(Outcome::Wait(Wait::Outbox(caller.conn), None)),
-                End::Damaged => Err(damaged()),
+                End::Damaged => Err(Refusal::damaged()),
             };
             self.apply_outcome(caller, Payload::Arrived(&coalesced.payloads[payload]), outcome);
         }

@@ -13,11 +13,12 @@ use forebay_storage::tree::PageRef;
 use super::feed::{NotLogged, unfit};
 use super::lists::{PAGE_BYTES, push_queue};
 use super::queue::{READ_BYTES_MAX, ROWS_MAX, describe};
+use crate::partition::{Partition, completed};
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::groups::watch::News;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 
 /// Bytes of one partition's records in a response on a full disk. A batch is stored twice until all of it is delivered,
 /// so the unfinished batches of a few partitions could hold the whole reserve.
@@ -62,7 +63,7 @@ pub(super) fn follow(
     reply: &mut ChangeReply,
 ) -> JournalPage {
     read_journal(groups, cursor, |groups, news, group, page| {
-        match (news, group.filter(|it| !groups.is_heir(*it))) {
+        match (news, group.filter(|it| !groups.partition(*it).is_some_and(Partition::is_heir))) {
             (News::Status(_), Some(group)) => {
                 return push_queue(groups, group, &mut reply.partitions);
             }
@@ -136,13 +137,13 @@ fn read_one(
         reply.partitions.push(describe(groups, group).ok_or_else(Refusal::not_here)?);
     }
     acknowledge(groups, group, wanted.consumer, wanted.delivered)?;
-    let (queue, is_watched) = groups.queue_mut(group).expect("it runs");
+    let (partition, log) = groups.loaded(group);
     // Acknowledging a record that only logs the cursors would cause another.
-    if queue.behind().all(|it| it != wanted.consumer) {
-        *is_watched = true;
+    if partition.queue().behind().all(|it| it != wanted.consumer) {
+        partition.is_watched = true;
         // The pump does not know yet that the upgrade has given each consumer its own cursor.
-        if wanted.consumer == Consumer::All && queue.behind().next().is_some() {
-            groups.report_status(group);
+        if wanted.consumer == Consumer::All && partition.queue().behind().next().is_some() {
+            log.agenda.report_status(group);
         }
         return Ok(RangeEnd::Exhausted);
     }
@@ -161,11 +162,12 @@ pub(super) fn acknowledge(
         groups.queue(group).is_some_and(|it| !it.is_settled() && it.config().base().is_some())
     };
     let was_waiting = awaits_start(groups);
-    groups.acknowledge(group, consumer, delivered)?;
+    let (partition, log) = &mut groups.loaded(group);
+    partition.acknowledge(log, consumer, delivered)?;
     groups.watch.touched.insert(group);
     // Backfills and copies can begin.
     if was_waiting && !awaits_start(groups) {
-        groups.report_status(group);
+        groups.agenda.report_status(group);
     }
     Ok(())
 }
@@ -179,7 +181,8 @@ pub(super) fn read(
 ) -> Result<RangeEnd, NotLogged> {
     let cursor = groups.queue(group).and_then(|queue| queue.cursor(consumer));
     let Some(cursor) = cursor else { return Ok(RangeEnd::Exhausted) };
-    let bytes_max = if groups.lacks_space(group, 0) { FULL_READ_BYTES_MAX } else { READ_BYTES_MAX };
+    let bytes_max =
+        if groups.replica(group).lacks_space(0) { FULL_READ_BYTES_MAX } else { READ_BYTES_MAX };
     let (mut count, mut bytes) = (0, 0);
     let end = groups.store.change_log(group).queued(cursor.position + 1, false, &mut |record| {
         records.push(record.bytes().to_vec());
@@ -195,8 +198,8 @@ pub(super) fn read(
         }
     }
     if count == 0 {
-        crate::shard::groups::feeds::read(end)?;
-        *groups.queue_mut(group).expect("it runs").1 = true;
+        completed(end)?;
+        groups.loaded(group).0.is_watched = true;
     }
     Ok(end)
 }

@@ -1,11 +1,8 @@
 //! Handlers for a pump's [requests about change feeds](FeedRequest).
 
-use std::ops::Bound;
-
 use forebay_core::changes::feed::{Base, Feed, FeedStatus, StopReason, push_record};
 use forebay_core::changes::rows;
 use forebay_core::clock::FUTURE_MICROS_MAX;
-use forebay_core::entry::Write;
 use forebay_core::ids::GroupId;
 use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::paxos::MemberRole;
@@ -15,21 +12,17 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
 
 use super::lists;
-use super::read::{Consistency, damaged};
+use super::read::Consistency;
+use crate::partition::{Blocked, Mark};
+use crate::refusal::Refusal;
 use crate::shard::Caller;
-use crate::shard::groups::feeds::Unread;
-use crate::shard::groups::{Groups, Mark};
+use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Bytes of records in one response, about. More would make the turn long for clients.
 const READ_BYTES_MAX: usize = 256 << 10;
-/// Bytes of items in one slice of a base.
-const COPY_BYTES_MAX: usize = 64 << 10;
-/// Records that one advance of the cursor logs, at most.
-const TRIM_RECORDS_MAX: usize = 16;
 /// How long a copy waits for its time. Pumps give up after 2 s.
 const COPY_WAIT_NANOS: u64 = Nanos::PER_SECOND / 4;
 
@@ -45,12 +38,15 @@ impl From<Refusal> for NotLogged {
     }
 }
 
-impl From<Unread> for NotLogged {
-    fn from(unread: Unread) -> NotLogged {
-        match unread {
-            Unread::Wait(page) => NotLogged::Later(Outcome::Fetch(page, None)),
-            Unread::Damaged => NotLogged::Refused(damaged()),
-        }
+impl From<Blocked> for NotLogged {
+    fn from(blocked: Blocked) -> NotLogged {
+        Outcome::after(blocked, None).map_or_else(NotLogged::Refused, NotLogged::Later)
+    }
+}
+
+impl From<RangeEnd> for NotLogged {
+    fn from(end: RangeEnd) -> NotLogged {
+        Blocked::from(end).into()
     }
 }
 
@@ -80,13 +76,13 @@ pub(in crate::shard) fn handle(
                 RangeEnd::Wait(page) if reply.records.is_empty() => {
                     return Ok(Outcome::Fetch(page, None));
                 }
-                RangeEnd::Damaged if reply.records.is_empty() => return Err(damaged()),
+                RangeEnd::Damaged if reply.records.is_empty() => return Err(Refusal::damaged()),
                 _ => {}
             }
         }
         FeedRequest::Command { group, incarnation, command } => {
             let group = partition(groups, group)?;
-            let mark = match log(groups, caller, group, incarnation, command) {
+            let mark = match run_command(groups, caller, group, incarnation, command) {
                 Ok(mark) => mark,
                 Err(NotLogged::Later(outcome)) => return Ok(outcome),
                 Err(NotLogged::Refused(refusal)) => return Err(refusal),
@@ -149,7 +145,7 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
         table_name: groups.tables.name_of(group)?.to_owned(),
         group: groups.store.groups.id(group).0,
         replicas: others.filter_map(|member| replication.topology()?.native(member.peer)).collect(),
-        feed: groups.led(group).and_then(|led| led.feed.status()),
+        feed: groups.partition(group).and_then(|led| led.changes.feed.status()),
     })
 }
 
@@ -185,7 +181,7 @@ pub(super) fn unfit(words: &'static str) -> NotLogged {
 }
 
 /// Proposes the command's record.
-fn log(
+fn run_command(
     groups: &mut Groups,
     caller: Caller,
     group: GroupOrdinal,
@@ -196,130 +192,58 @@ fn log(
         return Err(groups.not_leader(group).into());
     }
     require_version(groups, ClusterVersion::FEEDS, "archiving")?;
-    if !groups.load_feed(group)? {
-        return Err(STALLED);
-    }
-    let status = groups.led(group).and_then(|led| led.feed.status());
+    let may_wait = groups.now.since(caller.arrived_at) < COPY_WAIT_NANOS && !groups.stopping;
+    let (partition, log) = &mut groups.load(group)?;
+    let status = partition.changes.feed.status();
     let own = status.as_ref().filter(|status| status.state.incarnation == incarnation);
-    let mark = match (command, own) {
+    Ok(match (command, own) {
         (FeedCommand::Begin { budget_bytes }, None)
             if status.as_ref().is_none_or(FeedStatus::is_finished) =>
         {
             let begin = |feed: &Feed, range| {
                 feed.begin(range, incarnation, budget_bytes).expect("it is finished")
             };
-            groups.log_control(group, [], begin)?
+            partition.log_run(log, 0, [], begin)?
         }
         // A repetition of the request that began the run.
-        (FeedCommand::Begin { .. }, Some(own)) if own.state.is_running() => {
-            Some(groups.last_mark(group))
-        }
+        (FeedCommand::Begin { .. }, Some(own)) if own.state.is_running() => log.last_mark(),
         (FeedCommand::Begin { .. }, _) => return Err(unfit("the feed's last run is not finished")),
         (_, None) => return Err(unfit("the feed has another incarnation")),
-        (FeedCommand::Advance { position }, Some(_)) => advance(groups, group, position)?,
+        (FeedCommand::Advance { position }, Some(_)) => partition.advance_archive(log, position)?,
         (FeedCommand::Stop { discard }, Some(_)) => {
-            groups.log_control(group, [], |feed, range| {
-                feed.stop(range, StopReason::Requested, discard)
-            })?
+            partition.stop_run(log, StopReason::Requested, discard)?
         }
         (_, Some(own)) if !own.state.is_running() => return Err(unfit("the feed has stopped")),
         (FeedCommand::Tick, Some(_)) => {
-            let digest = groups.store.checkpoint_digest(group).map_err(Unread::Wait)?;
+            let digest = log.store.checkpoint_digest(group).map_err(Blocked::Page)?;
             // A proposed split narrows the record's range, but not the checkpoint.
-            let digest = digest.filter(|_| !groups.is_splitting(group));
-            groups.log_control(group, [], |feed, range| feed.tick(range, digest))?
+            let digest = digest.filter(|_| !log.replica().is_splitting());
+            partition.log_run(log, 0, [], |feed, range| feed.tick(range, digest))?
         }
         (FeedCommand::Raise { time_micros }, Some(_)) => {
-            if time_micros > groups.unix_micros() + FUTURE_MICROS_MAX {
+            if time_micros > log.unix_micros + FUTURE_MICROS_MAX {
                 return Err(Refusal::malformed().into());
             }
-            groups.log_control_at(group, time_micros, [], |feed, range| feed.tick(range, None))?
+            partition.log_run(log, time_micros, [], |feed, range| feed.tick(range, None))?
         }
         (FeedCommand::Copy, Some(own)) => match &own.state.base {
-            Base::Copying(_) if !groups.may_copy_base(group) => {
+            Base::Copying(_) if !partition.may_copy_base(log.now) => {
                 // The wait paces the pump, which asks again after a reply without progress.
-                if groups.now.since(caller.arrived_at) < COPY_WAIT_NANOS && !groups.stopping {
+                if may_wait {
                     return Err(NotLogged::Later(Outcome::Wait(Wait::Locks, None)));
                 }
-                Some(groups.last_mark(group))
+                log.last_mark()
             }
-            Base::Copying(after) => copy(groups, group, after)?,
-            Base::Complete => Some(groups.last_mark(group)),
-        },
-    };
-    mark.ok_or(STALLED)
-}
-
-/// Proposes the cursor's move, and as many trims as the store takes now.
-fn advance(
-    groups: &mut Groups,
-    group: GroupOrdinal,
-    cursor: u64,
-) -> Result<Option<Mark>, NotLogged> {
-    let mut last = None;
-    for _ in 0..TRIM_RECORDS_MAX {
-        match trim(groups, group, cursor) {
-            Ok(Some(mark)) => last = Some(mark),
-            Err(reason) if last.is_none() => return Err(reason),
-            Ok(None) | Err(_) => break,
-        }
-        if !groups.led(group).and_then(|led| led.feed.status()).is_some_and(|it| it.is_trim_due()) {
-            break;
-        }
-    }
-    groups.trim_delivered(group);
-    Ok(last.or(Some(groups.last_mark(group))))
-}
-
-/// None if the record would change nothing.
-fn trim(groups: &mut Groups, group: GroupOrdinal, cursor: u64) -> Result<Option<Mark>, NotLogged> {
-    let trimmed = groups.end_of_feed_trim(group, cursor)?;
-    let state = groups.led(group).and_then(|led| led.feed.status()).expect("a run has begun").state;
-    if trimmed.position == state.trimmed && cursor <= state.cursor {
-        return Ok(None);
-    }
-    let bytes = trimmed.offset_bytes.saturating_sub(state.trimmed_bytes);
-    let mark = groups.propose_trim(bytes, |groups| {
-        groups.log_control(group, [], |feed, range| feed.advance(range, cursor, trimmed))
-    })?;
-    mark.map(Some).ok_or(STALLED)
-}
-
-/// Proposes the next slice of the base.
-fn copy(groups: &mut Groups, group: GroupOrdinal, after: &[u8]) -> Result<Option<Mark>, NotLogged> {
-    if groups.is_splitting(group) {
-        return Err(Refusal::at_fence(group).into());
-    }
-    // Until then, writes without records may be in flight.
-    let begun =
-        Mark::Slot(group, groups.led(group).expect("it is loaded").begun_slot, groups.term(group));
-    if groups.is_ahead(begun) {
-        return Err(NotLogged::Later(Outcome::Wait(Wait::Chosen(begun), None)));
-    }
-    let bytes_max = COPY_BYTES_MAX.min(groups.store.entry_bytes_max() / 4);
-    let (mut items, mut bytes) = (Vec::new(), 0);
-    let end = groups.store.range(
-        group,
-        Bound::Excluded(after),
-        Bound::Unbounded,
-        false,
-        &mut |key, item| {
-            bytes += key.len() + item.len();
-            if bytes > bytes_max && !items.is_empty() {
-                return Visit::Stop;
+            Base::Copying(_) if log.replica().is_splitting() => {
+                return Err(Refusal::at_fence(group).into());
             }
-            items.push((key.to_vec(), item.to_vec()));
-            Visit::Continue
+            Base::Copying(after) => {
+                if let Some(begin) = partition.unapplied_begin(log) {
+                    return Err(NotLogged::Later(Outcome::Wait(Wait::Chosen(begin), None)));
+                }
+                partition.copy_base(log, after)?
+            }
+            Base::Complete => log.last_mark(),
         },
-    );
-    let base = match (end, items.last()) {
-        (RangeEnd::Exhausted, _) => Base::Complete,
-        (_, Some((last, _))) => Base::Copying(last.clone()),
-        (RangeEnd::Wait(page), None) => return Err(Unread::Wait(page).into()),
-        (_, None) => return Err(Unread::Damaged.into()),
-    };
-    // **Rule (base copy).** A write in flight precedes this record, and has a newer item than the applied one.
-    items.retain(|(key, _)| planted::has(Bug::CopyStale) || !groups.store.is_in_flight(group, key));
-    let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
-    Ok(groups.log_control(group, items, |feed, range| feed.copy(range, base))?)
+    })
 }

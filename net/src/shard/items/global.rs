@@ -1,8 +1,8 @@
 //! Handlers for [the requests of global tables](GlobalRequest).
 
 use forebay_core::changes::Body;
+use forebay_core::changes::Cause;
 use forebay_core::digest::Digest;
-use forebay_core::entry::Write;
 use forebay_core::global::{Content, Resync, Versioned};
 use forebay_core::message::{ChangeReply, GlobalRequest};
 use forebay_core::planted::{self, Bug};
@@ -10,14 +10,14 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
 use super::Items;
-use super::feed::{NotLogged, STALLED, unfit};
+use super::feed::{NotLogged, unfit};
 use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, store_rows, version};
 use super::sweep::slice;
+use crate::partition::{Blocked, ItemWrite, Partition, completed};
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
-use crate::shard::groups::feeds::{Cause, Unread, read};
-use crate::shard::request::refusal::Refusal;
 
 /// How long a batch waits for pages or space before it reports its first rows. Sending the rest again takes a round trip.
 const BATCH_WAIT_NANOS: u64 = 200 * Nanos::PER_MILLI;
@@ -40,8 +40,8 @@ impl Items {
                 ship(groups, group, peer, delivered, after, reply)
             }
             GlobalRequest::Copied { peer, copy, up_to } => {
-                groups.queue_mut(group).expect("it runs").0.note_copied(peer, copy, up_to);
-                groups.tidy_soon(group);
+                groups.loaded(group).0.queue().note_copied(peer, copy, up_to);
+                groups.visit(group, Partition::tidy_soon);
                 Ok(())
             }
             GlobalRequest::Replicate { peer, rows } => {
@@ -89,8 +89,8 @@ impl Items {
         }
         self.old.clear();
         let old = match groups.store.current(group, key, &mut self.old) {
-            Current::Wait(page) => return Err(Unread::Wait(page).into()),
-            Current::Damaged => return Err(Unread::Damaged.into()),
+            Current::Wait(page) => return Err(Blocked::Page(page).into()),
+            Current::Damaged => return Err(Blocked::damaged().into()),
             Current::Item { .. } => Some(Versioned::of(&self.old)),
             Current::Absent { .. } if is_below_floor => return Ok(()),
             Current::Absent { .. } => None,
@@ -105,10 +105,7 @@ impl Items {
         self.key.set_encoded(key);
         self.throttle_located(groups, caller, &RequestCost::put(Target { table, group }, item))?;
         // **Rule (committed writes).** A locked key rejects it, and the sender tries again.
-        groups
-            .propose_with_feed(group, Write { key, item: Some(value) }, Cause::Remote)
-            .inspect_err(|refusal| groups.make_space(group, item.is_empty(), refusal))?
-            .ok_or(STALLED)?;
+        groups.propose(group, ItemWrite::new(key, Some(value), Cause::Remote))?;
         self.metering.wrote(group, old_bytes, item.len());
         Ok(())
     }
@@ -124,10 +121,10 @@ fn ship(
 ) -> Result<(), NotLogged> {
     // **Rule (cursors).** After `forebay recover`, a position can belong to another record.
     if let Some(acknowledged @ (position, _)) = acknowledged
-        && let Some(place) = groups.place_at(group, position)?
+        && let Some(place) = groups.store.change_log(group).place_at(position)?
         && (place.position, place.time_micros) == acknowledged
     {
-        groups.queue_mut(group).expect("it runs").0.note_shipped(peer, place);
+        groups.loaded(group).0.queue().note_shipped(peer, place);
     }
     let cursor = groups.queue(group).and_then(|queue| queue.state().cursors.get(&peer));
     let Some(delivered) = cursor.and_then(|it| it.delivered) else { return Ok(()) };
@@ -147,9 +144,9 @@ fn ship(
         },
     );
     if records == 0 {
-        read(end)?;
-        *groups.queue_mut(group).expect("it runs").1 = true;
+        completed(end)?;
+        groups.loaded(group).0.is_watched = true;
     }
-    groups.trim_delivered(group);
+    groups.visit(group, Partition::trim_delivered);
     Ok(())
 }

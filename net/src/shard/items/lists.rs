@@ -8,8 +8,9 @@ use forebay_core::planted::{self, Bug};
 use forebay_storage::store::GroupOrdinal;
 
 use super::{feed, queue};
+use crate::partition::Catalog;
+use crate::refusal::Refusal;
 use crate::shard::groups::Groups;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::regions::is_shared;
 
 /// A page ends with the partition that reaches this size.
@@ -59,7 +60,7 @@ pub(super) fn feeds(
 ) -> Result<Page<PartitionFeed>, Refusal> {
     let mut page = Vec::new();
     let next = walk(groups, &[], from, |groups, group| {
-        if !groups.has_feed(group) || groups.load_feed(group).unwrap_or(false) {
+        if !groups.needs_partition(group) || groups.load(group).is_ok() {
             page.extend(feed::describe(groups, group));
         }
         ENTRY_BYTES + groups.tables.name_of(group).map_or(0, str::len)
@@ -77,7 +78,7 @@ pub(super) fn queues(
 ) -> Result<Page<PartitionQueue>, Refusal> {
     let mut page = Vec::new();
     let next = walk(groups, tables, from, |groups, group| {
-        if groups.has_feed(group) && !groups.load_queue(group).unwrap_or(false) {
+        if groups.needs_partition(group) && groups.load_queue(group).is_err() {
             return ENTRY_BYTES;
         }
         if region.is_some_and(|region| !is_shared(groups, group, region)) {

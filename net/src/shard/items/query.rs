@@ -17,7 +17,8 @@
 
 use forebay_core::admission::Units;
 use forebay_core::changes::Consumer;
-use forebay_core::derived::stream::{self, Entry, LegacyReader};
+use forebay_core::derived::compat::LegacyReader;
+use forebay_core::derived::stream::{self, Entry};
 use forebay_core::derived::{self, Row};
 use forebay_core::digest::Digest;
 use forebay_core::expression::work::{Evaluation, pass_steps};
@@ -36,15 +37,16 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, GroupStats, LongReads, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
-use super::read::{Consistency, check_projection, damaged};
+use super::read::{Consistency, check_projection};
 use super::{Items, slices};
+use crate::partition::Partition;
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::groups::tables::Position;
 use crate::shard::request::Requests;
 use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress};
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 /// Builders kept for the next Query or Scan.
@@ -172,10 +174,14 @@ impl PageBuilder {
         group: GroupOrdinal,
         is_query: bool,
     ) -> Result<bool, Refusal> {
-        if groups.has_feed(group) && !groups.load_queue(group)? {
-            return Ok(false);
+        if groups.needs_partition(group)
+            && let Err(blocked) = groups.load_queue(group)
+        {
+            return blocked.may_wait().map(|()| false);
         }
-        let Some(queue) = groups.queue(group) else { return Ok(!groups.is_heir(group)) };
+        let Some(queue) = groups.queue(group) else {
+            return Ok(!groups.partition(group).is_some_and(Partition::is_heir));
+        };
         let awaited = self.awaited.filter(|(known, _)| *known == group);
         // A new leader's queue can end before a position that the last one had proposed.
         let position = awaited.map_or(u64::MAX, |(_, position)| position).min(queue.due());
@@ -555,7 +561,7 @@ impl Items {
             (RangeEnd::Wait(absent), _) => {
                 return Ok(Outcome::Fetch(absent, Some(Box::new(Progress::Page(page)))));
             }
-            (RangeEnd::Damaged, _) => return Err(damaged()),
+            (RangeEnd::Damaged, _) => return Err(Refusal::damaged()),
             (RangeEnd::Stopped, _) if yields => {
                 return Ok(Outcome::next_turn(caller, Some(Progress::Page(page))));
             }

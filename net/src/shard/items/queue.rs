@@ -1,5 +1,6 @@
 //! Handlers for [requests about change queues and derived tables](ChangeRequest).
 
+use forebay_core::changes::Cause;
 use forebay_core::changes::{Config, Consumer};
 use forebay_core::derived::{self, Row};
 use forebay_core::ids::{GroupId, TableId};
@@ -13,17 +14,17 @@ use forebay_core::table::{from_json, to_json};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, Read};
 
-use super::feed::{NotLogged, STALLED, require_version, unfit};
+use super::feed::{NotLogged, require_version, unfit};
 use super::sweep::{slice, sweep};
 use super::{Items, deliver, lists};
+use crate::partition::{Blocked, ItemWrite, Partition};
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
-use crate::shard::groups::feeds::Unread;
 use crate::shard::groups::tables::Position;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Bytes of records or rows in one response, about. More would make the turn long for clients.
@@ -121,9 +122,7 @@ impl Items {
             return Err(groups.not_leader(group).into());
         }
         require_version(groups, ClusterVersion::INDEXES, "a change queue")?;
-        if !groups.load_queue(group)? {
-            return Err(STALLED);
-        }
+        groups.load_queue(group)?;
         let logged = match request {
             PartitionRequest::Configure(json) => {
                 let config: Config = from_json(json.as_bytes()).ok_or_else(Refusal::malformed)?;
@@ -138,10 +137,11 @@ impl Items {
                 if config.regions().is_some() {
                     require_version(groups, ClusterVersion::GLOBAL_TABLES, "a global table")?;
                 }
-                groups.check_sweep_soon(group);
-                groups.report_status(group);
+                groups.agenda.sweeps.check_soon(group, groups.now);
+                groups.agenda.report_status(group);
                 let targets = super::check::targets(groups, group);
-                let logged = groups.configure(group, &config)?;
+                let (partition, log) = &mut groups.loaded(group);
+                let logged = partition.configure(log, &config);
                 super::check::forget_removed(groups, group, targets);
                 logged
             }
@@ -152,9 +152,15 @@ impl Items {
                 return super::check::serve(groups, group, &json, reply);
             }
             // **Rule (free space).** A lagging consumer keeps each tick from being trimmed.
-            PartitionRequest::Tick if groups.has_backlog_on_full_disks(group) => return Ok(()),
+            PartitionRequest::Tick
+                if groups.replica(group).lacks_space(0)
+                    && groups.queue(group).is_some_and(|it| it.behind().next().is_some()) =>
+            {
+                return Ok(());
+            }
             PartitionRequest::Tick => {
-                groups.log_queued(group, |queue, now, to| queue.tick(now, to))?
+                let (partition, log) = &mut groups.loaded(group);
+                partition.log_control(log, |queue, now, to| queue.tick(now, to))
             }
             PartitionRequest::Backfilled { revision, up_to } => {
                 let backfill =
@@ -162,7 +168,8 @@ impl Items {
                 if backfill.is_none_or(|it| it.revision != revision) {
                     return Ok(());
                 }
-                groups.log_queued(group, |queue, now, to| queue.backfilled(up_to, now, to))?
+                let (partition, log) = &mut groups.loaded(group);
+                partition.log_control(log, |queue, now, to| queue.backfilled(up_to, now, to))
             }
             PartitionRequest::Read { delivered } => {
                 deliver::acknowledge(groups, group, Consumer::All, delivered)?;
@@ -196,7 +203,7 @@ impl Items {
                 return sweep(groups, caller, group, now_micros, reply);
             }
         };
-        logged.map(drop).ok_or(STALLED)
+        Ok(logged.map(drop)?)
     }
 
     fn apply_row(
@@ -215,8 +222,8 @@ impl Items {
         }
         self.old.clear();
         match groups.store.current(group, key, &mut self.old) {
-            Current::Wait(page) => return Err(Unread::Wait(page).into()),
-            Current::Damaged => return Err(Unread::Damaged.into()),
+            Current::Wait(page) => return Err(Blocked::Page(page).into()),
+            Current::Damaged => return Err(Blocked::damaged().into()),
             Current::Item { .. } | Current::Absent { .. } => {}
         }
         let old = Row::parse(&self.old);
@@ -231,7 +238,8 @@ impl Items {
             &RequestCost::put(Target { table, group }, row.payload),
         )?;
         let claim = Claim::of_row(groups.tables.get(table.0)?.derived, row);
-        groups.claiming(claim, |groups| groups.propose(group, key, Some(value)))?.ok_or(STALLED)?;
+        let write = ItemWrite::new(key, Some(value), Cause::Client);
+        groups.claiming(claim, |groups| groups.propose(group, write))?;
         self.metering.wrote(group, old_bytes, row.payload.len());
         if row.payload.is_empty() {
             groups.watch.note_tombstone(group, row.version, floor);
@@ -299,15 +307,15 @@ pub(super) fn prefetch<'a>(
 const PATIENCE_NANOS: u64 = 600 * forebay_core::time::Nanos::PER_SECOND;
 
 pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
-    let status = groups.queue(group).map(|queue| {
+    let status = groups.partition(group).zip(groups.queue(group)).map(|(partition, queue)| {
         let mut status = queue.status(groups.unix_micros());
-        status.sweep = groups.sweep_urgency(group);
+        status.sweep = partition.sweep_urgency(groups.replica(group), groups.expiry_micros());
         status.checks = super::check::orders(groups, group);
         status.tombstones = groups.watch.tombstones(group, queue.config());
         // A prepared transaction may still commit.
-        status.final_position.take_if(|_| groups.locks(group).is_some_and(|it| it.count() > 0));
+        status.final_position.take_if(|_| partition.locks.count() > 0);
         // This deletes disabled streams, which one full replica must not do while writes go on.
-        status.is_disk_full = groups.is_disk_full(group)
+        status.is_disk_full = groups.replica(group).is_disk_full()
             && groups
                 .cluster()
                 .is_none_or(|it| it.lacks_space(&groups.store, group, PATIENCE_NANOS, groups.now));
@@ -318,7 +326,7 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
 
 /// The partition without its status.
 fn locate(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
-    let (table, range) = (groups.tables.table_of(group)?, groups.unfenced_range(group)?);
+    let (table, range) = (groups.tables.table_of(group)?, groups.replica(group).unfenced_range()?);
     Some(PartitionQueue {
         table: table.0,
         table_name: groups.tables.name_of(group)?.to_owned(),
@@ -326,14 +334,14 @@ fn locate(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
         first: range.first().as_bytes().to_vec(),
         end: range.end().map(|end| end.as_bytes().to_vec()),
         status: None,
-        is_heir: groups.is_heir(group),
+        is_heir: groups.partition(group).is_some_and(Partition::is_heir),
     })
 }
 
 /// See [`ChangeReply::version`].
 pub(super) fn version(groups: &mut Groups, group: GroupOrdinal) -> Result<u64, NotLogged> {
     groups.readable(group)?;
-    let place = groups.place_at(group, u64::MAX)?;
+    let place = groups.store.change_log(group).place_at(u64::MAX)?;
     Ok(place.ok_or_else(|| unfit("the configuration is not applied yet"))?.time_micros)
 }
 
@@ -350,8 +358,8 @@ fn fetch(
                 match groups.store.get(group, key) {
                     Read::Item(value) => Ok(value.to_vec()),
                     Read::Absent => Ok(Vec::new()),
-                    Read::Wait(page) => Err(Unread::Wait(page).into()),
-                    Read::Damaged => Err(Unread::Damaged.into()),
+                    Read::Wait(page) => Err(Blocked::Page(page).into()),
+                    Read::Damaged => Err(Blocked::damaged().into()),
                 }
             });
         match found {

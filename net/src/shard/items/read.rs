@@ -14,11 +14,11 @@ use rkyv::option::ArchivedOption;
 use rkyv::rend::u32_le;
 
 use super::Items;
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Progress};
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 /// Item bytes in one BatchGet reply: DynamoDB's 16 MB, held within a frame.
@@ -91,13 +91,6 @@ impl Consistency {
     }
 }
 
-pub(in crate::shard) fn damaged() -> Refusal {
-    Refusal::constant(
-        ErrorCode::Damaged,
-        "the item's page fails its checksum on this node's disk; it is not served",
-    )
-}
-
 pub(super) fn check_projection(
     projection: &ArchivedOption<ArchivedProjection>,
 ) -> Result<(), Refusal> {
@@ -144,7 +137,7 @@ impl Items {
             Read::Item(item) => Some(item),
             Read::Absent => None,
             Read::Wait(page) => return Ok(Outcome::Fetch(page, None)),
-            Read::Damaged => return Err(damaged()),
+            Read::Damaged => return Err(Refusal::damaged()),
         };
         if let (ArchivedOption::Some(projection), Some(item)) = (&request.projection, item)
             && !self.budget.take(projection.work().steps(item.len()))
@@ -254,7 +247,7 @@ impl Items {
         let table = request.table.to_native();
         request.keys.iter().take(count).any(|key| {
             let group = self.locate_key(groups, table, 0, key);
-            group.is_ok_and(|group| groups.is_fenced(group, self.key.as_bytes()))
+            group.is_ok_and(|group| groups.replica(group).is_fenced(self.key.as_bytes()))
         })
     }
 
@@ -323,7 +316,7 @@ impl Items {
                     self.fetch_ahead(groups, request, gets.next + 1);
                     return Ok(Gathered::Wait(page));
                 }
-                Read::Damaged => return Err(damaged()),
+                Read::Damaged => return Err(Refusal::damaged()),
             }
             gets.next += 1;
         }

@@ -7,11 +7,11 @@ use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, LOAD_ITEMS_MAX};
 use super::Items;
 use super::read::Consistency;
 use super::write::BatchProgress;
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Progress};
-use crate::shard::request::refusal::Refusal;
 
 pub(in crate::shard) fn not_an_operator() -> Refusal {
     Refusal::constant(ErrorCode::AccessDenied, "a restore requires an operator's certificate")

@@ -15,7 +15,7 @@ use forebay_core::expression::work::{Evaluation, SLICE_STEPS, pass_steps};
 use forebay_core::item::ItemRef;
 use forebay_core::planted::{self, Bug};
 
-use crate::shard::request::refusal::Refusal;
+use crate::refusal::Refusal;
 
 /// The steps that a turn's new requests share. The requests that continue get as many again.
 const TURN_STEPS: usize = 16_384;
@@ -31,7 +31,7 @@ pub(super) fn write_steps(bytes: usize) -> usize {
     pass_steps(WRITE_PASSES * bytes)
 }
 
-/// See the module's docs.
+/// The steps of work that requests may still take in this turn.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct TurnBudget {
     steps: usize,

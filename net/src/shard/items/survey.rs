@@ -21,14 +21,14 @@ pub(super) fn page(groups: &mut Groups, scope: SurveyScope, from: u64, reply: &m
     led.sort_unstable();
     survey.next = led.get(PAGE_PARTITIONS).map(|it| it.0);
     let vouches = scope == SurveyScope::Standings
-        && !groups.doubts_clock()
+        && !groups.clock.is_doubtful()
         && require_version(groups, ClusterVersion::CHANGE_LOG, "a heartbeat").is_ok();
     for (_, group) in led.into_iter().take(PAGE_PARTITIONS) {
         let is_loaded = groups.tables.table_of(group).is_some()
-            && (!groups.has_feed(group) || groups.load_feed(group).unwrap_or(false));
+            && (!groups.needs_partition(group) || groups.load(group).is_ok());
         if !is_loaded {
             // The next survey tries again.
-            groups.feed_news.note(group, groups.now);
+            groups.agenda.feed_news.note(group, groups.now);
             continue;
         }
         reply.partitions.extend(describe(groups, group));
@@ -43,7 +43,7 @@ pub(super) fn page(groups: &mut Groups, scope: SurveyScope, from: u64, reply: &m
 fn led_in(groups: &Groups, scope: SurveyScope) -> Option<Vec<GroupOrdinal>> {
     let mut found = Vec::new();
     if let SurveyScope::Since(serial) = scope {
-        found = groups.feed_news.since(serial).filter(|_| serial <= groups.now.0)?;
+        found = groups.agenda.feed_news.since(serial).filter(|_| serial <= groups.now.0)?;
         found.retain(|group| groups.tables.name_of(*group).and_then(derived::kind_of).is_none());
     } else {
         let tables = groups.tables.iter().filter(|table| match scope {
@@ -58,14 +58,14 @@ fn led_in(groups: &Groups, scope: SurveyScope) -> Option<Vec<GroupOrdinal>> {
 
 /// **Rule (idle).** Without the lease, another leader may have logged writes.
 fn standing(groups: &mut Groups, group: GroupOrdinal) -> Option<Standing> {
-    let led = groups.led(group).filter(|_| !groups.is_splitting(group))?;
+    let led = groups.partition(group).filter(|_| !groups.replica(group).is_splitting())?;
     let has_locks = led.locks.open_since_micros().is_some();
     groups.readable(group).ok()?;
     let checkpoint = groups.store.checkpoint_digest(group).ok().flatten();
     Some(Standing {
         group: groups.store.groups.id(group).0,
         until_micros: groups.unix_micros().saturating_sub(IDLE_MARGIN_MICROS),
-        range_hash: Standing::hash_of(&groups.unfenced_range(group)?),
+        range_hash: Standing::hash_of(&groups.replica(group).unfenced_range()?),
         has_locks,
         checkpoint: checkpoint.map(|(slot, digest)| (slot.0, digest.0)),
     })

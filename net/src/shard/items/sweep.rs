@@ -4,12 +4,16 @@
 //! A slice that misses the cache requests the pages of the next few slices, and starts again when they have arrived.
 //! So it proposes nothing before it has read everything.
 
+mod compat;
+
 use std::ops::Bound;
 
+use forebay_core::changes::Cause;
 use forebay_core::changes::Config;
 use forebay_core::changes::rows::sweep_key;
 use forebay_core::derived::Row;
-use forebay_core::derived::stream::{self, Entry};
+use forebay_core::derived::stream::{self, Entry, Record};
+use forebay_core::entry::Write;
 use forebay_core::key::KeyRef;
 use forebay_core::message::{ChangeReply, ErrorCode};
 use forebay_core::planted::{self, Bug};
@@ -17,16 +21,17 @@ use forebay_core::space::Claim;
 use forebay_core::sweep::{Due, Horizon, Sweeper, Swept};
 use forebay_core::time::Nanos;
 use forebay_core::trim::{TRIM_BYTES_MAX, Trim};
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, LongReads, RangeEnd, Read, Visit};
 
 use super::feed::{NotLogged, STALLED};
 use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, prefetch};
+use crate::partition::{Blocked, ItemWrite, LedSweeper, completed};
+use crate::refusal::Refusal;
+use crate::replication::Proposal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
-use crate::shard::groups::feeds::{Unread, read};
-use crate::shard::groups::sweepers::LedSweeper;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 
 /// How long a slice waits for pages before it ends early.
@@ -39,7 +44,7 @@ pub(super) fn slice(
     group: GroupOrdinal,
     after: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]),
-) -> Result<Option<Vec<u8>>, Unread> {
+) -> Result<Option<Vec<u8>>, Blocked> {
     slice_up_to(groups, caller, group, (after, None), |key, value| {
         visit(key, value);
         Visit::Continue
@@ -53,7 +58,7 @@ fn slice_up_to(
     group: GroupOrdinal,
     (after, end): (&[u8], Option<&[u8]>),
     mut visit: impl FnMut(&[u8], &[u8]) -> Visit,
-) -> Result<Option<Vec<u8>>, Unread> {
+) -> Result<Option<Vec<u8>>, Blocked> {
     let (mut last, mut rows, mut bytes) = (after.to_vec(), 0, 0);
     let to = end.map_or(Bound::Unbounded, Bound::Included);
     let ended = groups.store.range(group, Bound::Excluded(after), to, false, &mut |key, value| {
@@ -68,11 +73,11 @@ fn slice_up_to(
     match ended {
         RangeEnd::Exhausted => Ok(end.map(<[u8]>::to_vec)),
         // Not before the first row, which is all that a sweep reads of a stream shard.
-        RangeEnd::Wait(page) if may_wait && rows > 0 => {
-            Err(Unread::Wait(LongReads(&mut groups.store).read_ahead(group, &last).unwrap_or(page)))
-        }
-        RangeEnd::Wait(page) if rows == 0 => Err(Unread::Wait(page)),
-        RangeEnd::Damaged if rows == 0 => Err(Unread::Damaged),
+        RangeEnd::Wait(page) if may_wait && rows > 0 => Err(Blocked::Page(
+            LongReads(&mut groups.store).read_ahead(group, &last).unwrap_or(page),
+        )),
+        RangeEnd::Wait(page) if rows == 0 => Err(Blocked::Page(page)),
+        RangeEnd::Damaged if rows == 0 => Err(Blocked::damaged()),
         _ => Ok(Some(last)),
     }
 }
@@ -85,7 +90,7 @@ pub(super) fn sweep(
     now_micros: u64,
     reply: &mut ChangeReply,
 ) -> Result<(), NotLogged> {
-    if groups.is_splitting(group) {
+    if groups.replica(group).is_splitting() {
         return Err(Refusal::at_fence(group).into());
     }
     let config = groups.queue(group).expect("it runs").config().clone();
@@ -95,10 +100,11 @@ pub(super) fn sweep(
         groups.expiry_micros()
     };
     let horizon = Horizon::of(&config, now_micros.min(own_micros));
-    if !groups.update_sweeper(group) {
+    let (partition, log) = &mut groups.loaded(group);
+    if partition.update_sweeper(log).is_none() {
         return Ok(());
     }
-    groups.check_sweep_soon(group);
+    groups.agenda.sweeps.check_soon(group, groups.now);
     Step { groups, caller, group, config, horizon, own_micros, reply }.run()
 }
 
@@ -124,7 +130,7 @@ struct Expired {
 
 impl Step<'_> {
     fn led(&mut self) -> &mut LedSweeper {
-        self.groups.sweepers.led.get_mut(&self.group).expect("the request has made it")
+        self.groups.loaded(self.group).0.sweeper.as_mut().expect("the request has made it")
     }
 
     fn sweeper(&mut self) -> &mut Sweeper {
@@ -140,7 +146,7 @@ impl Step<'_> {
             }
             let cursor = match self.groups.store.get(group, &cursor_key) {
                 Read::Item(cursor) => cursor.to_vec(),
-                Read::Wait(page) => return Err(Unread::Wait(page).into()),
+                Read::Wait(page) => return Err(Blocked::Page(page).into()),
                 Read::Absent | Read::Damaged => Vec::new(),
             };
             self.sweeper().resume(cursor);
@@ -159,7 +165,7 @@ impl Step<'_> {
             self.reply.next.clone_from(&swept.last);
             self.sweeper().note_swept(swept, applied, now);
         }
-        if self.groups.has_change_log()
+        if self.groups.replica(group).has_version(ClusterVersion::CHANGE_LOG)
             && let Some(cursor) = self.sweeper().cursor_to_store().map(<[u8]>::to_vec)
             && let Ok(Some(_)) = self
                 .groups
@@ -174,12 +180,12 @@ impl Step<'_> {
     fn delete(&mut self, key: &[u8]) -> Result<bool, NotLogged> {
         // **Rule (renewed items).** A write in flight may have renewed it. **Rule (committed writes).** So may a
         // transaction.
-        if self.groups.locks(self.group).is_some_and(|locks| locks.is_locked(key))
+        if self.groups.partition(self.group).is_some_and(|it| it.locks.is_locked(key))
             || self.groups.store.is_in_flight(self.group, key) && !planted::has(Bug::ExpireStale)
         {
             return Ok(false);
         }
-        self.groups.expire(self.group, key)?.ok_or(STALLED)?;
+        self.groups.propose(self.group, ItemWrite::new(key, None, Cause::Expiry))?;
         self.groups.store.checkpointer.set_within_batch(true);
         Ok(true)
     }
@@ -207,7 +213,7 @@ impl Step<'_> {
         }
         let mut value = Vec::new();
         match self.groups.store.current(self.group, key, &mut value) {
-            Current::Wait(page) => Err(Unread::Wait(page).into()),
+            Current::Wait(page) => Err(Blocked::Page(page).into()),
             Current::Damaged => Ok(true),
             Current::Absent { .. } => Ok(false),
             Current::Item { .. } => {
@@ -291,82 +297,60 @@ impl Step<'_> {
             let end = entry_key(shard, cutoff_micros);
             match LongReads(&mut self.groups.store)
                 .bytes_between(group, &first, &end)
-                .map_err(Unread::Wait)?
+                .map_err(Blocked::Page)?
             {
                 bytes if bytes <= TRIM_BYTES_MAX => break (end, bytes),
                 _ => cutoff_micros = first_micros.midpoint(cutoff_micros + 1),
             }
         };
-        let last_record = |key: &[u8], value: &[u8]| match stream::entry_of(key, value)? {
-            Entry::Record(record) => Some(record.stub()),
-            Entry::End => None,
-        };
-        let (mut stub, mut older) = (None, Vec::new());
-        if self.groups.has_change_log() {
-            let (from, to) = (Bound::Included(shard), Bound::Excluded(&end[..]));
-            read(self.groups.store.range(group, from, to, true, &mut |key, value| {
-                if stub.is_some() {
-                    older.push(key.to_vec());
-                    return Visit::Stop;
-                }
-                stub = last_record(key, value);
-                Visit::Continue
-            }))?;
-        } else {
-            let before_end = entry_key(shard, cutoff_micros - 1);
-            let before_first = entry_key(shard, first_micros.saturating_sub(1));
-            // The stub of the last slice.
-            let (from, to) = (Bound::Included(shard), Bound::Excluded(&first[..]));
-            read(self.groups.store.range(group, from, to, true, &mut |key, _| {
-                older.push(key.to_vec());
-                Visit::Stop
-            }))?;
-            slice_up_to(
-                self.groups,
-                self.caller,
-                group,
-                (&before_first, Some(&before_end)),
-                |key, value| {
-                    let before = last_record(key, value).and_then(|it| stub.replace(it));
-                    older.extend(before.map(|it| entry_key(shard, it.time_micros)));
-                    self.reply.version += (key.len() + value.len()) as u64;
-                    Visit::Continue
-                },
-            )?;
+        if !self.groups.replica(group).has_version(ClusterVersion::CHANGE_LOG) {
+            return self.trim_row_by_row(shard, first_micros, cutoff_micros);
         }
+        let (mut stub, mut has_older) = (None, false);
+        let (from, to) = (Bound::Included(shard), Bound::Excluded(&end[..]));
+        completed(self.groups.store.range(group, from, to, true, &mut |key, value| {
+            has_older = stub.is_some();
+            stub = stub.or_else(|| stub_of(key, value));
+            if has_older { Visit::Stop } else { Visit::Continue }
+        }))?;
+        if has_older && !self.groups.store.checkpointer.may_trim() {
+            let words = "earlier trims are waiting for a checkpoint";
+            return Err(Refusal::constant(ErrorCode::Overloaded, words).into());
+        }
+        let (kept, due) = self.store_stub(shard, stub)?;
+        if let Some(key) = Trim::before(&kept).filter(|_| has_older).map(Trim::key)
+            && !self.groups.store.is_in_flight(group, &key)
+        {
+            let entry = Proposal::Write(Write { key: &key, item: None });
+            let trimmed = self.groups.loaded(group).1.trimming(bytes, |log| log.append(entry));
+            trimmed.map_err(|blocked| self.groups.on_blocked(group, blocked, None))?;
+        }
+        Ok((kept, due))
+    }
+
+    /// Precedes the deletion of older records, because any later entry may be lost with this leader.
+    fn store_stub(
+        &mut self,
+        shard: &[u8],
+        stub: Option<Record<'_>>,
+    ) -> Result<(Vec<u8>, Due), NotLogged> {
         let stub = stub.ok_or_else(Refusal::malformed)?;
         let kept = entry_key(shard, stub.time_micros);
-        let is_range = self.groups.has_change_log() && !older.is_empty();
-        if is_range {
-            if !self.groups.store.checkpointer.may_trim() {
-                let words = "earlier trims are waiting for a checkpoint";
-                return Err(Refusal::constant(ErrorCode::Overloaded, words).into());
-            }
-            older = Vec::from_iter(Trim::before(&kept).map(Trim::key));
-        }
-        // The stub comes first, because any later entry may be lost with this leader.
         let row =
             Row { version: stub.time_micros, payload: &Entry::Record(stub).to_bytes() }.to_bytes();
         if !planted::has(Bug::TrimWithoutStub) {
-            self.groups
-                .claiming(Claim::Release, |it| it.propose_row(group, &kept, Some(&row)))?
-                .ok_or(STALLED)?;
+            let propose = |it: &mut Groups| it.propose_row(self.group, &kept, Some(&row));
+            self.groups.claiming(Claim::Release, propose)?.ok_or(STALLED)?;
         }
         self.groups.store.checkpointer.set_within_batch(true);
-        for key in older {
-            if !self.groups.store.is_in_flight(group, &key) {
-                let delete = |it: &mut Groups| it.propose_row(group, &key, None);
-                let mark = if is_range {
-                    self.groups.propose_trim(bytes, delete)
-                } else {
-                    delete(self.groups)
-                };
-                mark?.ok_or(STALLED)?;
-            }
-        }
         let due = Due::of(&self.config, &kept, &row, self.own_micros);
         Ok((kept, due))
     }
+}
+
+/// The stub that would replace this row, if it is a stream's record.
+fn stub_of(key: &[u8], value: &[u8]) -> Option<Record<'static>> {
+    if let Entry::Record(it) = stream::entry_of(key, value)? { Some(it.stub()) } else { None }
 }
 
 /// The key of an entry, from the common prefix of its stream shard's keys.

@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 
 use forebay_core::admission::{Operation, Units};
+use forebay_core::changes::Cause;
 use forebay_core::changes::rows::{self, TransactionRow};
-use forebay_core::entry::Write;
 use forebay_core::expression::work::pass_steps;
 use forebay_core::global::item_of;
 use forebay_core::ids::TableId;
@@ -24,16 +24,16 @@ use forebay_storage::tree::PageRef;
 
 use super::Items;
 use super::feed::{NotLogged, STALLED, check_certificate, require_version};
+use crate::partition::{Blocked, ItemWrite, Mark, Partition, completed};
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
-use crate::shard::groups::feeds::{Cause, Unread, read};
+use crate::shard::groups::Groups;
 use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::groups::tables::Position;
-use crate::shard::groups::{Groups, Mark};
 use crate::shard::request::Requests;
 use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress};
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Locked keys of one partition (**Rule (commit space)**).
@@ -110,7 +110,7 @@ impl Items {
             Err(NotLogged::Later(mut outcome)) => {
                 let holds = slices.is_locking || matches!(outcome, Outcome::Wait(Wait::Turn(_), _));
                 let keys = Some(slices.evaluated_keys()).filter(|keys| holds && !keys.is_empty());
-                let hold = keys.map(|keys| groups.holds.take(keys));
+                let hold = keys.map(|keys| groups.agenda.holds.take(keys));
                 if let Outcome::Wait(_, progress) | Outcome::Fetch(_, progress) = &mut outcome {
                     *progress = Some(Box::new(Progress::Transact(slices, extents, hold)));
                 }
@@ -153,9 +153,7 @@ impl Items {
         {
             return Ok((TransactReply::Done, None));
         }
-        if !groups.load_queue(group)? {
-            return Err(STALLED);
-        }
+        groups.load_queue(group)?;
         let mut leading = self.leading(groups, caller, group);
         let reply = transaction::serve(&mut leading, &request.step)?;
         *index_units = leading.index_units;
@@ -193,7 +191,8 @@ impl Items {
         caller: Caller,
         receipt_micros: u64,
     ) -> TransactReply {
-        let mut used: Vec<GroupOrdinal> = groups.used_locks().map(|(group, _)| group).collect();
+        let mut used: Vec<GroupOrdinal> =
+            groups.partitions.used_locks(&groups.store).map(|(group, _)| group).collect();
         used.retain(|it| groups.tables.table_of(*it).is_some() && groups.readable(*it).is_ok());
         let (mut attempts, mut is_behind, now_micros) = (Vec::new(), false, groups.unix_micros());
         // The sweeps start anywhere, because one request may not reach all partitions.
@@ -262,7 +261,11 @@ struct Leading<'a> {
 type Receipts = (Vec<(u64, Vec<u8>)>, bool);
 
 impl Leading<'_> {
-    fn current(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Unread> {
+    fn led(&self) -> &Partition {
+        self.groups.partition(self.target.group).expect("it is loaded")
+    }
+
+    fn current(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Blocked> {
         let mut value = Vec::new();
         let read = if rows::is_reserved(key) { Store::current } else { Store::current_visible };
         match read(&mut self.groups.store, self.target.group, key, &mut value) {
@@ -272,20 +275,16 @@ impl Leading<'_> {
             }
             Current::Absent { .. } => Ok(None),
             Current::Wait(page) => {
-                let value = self.items.extents.values.get(&page).ok_or(Unread::Wait(page))?;
+                let value = self.items.extents.values.get(&page).ok_or(Blocked::Page(page))?;
                 self.items.budget.charge(pass_steps(value.len()));
                 Ok(item_of(value).map(<[u8]>::to_vec))
             }
-            Current::Damaged => Err(Unread::Damaged),
+            Current::Damaged => Err(Blocked::damaged()),
         }
     }
 
     fn key_of(&self, row: TransactionRow) -> rows::RowKey {
         row.key(self.groups.store.groups.id(self.target.group))
-    }
-
-    fn proposed(&mut self, mark: Option<Mark>) -> Result<(), NotLogged> {
-        mark.map(drop).ok_or_else(|| NotLogged::Later(self.groups.stall(None)))
     }
 
     fn receipts(&mut self, first: u64) -> Result<Receipts, NotLogged> {
@@ -301,7 +300,7 @@ impl Leading<'_> {
             self.groups.store.fetch(page);
         }
         if found.is_empty() {
-            read(end)?;
+            completed(end)?;
         }
         Ok((found, end == RangeEnd::Exhausted))
     }
@@ -309,14 +308,14 @@ impl Leading<'_> {
     /// The limits that a plain write meets when it is proposed. A Commit meets none.
     fn check_limits(&self, keys: usize) -> Result<(), Refusal> {
         let group = self.target.group;
-        self.groups.check_not_leaving(group)?;
-        if self.groups.locks(group).map_or(0, Locks::count) + keys > LOCKS_MAX {
+        self.led().check_not_leaving()?;
+        if self.led().locks.count() + keys > LOCKS_MAX {
             let words = "the partition has too many transactions in progress";
             let refusal = Refusal::constant(ErrorCode::Overloaded, words);
             return Err(refusal.retry_after(10 * Nanos::PER_MILLI));
         }
         self.groups.tables.check_is_open(group)?;
-        self.groups.admit_change(group)
+        self.led().check_backlog(self.groups.unix_micros())
     }
 }
 
@@ -324,7 +323,10 @@ impl Leader for Leading<'_> {
     type Pause = NotLogged;
 
     fn locks(&mut self) -> &mut Locks {
-        self.groups.locks_mut(self.target.group).expect("they are loaded")
+        if !self.led().locks.is_used() {
+            self.groups.partitions.with_locks.insert(self.target.group);
+        }
+        &mut self.groups.loaded(self.target.group).0.locks
     }
 
     fn partition(&self) -> (u64, Address) {
@@ -348,7 +350,7 @@ impl Leader for Leading<'_> {
     }
 
     fn feed_micros(&self) -> u64 {
-        self.groups.led(self.target.group).map_or(0, |led| led.feed.time_micros())
+        self.led().changes.feed.time_micros()
     }
 
     fn slot(&self) -> u64 {
@@ -360,14 +362,14 @@ impl Leader for Leading<'_> {
         let found =
             self.groups.tables.get(table.0)?.partition_at(&self.groups.store, Position::At(key), 0);
         let holds = found.is_ok_and(|(found, _)| found == group);
-        match holds && self.groups.is_fenced(group, key) {
+        match holds && self.groups.replica(group).is_fenced(key) {
             true => Err(Refusal::at_fence(group).into()),
             false => Ok(holds),
         }
     }
 
     fn items(&mut self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, NotLogged> {
-        if keys.iter().any(|key| self.groups.holds.has(key)) {
+        if keys.iter().any(|key| self.groups.agenda.holds.has(key)) {
             return Err(STALLED);
         }
         let (mut items, mut missing) = (Vec::new(), None);
@@ -385,14 +387,14 @@ impl Leader for Leading<'_> {
                     }
                 }
                 // All missing pages are read at once.
-                Err(Unread::Wait(page)) => {
+                Err(Blocked::Page(page)) => {
                     self.items.extents.is_thrashing |= self.items.extents.read >> index & 1 == 1;
                     missing.replace(page).map(|earlier| self.groups.store.fetch(earlier));
                 }
-                Err(Unread::Damaged) => return Err(self.damaged()),
+                Err(blocked) => return Err(blocked.into()),
             }
         }
-        missing.map_or(Ok(items), |page| Err(Unread::Wait(page).into()))
+        missing.map_or(Ok(items), |page| Err(Blocked::Page(page).into()))
     }
 
     fn row(&mut self, row: TransactionRow) -> Result<Option<Vec<u8>>, NotLogged> {
@@ -404,11 +406,11 @@ impl Leader for Leading<'_> {
     }
 
     fn damaged(&self) -> NotLogged {
-        Unread::Damaged.into()
+        Blocked::damaged().into()
     }
 
     fn conflict(&mut self, key: &[u8], may_wait: bool) -> Result<(), NotLogged> {
-        self.groups.note_contended(self.target.group, key);
+        self.groups.visit(self.target.group, |it, log| it.contention.note(key, log.now));
         let has_time = self.groups.now.since(self.caller.arrived_at) < LOCK_WAIT_NANOS;
         if may_wait && has_time { Err(WAITS_FOR_LOCKS) } else { Ok(()) }
     }
@@ -427,13 +429,13 @@ impl Leader for Leading<'_> {
             let words = "the old and the new item together are too large for this node's log";
             return Err(Failure::new(ErrorCode::ItemTooLarge, words));
         }
-        Ok(new.map_or(Ok(()), |item| self.groups.check_index_keys(self.target.group, item))?)
+        Ok(new.map_or(Ok(()), |item| self.led().check_index_keys(item))?)
     }
 
     fn note_write(&mut self, position: u8, old: Option<&[u8]>, new: Option<&[u8]>) {
         if matches!(self.caller.trailer, Trailer::IndexUnits)
             && let Some(base) =
-                self.groups.queue(self.target.group).and_then(|it| it.config().base())
+                self.groups.partition(self.target.group).and_then(|it| it.changes.base())
         {
             let bytes: usize = [old, new].into_iter().flatten().map(<[u8]>::len).sum();
             self.items.budget.charge(pass_steps(bytes * base.indexes.len()));
@@ -467,7 +469,7 @@ impl Leader for Leading<'_> {
     fn log_row(&mut self, row: TransactionRow, value: Option<&[u8]>) -> Result<(), NotLogged> {
         let mark = self.groups.propose_row(self.target.group, &self.key_of(row), value)?;
         self.groups.lock_waits.has_news |= value.is_none();
-        self.proposed(mark)
+        mark.map(drop).ok_or(STALLED)
     }
 
     fn log_item(
@@ -476,11 +478,8 @@ impl Leader for Leading<'_> {
         item: Option<&[u8]>,
         commit_micros: u64,
     ) -> Result<(), NotLogged> {
-        let (group, cause) = (self.target.group, Cause::Commit(commit_micros));
-        let mark = self.groups.claiming(Claim::Commit, |groups| {
-            groups.propose_with_feed(group, Write { key, item }, cause)
-        });
-        let mark = mark.inspect_err(|refusal| self.groups.shed_backlogs(refusal))?;
-        self.proposed(mark)
+        let write = ItemWrite::new(key, item, Cause::Commit(commit_micros));
+        self.groups.claiming(Claim::Commit, |groups| groups.propose(self.target.group, write))?;
+        Ok(())
     }
 }

@@ -6,6 +6,7 @@
 //! response that depends on an entry in flight waits until that entry is chosen.
 
 use forebay_core::admission::Units;
+use forebay_core::changes::Cause;
 use forebay_core::expression::ArchivedCondition;
 use forebay_core::expression::work::{Evaluation, Work, pass_steps};
 use forebay_core::ids::TableId;
@@ -16,20 +17,18 @@ use forebay_core::message::{
     ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode, IndexUnits, Kind,
 };
 use forebay_core::planted::{self, Bug};
-use forebay_core::time::Nanos;
-use forebay_storage::store::{Current, GroupOrdinal, Refused, Ticket};
+use forebay_storage::store::{Current, GroupOrdinal, Ticket};
 use rkyv::option::ArchivedOption;
 
-use super::read::damaged;
 use super::{Items, slices};
+use crate::partition::{Blocked, ItemWrite, Mark, Proposed};
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
-use crate::shard::groups::Mark;
 use crate::shard::request::Requests;
 use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress, message};
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Derived, Request, Then, Wait};
 
 fn check_condition(condition: &ArchivedOption<ArchivedCondition>) -> Result<(), Refusal> {
@@ -49,22 +48,17 @@ fn refuse_return_values(wanted: ArchivedReturnValues) -> Result<(), Refusal> {
     }
 }
 
-impl From<Refused> for Refusal {
-    fn from(refused: Refused) -> Refusal {
-        let code = match refused {
-            Refused::Overloaded => ErrorCode::Overloaded,
-            Refused::DiskFull { .. } => ErrorCode::DiskFull,
-            Refused::TooLarge { .. } => ErrorCode::ItemTooLarge,
-            Refused::Failed => ErrorCode::ShardFailed,
-            Refused::Closing => ErrorCode::ShuttingDown,
-        };
-        let refusal = Refusal::new(code, refused.to_string());
-        if matches!(refused, Refused::Overloaded) {
-            refusal.retry_after(5 * Nanos::PER_MILLI)
-        } else {
-            refusal
-        }
+/// Precedes the read of a write's item: a condition must not fail on what a committed transaction is about to replace.
+#[inline]
+fn check_unlocked(groups: &mut Groups, group: GroupOrdinal, key: &[u8]) -> Result<(), Blocked> {
+    if groups.agenda.holds.has(key) {
+        return Err(Blocked::Stalled);
     }
+    if groups.needs_partition(group) {
+        let (partition, log) = groups.load(group)?;
+        partition.check_unlocked(key, log.now)?;
+    }
+    Ok(())
 }
 
 /// Validates the updated item, and selects the attributes to return.
@@ -89,6 +83,7 @@ fn returned(
 }
 
 /// Adds the indexes' units to a write's acknowledgement.
+#[inline(always)]
 fn with_index_units(then: Then, indexes: &[IndexUnits], table: Units) -> Then {
     if indexes.is_empty() {
         return then;
@@ -377,22 +372,22 @@ impl Items {
             // has started.
             let located =
                 groups.tables.get(table)?.group_for(&groups.store, self.key.as_bytes(), 0);
-            match located.and_then(|group| self.begin_write(groups, caller, group, item)) {
-                Ok(Some((mark, consumed))) => {
+            match located
+                .map_err(Blocked::from)
+                .and_then(|group| self.begin_write(groups, caller, group, item))
+            {
+                Ok((Proposed { mark, .. }, consumed)) => {
                     batch.waits_for(mark);
                     batch.consumed += consumed;
                     batch.outcomes.push(0);
                     batch.serves = true;
                 }
-                Ok(None) => {
-                    let progress = Box::new(Progress::Writes(batch));
-                    return Ok(groups.stall(Some(progress)));
-                }
-                Err(Refusal { fence: Some(group), .. }) => {
+                Err(Blocked::Refused(Refusal { fence: Some(group), .. })) => {
                     let progress = Box::new(Progress::Writes(batch));
                     return Ok(Outcome::Wait(Wait::Fence(group), Some(progress)));
                 }
-                Err(refusal) => batch.refused(refusal),
+                Err(Blocked::Refused(refusal)) => batch.refused(refusal),
+                Err(blocked) => return Outcome::after(blocked, Some(Progress::Writes(batch))),
             }
         }
         match batch.elsewhere.take().filter(|_| !batch.serves) {
@@ -433,9 +428,9 @@ impl Items {
             self.key_of(groups, table, operation, ItemRef::validate_new)?;
             let key = self.key.as_bytes();
             match groups.tables.get(table)?.group_for(&groups.store, key, epoch) {
-                Ok(group) if !operation.delete => {
-                    groups.check_index_keys(group, &operation.bytes)?
-                }
+                Ok(group) if !operation.delete => groups
+                    .partition(group)
+                    .map_or(Ok(()), |it| it.check_index_keys(&operation.bytes))?,
                 Err(refusal) if !refusal.is_redirect() && refusal.fence.is_none() => {
                     return Err(refusal);
                 }
@@ -501,14 +496,13 @@ impl Items {
         return_old_on_failure: bool,
     ) -> Result<Evaluated, Refusal> {
         groups.readable_key(group, self.key.as_bytes())?;
-        if groups.holds.has(self.key.as_bytes())
-            || !groups.is_unlocked(group, self.key.as_bytes())?
-        {
-            return Ok(Evaluated::Stop(groups.stall(None)));
+        if let Err(blocked) = check_unlocked(groups, group, self.key.as_bytes()) {
+            return Outcome::after(blocked, None).map(Evaluated::Stop);
         }
         let next_turn = |groups: &mut Groups, evaluation: Evaluation| {
             let has_restarted = evaluation.restarts() > 0;
-            let hold = has_restarted.then(|| groups.holds.take(vec![self.key.as_bytes().to_vec()]));
+            let hold =
+                has_restarted.then(|| groups.agenda.holds.take(vec![self.key.as_bytes().to_vec()]));
             Evaluated::Stop(Outcome::next_turn(caller, Some(Progress::Condition(evaluation, hold))))
         };
         if self.budget.is_exhausted() {
@@ -520,7 +514,7 @@ impl Items {
             Current::Item { in_flight } => CurrentItem { exists: true, in_flight },
             Current::Absent { in_flight } => CurrentItem { exists: false, in_flight },
             Current::Wait(page) => return Ok(Evaluated::Stop(Outcome::Fetch(page, None))),
-            Current::Damaged => return Err(damaged()),
+            Current::Damaged => return Err(Refusal::damaged()),
         };
         let bytes = self.old.len();
         let steps = condition.as_ref().map_or(0, |condition| condition.work().steps(bytes));
@@ -618,22 +612,16 @@ impl Items {
         item: Option<&[u8]>,
         then: Then,
     ) -> Result<Outcome, Refusal> {
-        Ok(match self.begin_write(groups, caller, group, item)? {
-            Some((mark, consumed)) => {
-                let then = match caller.trailer {
-                    Trailer::IndexUnits => {
-                        with_index_units(then, &groups.index_units(group, item), consumed)
-                    }
-                    _ => then,
-                };
-                Outcome::Answer(mark, Request { caller: caller.consumed(consumed), then })
+        match self.begin_write(groups, caller, group, item) {
+            Ok((Proposed { mark, index_units }, consumed)) => {
+                let then = with_index_units(then, &index_units, consumed);
+                Ok(Outcome::Answer(mark, Request { caller: caller.consumed(consumed), then }))
             }
-            None => groups.stall(None),
-        })
+            Err(blocked) => Outcome::after(blocked, None),
+        }
     }
 
-    /// Proposes a put or delete of `self.key`, and charges for it. Returns `None` if the write has
-    /// to wait.
+    /// Proposes a put or delete of `self.key`, and charges for it.
     #[inline(always)]
     fn begin_write(
         &mut self,
@@ -641,16 +629,18 @@ impl Items {
         caller: Caller,
         group: GroupOrdinal,
         item: Option<&[u8]>,
-    ) -> Result<Option<(Mark, Units)>, Refusal> {
+    ) -> Result<(Proposed, Units), Blocked> {
         if caller.kind != Kind::Restore {
             groups.tables.check_is_open(group)?;
         }
         let old_bytes = self.old_bytes(groups, caller, group);
-        let Some(mark) = groups.propose(group, self.key.as_bytes(), item)? else { return Ok(None) };
+        let mut write = ItemWrite::new(self.key.as_bytes(), item, Cause::Client);
+        write.wants_index_units = matches!(caller.trailer, Trailer::IndexUnits);
+        let proposed = groups.propose(group, write)?;
         let new_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
         if old_bytes > new_bytes {
             groups.store.checkpointer.old_size_counted(self.key.as_bytes());
         }
-        Ok(Some((mark, self.metering.wrote(group, old_bytes, new_bytes))))
+        Ok((proposed, self.metering.wrote(group, old_bytes, new_bytes)))
     }
 }

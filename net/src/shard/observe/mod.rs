@@ -14,7 +14,7 @@ use forebay_storage::store::{GroupOrdinal, StoreFailure, StoreStats};
 use crate::link::Links;
 use crate::metrics::PartitionStatus;
 use crate::metrics::{LeaveNote, MetricNames, RiskNote, ShardMetrics, ShardPhase};
-use crate::refusals::RefusalDetails;
+use crate::rejections::RefusalDetails;
 use crate::replication::{Cause, ComparisonStatus, Leave, Replication, Topology};
 use crate::shard::Shard;
 use crate::shard::groups::Groups;
@@ -175,9 +175,10 @@ impl Shard {
             .set((archive.is_none() && self.control.relay.awaits_archive()).into());
         // The node's indexer starts on the first queue.
         if walks || metrics.change_queues.get() == 0 {
-            metrics.change_queues.set(self.groups.queue_count() as u64);
+            metrics.change_queues.set(self.groups.partitions.queue_count() as u64);
         }
-        let used = Vec::from_iter(self.groups.used_locks().map(|(_, it)| it));
+        let used =
+            Vec::from_iter(self.groups.partitions.used_locks(&self.groups.store).map(|(_, it)| it));
         let (locks, now_micros) = (|| used.iter(), self.groups.unix_micros());
         metrics.transaction_partitions.set(used.len() as u64);
         metrics.transaction_locks.set(locks().map(|it| it.count() as u64).sum());

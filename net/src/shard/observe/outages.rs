@@ -57,7 +57,7 @@ impl Suspects {
     }
 }
 
-/// See the module's docs.
+/// Since when this shard has been unable to serve.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Unserved {
     suspects: Suspects,

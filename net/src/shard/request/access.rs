@@ -15,10 +15,10 @@ use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::auth::{Right, Rights};
 
 use super::dispatch::message;
-use super::refusal::Refusal;
 use super::regions;
 use crate::audit::{Record, Verdict};
 use crate::cluster::NotStored;
+use crate::refusal::Refusal;
 use crate::rights::{Limit, REVOKED, Tag};
 use crate::shard::{Caller, Shard};
 

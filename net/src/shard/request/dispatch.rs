@@ -33,17 +33,16 @@ use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 
 use super::caller::Trailer;
-use super::refusal::Refusal;
 use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
 use super::waiting::{Request, Wait};
 use crate::audit::Sender;
 use crate::frame::Frame;
 use crate::machine::{ConnId, SendBuf};
 use crate::metrics::table_of;
+use crate::partition::{Blocked, Hold, Mark};
+use crate::refusal::Refusal;
 use crate::rights::{TAGGED, untag};
 use crate::shard::control::identity;
-use crate::shard::groups::Mark;
-use crate::shard::groups::holds::Hold;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
 use crate::shard::items::read::{Consistency, Gets};
@@ -65,6 +64,18 @@ pub(in crate::shard) enum Outcome {
 }
 
 impl Outcome {
+    /// What a blocked request waits for, or its error.
+    pub(in crate::shard) fn after(
+        blocked: Blocked,
+        progress: Option<Progress>,
+    ) -> Result<Outcome, Refusal> {
+        let progress = progress.map(Box::new);
+        match blocked {
+            Blocked::Page(page) => Ok(Outcome::Fetch(page, progress)),
+            _ => blocked.may_wait().map(|()| Outcome::Wait(Wait::Space, progress)),
+        }
+    }
+
     /// Continue in a later turn, because this one's budget is spent.
     pub(in crate::shard) fn next_turn(caller: Caller, progress: Option<Progress>) -> Outcome {
         Outcome::Wait(Wait::Turn(caller.table), progress.map(Box::new))

@@ -15,7 +15,6 @@ mod access;
 pub(super) mod caller;
 mod connections;
 pub(super) mod dispatch;
-pub(super) mod refusal;
 pub(super) mod regions;
 mod resume;
 pub(super) mod waiting;
@@ -32,6 +31,7 @@ use crate::audit::{Record, Verdict};
 use crate::frame::{FrameError, Template};
 use crate::machine::{ConnId, SendBuf};
 use crate::metrics::{ShardMetrics, TableCounter};
+use crate::refusal::Refusal;
 use crate::rights::Policy;
 use crate::shard::Caller;
 use crate::shard::admission::fair_queue::FairQueue;
@@ -39,11 +39,10 @@ use crate::shard::control::audit::Recorder;
 use crate::shard::observe::{METRIC_NAMES, reply_index, request_index};
 use connections::Connections;
 use dispatch::Payload;
-use refusal::Refusal;
 use waiting::Waiting;
 use waiting::{Request, Then, Wait};
 
-/// See the module's docs.
+/// A shard's client connections, and the requests that have no response yet.
 #[derive(Debug)]
 pub(super) struct Requests {
     pub(super) connections: Connections,

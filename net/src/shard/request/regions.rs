@@ -9,7 +9,7 @@ use forebay_core::message::{
 use forebay_storage::store::GroupOrdinal;
 
 use super::dispatch::message;
-use super::refusal::Refusal;
+use crate::refusal::Refusal;
 use crate::replication::AdminCommand;
 use crate::shard::groups::Groups;
 

@@ -24,9 +24,9 @@ use forebay_core::transaction::CONFLICT;
 use forebay_storage::store::GroupOrdinal;
 
 use super::dispatch::{Outcome, Payload, Progress};
-use super::refusal::Refusal;
 use super::waiting::{Request, Then, Wait};
-use crate::shard::groups::Mark;
+use crate::partition::Mark;
+use crate::refusal::Refusal;
 use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::items::query::Continuation;
 use crate::shard::{Caller, Shard};
@@ -194,7 +194,9 @@ impl Shard {
             }
             // **Rule (fence).** The client retries at the group that owns the key after the
             // split.
-            Then::Derived(derived) if self.groups.is_fenced(derived.group, &derived.key) => {
+            Then::Derived(derived)
+                if self.groups.replica(derived.group).is_fenced(&derived.key) =>
+            {
                 return self.requests.refuse(caller, &Refusal::at_fence(derived.group));
             }
             Then::Derived(derived) => match derived.refusal {
@@ -250,7 +252,7 @@ impl Shard {
         }
         let fenced = |wait| if let Wait::Fence(group) = wait { Some(group) } else { None };
         for group in self.requests.waiting.awaited(fenced) {
-            if self.groups.is_splitting(group) || self.groups.expects_leader(group) {
+            if self.groups.replica(group).is_splitting() || self.groups.expects_leader(group) {
                 continue;
             }
             self.groups.tables.follow(&self.groups.store, group);
@@ -269,14 +271,15 @@ impl Shard {
     /// Runs the requests that wait for change queues, if there is news or their time may be up. Returns when to look
     /// again.
     pub(in crate::shard) fn resume_queue_waits(&mut self) -> Option<Nanos> {
-        let (queues, now) = (&mut self.groups.queues, self.groups.now);
-        let is_due =
-            std::mem::take(&mut queues.has_news) || now >= queues.look_at || self.groups.stopping;
+        let (look_at, now) = (&mut self.groups.watch.look_at, self.groups.now);
+        let is_due = std::mem::take(&mut self.groups.agenda.has_news)
+            || now >= *look_at
+            || self.groups.stopping;
         if is_due && self.requests.waiting.counts().queues > 0 {
-            queues.look_at = now + QUEUES_LOOK_NANOS;
+            *look_at = now + QUEUES_LOOK_NANOS;
             self.resume_all(Wait::Queues);
         }
-        (self.requests.waiting.counts().queues > 0).then_some(self.groups.queues.look_at)
+        (self.requests.waiting.counts().queues > 0).then_some(self.groups.watch.look_at)
     }
 
     /// Runs the splits and the requests that wait for locks. Returns when to look again.

@@ -24,11 +24,11 @@ use forebay_core::message::{ChangeReply, FeedReply};
 use forebay_storage::store::{GroupOrdinal, PageId};
 
 use super::dispatch::Progress;
-use super::refusal::Refusal;
 use crate::machine::{ConnId, SendBuf};
+use crate::partition::Mark;
+use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::control::table_changes::Step;
-use crate::shard::groups::Mark;
 
 /// Requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
@@ -253,7 +253,7 @@ impl Queues {
     }
 }
 
-/// See the module's docs.
+/// The blocked requests, in one queue for each thing that they wait for.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Waiting {
     nodes: Vec<Node>,
@@ -439,7 +439,7 @@ mod tests {
     use forebay_core::ids::Slot;
 
     use super::*;
-    use crate::shard::groups::Term;
+    use crate::partition::Term;
 
     #[inline(always)]
     fn push(waiting: &mut Waiting, wait: Wait, correlation: u64) {

@@ -7,7 +7,7 @@
 //! | 16 | 4 | n | |
 //! | 20 | n | records | one or more consecutive [`Records`] |
 
-use forebay_core::changes::feed::{Head, Record, Records};
+use forebay_core::changes::feed::{ArchiveRecord, Head, Records};
 use serde::{Deserialize, Serialize};
 
 use super::take;
@@ -40,7 +40,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Mark {
-    pub(crate) fn before(record: Record<'_>) -> Mark {
+    pub(crate) fn before(record: ArchiveRecord<'_>) -> Mark {
         let time_micros = record.time_micros().saturating_sub(1);
         let closed_micros = record.closed_micros().min(record.effective_micros().saturating_sub(1));
         Mark {
@@ -52,7 +52,7 @@ impl Mark {
     }
 
     /// The place just after `record`.
-    pub fn after(record: Record<'_>) -> Mark {
+    pub fn after(record: ArchiveRecord<'_>) -> Mark {
         let Head { position, time_micros, hash, .. } = record.head();
         Mark { position, time_micros, hash, open_micros: time_micros - record.closed_micros() }
     }
@@ -63,7 +63,7 @@ impl Mark {
     }
 
     /// Whether `record` is the next one: by position, hash chain and rising time (**Rule (rising timestamps)**).
-    pub fn precedes(self, record: Record<'_>) -> bool {
+    pub fn precedes(self, record: ArchiveRecord<'_>) -> bool {
         let before = Mark::before(record);
         (before.position, before.hash) == (self.position, self.hash)
             && record.time_micros() > self.time_micros
@@ -110,7 +110,7 @@ impl<'a> Section<'a> {
     }
 
     /// Its records, in order.
-    pub fn records(&self) -> impl Iterator<Item = Record<'a>> + use<'a> {
+    pub fn records(&self) -> impl Iterator<Item = ArchiveRecord<'a>> + use<'a> {
         Records(self.records).flatten()
     }
 

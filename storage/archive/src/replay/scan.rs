@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use forebay_core::changes::feed::{Base, Event, Record};
+use forebay_core::changes::feed::{ArchiveRecord, Base, Event};
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
@@ -69,7 +69,7 @@ impl Progress {
     }
 
     /// Takes the next record. Returns whether its writes belong to the plan's time.
-    fn take(&mut self, record: Record<'_>, plan: &Plan<'_>) -> bool {
+    fn take(&mut self, record: ArchiveRecord<'_>, plan: &Plan<'_>) -> bool {
         let time_micros = record.time_micros();
         let (effective_micros, closed_micros) = match planted::has(Bug::RestoreByRecordTime) {
             true => (time_micros, time_micros),
@@ -108,7 +108,7 @@ impl Progress {
     }
 
     /// A digest is of the range at its slot, which is known only from a control record at or before that slot.
-    fn note_control(&mut self, record: Record<'_>) {
+    fn note_control(&mut self, record: ArchiveRecord<'_>) {
         let Some(control) = record.control() else { return };
         let range = control.range;
         if control.state.base != Base::Complete {
@@ -303,7 +303,7 @@ impl Scan<'_> {
 fn sort_writes(
     plan: &Plan<'_>,
     run: RunId,
-    record: Record<'_>,
+    record: ArchiveRecord<'_>,
     sorter: &mut Sorter,
 ) -> Result<(), Error> {
     for write in record.writes() {

@@ -266,6 +266,13 @@ impl Groups {
         self.get(group).id
     }
 
+    /// Whether the ordinal still names this group.
+    #[inline]
+    #[must_use]
+    pub fn has_id(&self, group: GroupOrdinal, id: GroupId) -> bool {
+        matches!(self.states.get(group.0 as usize), Some(Some(state)) if state.id == id)
+    }
+
     /// The group's state contains every slot up to here.
     #[must_use]
     pub fn applied_slot(&self, group: GroupOrdinal) -> Slot {

@@ -5,7 +5,7 @@ use forebay_archive::Batch;
 use forebay_archive::format::{RunId, Section, seal, unseal};
 use forebay_core::changes;
 use forebay_core::changes::feed::{
-    Base, Feed, Record, Stamp, State, StopReason, Times, push_record,
+    ArchiveRecord, Base, Feed, RunState, Stamp, StopReason, Times, push_record,
 };
 use forebay_core::changes::rows::Compound;
 use forebay_core::derived::stream;
@@ -34,7 +34,7 @@ pub fn run(data: &[u8]) {
             Err(error) => assert!(!error.to_string().is_empty()),
         }
     }
-    Record::parse(data).into_iter().for_each(check_record);
+    ArchiveRecord::parse(data).into_iter().for_each(check_record);
     if let Some(record) = changes::Record::parse(data) {
         Compound::Queue(record).for_each::<()>(GroupId(1), |_| Ok(())).unwrap();
         record.shared().into_iter().for_each(check_record);
@@ -65,7 +65,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-fn check_record(record: Record<'_>) {
+fn check_record(record: ArchiveRecord<'_>) {
     let mut writes = Vec::new();
     for Write { key, item } in record.writes() {
         assert!(KeyRef::validate(key).is_ok());
@@ -81,11 +81,11 @@ fn check_record(record: Record<'_>) {
         Some(control) => {
             let state = control.state.to_bytes();
             assert!(before[header_bytes + 2..].starts_with(&state));
-            assert_eq!(State::from_bytes(&state), Some(control.state));
+            assert_eq!(RunState::from_bytes(&state), Some(control.state));
         }
     }
     assert_eq!(
-        (Record::trusted(record.bytes()), record.head().position),
+        (ArchiveRecord::trusted(record.bytes()), record.head().position),
         (record, record.position())
     );
 }
@@ -118,7 +118,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         push_record(record.bytes(), &mut records);
         seeds.push(bytes);
     }
-    seeds.extend(queue_seeds(Record::trusted(&seeds[2])));
+    seeds.extend(queue_seeds(ArchiveRecord::trusted(&seeds[2])));
     let (mut segment, mut batch) = (Vec::new(), Batch::default());
     Section::encode(RunId { group: 1, incarnation: 9 }, &records, &mut segment);
     batch.push(KEY, b"first");
@@ -128,7 +128,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// A shared change, a tick, and a trim that keeps the change.
-fn queue_seeds(archived: Record<'_>) -> [Vec<u8>; 3] {
+fn queue_seeds(archived: ArchiveRecord<'_>) -> [Vec<u8>; 3] {
     let config = changes::Config::Index { floor: 0, oldest: 0 };
     let mut queue = changes::Queue::new(1, Default::default(), Default::default(), config);
     queue.upgrade();
@@ -142,7 +142,7 @@ fn queue_seeds(archived: Record<'_>) -> [Vec<u8>; 3] {
         archived,
     };
     let mut seeds: [Vec<u8>; 3] = Default::default();
-    queue.proposed(queue.change_sharing(change, Some(0), 0, &mut seeds[0]), 0);
+    queue.proposed(queue.change(change, Some(0), 0, &mut seeds[0]), 0);
     let tick = queue.tick(0, &mut seeds[1]);
     queue.proposed(tick, 0);
     let last = tick.place();

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::changes::feed::Record;
+use forebay_core::changes::feed::ArchiveRecord;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot};
@@ -25,7 +25,7 @@ struct Group {
     entries: BTreeMap<Slot, ChosenEntry>,
 }
 
-/// See the module's docs.
+/// The records that each partition has chosen.
 #[derive(Debug, Default)]
 pub(crate) struct Chosen {
     groups: BTreeMap<GroupId, Group>,
@@ -56,7 +56,7 @@ impl Chosen {
 
     /// Each item in a slice of a base must be the last one chosen for its key (**Rule (base copy)**). A restore would
     /// show a stale one only until the key's next write.
-    pub(super) fn check_copy(&self, id: GroupId, copy: Record<'_>) -> Result<(), String> {
+    pub(super) fn check_copy(&self, id: GroupId, copy: ArchiveRecord<'_>) -> Result<(), String> {
         let Some(group) = self.groups.get(&id) else { return Ok(()) };
         let digests =
             |it: Write<'_>| Some((Digest::of(it.key, &[]).0, Digest::of(it.key, it.item?).0));

@@ -51,7 +51,7 @@ pub(super) struct Backups {
     unchecked: Vec<(u64, Backup)>,
 }
 
-/// See the module's docs.
+/// The clock steps and backups of a run.
 pub(crate) struct Clocks {
     steps: Vec<Step>,
     /// For each shard and incarnation, when all its links were first up.

@@ -137,7 +137,7 @@ impl Transport for Host<Shared> {
     }
 }
 
-/// See the module's docs.
+/// The pumps, object store and restores of a run.
 pub(super) struct Archiving {
     pub(super) chosen: Chosen,
     pub(super) restoring: Option<Rc<RefCell<Restoring>>>,

@@ -27,7 +27,7 @@ use super::{Shared, forgery, retention, sessions};
 pub(super) const RETRY: Duration = Duration::from_millis(200);
 pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// See the module's docs.
+/// The client that adds a table's features, and reads all tables at the end.
 pub(super) struct Auditor(pub(super) Rc<Host<Shared>>);
 
 impl Auditor {

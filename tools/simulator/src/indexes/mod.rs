@@ -174,7 +174,7 @@ impl Transport for Host<Shared> {
     }
 }
 
-/// See the module's docs.
+/// The table services and the auditor of a run.
 pub(super) struct Indexing {
     shared: Rc<RefCell<Shared>>,
     random: SimRandom,

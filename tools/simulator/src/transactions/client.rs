@@ -43,7 +43,7 @@ const PAUSE_MICROS_MAX: u64 = 2_500_000;
 /// Shards reject an attempt from a clock that is so far behind.
 const WRONG_CLOCK_MICROS: u64 = 40_000_000;
 
-/// See the module's docs.
+/// One client's transactions and plain requests.
 pub(super) struct Client(pub(super) Rc<Connection>);
 
 impl Client {

@@ -52,7 +52,7 @@ struct Chosen {
     applied: u64,
 }
 
-/// See the module's docs.
+/// The requests, responses and applied writes of a run's transactions.
 #[derive(Debug)]
 pub(super) struct History {
     /// Orders events by true time, which no process's clock shows.

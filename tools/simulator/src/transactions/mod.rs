@@ -145,7 +145,7 @@ impl Direct for Shared {
     }
 }
 
-/// See the module's docs.
+/// The transactions' clients, recovery and history in a run.
 pub(super) struct Transacting {
     shared: Rc<RefCell<Shared>>,
     random: SimRandom,

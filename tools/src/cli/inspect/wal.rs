@@ -8,7 +8,7 @@
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
-use forebay_core::changes::feed::Record;
+use forebay_core::changes::feed::ArchiveRecord;
 use forebay_core::changes::{Body, Control};
 use forebay_core::entry::{self, Entry};
 use forebay_core::paxos::Configuration;
@@ -206,7 +206,7 @@ fn show_record(record: &LogRecord<'_>, out: &mut dyn Write) -> io::Result<()> {
             }
             None => "queue record with an unreadable payload".to_owned(),
         },
-        RecordKind::COMPOUND => match Record::parse(record.payload) {
+        RecordKind::COMPOUND => match ArchiveRecord::parse(record.payload) {
             Some(compound) => {
                 let write = |write: entry::Write<'_>| match write.item {
                     Some(item) => format!("put {} ({} bytes)", key(write.key), item.len()),

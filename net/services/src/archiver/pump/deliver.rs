@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use forebay_archive::format::{Mark, RunId, Section};
 use forebay_archive::{ArchivedTable, TableKey};
-use forebay_core::changes::feed::{Event, Record, Records, push_record};
+use forebay_core::changes::feed::{ArchiveRecord, Event, Records, push_record};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{FeedCommand, FeedRequest};
 use forebay_core::planted::{self, Bug};
@@ -66,7 +66,7 @@ impl Reading {
     }
 
     /// Adds the record if it is the run's next, and its keys are the table's and the partition's.
-    fn take(&mut self, record: Option<Record<'_>>) -> Result<(), Failure> {
+    fn take(&mut self, record: Option<ArchiveRecord<'_>>) -> Result<(), Failure> {
         let (group, position) = (self.run.group, self.next_position);
         let invalid =
             |problem| Failure::Error(format!("record {position} of group {group} {problem}"));

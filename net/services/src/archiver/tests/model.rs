@@ -8,7 +8,7 @@ use std::rc::Rc;
 use forebay_archive::{ClusterId, Definition, LocalBoxFuture, Runtime, TableKey};
 use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport};
 use forebay_core::changes::feed::{
-    Base, Control, Feed, Head, Record, Stamp, StopReason, Times, push_record,
+    ArchiveRecord, Base, Feed, Head, RunUpdate, Stamp, StopReason, Times, push_record,
 };
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
@@ -128,7 +128,7 @@ impl Partition {
         stamp.now_micros
     }
 
-    fn append(&mut self, record: Record<'_>) {
+    fn append(&mut self, record: ArchiveRecord<'_>) {
         self.feed.proposed(record);
         self.rows.insert(record.position(), record.bytes().to_vec());
         if let Some(control) = record.control() {
@@ -136,7 +136,7 @@ impl Partition {
         }
     }
 
-    fn log(&mut self, world: &World, control: &Control, items: &Contents) {
+    fn log(&mut self, world: &World, control: &RunUpdate, items: &Contents) {
         let (stamp, mut bytes) = (self.stamp(world), Vec::new());
         let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
         self.append(self.feed.control(stamp, control, items, &mut bytes));
@@ -176,7 +176,8 @@ impl Partition {
                 let trimmed = self.rows.get(&self.feed.next_trimmed(position, u64::MAX));
                 let position_only =
                     Head { position: self.feed.next_trimmed(position, 0), ..Head::default() };
-                let trimmed = trimmed.map_or(position_only, |row| Record::trusted(row).head());
+                let trimmed =
+                    trimmed.map_or(position_only, |row| ArchiveRecord::trusted(row).head());
                 self.feed.advance(range, position, trimmed)
             }
             (FeedCommand::Stop { discard }, _) => {

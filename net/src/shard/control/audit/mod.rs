@@ -17,12 +17,12 @@ use super::Control;
 use super::system_group::no_space_for_records;
 use crate::audit::{AuditCommand, Log, Queue, Record, Sender, Verdict};
 use crate::cluster::{self, Known, audit_key};
+use crate::refusal::Refusal;
 use crate::replication::AdminAnswer;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Progress, message};
-use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Shard};
 use describe::{Recorded, describe};
@@ -220,7 +220,7 @@ impl Control {
     ) -> bool {
         // Anyone can cause denials, so they must not use the space that is reserved for deletions.
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
-            && self.system.group.is_some_and(|group| groups.lacks_space(group, 0));
+            && self.system.group.is_some_and(|group| groups.replica(group).lacks_space(0));
         let lead = self.system.leader_mut();
         let lead =
             lead.filter(|it| !must_wait && it.context.check_version(ClusterVersion::AUDIT).is_ok());

@@ -17,7 +17,7 @@ struct Note {
     digest: u64,
 }
 
-/// See the module's docs. Only digests are kept, not what the entries say.
+/// The published entries, in order of their last change. Only digests are kept, not what the entries say.
 #[derive(Debug)]
 pub(super) struct Journal {
     /// The list's id.

@@ -1,13 +1,13 @@
-//! When each led partition's feed last changed, so that a [survey](crate::shard::items::survey) skips idle ones.
+//! When each led partition's feed last changed, so that a survey skips idle ones.
 //!
 //! It only makes pumps prompt: they also list all partitions once an interval.
 
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-/// See the module's docs. Times are the shard's, in nanoseconds.
+/// The times of the last changes, on the shard's clock in nanoseconds.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct FeedNews {
+pub(crate) struct FeedNews {
     /// By ordinal.
     changed_at: Vec<u64>,
     last_change_at: u64,
@@ -17,7 +17,7 @@ pub(in crate::shard) struct FeedNews {
 impl FeedNews {
     /// The group has a new record, or a new leader here.
     #[inline]
-    pub(in crate::shard) fn note(&mut self, group: GroupOrdinal, now: Nanos) {
+    pub(crate) fn note(&mut self, group: GroupOrdinal, now: Nanos) {
         let index = group.0 as usize;
         if self.changed_at.len() <= index {
             self.changed_at.resize(index + 1, 0);
@@ -26,12 +26,12 @@ impl FeedNews {
     }
 
     /// The shard no longer leads some group.
-    pub(in crate::shard) fn note_loss(&mut self, now: Nanos) {
+    pub(crate) fn note_loss(&mut self, now: Nanos) {
         self.last_loss_at = now.0;
     }
 
     /// The groups that have changed at this time or later; None if the shard has lost one.
-    pub(in crate::shard) fn since(&self, since: u64) -> Option<Vec<GroupOrdinal>> {
+    pub(crate) fn since(&self, since: u64) -> Option<Vec<GroupOrdinal>> {
         let times = if self.last_change_at < since { &[][..] } else { &self.changed_at[..] };
         let changed = (0..).zip(times).filter(|(_, at)| **at >= since);
         (self.last_loss_at < since).then(|| changed.map(|(index, _)| GroupOrdinal(index)).collect())

@@ -14,13 +14,13 @@ use forebay_core::key::KeyError;
 use forebay_core::message::{ErrorCode, ErrorReply};
 use forebay_core::table::TableError;
 use forebay_core::time::Nanos;
-use forebay_storage::store::GroupOrdinal;
+use forebay_storage::store::{GroupOrdinal, Refused};
 
 /// The message of a node that has not joined a cluster yet.
-pub(in crate::shard) const NO_CLUSTER: &str = "this node is in no cluster yet; create one with `forebay admin init`, or add the node to an \
+pub(crate) const NO_CLUSTER: &str = "this node is in no cluster yet; create one with `forebay admin init`, or add the node to an \
      existing cluster with `forebay admin join`";
 /// The message of a group that has permanently lost its quorum.
-pub(in crate::shard) const QUORUM_LOST: &str = "this group has lost most of its members and their data, so acknowledged writes may be \
+pub(crate) const QUORUM_LOST: &str = "this group has lost most of its members and their data, so acknowledged writes may be \
      missing; it is unavailable until a node with its data returns, or an operator runs `forebay \
      recover` or replaces the table (docs/recovery.md)";
 
@@ -29,27 +29,27 @@ const NOT_HERE: &str = "this shard does not hold the key's partition; describe t
 /// Longest message of an error reply.
 const MESSAGE_BYTES_MAX: usize = 512;
 /// The retry delay while a group has no leader.
-pub(in crate::shard) const RETRY_NANOS: u64 = 20 * Nanos::PER_MILLI;
+pub(crate) const RETRY_NANOS: u64 = 20 * Nanos::PER_MILLI;
 
 /// An error code with a human-readable message.
 #[derive(Debug)]
-pub(in crate::shard) struct Refusal {
-    pub(in crate::shard) code: ErrorCode,
-    pub(in crate::shard) message: Cow<'static, str>,
-    pub(in crate::shard) retry_after_micros: u64,
+pub(crate) struct Refusal {
+    pub(crate) code: ErrorCode,
+    pub(crate) message: Cow<'static, str>,
+    pub(crate) retry_after_micros: u64,
     /// The current item, when a failed condition was asked to return it.
-    pub(in crate::shard) item: Option<Vec<u8>>,
+    pub(crate) item: Option<Vec<u8>>,
     /// With [`ErrorCode::NotLeader`]: where the leader serves clients, if that is known.
-    pub(in crate::shard) leader: Option<SocketAddr>,
+    pub(crate) leader: Option<SocketAddr>,
     /// This replica is about to become the leader, so the request can wait instead of failing.
-    pub(in crate::shard) is_temporary: bool,
+    pub(crate) is_temporary: bool,
     /// This group is moving the key to its child in a split. The request can wait at the group's
     /// fence, without blocking other requests.
-    pub(in crate::shard) fence: Option<GroupOrdinal>,
+    pub(crate) fence: Option<GroupOrdinal>,
 }
 
 impl Refusal {
-    pub(in crate::shard) fn constant(code: ErrorCode, message: &'static str) -> Refusal {
+    pub(crate) fn constant(code: ErrorCode, message: &'static str) -> Refusal {
         Refusal {
             code,
             message: Cow::Borrowed(message),
@@ -61,26 +61,40 @@ impl Refusal {
         }
     }
 
-    pub(in crate::shard) fn new(code: ErrorCode, mut message: String) -> Refusal {
+    pub(crate) fn new(code: ErrorCode, mut message: String) -> Refusal {
         // A message can quote the request, so its length must be limited.
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
         Refusal { message: Cow::Owned(message), ..Refusal::constant(code, "") }
     }
 
     /// The key is behind a split's fence. If the request cannot wait there, the client retries.
-    pub(in crate::shard) fn at_fence(group: GroupOrdinal) -> Refusal {
+    pub(crate) fn at_fence(group: GroupOrdinal) -> Refusal {
         let words = "the key's partition is being split";
         let refusal = Refusal::constant(ErrorCode::NotLeader, words).retry_after(RETRY_NANOS);
         Refusal { fence: Some(group), ..refusal }
     }
 
+    pub(crate) fn damaged() -> Refusal {
+        Refusal::constant(
+            ErrorCode::Damaged,
+            "the item's page fails its checksum on this node's disk; it is not served",
+        )
+    }
+
+    /// Redirects to the leader if its address is known. Otherwise the client retries.
+    pub(crate) fn not_leader(leader: Option<SocketAddr>) -> Refusal {
+        let words = "this member does not lead the group";
+        let refusal = Refusal { leader, ..Refusal::constant(ErrorCode::NotLeader, words) };
+        if leader.is_none() { refusal.retry_after(RETRY_NANOS) } else { refusal }
+    }
+
     /// The partition is on other shards.
-    pub(in crate::shard) fn not_here() -> Refusal {
+    pub(crate) fn not_here() -> Refusal {
         Refusal::constant(ErrorCode::WrongPartition, NOT_HERE)
     }
 
     /// The request uses an outdated table description, and a newer one is available.
-    pub(in crate::shard) fn outdated(epoch: u64, now: u64) -> Refusal {
+    pub(crate) fn outdated(epoch: u64, now: u64) -> Refusal {
         let words = format!(
             "the request has epoch {epoch}, but the partition has epoch {now}; describe the \
              table again"
@@ -89,56 +103,59 @@ impl Refusal {
     }
 
     /// Whether this is only a redirect to another shard.
-    pub(in crate::shard) fn is_redirect(&self) -> bool {
+    pub(crate) fn is_redirect(&self) -> bool {
         self.is_leader_redirect() || self.message == NOT_HERE
     }
 
     /// Whether this is only a redirect to the leader. Other `NotLeader` errors have a message that
     /// the client must see.
-    pub(super) fn is_leader_redirect(&self) -> bool {
+    pub(crate) fn is_leader_redirect(&self) -> bool {
         self.code == ErrorCode::NotLeader && ![NO_CLUSTER, QUORUM_LOST].contains(&&*self.message)
     }
 
     /// Whether a table's or partition's capacity limit caused the error.
-    pub(super) fn is_throttle(&self) -> bool {
+    pub(crate) fn is_throttle(&self) -> bool {
         self.code == ErrorCode::Overloaded && Cause::named_in(&self.message).is_some()
     }
 
     /// How the request counts for its table's availability; None if the client goes on to another shard.
-    pub(super) fn outcome(&self) -> Option<Outcome> {
+    pub(crate) fn outcome(&self) -> Option<Outcome> {
         use ErrorCode::{ShuttingDown, TooStale, WrongPartition};
         let goes_on = matches!(self.code, WrongPartition | TooStale | ShuttingDown);
         (!goes_on && !self.is_leader_redirect()).then(|| Outcome::of_code(self.code, &self.message))
     }
 
     /// Sets the retry delay.
-    pub(in crate::shard) fn retry_after(mut self, nanos: u64) -> Refusal {
+    pub(crate) fn retry_after(mut self, nanos: u64) -> Refusal {
         self.retry_after_micros = nanos / Nanos::PER_MICRO;
         self
     }
 
-    pub(super) fn leadership_lost() -> Refusal {
+    pub(crate) fn leadership_lost() -> Refusal {
         Refusal::constant(
             ErrorCode::LeadershipLost,
             "this replica lost leadership before the write was chosen; its outcome is not known",
         )
     }
 
-    pub(in crate::shard) fn malformed() -> Refusal {
+    pub(crate) fn malformed() -> Refusal {
         Refusal::constant(ErrorCode::MalformedMessage, forebay_core::message::UNDECODABLE)
     }
 
-    pub(in crate::shard) fn failed() -> Refusal {
+    pub(crate) fn failed() -> Refusal {
         Refusal::constant(
             ErrorCode::ShardFailed,
             "a disk write failed on this shard, which serves no requests until it has recovered",
         )
     }
 
-    /// Replaces [`Refusal::failed`] in a cluster, for a request that was not started. `NotLeader`
+    /// A failed shard's error for a request that it has not started. In a cluster, `NotLeader`
     /// sends clients of every version to the member that leads, or soon will, whereas `ShardFailed`
     /// would leave a write's outcome unknown.
-    pub(in crate::shard) fn failed_elsewhere() -> Refusal {
+    pub(crate) fn not_started(is_clustered: bool) -> Refusal {
+        if !is_clustered {
+            return Refusal::failed();
+        }
         Refusal::constant(
             ErrorCode::NotLeader,
             "a disk write failed on this shard; another replica is taking over as leader",
@@ -146,12 +163,30 @@ impl Refusal {
         .retry_after(RETRY_NANOS)
     }
 
-    pub(in crate::shard) fn reply(&self) -> ErrorReply<'_> {
+    pub(crate) fn reply(&self) -> ErrorReply<'_> {
         ErrorReply {
             code: self.code as u16,
             retry_after_micros: self.retry_after_micros,
             message: &self.message,
             item: self.item.as_deref(),
+        }
+    }
+}
+
+impl From<Refused> for Refusal {
+    fn from(refused: Refused) -> Refusal {
+        let code = match refused {
+            Refused::Overloaded => ErrorCode::Overloaded,
+            Refused::DiskFull { .. } => ErrorCode::DiskFull,
+            Refused::TooLarge { .. } => ErrorCode::ItemTooLarge,
+            Refused::Failed => ErrorCode::ShardFailed,
+            Refused::Closing => ErrorCode::ShuttingDown,
+        };
+        let refusal = Refusal::new(code, refused.to_string());
+        if matches!(refused, Refused::Overloaded) {
+            refusal.retry_after(5 * Nanos::PER_MILLI)
+        } else {
+            refusal
         }
     }
 }

@@ -16,11 +16,11 @@ struct Tally {
 
 /// The tallies of an even second and of an odd one.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Contention([Tally; 2]);
+pub(crate) struct Contention([Tally; 2]);
 
 impl Contention {
     /// Notes that a request has found the key locked.
-    pub(super) fn note(&mut self, key: &[u8], now: Nanos) {
+    pub(crate) fn note(&mut self, key: &[u8], now: Nanos) {
         let second = now.0 / Nanos::PER_SECOND;
         let tally = &mut self.0[second as usize % 2];
         if tally.second != second {
@@ -38,7 +38,7 @@ impl Contention {
     }
 
     /// The conflicts of the last whole second, and the encoded key that had the most.
-    pub(in crate::shard) fn in_last_second(&self, now: Nanos) -> (u64, Option<&[u8]>) {
+    pub(crate) fn in_last_second(&self, now: Nanos) -> (u64, Option<&[u8]>) {
         let last = self.0.iter().find(|tally| tally.second + 1 == now.0 / Nanos::PER_SECOND);
         let most = last.and_then(|tally| tally.by_key.iter().max_by_key(|(_, count)| **count));
         (last.map_or(0, |tally| tally.conflicts), most.map(|(key, _)| &key[..]))

@@ -8,32 +8,32 @@
 use std::sync::{Arc, Weak};
 
 /// Encoded keys. The waiting request owns it, so it ends however that request does.
-pub(in crate::shard) type Hold = Arc<Vec<Vec<u8>>>;
+pub(crate) type Hold = Arc<Vec<Vec<u8>>>;
 
-/// See the module's docs.
+/// The holds on a shard's keys.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Holds(Vec<Weak<Vec<Vec<u8>>>>);
+pub(crate) struct Holds(Vec<Weak<Vec<Vec<u8>>>>);
 
 impl Holds {
-    pub(in crate::shard) fn take(&mut self, keys: Vec<Vec<u8>>) -> Hold {
+    pub(crate) fn take(&mut self, keys: Vec<Vec<u8>>) -> Hold {
         let hold = Arc::new(keys);
         self.0.push(Arc::downgrade(&hold));
         hold
     }
 
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     #[inline]
-    pub(in crate::shard) fn has(&self, key: &[u8]) -> bool {
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.0.iter().filter_map(Weak::upgrade).any(|keys| keys.iter().any(|it| it == key))
     }
 
     /// Forgets the holds that have ended. Returns whether stalled writes need another turn. A remaining holder gets
     /// one anyway, and a stalled one, which renews its hold in each turn, must not keep the shard busy.
-    pub(in crate::shard) fn forget_ended(&mut self) -> bool {
+    pub(crate) fn forget_ended(&mut self) -> bool {
         self.0.extract_if(.., |hold| hold.strong_count() == 0).count() > 0 && self.0.is_empty()
     }
 }

@@ -1,0 +1,105 @@
+//! Tables from before cluster version 3, whose items contain all their partitions.
+//!
+//! Once the version allows it, the leader migrates them: it writes an item for each partition, and then the table's item
+//! without them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::{GroupId, Slot, TableId};
+use forebay_core::table::TableRecord;
+use forebay_core::time::Nanos;
+
+use crate::cluster::{Chosen, SLICE, SystemState};
+
+/// The minimum interval between writes of a table item that contains all its partitions.
+const WRITE_NANOS: u64 = 100 * Nanos::PER_MILLI;
+
+/// Tables in the old format, whose items contain their partitions.
+#[derive(Debug, Default)]
+pub(crate) struct InlineTables {
+    tables: BTreeSet<TableId>,
+    /// The table that is being migrated, and how many of its partitions have items.
+    taken: Option<(TableId, usize)>,
+    /// Tables whose membership needs to be recorded.
+    pub(super) dirty: BTreeSet<TableId>,
+    /// The memberships in writes that are not chosen yet.
+    writing: BTreeMap<TableId, Vec<(GroupId, Slot, u64)>>,
+    written_at: Nanos,
+}
+
+impl InlineTables {
+    pub(crate) fn insert(&mut self, table: TableId) {
+        self.tables.insert(table);
+    }
+
+    pub(crate) fn remove(&mut self, table: TableId) {
+        self.tables.remove(&table);
+        self.dirty.remove(&table);
+        self.writing.remove(&table);
+    }
+
+    /// When the next table may be written.
+    pub(crate) fn write_at(&self) -> Option<Nanos> {
+        (!self.dirty.is_empty()).then_some(self.written_at + WRITE_NANOS)
+    }
+}
+
+impl SystemState {
+    /// Records the members of one such table, if that is due.
+    pub(super) fn write_inline(&mut self, now: Nanos) {
+        if self.inline.write_at().is_none_or(|at| now < at) {
+            return;
+        }
+        self.inline.written_at = now;
+        let writing = &self.inline.writing;
+        let next = self.inline.dirty.iter().find(|table| !writing.contains_key(*table)).copied();
+        let Some(id) = next else { return };
+        self.inline.dirty.remove(&id);
+        let Some(table) = self.catalog.get(id) else { return };
+        let all = table.partitions.some(0, table.partitions.len());
+        let slots = all.map(|record| (record.group, record.members.slot, record.epoch)).collect();
+        let record = table.record.clone();
+        self.inline.writing.insert(id, slots);
+        self.write_table(&record, Some(Chosen::MembersOf(id)));
+    }
+
+    pub(crate) fn inline_written(&mut self, table: TableId) {
+        for (group, slot, epoch) in self.inline.writing.remove(&table).unwrap_or_default() {
+            self.catalog.write(group, slot, epoch);
+        }
+    }
+
+    /// Whether tables are waiting for migration.
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.context.writes_partitions() && !self.inline.tables.is_empty()
+    }
+
+    /// Migrates one slice of partitions to their own items. After a table's last one, rewrites its item without
+    /// them.
+    pub(crate) fn migrate_slice(&mut self) {
+        if !self.is_migrating() {
+            return;
+        }
+        let taken = self.inline.taken.take().filter(|(id, _)| self.inline.tables.contains(id));
+        let Some((id, from)) = taken.or_else(|| Some((*self.inline.tables.first()?, 0))) else {
+            return;
+        };
+        let Some(table) = self.catalog.get(id) else { return self.inline.remove(id) };
+        let some: Vec<_> = table.partitions.some(from, SLICE).cloned().collect();
+        let upto = from + some.len();
+        let is_last = upto == table.partitions.len();
+        for record in some {
+            let then = Chosen::Members(record.group, record.members.slot, record.epoch);
+            self.context.write_partition(&record, Some(then));
+        }
+        if !is_last {
+            self.inline.taken = Some((id, upto));
+            return;
+        }
+        self.inline.remove(id);
+        let table = self.catalog.get_mut(id).expect("just found");
+        table.is_inline = false;
+        let record = TableRecord { status: table.logged, ..table.record.clone() };
+        self.write_table(&record, None);
+    }
+}

@@ -1,0 +1,187 @@
+//! [`Log`]: appends entries to one group's Paxos log, or says what blocks them.
+
+use forebay_core::ids::Slot;
+use forebay_core::message::ErrorCode;
+use forebay_core::time::Nanos;
+use forebay_core::trim::TRIM_BYTES_MAX;
+use forebay_storage::store::{ChangeLogReader, GroupOrdinal, RangeEnd, Refused, Store, Ticket};
+use forebay_storage::tree::PageRef;
+
+use super::{Agenda, Catalog, Replica, space};
+use crate::refusal::{RETRY_NANOS, Refusal};
+use crate::replication::{NotProposed, Proposal, Replication};
+
+/// A position in the WAL or in a group's log that a response waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Mark {
+    /// The WAL is durable up to this ticket. Used when a group is created or dropped.
+    Ticket(Ticket),
+    /// The group has applied this slot, and this member has been its leader throughout. Under
+    /// another leader, the same slot could hold a different entry.
+    Slot(GroupOrdinal, Slot, Term),
+}
+
+/// A local counter that identifies one uninterrupted period of leadership by this member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Term(pub(crate) u32);
+
+impl Mark {
+    /// Whether reaching `later` implies reaching this mark.
+    #[inline]
+    pub(crate) fn is_within(self, later: Mark) -> bool {
+        match (self, later) {
+            (Mark::Ticket(own), Mark::Ticket(later)) => own <= later,
+            (Mark::Slot(group, own, term), Mark::Slot(other, later, its)) => {
+                (group, term) == (other, its) && own <= later
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Why nothing was read or proposed.
+#[derive(Debug)]
+pub(crate) enum Blocked {
+    /// The store has no space right now, or the group is changing its members or leader. The request waits, which hides
+    /// replica replacement from clients, and reduces a leader transfer to a delay of milliseconds.
+    Stalled,
+    /// This page has to be read first.
+    Page(PageRef),
+    /// This replica is not the leader.
+    NotLeading,
+    Refused(Refusal),
+}
+
+impl Blocked {
+    /// A page or a row is corrupt.
+    pub(crate) fn damaged() -> Blocked {
+        Refusal::damaged().into()
+    }
+
+    /// Succeeds if waiting can help.
+    pub(crate) fn may_wait(self) -> Result<(), Refusal> {
+        match self {
+            Blocked::Stalled | Blocked::Page(_) => Ok(()),
+            Blocked::NotLeading => Err(Refusal::not_leader(None)),
+            Blocked::Refused(refusal) => Err(refusal),
+        }
+    }
+}
+
+impl From<Refusal> for Blocked {
+    fn from(refusal: Refusal) -> Blocked {
+        Blocked::Refused(refusal)
+    }
+}
+
+impl From<RangeEnd> for Blocked {
+    /// For a read that has failed.
+    fn from(end: RangeEnd) -> Blocked {
+        if let RangeEnd::Wait(page) = end { Blocked::Page(page) } else { Blocked::damaged() }
+    }
+}
+
+/// Fails if a range read has ended at a missing or corrupt page.
+pub(crate) fn completed(end: RangeEnd) -> Result<(), Blocked> {
+    if matches!(end, RangeEnd::Exhausted | RangeEnd::Stopped) { Ok(()) } else { Err(end.into()) }
+}
+
+/// One group's log and rows, borrowed for one call.
+pub(crate) struct Log<'a> {
+    pub(crate) group: GroupOrdinal,
+    pub(crate) term: Term,
+    pub(crate) store: &'a mut Store,
+    pub(crate) replication: &'a mut Replication,
+    pub(crate) catalog: &'a dyn Catalog,
+    pub(crate) agenda: &'a mut Agenda,
+    pub(crate) now: Nanos,
+    /// The time for timestamps, in microseconds since 1970.
+    pub(crate) unix_micros: u64,
+    /// The time by which rows expire. It is earlier after a jump of the clocks.
+    pub(crate) expiry_micros: u64,
+    /// True only within [`Log::trimming`].
+    pub(crate) is_trimming: bool,
+}
+
+impl Log<'_> {
+    /// Gives the entry the group's next slot.
+    #[inline(always)]
+    pub(crate) fn append(&mut self, entry: Proposal<'_>) -> Result<Mark, Blocked> {
+        let (group, holds) = (self.group, &self.agenda.holds);
+        if self.replication.holds_writes() && self.replication.leads(group) && !self.is_trimming {
+            return Err(self.explain(NotProposed::Changing, entry));
+        }
+        if !holds.is_empty() && entry.has_key(|key| holds.has(key)) {
+            return Err(Blocked::Stalled);
+        }
+        if self.replication.followers_reject(self.store, group, entry, self.now) {
+            return Err(space::followers_full().into());
+        }
+        match self.replication.propose(self.store, group, entry) {
+            Ok(slot) => Ok(Mark::Slot(group, slot, self.term)),
+            Err(reason) => Err(self.explain(reason, entry)),
+        }
+    }
+
+    #[cold]
+    fn explain(&mut self, reason: NotProposed, entry: Proposal<'_>) -> Blocked {
+        match reason {
+            NotProposed::Changing if entry.has_key(|key| self.replica().is_fenced(key)) => {
+                Refusal::at_fence(self.group).into()
+            }
+            NotProposed::Changing | NotProposed::Refused(Refused::Overloaded) => Blocked::Stalled,
+            NotProposed::Refused(Refused::Failed) => {
+                Refusal::not_started(self.replication.topology().is_some()).into()
+            }
+            NotProposed::Refused(Refused::DiskFull { .. })
+                if self.replication.yields_when_full(self.store, self.group, entry, self.now) =>
+            {
+                Blocked::Stalled
+            }
+            NotProposed::Refused(refused) => Blocked::Refused(refused.into()),
+            NotProposed::NotLeading => Blocked::NotLeading,
+            NotProposed::NotNow => {
+                let words = "too many writes are waiting for the group's other replicas";
+                Refusal::constant(ErrorCode::Overloaded, words).retry_after(RETRY_NANOS).into()
+            }
+        }
+    }
+
+    /// Appends a trim of about `bytes`. Neither the pacer nor flow control delays it: clients' waiting writes take all
+    /// that those release, so the logs of a saturated shard would grow without end.
+    pub(crate) fn trimming(
+        &mut self,
+        bytes: u64,
+        append: impl FnOnce(&mut Self) -> Result<Mark, Blocked>,
+    ) -> Result<Mark, Blocked> {
+        let outer = self.store.checkpointer.set_within_batch(true);
+        self.is_trimming = true;
+        let appended = append(self);
+        self.is_trimming = false;
+        self.store.checkpointer.set_within_batch(outer);
+        appended.inspect(|_| self.store.checkpointer.note_trim(bytes.min(TRIM_BYTES_MAX)))
+    }
+
+    /// The mark of the last entry.
+    pub(crate) fn last_mark(&self) -> Mark {
+        Mark::Slot(self.group, self.replication.last_slot(self.group), self.term)
+    }
+
+    #[inline]
+    pub(crate) fn replica(&self) -> Replica<'_> {
+        let Log { group, catalog, now, .. } = *self;
+        Replica { group, store: self.store, replication: Some(self.replication), catalog, now }
+    }
+
+    /// The applied rows of the change log.
+    pub(crate) fn rows(&mut self) -> ChangeLogReader<'_> {
+        self.store.change_log(self.group)
+    }
+
+    /// Starts to read a missing page, for a caller that tries again later without waiting for that page.
+    pub(super) fn prefetch(&mut self, blocked: Blocked) -> Blocked {
+        let Blocked::Page(page) = blocked else { return blocked };
+        self.store.fetch(page);
+        Blocked::Stalled
+    }
+}

@@ -1,0 +1,191 @@
+//! Moves the cursors of a [change log](forebay_core::changes), and deletes the rows behind them.
+//!
+//! An acknowledgement trims at once if that frees many rows. A timer does the rest, and only after an entry was applied
+//! or a cursor has moved, so an idle partition costs nothing.
+
+use forebay_core::changes::{Consumer, Place, Queue, Span, TRIM_ROWS_MAX};
+use forebay_core::time::Nanos;
+use forebay_core::trim::TRIM_BYTES_MAX;
+use forebay_storage::store::Visit;
+
+use super::{Blocked, Log, Partition, compat, completed};
+
+const TIDY_NANOS: u64 = Nanos::PER_SECOND;
+/// Trims of one log in one call.
+pub(super) const TRIMS_MAX: usize = 16;
+/// Rows for which an acknowledgement logs a trim.
+const TRIM_ROWS_MIN: u64 = TRIM_ROWS_MAX;
+/// Rows in which the leader looks for the age of a backlog.
+const DATING_ROWS_MAX: usize = 64;
+
+/// What a partition remembers between trims.
+#[derive(Debug, Default)]
+pub(super) struct Trimming {
+    is_scheduled: bool,
+    /// The archive's [position](forebay_core::changes::feed::Feed::released) for which [`Queue::held`] was looked up.
+    released: Option<u64>,
+}
+
+/// How many of these rows one trim deletes.
+pub(super) fn rows_at_once(rows: u64, bytes: u64) -> u64 {
+    rows.div_ceil(bytes.div_ceil(TRIM_BYTES_MAX).max(1))
+}
+
+impl Partition {
+    /// Notes that the consumer has the records up to this position and timestamp.
+    pub(crate) fn acknowledge(
+        &mut self,
+        log: &mut Log<'_>,
+        consumer: Consumer,
+        acknowledged: (u64, u64),
+    ) -> Result<(), Blocked> {
+        // **Rule (cursors).** After `forebay recover`, a position can belong to another record.
+        if self.queue().cursor(consumer).is_some_and(|it| it.position < acknowledged.0)
+            && let Some(place) = log.rows().place_at(acknowledged.0)?
+            && (place.position, place.time_micros) == acknowledged
+        {
+            move_cursor(self.queue(), log, consumer, place)?;
+            log.agenda.has_news = true;
+            self.trim_delivered(log);
+        }
+        Ok(())
+    }
+
+    /// To be called after a cursor has moved.
+    pub(crate) fn trim_delivered(&mut self, log: &mut Log<'_>) {
+        self.tidy(log, false);
+        self.tidy_soon(log);
+    }
+
+    /// Sets the timer for [`Partition::on_tidy_timer`].
+    #[inline]
+    pub(crate) fn tidy_soon(&mut self, log: &mut Log<'_>) {
+        if !std::mem::replace(&mut self.trimming.is_scheduled, true) {
+            log.agenda.untidy.push_back((log.now + TIDY_NANOS, log.group));
+        }
+    }
+
+    pub(crate) fn on_tidy_timer(&mut self, log: &mut Log<'_>) {
+        self.trimming.is_scheduled = false;
+        self.tidy(log, true);
+    }
+
+    /// Closes a stream shard that is over, drops the cursors of regions beyond their budget, logs the cursors, and trims.
+    /// Unless `is_thorough`, it leaves what is not worth an entry yet. The timer retries what the store does not take now.
+    pub(super) fn tidy(&mut self, log: &mut Log<'_>, is_thorough: bool) {
+        if log.replica().leads()
+            && self.changes.queue().is_some()
+            && !log.catalog.is_retired(log.group)
+            && !self.try_tidy(log, is_thorough).map_err(|it| log.prefetch(it)).unwrap_or(false)
+        {
+            self.tidy_soon(log);
+        }
+    }
+
+    /// Returns whether nothing is left to do.
+    fn try_tidy(&mut self, log: &mut Log<'_>, is_thorough: bool) -> Result<bool, Blocked> {
+        let epoch = log.replica().epoch();
+        self.queue().drop_cursors(1);
+        let mut is_done = !self.queue().is_shard_over(epoch, log.unix_micros)
+            || self
+                .log_control(log, |it, now, to| it.configure(it.config(), epoch, now, to))
+                .is_ok();
+        // On a full disk, the next deliveries need the space of even a few rows. A record that frees none would use up
+        // the last reserve, so only the timer logs one.
+        let trims_all = is_thorough || log.replica().is_disk_full();
+        is_done &= self.find_held(log)? && self.trim_queue(log, trims_all)?;
+        if is_thorough && self.queue().has_unlogged_progress() {
+            is_done &= self.log_control(log, Queue::progress).is_ok();
+        }
+        let queue = self.queue();
+        if !queue.is_settled() {
+            queue.note_applied(log.rows().tail()?.place);
+        }
+        while let Some((consumer, cursor)) = queue.undated() {
+            move_cursor(queue, log, consumer, cursor)?;
+        }
+        Ok(is_done)
+    }
+
+    /// Looks up the archive's cursor among the queue's rows. False while its row is in flight.
+    fn find_held(&mut self, log: &mut Log<'_>) -> Result<bool, Blocked> {
+        let (shared, known) = (self.queue().shared_position(), self.queue().held());
+        let released = self.changes.feed.released().min(shared);
+        let held = if released == shared {
+            None
+        } else if self.trimming.released == Some(released) {
+            known
+        } else {
+            let found = if known.is_some() { known } else { shared_row(log, shared)? };
+            let Some(Span { last, .. }) = found else { return Ok(false) };
+            // If the second search has to wait, the first is not repeated.
+            let after = self.queue().state().trimmed;
+            self.queue().set_held(known.or(Some(Span { after, last })));
+            let Some(first) = shared_row(log, released + 1)? else { return Ok(false) };
+            Some(Span { last, ..first })
+        };
+        self.queue().set_held(held);
+        self.trimming.released = Some(released);
+        Ok(true)
+    }
+
+    /// Returns whether nothing is left to trim.
+    fn trim_queue(&mut self, log: &mut Log<'_>, trims_all: bool) -> Result<bool, Blocked> {
+        for _ in 0..TRIMS_MAX {
+            let span = self.queue().trimmable();
+            // A trim leaves a row itself, which is no reason for the next.
+            let has_due = span.rows() > 0 && span.after.position < self.queue().due();
+            if span.rows() < TRIM_ROWS_MIN && !(trims_all && has_due) {
+                return Ok(true);
+            }
+            if !log.store.checkpointer.may_trim() {
+                break;
+            }
+            let end_of = if self.queue().is_upgraded() { end_of_trim } else { compat::end_of_trim };
+            let last = end_of(log, span)?;
+            let trim = |log: &mut _| self.log_control(log, |it, now, to| it.trim(last, now, to));
+            if log.trimming(Span { last, ..span }.bytes(), trim).is_err() {
+                break;
+            }
+            self.queue().note_trimmed(last);
+        }
+        Ok(false)
+    }
+}
+
+/// Sets the consumer's cursor, and looks up the age of its remaining backlog.
+fn move_cursor(
+    queue: &mut Queue,
+    log: &mut Log<'_>,
+    consumer: Consumer,
+    place: Place,
+) -> Result<(), Blocked> {
+    let (mut next_micros, mut rows) = (log.unix_micros, 0);
+    if place.position < queue.due() {
+        completed(log.rows().queued(place.position + 1, false, &mut |record| {
+            rows += 1;
+            if record.is_due() {
+                next_micros = next_micros.min(record.place().time_micros);
+            }
+            if record.is_due() || rows == DATING_ROWS_MAX { Visit::Stop } else { Visit::Continue }
+        }))?;
+    }
+    queue.note_delivered(consumer, place, next_micros);
+    Ok(())
+}
+
+/// The first applied row with a shared change from this feed position on.
+fn shared_row(log: &mut Log<'_>, feed_position: u64) -> Result<Option<Span>, Blocked> {
+    let Some(from) = log.rows().find_shared(feed_position)? else { return Ok(None) };
+    Ok(log.rows().first_queued(from, false, |it| Span { after: it.start(), last: it.place() })?)
+}
+
+/// The last of these rows that one record may delete. Some positions have no row.
+fn end_of_trim(log: &mut Log<'_>, span: Span) -> Result<Place, Blocked> {
+    let rows = rows_at_once(span.rows(), span.bytes());
+    if rows >= span.rows() {
+        return Ok(span.last);
+    }
+    let next = log.rows().first_queued(span.after.position + rows + 1, false, |row| row.start())?;
+    Ok(next.filter(|it| it.position < span.last.position).unwrap_or(span.last))
+}

@@ -1,0 +1,271 @@
+//! Finds and loads the [`Partition`]s that this shard leads, passes writes to them, and runs their timers.
+
+use std::collections::BTreeSet;
+
+use forebay_core::changes::rows::{self, TransactionRow};
+use forebay_core::changes::{Cause, Queue, QueuePhase};
+use forebay_core::entry::Write;
+use forebay_core::ids::IdMap;
+use forebay_core::message::ErrorCode;
+use forebay_core::space::Claim;
+use forebay_core::time::Nanos;
+use forebay_core::transaction::Locks;
+use forebay_storage::store::{GroupOrdinal, Store};
+
+use super::Groups;
+use crate::partition::{Agenda, Blocked, ItemWrite, Log, Mark, Partition, Proposed, Replica};
+use crate::refusal::{RETRY_NANOS, Refusal};
+use crate::replication::Proposal;
+
+/// Partitions that one timer serves in one turn.
+const TIMERS_AT_ONCE: usize = 64;
+
+/// The partitions that were loaded in their current terms.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Partitions {
+    loaded: IdMap<GroupOrdinal, Partition>,
+    /// Those among them that may have served transactions.
+    pub(in crate::shard) with_locks: BTreeSet<GroupOrdinal>,
+    /// Groups that have just become leaders here.
+    pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
+}
+
+impl Partitions {
+    /// A dropped group's ordinal can be reused before its term has ended, so this checks the id too.
+    #[inline]
+    fn get(&self, store: &Store, group: GroupOrdinal) -> Option<&Partition> {
+        self.loaded.get(&group).filter(|it| store.groups.has_id(group, it.id))
+    }
+
+    pub(in crate::shard) fn iter(
+        &self,
+        store: &Store,
+    ) -> impl Iterator<Item = (GroupOrdinal, &Partition)> {
+        self.loaded.keys().filter_map(|group| Some((*group, self.get(store, *group)?)))
+    }
+
+    /// The locks of the partitions that have served transactions.
+    pub(in crate::shard) fn used_locks(
+        &self,
+        store: &Store,
+    ) -> impl Iterator<Item = (GroupOrdinal, &Locks)> {
+        let all = self.with_locks.iter().filter_map(|it| Some((*it, &self.get(store, *it)?.locks)));
+        all.filter(|(_, locks)| locks.is_used())
+    }
+
+    /// How many partitions need a pump.
+    pub(in crate::shard) fn queue_count(&self) -> usize {
+        let phases = self.loaded.values().map(|it| &it.changes.phase);
+        phases.filter(|it| matches!(it, QueuePhase::Heir | QueuePhase::Running(_))).count()
+    }
+
+    pub(super) fn remove(&mut self, group: GroupOrdinal, agenda: &mut Agenda) {
+        self.with_locks.remove(&group);
+        if let Some(mut partition) = self.loaded.remove(&group) {
+            agenda.sweeps.release(&mut partition);
+        }
+    }
+}
+
+impl Groups {
+    /// Proposes a put or a delete. A group without reserved rows has no [`Partition`], and logs the write as it is.
+    #[inline(always)]
+    pub(in crate::shard) fn propose(
+        &mut self,
+        group: GroupOrdinal,
+        request: ItemWrite<'_>,
+    ) -> Result<Proposed, Blocked> {
+        let proposed = if self.needs_partition(group) && self.leads(group) {
+            self.load_queue(group)
+                .and_then(|(partition, mut log)| partition.propose(&mut log, request))
+        } else {
+            let entry = Proposal::Write(request.write);
+            let mark = self.log(group).and_then(|(mut log, _)| log.append(entry));
+            mark.map(|mark| Proposed { mark, index_units: Vec::new() })
+        };
+        proposed.map_err(|blocked| self.on_blocked(group, blocked, Some(request)))
+    }
+
+    /// Proposes a row that needs no record: a reserved one, or an item of the system group. None if it has to stall.
+    pub(in crate::shard) fn propose_row(
+        &mut self,
+        group: GroupOrdinal,
+        key: &[u8],
+        item: Option<&[u8]>,
+    ) -> Result<Option<Mark>, Refusal> {
+        let entry = Proposal::Write(Write { key, item });
+        match self.log(group).and_then(|(mut log, _)| log.append(entry)) {
+            Ok(mark) => Ok(Some(mark)),
+            Err(blocked) => self.on_blocked(group, blocked, None).may_wait().map(|()| None),
+        }
+    }
+
+    /// Does what needs more than the one partition: finds the leader, or frees space on a full disk.
+    #[cold]
+    pub(in crate::shard) fn on_blocked(
+        &mut self,
+        group: GroupOrdinal,
+        blocked: Blocked,
+        request: Option<ItemWrite<'_>>,
+    ) -> Blocked {
+        let mut refusal = match blocked {
+            Blocked::NotLeading if self.expects_leader(group) => Refusal::at_fence(group),
+            Blocked::NotLeading if self.takes_over(group) => return Blocked::Stalled,
+            Blocked::NotLeading => self.not_leader(group),
+            Blocked::Refused(refusal) => refusal,
+            Blocked::Stalled | Blocked::Page(_) => return blocked,
+        };
+        if refusal.code == ErrorCode::DiskFull {
+            for other in BTreeSet::from_iter(self.partitions.loaded.keys().copied()) {
+                self.visit(other, Partition::shed_backlogs);
+            }
+            if let Some(request) = request.filter(|it| !matches!(it.cause, Cause::Commit(_))) {
+                self.visit(group, |it, log| it.on_full_disk(log, request, &mut refusal));
+            }
+        }
+        refusal.into()
+    }
+
+    /// Gives at least `claim` to the entries that `propose` proposes.
+    pub(in crate::shard) fn claiming<T>(
+        &mut self,
+        claim: Claim,
+        propose: impl FnOnce(&mut Groups) -> T,
+    ) -> T {
+        let outer = self.store.memtable.set_claim(claim);
+        let proposed = propose(self);
+        self.store.memtable.set_claim(outer);
+        proposed
+    }
+
+    /// Whether the group has reserved rows, inherits some, or may have some in flight.
+    #[inline(always)]
+    pub(in crate::shard) fn needs_partition(&self, group: GroupOrdinal) -> bool {
+        self.store.may_have_records(group)
+            || !self.partitions.loaded.is_empty() && self.partition(group).is_some()
+    }
+
+    /// The group's partition, if it is loaded.
+    #[inline]
+    pub(in crate::shard) fn partition(&self, group: GroupOrdinal) -> Option<&Partition> {
+        self.partitions.get(&self.store, group)
+    }
+
+    /// The group's queue, if it is loaded and has a configuration.
+    #[inline]
+    pub(in crate::shard) fn queue(&self, group: GroupOrdinal) -> Option<&Queue> {
+        self.partition(group)?.changes.queue()
+    }
+
+    #[inline]
+    pub(in crate::shard) fn replica(&self, group: GroupOrdinal) -> Replica<'_> {
+        let replication = self.replication.as_deref();
+        Replica { group, store: &self.store, replication, catalog: &self.tables, now: self.now }
+    }
+
+    #[inline(always)]
+    fn log(&mut self, group: GroupOrdinal) -> Result<(Log<'_>, &mut Partitions), Blocked> {
+        let log = Log {
+            group,
+            term: self.term(group),
+            now: self.now,
+            unix_micros: self.unix_micros(),
+            expiry_micros: self.expiry_micros(),
+            is_trimming: false,
+            store: &mut self.store,
+            replication: self.replication.as_deref_mut().ok_or(Blocked::NotLeading)?,
+            catalog: &self.tables,
+            agenda: &mut self.agenda,
+        };
+        Ok((log, &mut self.partitions))
+    }
+
+    /// A partition that is known to be loaded, and its log.
+    #[inline]
+    pub(in crate::shard) fn loaded(&mut self, group: GroupOrdinal) -> (&mut Partition, Log<'_>) {
+        let (log, partitions) = self.log(group).expect("replication runs");
+        (partitions.loaded.get_mut(&group).expect("the partition is loaded"), log)
+    }
+
+    /// Calls `act` if the partition is loaded.
+    #[inline]
+    pub(in crate::shard) fn visit(
+        &mut self,
+        group: GroupOrdinal,
+        act: impl FnOnce(&mut Partition, &mut Log<'_>),
+    ) {
+        if self.partition(group).is_some() {
+            let (partition, mut log) = self.loaded(group);
+            act(partition, &mut log);
+        }
+    }
+
+    /// Loads the partition of a group that this shard leads, unless that is done.
+    pub(in crate::shard) fn load(
+        &mut self,
+        group: GroupOrdinal,
+    ) -> Result<(&mut Partition, Log<'_>), Blocked> {
+        if self.partition(group).is_none() {
+            if self.clock.awaits_reading(self.cluster(), self.now) || !self.load_retirement(group) {
+                return Err(Blocked::Stalled);
+            }
+            let (mut log, partitions) = self.log(group)?;
+            let partition = Partition::load(&mut log)?;
+            partitions.remove(group, log.agenda);
+            partitions.with_locks.extend(partition.locks.is_used().then_some(group));
+            partitions.loaded.insert(group, partition);
+        }
+        Ok(self.loaded(group))
+    }
+
+    /// Like [`Groups::load`], with the partition's [queue](Partition::load_queue).
+    pub(in crate::shard) fn load_queue(
+        &mut self,
+        group: GroupOrdinal,
+    ) -> Result<(&mut Partition, Log<'_>), Blocked> {
+        let (partition, mut log) = self.load(group)?;
+        partition.load_queue(&mut log).map(|()| (partition, log))
+    }
+
+    /// Loads the partitions of new leaders, which may need a pump or recovery although no client writes. Returns when
+    /// to try again.
+    pub(in crate::shard) fn load_new_partitions(&mut self) -> Option<Nanos> {
+        for group in std::mem::take(&mut self.partitions.unloaded) {
+            let replica = self.replica(group);
+            if self.leads(group)
+                && (replica.may_have_queue()
+                    || replica.may_have_row(|id| TransactionRow::Floor.key(id))
+                    || replica.may_have_row(rows::retired_key))
+                && matches!(self.load_queue(group), Err(Blocked::Stalled))
+            {
+                self.partitions.unloaded.push(group);
+            }
+        }
+        (!self.partitions.unloaded.is_empty()).then(|| self.now + RETRY_NANOS)
+    }
+
+    /// Runs the timers of change logs. Returns when the next is due.
+    pub(in crate::shard) fn tidy_logs(&mut self) -> Option<Nanos> {
+        for _ in 0..TIMERS_AT_ONCE {
+            let &(at, group) = self.agenda.untidy.front()?;
+            if self.now < at {
+                return Some(at);
+            }
+            self.agenda.untidy.pop_front();
+            self.visit(group, Partition::on_tidy_timer);
+        }
+        Some(self.now)
+    }
+
+    /// Runs the timers of sweepers. Returns when the next is due.
+    #[inline]
+    pub(in crate::shard) fn check_sweeps(&mut self) -> Option<Nanos> {
+        self.agenda.sweeps.next_at()?;
+        let expiry_micros = self.expiry_micros();
+        for _ in 0..TIMERS_AT_ONCE {
+            let Some(group) = self.agenda.sweeps.pop_due(self.now, expiry_micros) else { break };
+            self.visit(group, Partition::on_sweep_timer);
+        }
+        self.agenda.sweeps.next_at()
+    }
+}
