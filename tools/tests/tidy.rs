@@ -224,6 +224,20 @@ fn each_rule_has_one_name_and_comments_cite_it() {
 }
 
 #[test]
+fn each_link_of_the_code_tour_opens_the_definition_that_it_names() {
+    let read = |path: &str| fs::read_to_string(root().join("net").join(path)).unwrap_or_default();
+    let tour = read("TOUR.md");
+    let links = tour.split("[`").filter_map(|it| it.split_once(')')?.0.split_once("`]("));
+    assert!(links.clone().count() > 50);
+    let stale = links.filter(|(path, file)| {
+        let (text, (owner, name)) = (read(file), path.split_once("::").unwrap_or((path, path)));
+        let is_defined = ["fn", "struct"].iter().any(|it| has_word(&text, &format!("{it} {name}")));
+        !is_defined || !has_word(&text, owner)
+    });
+    assert_none("stale links", stale.map(|(path, file)| format!("{path}: {file}")).collect());
+}
+
+#[test]
 fn nothing_is_left_unfinished() {
     // In pieces, so that this file passes its own test.
     let leftovers = [

@@ -103,10 +103,10 @@ impl Groups {
         self.clock.update(&mut self.context, self.replication.as_deref(), self.now);
         let Some(wall) = &mut self.clock.wall else { return };
         match wall.receive(node_of(from), step, self.now).zip(self.cluster_mut()) {
-            Some((response, cluster)) => cluster.send_clock(from, response),
+            Some((response, cluster)) => cluster.mesh.send_clock(from, response),
             None => {
                 self.clock.update(&mut self.context, self.replication.as_deref(), self.now);
-                self.cluster_mut().into_iter().for_each(|it| it.share_clock(from, step));
+                self.cluster_mut().into_iter().for_each(|it| it.mesh.share_clock(from, step));
             }
         }
     }
