@@ -382,6 +382,10 @@ shard_metrics! {
     Gauge unreachable_since_boottime_nanoseconds;
     /// WAL records that were still needed, and were rewritten at the WAL's head.
     Counter log_copied_records;
+    /// Bytes that WAL compaction has written, which `log_written_bytes` includes.
+    Counter log_compaction_written_bytes;
+    /// Bytes that WAL compaction has read.
+    Counter log_compaction_read_bytes;
     /// Peers to which a link is up.
     Gauge links_up;
     /// Peers to which this shard needs a link.
@@ -482,6 +486,22 @@ shard_metrics! {
     Counter checkpoint_written_pages;
     /// Bytes written by checkpoints.
     Counter checkpoint_written_bytes;
+    /// Bytes written as leaves of items.
+    Counter pages_leaf_written_bytes;
+    /// Bytes written as interior pages.
+    Counter pages_interior_written_bytes;
+    /// Bytes written as leaves of change logs and other reserved rows.
+    Counter pages_change_log_written_bytes;
+    /// Bytes written as extents of large items and rows.
+    Counter pages_extent_written_bytes;
+    /// Bytes read as leaves of items, without scrubbing.
+    Counter pages_leaf_read_bytes;
+    /// Bytes read as interior pages, without scrubbing.
+    Counter pages_interior_read_bytes;
+    /// Bytes read as leaves of change logs and other reserved rows, without scrubbing.
+    Counter pages_change_log_read_bytes;
+    /// Bytes read as extents of large items and rows, without scrubbing.
+    Counter pages_extent_read_bytes;
     /// Size of the pages file.
     Gauge pages_file_bytes;
     /// Bytes of the current trees' pages, without those that await reuse.

@@ -44,8 +44,10 @@ use crate::tree::page::{self, PageError, PageVersion};
 use crate::tree::{LEVEL_OVERFLOW, PageRef, page::OVERFLOW_BLOCKS_MAX};
 
 mod table;
+mod traffic;
 
 use table::PageTable;
+pub use traffic::PageTraffic;
 
 /// Blocks that one write carries at most, unless a single extent is larger.
 pub const WRITE_BLOCKS: usize = 32;
@@ -117,6 +119,10 @@ pub struct CacheStats {
     pub frames: u64,
     /// Memory in use, tables included.
     pub resident_bytes: u64,
+    /// Pages read from the disk.
+    pub read: PageTraffic,
+    /// New pages.
+    pub written: PageTraffic,
 }
 
 /// The start of a read.
@@ -175,6 +181,8 @@ pub struct PageCache {
     dirty_bytes: usize,
     reading_bytes: usize,
     evictions: u64,
+    read: PageTraffic,
+    written: PageTraffic,
     hits: Cell<u64>,
     misses: Cell<u64>,
 }
@@ -210,6 +218,8 @@ impl PageCache {
             dirty_bytes: 0,
             reading_bytes: 0,
             evictions: 0,
+            read: PageTraffic::default(),
+            written: PageTraffic::default(),
             hits: Cell::new(0),
             misses: Cell::new(0),
         })
@@ -251,6 +261,8 @@ impl PageCache {
             hits: self.hits.get(),
             misses: self.misses.get(),
             evictions: self.evictions,
+            read: self.read,
+            written: self.written,
             dirty_frames: self.dirty_frames,
             frames: (self.frames.len() - self.free_frames.len()) as u64,
             resident_bytes: (self.resident_bytes + tables) as u64,
@@ -439,6 +451,7 @@ impl PageCache {
             Err(error) => Err(ReadError::Disk { page, error }),
         };
         if outcome.is_ok() {
+            self.read.count(&page, &buf);
             self.page_version = self.page_version.max(PageVersion::of(&buf));
         }
         frame.buf = Some(buf);
@@ -505,6 +518,7 @@ impl PageCache {
             );
             self.detach(old);
         }
+        self.written.count(&page, &buf);
         self.dirty_frames += 1;
         self.dirty_bytes += buf.len();
         let index = self.place(page, Some(buf), State::Dirty);

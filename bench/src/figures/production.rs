@@ -22,6 +22,17 @@ const ITEM_BYTES: f64 = 1020.0;
 /// A node whose WAL gets fewer bytes of entries in a second is not delivering to the index.
 const QUIET_BYTES: f64 = 16_384.0;
 const WORKLOADS: [(&str, &str); 3] = [("gets", "GetItem"), ("puts", "PutItem"), ("a", "half each")];
+/// Each cause of device traffic, with its metrics of bytes written and bytes read.
+const CAUSES: [(&str, [&str; 2]); 6] = [
+    ("WAL / its verification", ["log_written", "maintenance_verified"]),
+    ("WAL compaction", ["log_compaction_written", "log_compaction_read"]),
+    ("leaves", ["pages_leaf_written", "pages_leaf_read"]),
+    ("interior pages", ["pages_interior_written", "pages_interior_read"]),
+    ("change log", ["pages_change_log_written", "pages_change_log_read"]),
+    ("extents", ["pages_extent_written", "pages_extent_read"]),
+];
+/// The results of a round that come before those of the causes.
+const TOTALS: usize = 7;
 
 /// A cluster with its table.
 struct Loaded {
@@ -59,6 +70,7 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         "written",
         "errors, all rounds",
     ]);
+    let mut causes = Table::new(labelled("written / read", |at| CAUSES[at].0));
     let (mut commands, mut seed) = (Vec::new(), 1);
     for (workload, title) in WORKLOADS {
         let mut results = vec![Vec::new(); all.len()];
@@ -81,6 +93,9 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
             let [rate, p99, cpu, router, read, written] =
                 std::array::from_fn(|at| Spread::of(&column(at)).median);
             let (label, errors) = (format!("{title}, {name}"), whole(column(6).iter().sum()));
+            let median = |at: usize| bytes(Spread::of(&column(TOTALS + at)).median);
+            let cell = |at| format!("{} / {}", median(2 * at), median(2 * at + 1));
+            causes.row(labelled(label.clone(), cell));
             table.row([
                 label,
                 whole(rate),
@@ -97,7 +112,14 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     }
     bench.say_commands(&commands);
     bench.say(&table.render());
+    bench.say("The WAL's writes include its compaction. A binary that lacks a metric shows 0.");
+    bench.say(&causes.render());
     Ok(())
+}
+
+/// A label, and a cell for each cause.
+fn labelled<T: Clone>(label: T, cell: impl Fn(usize) -> T) -> [T; CAUSES.len() + 1] {
+    std::array::from_fn(|at| if at == 0 { label.clone() } else { cell(at - 1) })
 }
 
 /// The first cluster's cache decides the number of `records`.
@@ -147,20 +169,20 @@ fn load(
     Ok(Loaded { name, cluster, data })
 }
 
-/// One measurement, in the order of the table's columns.
-fn round(cluster: &Cluster, words: &str) -> Result<[f64; 7], BenchError> {
+/// One measurement, in the order of the tables' columns.
+fn round(cluster: &Cluster, words: &str) -> Result<Vec<f64>, BenchError> {
     let counters = || {
         let router_micros = sys::named_threads_cpu_nanos(cluster.pids(), "router") / 1000;
         let read_bytes = cluster.pids().filter_map(sys::read_bytes).sum::<u64>();
         [cluster.cpu_micros(), router_micros, read_bytes, cluster.written_bytes().unwrap_or(0)]
     };
-    let before = counters();
+    let (before, causes_before) = (counters(), bytes_by_cause(cluster)?);
     let report = contest::run(words)?;
     quiet(cluster)?;
     let (after, operations) = (counters(), report.achieved_ops_s * report.duration_s);
     let [cpu, router, read, written] =
         std::array::from_fn(|at| quotient(after[at].saturating_sub(before[at]) as f64, operations));
-    Ok([
+    let totals: [f64; TOTALS] = [
         report.achieved_ops_s,
         report.overall.p99_us,
         cpu,
@@ -168,7 +190,20 @@ fn round(cluster: &Cluster, words: &str) -> Result<[f64; 7], BenchError> {
         read,
         written,
         report.errors as f64,
-    ])
+    ];
+    let causes = bytes_by_cause(cluster)?.into_iter().zip(causes_before);
+    Ok(totals
+        .into_iter()
+        .chain(causes.map(|(after, before)| quotient(after - before, operations)))
+        .collect())
+}
+
+/// The metrics of [`CAUSES`], summed over the nodes.
+fn bytes_by_cause(cluster: &Cluster) -> Result<Vec<f64>, BenchError> {
+    let nodes =
+        cluster.https().iter().map(|node| Metrics::read(*node)).collect::<Result<Vec<_>, _>>()?;
+    let sum = |name| nodes.iter().map(|node| node.shard(&format!("{name}_bytes_total"))).sum();
+    Ok(CAUSES.iter().flat_map(|(_, names)| names).map(sum).collect())
 }
 
 /// Waits until the first node, which has a replica of every partition, hardly writes, and its router has the

@@ -124,6 +124,9 @@ pub struct Compactor {
     issued: u64,
     /// Records appended again, ever.
     copied: u64,
+    /// Bytes read and appended, ever.
+    read_bytes: u64,
+    written_bytes: u64,
     /// Batches that could not be read, ever.
     errors: u64,
 }
@@ -143,6 +146,8 @@ impl Compactor {
             listed: Lsn(0),
             issued: 0,
             copied: 0,
+            read_bytes: 0,
+            written_bytes: 0,
             errors: 0,
         }
     }
@@ -377,6 +382,7 @@ impl Compactor {
         disk: &mut DiskQueue,
     ) {
         let buf = done.buf.expect("a read brings its buffer back");
+        self.read_bytes += buf.len() as u64;
         let Some(mut reading) = self.reading.take() else { return };
         assert_eq!(reading.op.take(), Some(done.op), "one read at a time");
         if done.result.is_err() {
@@ -449,6 +455,7 @@ impl Compactor {
             member.positions.note(&self.log_config, header.slot, header.ballot, at, bytes as u64);
             groups.history_changed(group, before);
             self.copied += 1;
+            self.written_bytes += bytes as u64;
             self.copied_bytes += bytes as u64;
             left = left.saturating_sub(bytes);
         }
@@ -458,5 +465,7 @@ impl Compactor {
     pub(super) fn add_stats(&self, stats: &mut StoreStats) {
         stats.log_read_errors = self.errors;
         stats.log_copied_records = self.copied;
+        stats.log_compaction_read_bytes = self.read_bytes;
+        stats.log_compaction_written_bytes = self.written_bytes;
     }
 }

@@ -39,6 +39,8 @@ pub struct StoreStats {
     pub page_read_errors: u64,
     pub log_read_errors: u64,
     pub log_copied_records: u64,
+    pub log_compaction_read_bytes: u64,
+    pub log_compaction_written_bytes: u64,
     pub log_history_bytes: u64,
     pub snapshots_installed: u64,
     pub snapshots_given_up: u64,

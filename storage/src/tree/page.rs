@@ -319,7 +319,7 @@ impl<'a> PageView<'a> {
     }
 
     /// Calls `with` for the key of entry `i`, without allocating.
-    fn with_key<T>(&self, i: usize, with: impl FnOnce(&[u8]) -> T) -> T {
+    pub(crate) fn with_key<T>(&self, i: usize, with: impl FnOnce(&[u8]) -> T) -> T {
         let [stored, partition, sort] = self.suffix_parts(i);
         let parts = [self.prefix, stored, partition, sort];
         let key_bytes: usize = parts.iter().map(|part| part.len()).sum();

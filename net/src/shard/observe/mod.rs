@@ -291,6 +291,16 @@ impl Groups {
         metrics.log_batches.set_total(stats.log.batches);
         metrics.log_entries.set_total(stats.log.records);
         metrics.log_copied_records.set_total(stats.log_copied_records);
+        metrics.log_compaction_written_bytes.set_total(stats.log_compaction_written_bytes);
+        metrics.pages_leaf_written_bytes.set_total(stats.cache.written.leaf_bytes);
+        metrics.pages_interior_written_bytes.set_total(stats.cache.written.interior_bytes);
+        metrics.pages_change_log_written_bytes.set_total(stats.cache.written.change_log_bytes);
+        metrics.pages_extent_written_bytes.set_total(stats.cache.written.extent_bytes);
+        metrics.log_compaction_read_bytes.set_total(stats.log_compaction_read_bytes);
+        metrics.pages_leaf_read_bytes.set_total(stats.cache.read.leaf_bytes);
+        metrics.pages_interior_read_bytes.set_total(stats.cache.read.interior_bytes);
+        metrics.pages_change_log_read_bytes.set_total(stats.cache.read.change_log_bytes);
+        metrics.pages_extent_read_bytes.set_total(stats.cache.read.extent_bytes);
         metrics.log_batches_in_flight.set(stats.log_batches_in_flight);
         metrics.log_durable_lsn.set(stats.durable_lsn.0);
         metrics.log_next_lsn.set(stats.next_lsn.0);
