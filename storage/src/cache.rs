@@ -368,6 +368,13 @@ impl PageCache {
         }
     }
 
+    /// A merge has patched the interior page, which stays as long as a rewritten one would.
+    pub fn favour(&self, page: &PageRef) {
+        if let Some(index) = self.find(page) {
+            self.frames[index as usize].chances.set(INTERIOR_CHANCES);
+        }
+    }
+
     /// Keeps the page's frame until [`PageCache::unpin`]; None if the page is absent.
     pub fn pin(&mut self, page: &PageRef) -> Option<FrameId> {
         let index = self.find(page)?;

@@ -37,15 +37,16 @@
 //! payload stands its [`Lineage`].
 //!
 //! From format 15 on, the groups are followed by the subtrees of dropped trees that are still allocated. The key is
-//! eight bytes 0xff and the root's block number, big-endian. The value is the 48 bytes of a `tree`.
+//! eight bytes 0xff and the root's block number, big-endian. The value is the 48 bytes of a `tree`, and then
+//! the root's patch.
 
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::paxos::{ConfigurationAt, MemberId, MemberRole};
 use forebay_core::split::Lineage;
 
 use crate::log::member::{role_code, role_of};
-use crate::tree::page::CHILD_BYTES;
-use crate::tree::{ChildRef, TreeRef};
+use crate::tree::page::{CHILD_BYTES, decode_child, encode_child, patch};
+use crate::tree::{Subtree, TreeRef};
 
 /// Version of a group of one.
 const VERSION: u8 = 1;
@@ -123,10 +124,17 @@ pub fn dropped_key(block: u64) -> Vec<u8> {
     [[0xff; 8], block.to_be_bytes()].concat()
 }
 
-/// The root of the dropped subtree that a row of the catalog lists, if it is such a row.
+/// The catalog's value for a dropped subtree.
+pub(super) fn dropped_value(subtree: &Subtree) -> Vec<u8> {
+    [&encode_child(&subtree.root)[..], &subtree.patch].concat()
+}
+
+/// The dropped subtree that a row of the catalog lists, if it is such a row.
 #[must_use]
-pub fn dropped_subtree(key: &[u8], value: &[u8]) -> Option<ChildRef> {
-    TreeRef::decode(value.try_into().ok()?)?.root.filter(|root| key == dropped_key(root.page.id))
+pub fn dropped_subtree(key: &[u8], value: &[u8]) -> Option<Subtree> {
+    let (root, patch) = value.split_first_chunk()?;
+    let root = decode_child(root).filter(|root| key == dropped_key(root.page.id))?;
+    patch::is_valid(patch, root.page.level).then(|| Subtree { root, patch: patch.to_vec() })
 }
 
 impl CatalogEntry {

@@ -136,7 +136,7 @@ pub(super) fn request_ahead(
 ) -> Option<PageRef> {
     let root = store.groups.get(group).tree.root?.page;
     let (mut blocks, mut absent) = (LongReads(store).read_ahead_bytes() / BLOCK_BYTES, Vec::new());
-    find_absent(store.pages.cache(), root, bounds, &mut blocks, &mut absent);
+    find_absent(store.pages.cache(), (root, &[]), bounds, &mut blocks, &mut absent);
     absent.retain(|page| !store.pages.is_unreadable(*page));
     absent.iter().for_each(|page| store.pages.prefetch(*page, &mut store.disk));
     absent.pop()
@@ -145,7 +145,7 @@ pub(super) fn request_ahead(
 /// Collects the absent ones of the next `blocks` of pages and extents from `first` on.
 fn find_absent(
     cache: &PageCache,
-    page: PageRef,
+    (page, patch): (PageRef, &[u8]),
     (first, end): (&[u8], Option<&[u8]>),
     blocks: &mut usize,
     absent: &mut Vec<PageRef>,
@@ -167,7 +167,13 @@ fn find_absent(
             return;
         }
         if page.level > 0 {
-            find_absent(cache, view.child_page(at), (first, end), blocks, absent);
+            find_absent(
+                cache,
+                (view.patched(patch).child_page(at), view.patch_of(at)),
+                (first, end),
+                blocks,
+                absent,
+            );
         } else if let Value::Overflow(extent) = view.value(at) {
             *blocks = blocks.saturating_sub(extent.page.blocks.into());
             absent.extend(Some(extent.page).filter(|page| !cache.contains(page)));

@@ -105,6 +105,11 @@ impl PageStore {
         self.cache.raise_page_version(PageVersion::V2);
     }
 
+    /// The same for version 3.
+    pub fn allow_version_3(&mut self) {
+        self.cache.raise_page_version(PageVersion::V3);
+    }
+
     /// Updates the space map's count of wide leaves after each checkpoint, and during writes for installed snapshots.
     pub(super) fn count_wide_leaves(
         &mut self,

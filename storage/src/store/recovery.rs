@@ -48,7 +48,7 @@ use crate::overlay::{Overlay, OverlayConfig};
 use crate::space::{Runs, SpaceMap, SpaceRoot};
 use crate::superblock::{self, Chosen, LogGeometry, Superblock, SuperblockError};
 use crate::tree::walk::{self, Cursor, Direction, Step};
-use crate::tree::{ChildRef, TreeRef};
+use crate::tree::{Subtree, TreeRef};
 
 pub use error::OpenError;
 pub use salvage::{NewIdentity, PagesProgress, Salvage, SalvagedGroup};
@@ -254,7 +254,7 @@ struct Opening {
     trim_lsn: Lsn,
     groups: Groups,
     /// What the catalog lists of dropped trees.
-    dropped: Vec<ChildRef>,
+    dropped: Vec<Subtree>,
     members: usize,
     members_without_entries: u64,
     staged: StagedEntries,

@@ -65,6 +65,7 @@ pub struct ScrubStats {
 #[derive(Debug)]
 struct Level {
     buf: BlockBuf,
+    patch: Vec<u8>,
     next: usize,
 }
 
@@ -292,7 +293,7 @@ impl Scrubber {
                 key.clear();
                 return None;
             };
-            let view = PageView::new(&level.buf);
+            let view = PageView::new(&level.buf).patched(&level.patch);
             if level.next == view.count() {
                 slice.path.pop();
                 continue;
@@ -348,7 +349,9 @@ impl Scrubber {
         if (1..LEVEL_OVERFLOW).contains(&page.level) {
             // The position lies in it, or before all of it.
             let next = PageView::new(&buf).child_index(&self.key);
-            slice.path.push(Level { buf, next });
+            let patch =
+                slice.path.last().map(|it| PageView::new(&it.buf).patch_of(it.next - 1).to_vec());
+            slice.path.push(Level { buf, patch: patch.unwrap_or_default(), next });
             return None;
         }
         if page.level == 0 {

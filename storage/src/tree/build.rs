@@ -13,9 +13,9 @@ use forebay_core::key::KEY_HEADER_BYTES;
 use super::page::entry::{self, Form};
 use super::page::{
     self, ENTRY_BYTES_MAX, HEADER_BYTES, PAGE_BLOCKS_MAX, PageVersion, PageView, PageWriter, Place,
-    SLOT_BYTES, common_prefix_bytes,
+    SLOT_BYTES, common_prefix_bytes, patch,
 };
-use super::{ChildRef, Totals, Value};
+use super::{ChildRef, PageRef, Totals, Value};
 use crate::block::BLOCK_BYTES;
 
 /// Bytes of entries in a page of `blocks`.
@@ -259,20 +259,69 @@ impl Builder {
         entry.is_from_wide_leaf = leaf.is_wide();
     }
 
-    /// Appends a child.
-    pub(crate) fn push_child(&mut self, separator: [&[u8]; 2], child: &ChildRef) {
+    /// Appends a child with its patch.
+    pub(crate) fn push_child(&mut self, separator: [&[u8]; 2], child: &ChildRef, patch: &[u8]) {
+        assert!(
+            patch.is_empty() || self.version >= PageVersion::V3,
+            "reading it raised the version"
+        );
         debug_assert!(self.level == child.page.level + 1);
         let at = self.push_key(separator);
         match entry::encode_short_child(child).filter(|_| self.version > PageVersion::V1) {
             Some(short) => self.push(at, Form::Short, &short, &[]),
-            None => self.push(at, Form::Full, &page::encode_child(child), &[]),
+            None => self.push(at, Form::Full, &page::encode_child(child), patch),
         };
     }
 
-    /// The only entry, of an interior level.
+    /// The only entry of an interior level, unless it has a patch, which needs a parent.
     pub(crate) fn only_child(&self) -> Option<ChildRef> {
         let [only] = &self.entries[self.start..] else { return None };
-        (self.level > 0).then(|| entry::child(only.form, self.fixed_and_tail(only).0))
+        (self.level > 0 && only.tail_bytes == 0)
+            .then(|| entry::child(only.form, self.fixed_and_tail(only).0))
+    }
+
+    /// Takes all entries as a `patch` of the `old` page of level 1, if they differ from it in only a few references.
+    /// Returns what [`Builder::cut`] would.
+    pub(crate) fn take_as_patch(
+        &mut self,
+        (page, old): (PageRef, &PageView<'_>),
+        patch: &mut Vec<u8>,
+        separator: &mut Vec<u8>,
+    ) -> Option<ChildRef> {
+        let entries = &self.entries[self.start..];
+        if self.level != 1 || self.version < PageVersion::V3 || entries.len() != old.count() {
+            return None;
+        }
+        patch.clear();
+        let mut patched = ChildRef { page, totals: Totals::default(), wide_leaves: 0 };
+        for (i, entry) in entries.iter().enumerate() {
+            let (fixed, (form, [old_fixed, suffix, _])) =
+                (self.fixed_and_tail(entry).0, old.entry(i));
+            // A page of version 1 has other forms, so it is converted.
+            if (entry.form, form) != (Form::Short, Form::Short)
+                || self.key(entry).strip_prefix(old.prefix()) != Some(suffix)
+            {
+                return None;
+            }
+            if fixed != old_fixed {
+                if patch.len() == patch::CHANGES_MAX * patch::CHANGE_BYTES {
+                    return None;
+                }
+                patch.push(i.try_into().ok()?);
+                patch.extend_from_slice(fixed);
+            }
+            let child = entry::child(form, fixed);
+            patched.totals.add(&child.totals);
+            patched.wide_leaves += child.wide_leaves_within();
+        }
+        let first = self.key(entries.first()?);
+        // A longer entry could need a page of several blocks, for which no run is reserved.
+        if SLOT_BYTES + page::CHILD_BYTES + first.len() + patch.len() > ENTRY_BYTES_MAX {
+            return None;
+        }
+        first.clone_into(separator);
+        self.clear();
+        Some(patched)
     }
 
     /// Whether a page should be cut off although more entries are coming.

@@ -75,15 +75,16 @@ fn find(cache: &PageCache, tree: &TreeRef) -> Result<Option<Separator>, PageRef>
 /// The entry in which the tree's first `wanted` bytes end, and the one before it in its leaf, if there is one.
 fn entries_at(cache: &PageCache, root: PageRef, wanted: u64) -> Result<Vec<Entry>, PageRef> {
     let (mut page, mut before) = (root, 0);
+    let mut patch: &[u8] = &[];
     loop {
-        let view = PageView::new(cache.get(&page).ok_or(page)?);
+        let view = PageView::new(cache.get(&page).ok_or(page)?).patched(patch);
         let mut i = 0;
         while i + 1 < view.count() && before + view.totals_of(i).bytes <= wanted {
             before += view.totals_of(i).bytes;
             i += 1;
         }
         if page.level > 0 {
-            page = view.child_page(i);
+            (page, patch) = (view.child_page(i), view.patch_of(i));
             continue;
         }
         let key = |i: usize| {
@@ -104,8 +105,9 @@ fn entries_at(cache: &PageCache, root: PageRef, wanted: u64) -> Result<Vec<Entry
 pub fn totals_before(cache: &PageCache, tree: &TreeRef, place: &[u8]) -> Result<Totals, PageRef> {
     let mut before = Totals::default();
     let Some(mut page) = tree.root.map(|root| root.page) else { return Ok(before) };
+    let mut patch: &[u8] = &[];
     loop {
-        let view = PageView::new(cache.get(&page).ok_or(page)?);
+        let view = PageView::new(cache.get(&page).ok_or(page)?).patched(patch);
         let at = match (page.level, view.search(place)) {
             (0, Ok(i) | Err(i)) => i,
             (_, found) => view.child_at(found),
@@ -114,6 +116,6 @@ pub fn totals_before(cache: &PageCache, tree: &TreeRef, place: &[u8]) -> Result<
         if page.level == 0 {
             return Ok(before);
         }
-        page = view.child_page(at);
+        (page, patch) = (view.child_page(at), view.patch_of(at));
     }
 }

@@ -16,7 +16,8 @@
 //! A page left underfull is not written: its entries stay in the builder, and the merge goes into
 //! the next page of the level even if no change falls there, and both become one (or two halves).
 //! A leaf that overflows does the same if the next one has space: that writes two pages, as a split does, and adds none.
-//! A page whose entries did not change is passed on as it was.
+//! A page whose entries did not change is passed on as it was, and so is a page of level 1 whose few changed
+//! references fit a patch in its parent.
 //!
 //! Neighbours that are all rewritten share what they hold: where the next page of the same parent
 //! has changes, too, pages are cut nearly full (`Fill::Packed`) and the rest waits for it. Only
@@ -44,6 +45,7 @@
 //! Left out: combining an underfull page with its left neighbour. Only the rightmost page of a level
 //! has no right one, so at most one page a level stays small.
 
+mod close;
 mod input;
 mod trim;
 
@@ -134,6 +136,7 @@ pub struct Merge {
     /// Of `freed`.
     replaced_blocks: u64,
     separator: Vec<u8>,
+    patch: Vec<u8>,
     /// Fences and bounds of pages that were left.
     spare_keys: Vec<Vec<u8>>,
     stats: MergeStats,
@@ -177,6 +180,7 @@ impl Merge {
             freed: Vec::new(),
             replaced_blocks: 0,
             separator: Vec::new(),
+            patch: Vec::new(),
             spare_keys: Vec::new(),
             stats: MergeStats::default(),
             within: None,
@@ -350,7 +354,9 @@ impl Merge {
         if opened_clean && child.page.level == 0 {
             builder.set_fence(&fence);
         }
+        let parent = self.open.last().and_then(|parent| Some((parent.frame?, parent.index - 1)));
         self.open.push(Open {
+            parent,
             child,
             frame: Some(frame),
             begin: inside.start,
@@ -463,7 +469,7 @@ impl Merge {
         let passed = enter - open.index;
         for i in open.index..enter {
             let separator = first_separator(open, view.prefix(), view.suffix(i));
-            upper[0].push_child(separator, &view.child(i));
+            upper[0].push_child(separator, &view.child(i), view.patch_of(i));
             open.pushed = true;
         }
         open.index = enter;
@@ -617,85 +623,6 @@ impl Merge {
         Ok(Some(cost))
     }
 
-    /// Leaves the page at the path's end, all of whose entries were looked at. Cuts one page from
-    /// its builder if there is more than may stay there; called again until the page is left.
-    fn close_page<I: MergeInput>(
-        &mut self,
-        input: &I,
-        cache: &mut PageCache,
-        space: &mut SpaceMap,
-    ) -> Result<usize, Blocked> {
-        let depth = self.open.len() - 1;
-        let open = &self.open[depth];
-        debug_assert_eq!(open.index, open.count);
-        let level = usize::from(open.child.page.level);
-        if !open.changed && open.opened_clean {
-            // Nothing changed: the old page serves on.
-            let open = self.open.pop().expect("looked at above");
-            self.builders[level].clear();
-            match self.open.last_mut() {
-                None => self.state = State::Done(self.tree),
-                Some(parent) => {
-                    let separator = first_separator(parent, &[], &open.fence);
-                    self.builders[level + 1].push_child(separator, &open.child);
-                    parent.pushed = true;
-                }
-            }
-            self.leave(open, cache);
-            return Ok(1);
-        }
-        let at_right_edge = open.upper.is_none();
-        let nothing_above = self.builders[level + 1..].iter().all(Builder::is_empty);
-        if depth == 0 || at_right_edge && nothing_above {
-            // What is left of the tree is in this builder (and, below a root that outgrew its page,
-            // in those above): the old pages above are gone.
-            while let Some(open) = self.open.pop() {
-                self.leave_behind(open, cache);
-            }
-            if nothing_above {
-                self.builders[level].make_leftmost();
-            }
-            self.state = State::Finish(level);
-            return Ok(1);
-        }
-        let builder = &self.builders[level];
-        if self.next_is_touched(input, cache) {
-            if builder.fills_a_page_and_more() {
-                return self.cut(level, Fill::Packed, cache, space);
-            }
-        } else if let Some(full_bytes) = self.next_has_space(cache) {
-            self.read_ahead.expect_sharing(full_bytes);
-        } else if !(builder.is_empty() || !at_right_edge && builder.is_underfull()) {
-            let fill = if at_right_edge && self.appending { Fill::Stream } else { Fill::Even };
-            return self.cut(level, fill, cache, space);
-        }
-        let open = self.open.pop().expect("looked at above");
-        self.leave_behind(open, cache);
-        // Its entries are in the builder, or in pages already; nothing else refers to it.
-        let parent = self.open.last_mut().expect("the root is at the right edge");
-        parent.changed = true;
-        Ok(1)
-    }
-
-    /// Whether a change falls into the page after the one at the path's end, under the same parent.
-    fn next_is_touched<I: MergeInput>(&self, input: &I, cache: &PageCache) -> bool {
-        let parent = &self.open[self.open.len() - 2];
-        let Some((key, _)) = input.peek() else { return false };
-        if parent.index + 1 < parent.count {
-            let view = parent.view(cache);
-            return view.compare(parent.index + 1, key).is_gt();
-        }
-        parent.index < parent.count && parent.upper.as_deref().is_none_or(|upper| key < upper)
-    }
-
-    /// See [`Builder::fits_beside`], for the changed leaf at the path's end.
-    fn next_has_space(&self, cache: &PageCache) -> Option<u64> {
-        let [.., parent, leaf] = &self.open[..] else { return None };
-        let may_share = leaf.changed && leaf.child.page.level == 0 && parent.index < parent.count;
-        let next = may_share.then(|| parent.view(cache).child(parent.index))?;
-        self.builders[0].fits_beside(&next)
-    }
-
     /// Cuts a page off a builder and gives it to the next one.
     fn cut(
         &mut self,
@@ -719,10 +646,10 @@ impl Merge {
             Some(parent) => {
                 parent.changed = true;
                 let separator = first_separator(parent, &[], &self.separator);
-                self.builders[level + 1].push_child(separator, &child);
+                self.builders[level + 1].push_child(separator, &child, &[]);
                 parent.pushed = true;
             }
-            None => self.builders[level + 1].push_child([&self.separator, &[]], &child),
+            None => self.builders[level + 1].push_child([&self.separator, &[]], &child, &[]),
         }
         Ok(PAGE_CUT_COST * plan.blocks)
     }

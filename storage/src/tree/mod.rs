@@ -120,6 +120,15 @@ impl ChildRef {
     }
 }
 
+/// All that a walk needs to continue below a page without its parent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subtree {
+    /// Its top page.
+    pub root: ChildRef,
+    /// See [`page::PageView::patched`].
+    pub patch: Vec<u8>,
+}
+
 /// A whole tree; the empty one has no page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TreeRef {
@@ -130,6 +139,12 @@ pub struct TreeRef {
 impl TreeRef {
     /// The tree without items.
     pub const EMPTY: TreeRef = TreeRef { root: None };
+
+    /// Where a walk begins. A root has no patch.
+    #[must_use]
+    pub fn subtree(&self) -> Option<Subtree> {
+        self.root.map(|root| Subtree { root, patch: Vec::new() })
+    }
 
     /// What the tree holds.
     #[must_use]

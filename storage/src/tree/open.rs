@@ -58,6 +58,8 @@ impl Within {
 /// A page of the old tree that the merge is in.
 pub(super) struct Open {
     pub(super) child: ChildRef,
+    /// The pinned parent, and this page's index in it.
+    pub(super) parent: Option<(FrameId, usize)>,
     /// None for a lost page, which counts as empty.
     pub(super) frame: Option<FrameId>,
     /// First entry that the merge is about.
@@ -86,6 +88,7 @@ impl Open {
         let (frame, changed, pushed, opened_clean) = (None, true, false, false);
         Open {
             child,
+            parent: None,
             frame,
             begin,
             index,
@@ -101,7 +104,13 @@ impl Open {
     }
 
     pub(super) fn view<'c>(&self, cache: &'c PageCache) -> PageView<'c> {
-        PageView::new(self.frame.map_or(&[0; HEADER_BYTES], |frame| cache.pinned(frame)))
+        let view =
+            PageView::new(self.frame.map_or(&[0; HEADER_BYTES], |frame| cache.pinned(frame)));
+        view.patched(self.patch(cache))
+    }
+
+    pub(super) fn patch<'c>(&self, cache: &'c PageCache) -> &'c [u8] {
+        self.parent.map_or(&[], |(frame, index)| PageView::new(cache.pinned(frame)).patch_of(index))
     }
 
     /// On which sides a child reaches out.

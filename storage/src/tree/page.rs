@@ -18,7 +18,7 @@
 //! |---|---|---|---|
 //! | 0 | 4 | crc | crc32 of the page from offset 4 to its end |
 //! | 4 | 4 | magic | "FBpg" |
-//! | 8 | 1 | version | 1 or 2; always 1 in overflow |
+//! | 8 | 1 | version | 1 to 3; always 1 in overflow |
 //! | 9 | 1 | kind | 1 leaf, 2 interior, 3 overflow |
 //! | 10 | 2 | blocks | length of the page in blocks |
 //! | 12 | 2 | shard | the shard whose file this is |
@@ -37,7 +37,7 @@
 //! empty.
 //!
 //! A page is one block unless keys are so long that fewer than three entries would fit; then 2 or 4. A leaf of version
-//! 2 may also hold [large entries](is_large_entry), and has 1 to 4 blocks. No page of version 1 has a child of version 2.
+//! 2 may also hold [large entries](is_large_entry), and has 1 to 4 blocks. No child has a higher version than its tree's root.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
@@ -48,7 +48,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 
-use super::{ChildRef, LEVEL_OVERFLOW, LEVELS_MAX, OverflowRef, PageRef, Totals, Value};
+use super::{ChildRef, LEVEL_OVERFLOW, LEVELS_MAX, OverflowRef, PageRef, Subtree, Totals, Value};
 use crate::block::BLOCK_BYTES;
 
 /// Bytes of the page header.
@@ -80,7 +80,7 @@ const LARGE_ENTRY_BYTES_MAX: usize = (PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYT
 const EXTENT_FILL_PERCENT_MIN: usize = 64;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"FBpg");
-const VERSION: u8 = PageVersion::V2 as u8;
+const VERSION: u8 = PageVersion::V3 as u8;
 const OVERFLOW_BIT: u32 = 1 << 31;
 
 const CRC: usize = 0;
@@ -101,7 +101,10 @@ const _: () = assert!(RESERVED + 1 == HEADER_BYTES);
 const _: () = assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES < 1 << 16, "slots hold 16-bit offsets");
 const _: () = assert!(ENCODED_KEY_BYTES_MAX < 1 << FORM_SHIFT);
 const _: () = assert!(
-    3 * (SLOT_BYTES + CHILD_BYTES + ENCODED_KEY_BYTES_MAX)
+    3 * (SLOT_BYTES
+        + CHILD_BYTES
+        + ENCODED_KEY_BYTES_MAX
+        + patch::CHANGES_MAX * patch::CHANGE_BYTES)
         <= PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYTES,
     "three of the longest separators fit the largest page"
 );
@@ -118,6 +121,7 @@ const _: () = assert!(
 );
 
 pub(crate) mod entry;
+pub(crate) mod patch;
 mod validate;
 
 use entry::{FORM_SHIFT, Form};
@@ -131,13 +135,19 @@ pub enum PageVersion {
     V1 = 1,
     /// Adds short entries and large ones.
     V2 = 2,
+    /// Adds patches.
+    V3 = 3,
 }
 
 impl PageVersion {
     /// Of a validated page.
     #[must_use]
     pub fn of(bytes: &[u8]) -> PageVersion {
-        if bytes[VERSION_AT] == 1 { PageVersion::V1 } else { PageVersion::V2 }
+        match bytes[VERSION_AT] {
+            1 => PageVersion::V1,
+            2 => PageVersion::V2,
+            _ => PageVersion::V3,
+        }
     }
 }
 
@@ -223,6 +233,7 @@ pub struct PageView<'a> {
     bytes: &'a [u8],
     slots: &'a [[u8; SLOT_BYTES]],
     prefix: &'a [u8],
+    patch: Option<&'a [u8]>,
 }
 
 impl<'a> PageView<'a> {
@@ -234,7 +245,41 @@ impl<'a> PageView<'a> {
         let prefix_bytes = usize::from(u16_at(bytes, PREFIX));
         let slots_end = HEADER_BYTES + count * SLOT_BYTES;
         let (slots, _) = bytes[HEADER_BYTES..slots_end].as_chunks::<SLOT_BYTES>();
-        PageView { bytes, slots, prefix: &bytes[slots_end..slots_end + prefix_bytes] }
+        PageView { bytes, slots, prefix: &bytes[slots_end..slots_end + prefix_bytes], patch: None }
+    }
+
+    /// The page with the [patch](PageView::patch_of) that its parent has for it. A root's is empty. The children of a
+    /// page of level 1 cannot be read without it.
+    #[inline]
+    #[must_use]
+    pub fn patched(self, patch: &'a [u8]) -> PageView<'a> {
+        PageView { patch: Some(patch), ..self }
+    }
+
+    /// The references that replace some of those in child `i`.
+    #[inline]
+    #[must_use]
+    pub fn patch_of(&self, i: usize) -> &'a [u8] {
+        if self.level() == 2 { self.entry(i).1[2] } else { &[] }
+    }
+
+    /// Child `i` with its patch.
+    #[must_use]
+    pub fn subtree(&self, i: usize) -> Subtree {
+        Subtree { root: self.child(i), patch: self.patch_of(i).to_vec() }
+    }
+
+    /// The current reference to child `i`.
+    #[inline]
+    fn reference(&self, i: usize) -> (Form, &'a [u8]) {
+        debug_assert!(self.level() > 0);
+        if self.level() == 1
+            && let Some(changed) = patch::find(self.patch.expect("Rule (patches)"), i)
+        {
+            return (Form::Short, changed);
+        }
+        let (_, at, form, _) = self.slot(i);
+        (form, &self.bytes[at..])
     }
 
     /// Entries.
@@ -452,18 +497,16 @@ impl<'a> PageView<'a> {
     #[inline]
     #[must_use]
     pub fn child(&self, i: usize) -> ChildRef {
-        debug_assert!(self.level() > 0);
-        let (_, at, form, _) = self.slot(i);
-        entry::child(form, &self.bytes[at..])
+        let (form, bytes) = self.reference(i);
+        entry::child(form, bytes)
     }
 
     /// Page of child `i`, without its totals.
     #[inline]
     #[must_use]
     pub fn child_page(&self, i: usize) -> PageRef {
-        debug_assert!(self.level() > 0);
-        let (_, at, form, _) = self.slot(i);
-        entry::child_page(form, &self.bytes[at..])
+        let (form, bytes) = self.reference(i);
+        entry::child_page(form, bytes)
     }
 
     /// Content digest of leaf entry `i`, if the entry has it.

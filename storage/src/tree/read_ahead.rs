@@ -111,12 +111,13 @@ impl ReadAhead {
         let ahead = &mut self.levels[usize::from(level)];
         let key = if ahead.is_at_end { None } else { input.first_key_from(&ahead.next_key) }?;
         let (mut page, mut is_last, mut neighbour) = (root, true, None);
+        let mut patch: &[u8] = &[];
         while page.level > level {
             let Some(bytes) = cache.peek(&page) else {
                 self.requests.extend(Some(page).filter(|page| !cache.expects(page)));
                 return None;
             };
-            let view = PageView::new(bytes);
+            let view = PageView::new(bytes).patched(patch);
             let index = view.child_index(key);
             if index + 1 < view.count() {
                 self.upper.clear();
@@ -131,7 +132,7 @@ impl ReadAhead {
                         (is_full && has_space && !cache.expects(&next.page)).then_some(next.page);
                 }
             }
-            page = view.child_page(index);
+            (page, patch) = (view.child_page(index), view.patch_of(index));
         }
         std::mem::swap(&mut ahead.next_key, &mut self.upper);
         ahead.is_at_end = is_last;

@@ -8,7 +8,7 @@ use forebay_core::digest::Digest;
 use forebay_core::ids::ShardId;
 
 use super::page::{self, PageError, PageVersion, PageView};
-use super::{ChildRef, PageRef, Totals, TreeRef, Value};
+use super::{PageRef, Subtree, Totals, TreeRef, Value};
 use crate::block::{BlockBuf, DiskError};
 
 /// Something wrong with a tree.
@@ -64,6 +64,8 @@ pub struct Report {
     pub interiors: u64,
     /// Leaves and interior pages of version 1.
     pub version_1_pages: u64,
+    /// Pages of level 1 that have a patch.
+    pub patched_pages: u64,
     /// Overflow extents.
     pub extents: u64,
     /// Blocks of all of them.
@@ -90,8 +92,22 @@ where
     R: FnMut(&PageRef) -> Result<BlockBuf, DiskError>,
     V: FnMut(&PageRef),
 {
+    verify_subtree(shard, tree.subtree(), read, visit)
+}
+
+/// The same for a part of a tree.
+pub(crate) fn verify_subtree<R, V>(
+    shard: ShardId,
+    subtree: Option<Subtree>,
+    read: &mut R,
+    visit: &mut V,
+) -> Report
+where
+    R: FnMut(&PageRef) -> Result<BlockBuf, DiskError>,
+    V: FnMut(&PageRef),
+{
     let mut walk = Walk { shard, read, visit, report: Report::default() };
-    if let Some(root) = &tree.root {
+    if let Some(root) = &subtree {
         walk.child(root, &[], None);
     }
     walk.report
@@ -118,10 +134,16 @@ where
     }
 
     /// Levels fall by one from page to page (validated), so the recursion ends.
-    fn child(&mut self, child: &ChildRef, lower: &[u8], upper: Option<&[u8]>) {
+    fn child(
+        &mut self,
+        Subtree { root: child, patch }: &Subtree,
+        lower: &[u8],
+        upper: Option<&[u8]>,
+    ) {
         let page = &child.page;
         let Some(buf) = self.page(page) else { return };
-        let view = PageView::new(&buf);
+        let view = PageView::new(&buf).patched(patch);
+        self.report.patched_pages += u64::from(!patch.is_empty());
         self.report.used_bytes += u64::from(view.used_bytes());
         self.report.version_1_pages += u64::from(PageVersion::of(&buf) == PageVersion::V1);
         self.report.page_bytes += buf.len() as u64;
@@ -151,7 +173,7 @@ where
             } else {
                 upper
             };
-            self.child(&view.child(i), &low, bound);
+            self.child(&view.subtree(i), &low, bound);
             std::mem::swap(&mut low, &mut high);
         }
     }

@@ -32,12 +32,13 @@ pub enum Lookup<'c> {
 #[must_use]
 pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c> {
     let Some(root) = &tree.root else { return Lookup::Absent };
-    let mut page = root.page;
+    let (mut page, mut patch) = (root.page, &[][..]);
     loop {
         let Some(bytes) = cache.get(&page) else { return Lookup::Missing(page) };
         let view = PageView::new(bytes);
         if page.level > 0 {
-            page = view.child_page(view.child_index(key));
+            let index = view.child_index(key);
+            (page, patch) = (view.patched(patch).child_page(index), view.patch_of(index));
             continue;
         }
         return in_leaf(&view, view.search(key));
@@ -62,6 +63,7 @@ pub fn lookup_together<'c>(
 ) {
     assert!(wanted.len() <= TOGETHER_MAX && found.len() == wanted.len());
     let mut going = [(0, PageRef::default()); TOGETHER_MAX];
+    let mut patches: [&[u8]; TOGETHER_MAX] = [&[]; _];
     let mut len = 0;
     for (i, (tree, _)) in wanted.iter().enumerate() {
         found[i] = Lookup::Absent;
@@ -96,7 +98,9 @@ pub fn lookup_together<'c>(
             };
             let place = view.resolve(wanted[i].1, places[at]);
             if page.level > 0 {
-                going[still] = (i, view.child_page(view.child_at(place)));
+                let index = view.child_at(place);
+                going[still] = (i, view.patched(patches[i]).child_page(index));
+                patches[i] = view.patch_of(index);
                 still += 1;
             } else {
                 found[i] = in_leaf(view, place);
@@ -280,7 +284,7 @@ impl Cursor {
         };
         let mut page = root;
         loop {
-            let view = PageView::new(cache.get(&page).ok_or(page)?);
+            let view = self.view(cache, self.path.len(), page)?;
             if page.level == 0 {
                 let index = target.map_or(view.count(), |key| match view.search(key) {
                     Ok(i) | Err(i) => i,
@@ -295,6 +299,22 @@ impl Cursor {
         }
     }
 
+    /// The page at `depth` of the path with its patch, or the page that is missing for that.
+    fn view<'c>(
+        &self,
+        cache: &'c PageCache,
+        depth: usize,
+        page: PageRef,
+    ) -> Result<PageView<'c>, PageRef> {
+        let patch = match self.path[..depth].last().filter(|_| page.level == 1) {
+            Some(&(parent, index)) => {
+                PageView::new(cache.peek(&parent).ok_or(parent)?).patch_of(index)
+            }
+            None => &[],
+        };
+        Ok(PageView::new(cache.get(&page).ok_or(page)?).patched(patch))
+    }
+
     /// Goes to the next leaf in the cursor's direction; false if there is none.
     fn next_leaf(&mut self, cache: &PageCache) -> Result<bool, PageRef> {
         // Up to the first page that has another child on this side ...
@@ -305,11 +325,7 @@ impl Cursor {
             }
             depth -= 1;
             let (page, index) = self.path[depth];
-            let Some(bytes) = cache.get(&page) else {
-                self.positioned = false;
-                return Err(page);
-            };
-            let view = PageView::new(bytes);
+            let view = self.view(cache, depth, page).inspect_err(|_| self.positioned = false)?;
             let next = match self.direction {
                 Direction::Forward => (index + 1 < view.count()).then_some(index + 1),
                 Direction::Backward => index.checked_sub(1),
@@ -332,12 +348,9 @@ impl Cursor {
         };
         // ... and down its near edge.
         loop {
-            let Some(bytes) = cache.get(&page) else {
-                // Found again by key: the leaf that was left is behind.
-                self.positioned = false;
-                return Err(page);
-            };
-            let view = PageView::new(bytes);
+            // After a miss, the cursor finds its place again by key.
+            let view =
+                self.view(cache, self.path.len(), page).inspect_err(|_| self.positioned = false)?;
             let forward = self.direction == Direction::Forward;
             if page.level == 0 {
                 self.path.push((page, if forward { 0 } else { view.count() }));
@@ -367,8 +380,7 @@ impl Cursor {
     /// extents of the next ones in its leaf. Both as far as `max` blocks go.
     pub fn read_ahead(&self, cache: &PageCache, max: usize, out: &mut Vec<PageRef>) {
         let Some((page, index)) = self.path.last() else { return };
-        let Some(bytes) = cache.get(page) else { return };
-        let view = PageView::new(bytes);
+        let Ok(view) = self.view(cache, self.path.len() - 1, *page) else { return };
         if page.level == 0 {
             let extents = self.extents_ahead(&view, *index).scan(max, |left, extent| {
                 *left = left.checked_sub(extent.blocks.into())?;

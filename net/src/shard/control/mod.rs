@@ -156,6 +156,7 @@ impl Control {
         }
         if topology.version >= ClusterVersion::IDENTITY {
             groups.store.checkpointer.allow_background_freeing();
+            groups.store.pages.allow_version_3();
         }
         if let Some(address) = topology.native(replication.me().peer) {
             groups.tables.publish_at(address);

@@ -78,8 +78,8 @@ impl Groups {
         let replication = context.cluster.is_none().then(|| {
             store.groups.set_standalone();
             store.holes.allow(true);
-            store.pages.allow_version_2();
             store.checkpointer.allow_background_freeing();
+            store.pages.allow_version_3();
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });

@@ -20,7 +20,7 @@ use crate::store::disk_queue::DiskQueue;
 use crate::store::groups::{GroupState, TreeSharing, borders};
 use crate::store::{GroupOrdinal, Groups, Memtable, PageStore, Reports, SnapshotReceiver, Work};
 use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
-use crate::tree::{ChildRef, PageRef, TreeRef};
+use crate::tree::{PageRef, Subtree, TreeRef};
 
 /// A key of the catalog, and its new value unless it is deleted.
 pub(super) type CatalogChange = (Vec<u8>, Option<Vec<u8>>);
@@ -132,7 +132,7 @@ pub(in crate::store) struct Merger {
 }
 
 impl Merger {
-    pub(super) fn new(catalog: TreeRef, dropped: Vec<ChildRef>) -> Merger {
+    pub(super) fn new(catalog: TreeRef, dropped: Vec<Subtree>) -> Merger {
         Merger {
             catalog,
             progress: MergeProgress::default(),

@@ -54,7 +54,7 @@ use super::{
 };
 use crate::block::DiskDone;
 use crate::superblock::Superblock;
-use crate::tree::ChildRef;
+use crate::tree::Subtree;
 use commit::Committer;
 use merge::{MergeProgress, Merger};
 use pacing::Pacing;
@@ -125,7 +125,7 @@ impl Checkpointer {
         config: StoreConfig,
         node_id: u128,
         superblock: Superblock,
-        dropped: Vec<ChildRef>,
+        dropped: Vec<Subtree>,
         now: Nanos,
     ) -> Checkpointer {
         Checkpointer {

@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use forebay_core::time::Nanos;
 
 use super::merge::CatalogChange;
-use crate::store::catalog::dropped_key;
+use crate::store::catalog::{dropped_key, dropped_value};
 use crate::store::disk_queue::DiskQueue;
 use crate::store::{PageStore, Work};
 use crate::tree::page::PageView;
-use crate::tree::{ChildRef, PageRef, TreeRef, Value};
+use crate::tree::{PageRef, Subtree, TreeRef, Value};
 
 /// The walk reads a block in this time, 32 MiB a second, unless it is urgent.
 const BLOCK_NANOS: u64 = Nanos::PER_SECOND / 8_192;
@@ -40,7 +40,7 @@ pub(in crate::store) struct Reclaimer {
     /// Every binary that may open the file reads the catalog's list.
     pub(super) may_list: bool,
     /// The last one is next.
-    subtrees: VecDeque<ChildRef>,
+    subtrees: VecDeque<Subtree>,
     /// The root pages that the catalog lists.
     listed: BTreeSet<u64>,
     batch: Vec<(u64, u16)>,
@@ -52,11 +52,11 @@ pub(in crate::store) struct Reclaimer {
 
 impl Reclaimer {
     /// Continues with the catalog's list.
-    pub(super) fn resume(mut subtrees: Vec<ChildRef>) -> Reclaimer {
-        subtrees.sort_by_key(|root| std::cmp::Reverse(root.page.level));
+    pub(super) fn resume(mut subtrees: Vec<Subtree>) -> Reclaimer {
+        subtrees.sort_by_key(|it| std::cmp::Reverse(it.root.page.level));
         Reclaimer {
             may_list: !subtrees.is_empty(),
-            listed: subtrees.iter().map(|root| root.page.id).collect(),
+            listed: subtrees.iter().map(|it| it.root.page.id).collect(),
             subtrees: subtrees.into(),
             ..Reclaimer::default()
         }
@@ -64,7 +64,7 @@ impl Reclaimer {
 
     /// Takes a tree that the checkpoint under way no longer has in any group.
     pub(super) fn add(&mut self, tree: TreeRef) {
-        tree.root.into_iter().for_each(|root| self.subtrees.push_front(root));
+        tree.subtree().into_iter().for_each(|root| self.subtrees.push_front(root));
     }
 
     /// Frees the batch in the checkpoint under way, and appends the catalog's changes. Returns false if the checkpoint
@@ -81,11 +81,10 @@ impl Reclaimer {
             return self.subtrees.is_empty();
         }
         let mut gone = std::mem::take(&mut self.listed);
-        for &root in &self.subtrees {
+        for subtree @ Subtree { root, .. } in &self.subtrees {
             self.listed.insert(root.page.id);
             if !gone.remove(&root.page.id) {
-                let tree = TreeRef { root: Some(root) };
-                changes.push((dropped_key(root.page.id), Some(tree.encode().to_vec())));
+                changes.push((dropped_key(root.page.id), Some(dropped_value(subtree))));
             }
         }
         changes.extend(gone.into_iter().map(|id| (dropped_key(id), None)));
@@ -93,7 +92,7 @@ impl Reclaimer {
     }
 
     fn next_page(&self) -> Option<PageRef> {
-        self.subtrees.back().map(|root| root.page).filter(|_| self.batch.len() < BATCH_EXTENTS)
+        self.subtrees.back().map(|it| it.root.page).filter(|_| self.batch.len() < BATCH_EXTENTS)
     }
 
     /// Takes the pages that have arrived, and starts to read the next ones.
@@ -107,7 +106,7 @@ impl Reclaimer {
         self.due_at = now + blocks * BLOCK_NANOS;
         let Some(next) = self.next_page() else { return };
         let window = (pages.cache().room_blocks() / CACHE_PART).clamp(1, SLICE_PAGES);
-        for root in self.subtrees.iter().rev().take(window) {
+        for Subtree { root, .. } in self.subtrees.iter().rev().take(window) {
             match pages.retry_at(root.page) {
                 Some(at) => _ = self.failed.entry(root.page.id).or_insert(at),
                 None => pages.prefetch(root.page, disk),
@@ -128,13 +127,13 @@ impl Reclaimer {
         if view.is_none() && !self.is_lost(page, pages) {
             return None;
         }
-        self.subtrees.pop_back();
+        let patch = self.subtrees.pop_back()?.patch;
         self.failed.remove(&page.id);
         // Blocks that only a lost page refers to stay allocated.
         if let Some(view) = view {
             for index in 0..view.count() {
                 if page.level > 0 {
-                    self.subtrees.push_back(view.child(index));
+                    self.subtrees.push_back(view.patched(&patch).subtree(index));
                 } else if let Value::Overflow(extent) = view.value(index) {
                     self.add_to_batch(extent.page);
                 }
@@ -158,7 +157,7 @@ impl Reclaimer {
 
     /// Bytes of the keys and items that the walk has yet to pass.
     pub(super) fn remaining_bytes(&self) -> u64 {
-        self.subtrees.iter().map(|root| root.totals.bytes).sum()
+        self.subtrees.iter().map(|it| it.root.totals.bytes).sum()
     }
 
     /// Whether dropped trees still have allocated pages.
@@ -191,8 +190,7 @@ impl Reclaimer {
 
     /// The subtrees and the batch: all that dropped trees still have allocated.
     #[cfg(test)]
-    pub(in crate::store) fn unfreed(&self) -> (Vec<TreeRef>, &[(u64, u16)]) {
-        let trees = self.subtrees.iter().map(|root| TreeRef { root: Some(*root) });
-        (trees.collect(), &self.batch)
+    pub(in crate::store) fn unfreed(&self) -> (Vec<Subtree>, &[(u64, u16)]) {
+        (self.subtrees.clone().into(), &self.batch)
     }
 }

@@ -489,7 +489,7 @@ impl SnapshotReceiver {
         let install = self.install.as_deref_mut().expect("it is loaded");
         install.old = groups.get(install.group).tree;
         install.old_pages.clear();
-        let stack = install.old.root.iter().map(|root| root.page).collect();
+        let stack = Vec::from_iter(install.old.subtree());
         install.stage = InstallPhase::Listing { stack };
     }
 
@@ -508,7 +508,7 @@ impl SnapshotReceiver {
         let InstallPhase::Listing { stack } = &mut install.stage else { unreachable!("it lists") };
         let mut missing = false;
         for _ in 0..LIST_PAGES {
-            let Some(page) = stack.last().copied() else { break };
+            let Some(page) = stack.last().map(|it| it.root.page) else { break };
             let Some(bytes) = pages.cache().get(&page) else {
                 if pages.is_unreadable(page) {
                     // What is below it cannot be found: those blocks stay taken, and are reported by
@@ -518,19 +518,18 @@ impl SnapshotReceiver {
                     continue;
                 }
                 pages.fetch(page, disk);
-                for page in stack.iter().rev().skip(1).take(LIST_AHEAD).copied().collect::<Vec<_>>()
-                {
-                    pages.prefetch(page, disk);
+                for next in stack.iter().rev().skip(1).take(LIST_AHEAD) {
+                    pages.prefetch(next.root.page, disk);
                 }
                 missing = true;
                 break;
             };
-            stack.pop();
+            let patch = stack.pop().expect("it has this page").patch;
             install.old_pages.push((page.id, page.blocks));
-            let view = PageView::new(bytes);
+            let view = PageView::new(bytes).patched(&patch);
             for index in 0..view.count() {
                 if page.level > 0 {
-                    stack.push(view.child_page(index));
+                    stack.push(view.subtree(index));
                 } else if let Value::Overflow(extent) = view.value(index) {
                     install.old_pages.push((extent.page.id, extent.page.blocks));
                 }

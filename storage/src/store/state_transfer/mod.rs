@@ -63,7 +63,7 @@ use forebay_core::split::Lineage;
 use super::catalog::CatalogMember;
 use super::{GroupOrdinal, Groups, StoreStats};
 use crate::tree::merge::Merge;
-use crate::tree::{PageRef, TreeRef};
+use crate::tree::{Subtree, TreeRef};
 use rebuild::Rebuild;
 
 pub use install::{InstallError, InstallProgress, InstallStage, Installed};
@@ -74,7 +74,7 @@ pub use sender::{NotPinned, SnapshotPin, SnapshotRead, SnapshotSender};
 #[derive(Debug)]
 enum InstallPhase {
     Loading,
-    Listing { stack: Vec<PageRef> },
+    Listing { stack: Vec<Subtree> },
     Ready,
     Committing { adopted: usize, freed: usize },
     Durable,

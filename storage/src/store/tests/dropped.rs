@@ -14,6 +14,12 @@ pub(super) fn dropping(seed: u64, leaves: u64) -> (Rig, u64) {
         rig.put_patiently(goes, &(u64::MAX / 2 + number).to_be_bytes(), bytes);
     }
     full::all_merged(&mut rig);
+    // The tree gets patches.
+    for number in (1..4 * leaves).step_by(150) {
+        rig.put_patiently(goes, &(u64::MAX / 2 + number).to_be_bytes(), 900);
+    }
+    full::all_merged(&mut rig);
+    assert!(patches::patched_pages(&mut rig, goes) > 0);
     rig.cold_start();
     rig.settle();
     rig.drop_group(goes);
@@ -166,7 +172,7 @@ fn one_failed_read_leaks_nothing_and_a_corrupt_page_only_its_subtree() {
         checkpoint_now(&mut rig);
         checkpoint_now(&mut rig);
         rig.cold_start();
-        let root = rig.store.checkpointer.merger.reclaimer.unfreed().0[0].root.unwrap();
+        let root = rig.store.checkpointer.merger.reclaimer.unfreed().0[0].root;
         assert_eq!(root.page.level, 1);
         match is_corrupt {
             true => rig.disk.flip_bit(ShardFile::Pages, root.page.id * BLOCK_BYTES as u64 + 99, 0),

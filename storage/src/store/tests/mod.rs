@@ -24,6 +24,7 @@ mod member;
 mod model;
 mod pacing;
 mod parts;
+mod patches;
 mod rebuild;
 mod repair;
 mod reservation;
@@ -404,7 +405,7 @@ impl Rig {
 
     fn turn(&mut self) -> Work {
         if self.store.checkpointer.number() >= self.version_2_from {
-            self.store.pages.allow_version_2();
+            self.store.pages.allow_version_3();
             self.store.checkpointer.allow_background_freeing();
         }
         if self.eager && self.store.pages.space().file_blocks() > 0 {

@@ -258,6 +258,23 @@ fn items_on_damaged_pages_are_counted_and_the_others_get_a_tree_of_their_own() {
 }
 
 #[test]
+fn a_salvage_sees_patches() {
+    let (mut rig, group) = patches::patched(1);
+    rig.close();
+    let (mut disk, leaf) = (copy(&rig.disk), scrub::pages(&rig.store, &rig.disk).pop().unwrap());
+    disk.flip_bit(ShardFile::Pages, leaf.id * BLOCK_BYTES as u64 + 100, 1);
+    let salvage = read(&rig.config, &mut disk);
+    let found = salvage.groups().next().unwrap();
+    assert_eq!(found.damaged_pages, 1);
+    salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    let mut store = open_new(&rig.config, &mut disk);
+    let items = contents(&mut store, &mut disk, NOW).unwrap().remove(&group).unwrap();
+    let all = &rig.model.chosen[&group];
+    assert!(items.iter().eq(all.iter().take(all.len() - found.damaged_items as usize)));
+    space::assert_no_leak(&store, &mut disk);
+}
+
+#[test]
 fn a_group_that_was_not_here_begins_with_what_is_written_to_it() {
     let config = smallest();
     let mut disk = copy(&alone(config, 1).disk);

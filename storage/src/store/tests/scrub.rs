@@ -13,7 +13,7 @@ use crate::tree::{PageRef, verify};
 const PERIOD_NANOS: u64 = 50 * Nanos::PER_MILLI;
 
 /// Every page of the durable checkpoint's trees.
-fn pages(store: &Store, disk: &SimDisk) -> Vec<PageRef> {
+pub(super) fn pages(store: &Store, disk: &SimDisk) -> Vec<PageRef> {
     let image = disk.image(ShardFile::Pages);
     let mut read = |page: &PageRef| {
         let (at, mut buf) =
@@ -32,7 +32,7 @@ fn pages(store: &Store, disk: &SimDisk) -> Vec<PageRef> {
 
 impl Rig {
     /// Runs until so many passes more are over.
-    fn scrub(&mut self, passes: u64) {
+    pub(super) fn scrub(&mut self, passes: u64) {
         let until = self.store.scrubber.stats().passes + passes;
         for _ in 0..200_000 {
             if self.store.scrubber.stats().passes >= until {

@@ -34,25 +34,32 @@ pub(super) fn assert_no_leak(store: &Store, disk: &mut SimDisk) {
     let (mut trees, batch) = store.checkpointer.merger.reclaimer.unfreed();
     for (_, state) in store.groups.iter() {
         // Groups that have just parted have one tree.
-        if !(state.sharing == TreeSharing::Shared && trees.contains(&state.tree)) {
-            trees.push(state.tree);
+        if !(state.sharing == TreeSharing::Shared
+            && trees.iter().any(|it| Some(it.root) == state.tree.root))
+        {
+            trees.extend(state.tree.subtree());
         }
     }
-    trees.push(store.checkpointer.catalog());
+    trees.extend(store.checkpointer.catalog().subtree());
     let mut blocks = HashSet::new();
     let space = store.pages.space();
     for block in batch.iter().flat_map(|(id, blocks)| *id..id + u64::from(*blocks)) {
         assert!(space.is_live(block, 1) && blocks.insert(block), "block {block} is freed twice");
     }
     for tree in trees {
-        let report = verify::verify(ShardId(3), &tree, &mut |page| read(disk, page), &mut |page| {
-            assert!(space.is_live(page.id, page.blocks), "{page:?} is marked free");
-            for block in page.id..page.id + u64::from(page.blocks) {
-                assert!(blocks.insert(block), "block {block} is in use twice");
-            }
-        });
+        let report = verify::verify_subtree(
+            ShardId(3),
+            Some(tree.clone()),
+            &mut |page| read(disk, page),
+            &mut |page| {
+                assert!(space.is_live(page.id, page.blocks), "{page:?} is marked free");
+                for block in page.id..page.id + u64::from(page.blocks) {
+                    assert!(blocks.insert(block), "block {block} is in use twice");
+                }
+            },
+        );
         assert_eq!(report.damages, []);
-        assert_eq!(report.totals, tree.totals());
+        assert_eq!(report.totals, tree.root.totals);
     }
     let file = space.file_blocks();
     let metadata = SUPERBLOCKS + SLOTS * regions_of(file);

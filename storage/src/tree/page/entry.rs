@@ -7,7 +7,7 @@
 //! | 0 | leaf | digest u128, item length u32 (bit 31: overflow) | the item; or extent id u64, crc u32, blocks u16, zero u16 |
 //! | 1 | leaf | nothing | the item, up to the next entry |
 //! | 2, 3 | leaf | one or two spans: offset in the item u16, length u16 | the item, up to the next entry |
-//! | 0 | interior | id u48, wide leaves u16, items u64, bytes u64, digest u128, crc u32, blocks u16, level u8, zero u8 | |
+//! | 0 | interior | id u48, wide leaves u16, items u64, bytes u64, digest u128, crc u32, blocks u16, level u8, zero u8 | at level 2, from version 3 on: a [patch](super::patch) |
 //! | 1 | level 1 | id u40, blocks u8, items u16, crc u32, bytes u32, digest u128 | |
 //!
 //! An item has its key's values among its attributes. An entry with spans stores only the key's first
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::tree::{ChildRef, LEVELS_MAX, PageRef, Totals};
 
-const SHORT_CHILD_BYTES: usize = 32;
+pub(super) const SHORT_CHILD_BYTES: usize = 32;
 /// See [`offset_of`].
 const CANDIDATES_MAX: usize = 16;
 const SHORT_ID_END: u64 = 1 << 40;

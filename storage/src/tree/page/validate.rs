@@ -8,8 +8,8 @@ use super::entry::{Form, checked_child, spanned};
 use super::{
     BLOCKS, COUNT, CRC, HEADER_BYTES, ID, KIND, LEVEL, MAGIC, MAGIC_AT, OVERFLOW_BIT,
     OVERFLOW_REF_BYTES, PAGE_BLOCKS_MAX, PAGE_ID_END, PAGE_ID_FIRST, PREFIX, PageKind, PageVersion,
-    RESERVED, SHARD, SLOT_BYTES, USED, VERSION, VERSION_AT, hint_of, overflow_blocks, u16_at,
-    u32_at, u64_at,
+    RESERVED, SHARD, SLOT_BYTES, USED, VERSION, VERSION_AT, hint_of, overflow_blocks, patch,
+    u16_at, u32_at, u64_at,
 };
 use crate::block::BLOCK_BYTES;
 use crate::tree::{LEVEL_OVERFLOW, LEVELS_MAX, PageRef};
@@ -125,7 +125,7 @@ fn validate_entries(
     let kind = if leaf { PageKind::Leaf } else { PageKind::Interior };
     check(bytes[KIND] == kind.code(), KIND)?;
     check(usize::from(expected.level) < LEVELS_MAX, LEVEL)?;
-    let is_v2 = PageVersion::of(bytes) == PageVersion::V2;
+    let is_v2 = PageVersion::of(bytes) >= PageVersion::V2;
     check(usize::from(expected.blocks) <= PAGE_BLOCKS_MAX, BLOCKS)?;
     check(expected.blocks != 3 || is_v2 && leaf, BLOCKS)?;
     let count = usize::from(u16_at(bytes, COUNT));
@@ -150,7 +150,10 @@ fn validate_entries(
         if !leaf {
             let child = checked_child(form, fixed).ok_or_else(|| malformed(at))?;
             check(child.page.level + 1 == expected.level && (is_v2 || child.wide_leaves == 0), at)?;
-            check(tail.is_empty(), tail_at)?;
+            let is_patch = || {
+                PageVersion::of(bytes) >= PageVersion::V3 && patch::is_valid(tail, child.page.level)
+            };
+            check(tail.is_empty() || is_patch(), tail_at)?;
         } else if form == Form::Full {
             check(is_item_of(u32_at(fixed, 16), tail), at + 16)?;
         } else if form.has_spans() {

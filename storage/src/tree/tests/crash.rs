@@ -19,7 +19,13 @@ fn changes(random: &mut SimRandom) -> Batch {
 
 /// Every legal state after a cut recovers to the last checkpoint, or to the one being made if its
 /// superblock was on its way, and works on from there.
-fn check_images(store: &Store, before: &Model, after: &Model, superblock_sent: bool, seed: u64) {
+pub(super) fn check_images(
+    store: &Store,
+    before: &Model,
+    after: &Model,
+    superblock_sent: bool,
+    seed: u64,
+) {
     let options = CrashOptions { images_max: 24, sector_bytes: 512, seed };
     for image in store.disk.crash_images(options) {
         let (mut recovered, chosen) = Store::open(image, CACHE, seed);

@@ -9,7 +9,12 @@ use crate::tree::{Totals, TreeRef};
 
 /// Cuts the store's tree at these keys, merges a part of the batch into each piece, in any order, and checks
 /// that every page belongs to one piece and none was lost.
-fn cut(store: &mut Store, model: &Model, changes: &Batch, cuts: &[Vec<u8>]) -> Vec<TreeRef> {
+pub(super) fn cut(
+    store: &mut Store,
+    model: &Model,
+    changes: &Batch,
+    cuts: &[Vec<u8>],
+) -> Vec<TreeRef> {
     let pieces = cuts.len() + 1;
     let border = |n: usize| cuts.get(n).map(Vec::as_slice);
     let (mut trees, mut order) = (vec![TreeRef::EMPTY; pieces], Vec::from_iter(0..pieces));
@@ -48,7 +53,7 @@ fn own((key, item): (&Vec<u8>, &Vec<u8>)) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Places on, before and behind keys, and where none are.
-fn some_cuts(model: &Model, random: &mut SimRandom) -> Vec<Vec<u8>> {
+pub(super) fn some_cuts(model: &Model, random: &mut SimRandom) -> Vec<Vec<u8>> {
     let keys: Vec<&Vec<u8>> = model.keys().collect();
     let mut cuts: Vec<Vec<u8>> = (0..1 + random.below(3))
         .map(|_| {

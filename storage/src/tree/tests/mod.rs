@@ -1,5 +1,6 @@
 //! The tree, the cache, the space map and the superblock together, against a model.
 
+mod cost;
 mod crash;
 mod cut;
 mod halve;
@@ -7,5 +8,6 @@ mod harness;
 mod model;
 mod packing;
 mod pages;
+mod patches;
 mod read_ahead;
 mod versions;

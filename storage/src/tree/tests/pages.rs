@@ -42,9 +42,9 @@ fn golden_bytes_of_each_kind_of_page() {
     assert_eq!(page::validate(&leaf, &child.page, SHARD), Ok(()));
 
     let mut builder = Builder::new(1, PageVersion::V1);
-    builder.push_child([b"", b""], &child);
+    builder.push_child([b"", b""], &child, &[]);
     let other = ChildRef { page: PageRef { id: 0x56, ..child.page }, ..child };
-    builder.push_child([b"b", b""], &other);
+    builder.push_child([b"b", b""], &other, &[]);
     let mut interior = vec![0xee; BLOCK_BYTES];
     let plan = builder.plan(Fill::Even);
     let root = builder.cut(plan, PLACE, &mut interior, &mut Vec::new());
@@ -87,9 +87,9 @@ fn version_2_pages() -> [(Vec<u8>, ChildRef); 3] {
     builder.push_item([b"hashhash\0\x05apron", b""], &extent, 0x22);
     let parent = |child: ChildRef| {
         let mut builder = Builder::new(child.page.level + 1, PageVersion::V2);
-        builder.push_child([b"", b""], &child);
+        builder.push_child([b"", b""], &child, &[]);
         let page = PageRef { id: 0x56, blocks: 2, ..child.page };
-        builder.push_child([b"i", b""], &ChildRef { page, ..child });
+        builder.push_child([b"i", b""], &ChildRef { page, ..child }, &[]);
         cut(builder)
     };
     let leaf = cut(builder);
@@ -102,7 +102,7 @@ fn version_2_pages() -> [(Vec<u8>, ChildRef); 3] {
 fn golden_bytes_of_version_2() {
     let found = version_2_pages().map(|(bytes, child)| {
         assert_eq!(page::validate(&bytes, &child.page, SHARD), Ok(()));
-        let view = PageView::new(&bytes);
+        let view = PageView::new(&bytes).patched(&[]);
         assert_eq!((view.totals(), child.wide_leaves), (child.totals, child.page.level.into()));
         hex(&bytes[..view.used_bytes() as usize])
     });
@@ -137,7 +137,7 @@ fn search_finds_what_a_sorted_list_finds() {
         assert_eq!(plan.entries, keys.len());
         let child = builder.cut(plan, PLACE, &mut bytes, &mut Vec::new());
         assert_eq!(page::validate(&bytes, &child.page, SHARD), Ok(()));
-        let view = PageView::new(&bytes);
+        let view = PageView::new(&bytes).patched(&[]);
         for _ in 0..100 {
             let mut wanted = key(&mut random);
             if random.chance(1, 8) {
@@ -213,17 +213,52 @@ fn lost_and_misdirected_writes_are_found() {
     assert!(matches!(error, Err(PageError::Misplaced { found_shard: 3, .. })));
 }
 
+fn patch(indexes: &[u8]) -> Vec<u8> {
+    let reference = page::entry::encode_short_child(&small_leaf().1).unwrap();
+    indexes.iter().flat_map(|index| [&[*index], &reference[..]].concat()).collect()
+}
+
+fn page_with_patch(patch: &[u8]) -> (Vec<u8>, ChildRef) {
+    let (mut builder, (mut bytes, leaf)) = (Builder::new(2, PageVersion::V3), small_leaf());
+    builder.push_child(
+        [b"", b""],
+        &ChildRef { page: PageRef { level: 1, ..leaf.page }, ..leaf },
+        patch,
+    );
+    let root = builder.cut(builder.plan(Fill::Even), PLACE, &mut bytes, &mut Vec::new());
+    (bytes, root)
+}
+
+#[test]
+fn golden_bytes_of_a_patch_and_malformed_ones() {
+    let (bytes, root) = page_with_patch(&patch(&[4]));
+    assert_eq!((bytes[8], PageView::new(&bytes).used_bytes()), (3, 129));
+    assert_eq!(
+        hex(&bytes[96..129]),
+        "045500000000010200d4f7ca749813000033000000000000000000000000000000"
+    );
+    assert_eq!(page::validate(&bytes, &root.page, SHARD), Ok(()));
+    for malformed in [patch(&[4, 4]), patch(&Vec::from_iter(0..20)), vec![0; 33], vec![1; 34]] {
+        let (bytes, root) = page_with_patch(&malformed);
+        assert!(matches!(
+            page::validate(&bytes, &root.page, SHARD),
+            Err(PageError::Malformed { .. })
+        ));
+    }
+}
+
 #[test]
 fn mutated_pages_with_valid_checksums_never_panic() {
     let (leaf, child) = small_leaf();
     let mut builder = Builder::new(1, PageVersion::V1);
-    builder.push_child([b"", b""], &child);
-    builder.push_child([b"b", b""], &child);
+    builder.push_child([b"", b""], &child, &[]);
+    builder.push_child([b"b", b""], &child, &[]);
     let mut interior = vec![0; BLOCK_BYTES];
     let plan = builder.plan(Fill::Even);
     let root = builder.cut(plan, PLACE, &mut interior, &mut Vec::new());
     let mut pages = vec![(leaf, child), (interior, root)];
     pages.extend(version_2_pages());
+    pages.push(page_with_patch(&patch(&[1, 4])));
     let mut random = SimRandom::new(8);
     let mut accepted = 0;
     for round in 0..60_000 {
@@ -238,7 +273,7 @@ fn mutated_pages_with_valid_checksums_never_panic() {
         let expected = PageRef { crc, ..child.page };
         if page::validate(&bytes, &expected, SHARD).is_ok() {
             accepted += 1;
-            let view = PageView::new(&bytes);
+            let view = PageView::new(&bytes).patched(&[]);
             let _ = view.totals();
             for i in 0..view.count() {
                 let mut key = Vec::new();

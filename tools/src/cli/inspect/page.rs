@@ -58,7 +58,10 @@ pub(super) fn show(shard: &ShardDir, id: u64, out: &mut dyn Write) -> io::Result
         return Ok(Verdict::Intact);
     }
     writeln!(out, "  page version {}", page::PageVersion::of(&buf) as u8)?;
-    entries(&PageView::new(&buf), out)?;
+    if reference.level == 1 {
+        writeln!(out, "  shown as stored: a patch in its parent may replace some references")?;
+    }
+    entries(&PageView::new(&buf).patched(&[]), out)?;
     Ok(Verdict::Intact)
 }
 
@@ -79,7 +82,8 @@ fn entries(view: &PageView<'_>, out: &mut dyn Write) -> io::Result<()> {
         view.key_into(index, &mut bytes);
         let what = if view.level() > 0 {
             let child = view.child(index);
-            format!("page {}, {} items", child.page.id, child.totals.items)
+            let patched = if view.patch_of(index).is_empty() { "" } else { ", patched" };
+            format!("page {}, {} items{patched}", child.page.id, child.totals.items)
         } else {
             match view.value(index) {
                 Value::Inline(item) => format!("{} bytes", item.len()),

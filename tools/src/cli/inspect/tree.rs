@@ -38,7 +38,7 @@ pub(super) fn show(
     let (mut entries, mut dropped) = (Vec::new(), Vec::new());
     for_each_item(shard, &superblock.catalog, &mut |key, item| {
         match dropped_subtree(key, item) {
-            Some(root) => dropped.push(root.totals.bytes),
+            Some(subtree) => dropped.push(subtree.root.totals.bytes),
             None => entries.push((key.to_vec(), item.to_vec())),
         }
         Ok(())
@@ -159,19 +159,24 @@ fn report(
 /// Calls `visit` with every item that can be read, in key order.
 fn for_each_item(shard: &ShardDir, tree: &TreeRef, visit: &mut Visit<'_>) -> io::Result<()> {
     match &tree.root {
-        Some(root) => for_each_below(shard, &root.page, visit),
+        Some(root) => for_each_below(shard, &root.page, &[], visit),
         None => Ok(()),
     }
 }
 
 /// Levels fall by one from page to page (validated), so the recursion ends.
-fn for_each_below(shard: &ShardDir, page: &PageRef, visit: &mut Visit<'_>) -> io::Result<()> {
+fn for_each_below(
+    shard: &ShardDir,
+    page: &PageRef,
+    patch: &[u8],
+    visit: &mut Visit<'_>,
+) -> io::Result<()> {
     let Some(buf) = intact_page(shard, page) else { return Ok(()) };
-    let view = PageView::new(&buf);
+    let view = PageView::new(&buf).patched(patch);
     let mut key = Vec::new();
     for index in 0..view.count() {
         if view.level() > 0 {
-            for_each_below(shard, &view.child(index).page, visit)?;
+            for_each_below(shard, &view.child_page(index), view.patch_of(index), visit)?;
             continue;
         }
         key.clear();

@@ -17,7 +17,7 @@ use crate::store::groups::TreeSharing;
 use crate::store::recovery::{BlockingDisk, OpenError};
 use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
 use crate::tree::page::{self, PageView};
-use crate::tree::{ChildRef, PageRef, TreeRef, Value};
+use crate::tree::{ChildRef, PageRef, Subtree, TreeRef, Value};
 
 /// Blocks read at a time, and blocks between two pages that are rather read than skipped.
 const RUN_BLOCKS: u64 = 256;
@@ -103,7 +103,7 @@ impl Salvage {
             let state = self.opening.groups.get(found.ordinal);
             if state.sharing == TreeSharing::Shared && !found.dropped {
                 let borders = self.opening.groups.borders(found.ordinal);
-                let root = state.tree.root.map(|root| root.page);
+                let root = state.tree.subtree();
                 found.items = root.map(|root| count(shard, &root, borders, disk));
             }
         }
@@ -140,12 +140,13 @@ impl Salvage {
 /// Items below a page from one key up to another: only pages on the borders are read.
 fn count(
     shard: ShardId,
-    page: &PageRef,
+    subtree: &Subtree,
     (first, end): (&[u8], Option<&[u8]>),
     disk: &mut dyn BlockingDisk,
 ) -> u64 {
+    let (page, patch) = (&subtree.root.page, &subtree.patch);
     let Some(buf) = read(shard, page, disk) else { return 0 };
-    let view = PageView::new(&buf);
+    let view = PageView::new(&buf).patched(patch);
     let mut keys = vec![Vec::new(); view.count()];
     keys.iter_mut().enumerate().for_each(|(index, key)| view.key_into(index, key));
     let is_before_end = |key: &[u8]| end.is_none_or(|end| key < end);
@@ -164,7 +165,7 @@ fn count(
         let child = view.child(index);
         items += match is_inside {
             true => child.totals.items,
-            false => count(shard, &child.page, (first, end), disk),
+            false => count(shard, &view.subtree(index), (first, end), disk),
         };
     }
     items
@@ -178,14 +179,14 @@ fn check(
     passed: &mut dyn FnMut(u64),
 ) -> Damage {
     let mut damage = Damage::default();
-    let mut stack: Vec<ChildRef> = tree.root.into_iter().collect();
+    let mut stack = Vec::from_iter(tree.subtree());
     let (mut leaves, mut items) = (Vec::new(), 0);
-    while let Some(child) = stack.pop() {
+    while let Some(Subtree { root: child, patch }) = stack.pop() {
         if child.page.level == 0 {
             leaves.push(child);
         } else if let Some(buf) = read(shard, &child.page, disk) {
-            let view = PageView::new(&buf);
-            stack.extend((0..view.count()).map(|index| view.child(index)));
+            let view = PageView::new(&buf).patched(&patch);
+            stack.extend((0..view.count()).map(|index| view.subtree(index)));
         } else {
             damage.pages += 1;
             damage.items += child.totals.items;
@@ -282,26 +283,26 @@ fn read(shard: ShardId, page: &PageRef, disk: &mut dyn BlockingDisk) -> Option<B
 struct Leaves {
     shard: ShardId,
     /// The next one is the last.
-    stack: Vec<PageRef>,
+    stack: Vec<Subtree>,
     /// Every page met.
     passed: Vec<PageRef>,
 }
 
 impl Leaves {
     fn of(shard: ShardId, tree: &TreeRef) -> Leaves {
-        let stack = tree.root.iter().map(|root| root.page).collect();
+        let stack = Vec::from_iter(tree.subtree());
         Leaves { shard, stack, passed: Vec::new() }
     }
 
     /// The items of the next leaf, without those that cannot be read.
     fn next(&mut self, disk: &mut dyn BlockingDisk) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
         loop {
-            let page = self.stack.pop()?;
+            let Subtree { root: ChildRef { page, .. }, patch } = self.stack.pop()?;
             self.passed.push(page);
             let Some(buf) = read(self.shard, &page, disk) else { continue };
-            let view = PageView::new(&buf);
+            let view = PageView::new(&buf).patched(&patch);
             if page.level > 0 {
-                self.stack.extend((0..view.count()).rev().map(|index| view.child_page(index)));
+                self.stack.extend((0..view.count()).rev().map(|index| view.subtree(index)));
                 continue;
             }
             let mut items = Vec::with_capacity(view.count());

@@ -1,0 +1,118 @@
+//! Decides what becomes of an old page when the merge leaves it: it stays, gets a patch, is rewritten, or shares its
+//! entries with the next page.
+
+use super::{Merge, MergeInput, PAGE_CUT_COST, State};
+use crate::cache::PageCache;
+use crate::space::SpaceMap;
+use crate::tree::build::{Builder, Fill};
+use crate::tree::open::{Cut, first_separator};
+use crate::tree::place::Blocked;
+
+impl Merge {
+    /// Leaves the page at the path's end, all of whose entries were looked at. Cuts one page from
+    /// its builder if there is more than may stay there; called again until the page is left.
+    pub(super) fn close_page<I: MergeInput>(
+        &mut self,
+        input: &I,
+        cache: &mut PageCache,
+        space: &mut SpaceMap,
+    ) -> Result<usize, Blocked> {
+        let depth = self.open.len() - 1;
+        let open = &self.open[depth];
+        debug_assert_eq!(open.index, open.count);
+        let level = usize::from(open.child.page.level);
+        if !open.changed && open.opened_clean {
+            // Nothing changed: the old page serves on.
+            let open = self.open.pop().expect("looked at above");
+            self.builders[level].clear();
+            match self.open.last_mut() {
+                None => self.state = State::Done(self.tree),
+                Some(parent) => {
+                    let separator = first_separator(parent, &[], &open.fence);
+                    self.builders[level + 1].push_child(separator, &open.child, open.patch(cache));
+                    parent.pushed = true;
+                }
+            }
+            self.leave(open, cache);
+            return Ok(1);
+        }
+        let at_right_edge = open.upper.is_none();
+        let nothing_above = self.builders[level + 1..].iter().all(Builder::is_empty);
+        if depth == 0 || at_right_edge && nothing_above {
+            // What is left of the tree is in this builder (and, below a root that outgrew its page,
+            // in those above): the old pages above are gone.
+            while let Some(open) = self.open.pop() {
+                self.leave_behind(open, cache);
+            }
+            if nothing_above {
+                self.builders[level].make_leftmost();
+            }
+            self.state = State::Finish(level);
+            return Ok(1);
+        }
+        if level == 1 && self.leave_patched(cache, space) {
+            return Ok(PAGE_CUT_COST);
+        }
+        let builder = &self.builders[level];
+        if self.next_is_touched(input, cache) {
+            if builder.fills_a_page_and_more() {
+                return self.cut(level, Fill::Packed, cache, space);
+            }
+        } else if let Some(full_bytes) = self.next_has_space(cache) {
+            self.read_ahead.expect_sharing(full_bytes);
+        } else if !(builder.is_empty() || !at_right_edge && builder.is_underfull()) {
+            let fill = if at_right_edge && self.appending { Fill::Stream } else { Fill::Even };
+            return self.cut(level, fill, cache, space);
+        }
+        let open = self.open.pop().expect("looked at above");
+        self.leave_behind(open, cache);
+        // Its entries are in the builder, or in pages already; nothing else refers to it.
+        let parent = self.open.last_mut().expect("the root is at the right edge");
+        parent.changed = true;
+        Ok(1)
+    }
+
+    /// Keeps the open page of level 1, if a patch can hold its changes.
+    fn leave_patched(&mut self, cache: &mut PageCache, space: &SpaceMap) -> bool {
+        let [.., parent, open] = &mut self.open[..] else { return false };
+        let page = open.child.page;
+        // Both halves of a split must let go of a page on their border, and the page mover relies on rewrites.
+        if open.cut != Cut::default() || space.is_beyond_boundary(page.id) {
+            return false;
+        }
+        let old = (page, &open.view(cache));
+        let Some(child) = self.builders[1].take_as_patch(old, &mut self.patch, &mut self.separator)
+        else {
+            return false;
+        };
+        self.builders[2].push_child(
+            first_separator(parent, &[], &self.separator),
+            &child,
+            &self.patch,
+        );
+        (parent.changed, parent.pushed) = (true, true);
+        cache.favour(&page);
+        let open = self.open.pop().expect("matched above");
+        self.leave(open, cache);
+        true
+    }
+
+    /// Whether a change falls into the page after the one at the path's end, under the same parent.
+    fn next_is_touched<I: MergeInput>(&self, input: &I, cache: &PageCache) -> bool {
+        let parent = &self.open[self.open.len() - 2];
+        let Some((key, _)) = input.peek() else { return false };
+        if parent.index + 1 < parent.count {
+            let view = parent.view(cache);
+            return view.compare(parent.index + 1, key).is_gt();
+        }
+        parent.index < parent.count && parent.upper.as_deref().is_none_or(|upper| key < upper)
+    }
+
+    /// See [`Builder::fits_beside`], for the changed leaf at the path's end.
+    fn next_has_space(&self, cache: &PageCache) -> Option<u64> {
+        let [.., parent, leaf] = &self.open[..] else { return None };
+        let may_share = leaf.changed && leaf.child.page.level == 0 && parent.index < parent.count;
+        let next = may_share.then(|| parent.view(cache).child(parent.index))?;
+        self.builders[0].fits_beside(&next)
+    }
+}

@@ -1,0 +1,106 @@
+//! Pins the pages that a Put writes and a Get reads, for rows of 1.2 KB with uniform keys.
+
+use super::harness::{Batch, Store};
+use crate::block::BLOCK_BYTES;
+use crate::sim_disk::SimRandom;
+use crate::tree::page::PageVersion;
+use crate::tree::walk::{Lookup, lookup};
+
+const ROWS: usize = 27_000;
+/// After the load, about.
+const TREE_BYTES: usize = ROWS * 1_600;
+/// About one Put for each page of level 1.
+const PUTS_PER_CHECKPOINT: usize = ROWS / 250;
+const MEASURED_PUTS: usize = 5_000;
+
+fn key(number: usize) -> Vec<u8> {
+    let hash = SimRandom::new(number as u64).bits().to_be_bytes();
+    [&hash[..], &[0, 105], &[7; 123]].concat()
+}
+
+fn row(number: usize) -> (Vec<u8>, Option<Vec<u8>>) {
+    (key(number), Some(vec![1; 1_100]))
+}
+
+/// Pages per operation.
+#[derive(Debug)]
+struct Cost {
+    leaves_written: f64,
+    interiors_written: f64,
+    get_reads: f64,
+}
+
+/// A tree with a cache of 1/150 of its size.
+struct Replica {
+    store: Store,
+    overlay: Batch,
+    puts: usize,
+}
+
+impl Replica {
+    /// Replicas with different seeds checkpoint at different Puts.
+    fn load(version: PageVersion, seed: usize) -> Replica {
+        let mut store = Store::create_v1(TREE_BYTES / 150, seed as u64);
+        store.cache.raise_page_version(version);
+        let merges = 20 + 3 * seed;
+        for merge in 0..merges {
+            store.merge(&(merge..ROWS).step_by(merges).map(row).collect());
+            store.checkpoint();
+        }
+        Replica { store, overlay: Batch::new(), puts: seed * PUTS_PER_CHECKPOINT / 2 }
+    }
+
+    fn put(&mut self, writes: Batch) {
+        self.overlay.extend(writes);
+        self.puts += 1;
+        if self.puts.is_multiple_of(PUTS_PER_CHECKPOINT) {
+            self.store.merge(&std::mem::take(&mut self.overlay));
+            self.store.checkpoint();
+        }
+    }
+
+    fn get(&mut self, key: &[u8]) {
+        while let Lookup::Missing(page) = lookup(&self.store.cache, &self.store.tree, key) {
+            self.store.read(&page);
+        }
+    }
+}
+
+/// The cost on each replica after `warmup` Puts. `writes` gets the Put's number and the leader.
+fn measure<const N: usize>(
+    version: PageVersion,
+    warmup: usize,
+    mut writes: impl FnMut(usize, &mut Replica) -> Batch,
+) -> [Cost; N] {
+    let mut replicas: [_; N] = std::array::from_fn(|seed| Replica::load(version, seed));
+    let [before, after] = [0..warmup, warmup..warmup + MEASURED_PUTS].map(|puts| {
+        for put in puts {
+            let writes = writes(put, &mut replicas[0]);
+            replicas.iter_mut().for_each(|replica| replica.put(writes.clone()));
+        }
+        replicas.each_ref().map(|replica| replica.store.cache.stats().written)
+    });
+    let per_put = |bytes: u64| bytes as f64 / (BLOCK_BYTES * MEASURED_PUTS) as f64;
+    std::array::from_fn(|at| {
+        let replica = &mut replicas[at];
+        let reads = replica.store.disk.stats().reads;
+        (0..10_000).for_each(|number| replica.get(&key(number)));
+        Cost {
+            leaves_written: per_put(after[at].leaf_bytes - before[at].leaf_bytes),
+            interiors_written: per_put(after[at].interior_bytes - before[at].interior_bytes),
+            get_reads: (replica.store.disk.stats().reads - reads) as f64 / 10_000.0,
+        }
+    })
+}
+
+#[test]
+fn a_put_rewrites_its_leaf_and_rarely_the_parent() {
+    let [[without], [with]] = [PageVersion::V2, PageVersion::V3].map(|version| {
+        let mut random = SimRandom::new(1);
+        measure(version, 3_000, |_, _| Batch::from([row(random.below(ROWS))]))
+    });
+    println!("without patches {without:.2?}\nwith patches {with:.2?}");
+    assert!((0.9..1.02).contains(&with.leaves_written));
+    assert!(with.interiors_written < 0.2 && without.interiors_written > 0.6);
+    assert!(with.get_reads < 1.05 * without.get_reads);
+}
