@@ -1,14 +1,17 @@
 //! The shard's side of the maintenance lane: it submits sealed WAL segments for verification, and handles the
 //! results.
 //!
-//! Each sealed segment is verified once, at a bounded rate, on a separate thread with a glommio executor. The shard
+//! A segment that is kept for long is verified once, at a bounded rate, on a separate thread. The shard
 //! exchanges only small messages with it. A mismatch is corruption only if the WAL still holds the segment when the
 //! report arrives; otherwise the WAL has wrapped around, and the reader saw newer bytes. After corruption, the
 //! shard takes a checkpoint, so that recovery no longer needs the segment.
 
 use std::time::{Duration, Instant};
 
-use forebay_storage::maintenance::{Verifier, VerifyJob, VerifyOutcome, VerifyReport};
+use forebay_core::time::Nanos;
+use forebay_storage::maintenance::{
+    KeptSegments, Verifier, VerifyJob, VerifyOutcome, VerifyReport,
+};
 
 use crate::metrics::ShardMetrics;
 use crate::shard::Shard;
@@ -24,28 +27,23 @@ const PIN: Duration = Duration::from_secs(60);
 /// One shard's queues to and from the maintenance lane.
 pub(super) struct Maintenance {
     verifier: Verifier,
-    /// The first segment not yet handed out.
-    next_segment: u64,
+    kept: KeptSegments,
 }
 
 impl Maintenance {
     pub(super) fn new(verifier: Verifier) -> Maintenance {
-        Maintenance { verifier, next_segment: 0 }
+        Maintenance { verifier, kept: KeptSegments::default() }
     }
 
     /// Takes reports and hands out new segments. Now and then, not every turn.
-    pub(super) fn step(&mut self, shard: &mut Shard, metrics: &ShardMetrics) {
+    pub(super) fn step(&mut self, shard: &mut Shard, metrics: &ShardMetrics, now: Nanos) {
         while let Some(report) = self.verifier.poll() {
             take(&report, shard, metrics);
         }
-        let next = self.next_segment;
-        for segment in shard.store().wal.sealed_segments().filter(|sealed| sealed.number >= next) {
-            let job = VerifyJob { segment, expires: Instant::now() + PIN };
-            if self.verifier.submit(job).is_err() {
-                return;
-            }
-            self.next_segment = segment.number + 1;
-        }
+        let wal = &shard.store().wal;
+        self.kept.step(wal.sealed_segments(), wal.trim_lsn(), now, |segment| {
+            self.verifier.submit(VerifyJob { segment, expires: Instant::now() + PIN }).is_ok()
+        });
     }
 }
 

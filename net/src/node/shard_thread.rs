@@ -586,7 +586,7 @@ impl Machine for Hosted {
                 tls.observe(&self.shard);
             }
             if let Some(maintenance) = &mut self.maintenance {
-                maintenance.step(&mut self.shard, &self.metrics);
+                maintenance.step(&mut self.shard, &self.metrics, now);
             }
         }
     }

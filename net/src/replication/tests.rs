@@ -2,6 +2,7 @@
 //! promotion of a log replica.
 
 mod catch_up;
+mod compaction;
 mod elections;
 mod mesh;
 mod moves;

@@ -25,12 +25,17 @@ pub(super) struct Trimming {
     pub(super) is_due: bool,
     /// [`Store::history_level`] after it.
     level: u64,
+    /// How far the WAL had advanced then.
+    wal_level: u64,
 }
 
 impl Members {
     /// Lets go of entries that two checkpoints have: of old ones, and of others as far as they take too much of the
     /// log. Not only after checkpoints: until the next one the log may be too full for this member's entries.
     pub(super) fn trim_if_due(&mut self, store: &mut Store, now: Nanos) {
+        let wal_level = store.compactor.wal_level(&store.wal);
+        self.trimming.is_due |=
+            std::mem::replace(&mut self.trimming.wal_level, wal_level) < wal_level;
         if !std::mem::take(&mut self.trimming.is_due)
             && store.history_level() <= self.trimming.level
         {
@@ -73,10 +78,22 @@ impl Members {
         if keep != Keep::Nothing && !member.replica.is_sole() {
             let mut spare = self.needed_after(ordinal, now);
             if keep == Keep::Recent {
-                spare = spare.min(store.old_slots(ordinal).unwrap_or_default());
+                let is_behind = self.may_any_lack(ordinal, slot, now);
+                spare = spare.min(store.old_slots(ordinal, is_behind).unwrap_or_default());
             }
             slot = slot.min(spare.max(member.compared.distrusted));
         }
         (slot > figures.trimmed_slot).then_some(slot)
+    }
+
+    /// Whether another member may lack `slot`. A leader knows its followers' logs, and a follower only which are away.
+    fn may_any_lack(&self, ordinal: GroupOrdinal, slot: Slot, now: Nanos) -> bool {
+        let member = self.get(ordinal);
+        let Some(known) = member.replica.configuration() else { return true };
+        let mut others = known.configuration.members().iter().filter(|other| other.id != member.id);
+        others.any(|other| match member.replica.progress_of(other.id).filter(|_| member.serves) {
+            Some(progress) => !progress.answered || progress.durable < slot,
+            None => self.liveness.missed_nanos(other.peer, now) > 0,
+        })
     }
 }

@@ -14,9 +14,11 @@
 //!
 //! With the [portable driver](crate::portable), the thread uses blocking reads instead of an executor.
 //!
-//! [`verify`] checks sealed WAL segments.
+//! [`verify`] checks sealed WAL segments, which [`KeptSegments`] chooses.
 
+mod kept;
 mod priority;
 pub mod verify;
 
+pub use kept::KeptSegments;
 pub use verify::{Verifier, VerifierConfig, VerifierError, VerifyJob, VerifyOutcome, VerifyReport};

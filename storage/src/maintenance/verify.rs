@@ -3,7 +3,7 @@
 //! Disks corrupt data silently. Corruption found while peers still have the entries can be repaired, which may
 //! be too late during a recovery.
 //!
-//! The shard submits each [sealed segment](crate::log::LogWriter::sealed_segments). The ring may overwrite the
+//! The shard submits each sealed segment that is [kept for long](super::KeptSegments). The ring may overwrite the
 //! segment during the read, so a mismatch is only [`VerifyOutcome::Suspect`]. It is corruption if the WAL
 //! [`still_holds`](crate::log::LogWriter::still_holds) the segment's start. Jobs expire, so the lane never
 //! blocks the shard.

@@ -1,5 +1,5 @@
 //! WAL compaction: appends old entries that members still need at the WAL's head, so that they do not pin the
-//! WAL.
+//! WAL. It rests while all members keep up.
 //!
 //! ```text
 //!   trim_lsn      oldest needed              head - 1/2                        head
@@ -28,8 +28,8 @@
 //!
 //! **Trimmable entries are not copied.** They stay for members that were briefly away, but beyond
 //! [`KEPT_EIGHTHS`] of the WAL, [`Store::old_slots`](crate::store::Store::old_slots) names them for trimming. A member that was away longer
-//! gets a snapshot. One exception avoids a large snapshot for a few entries: entries of at most a
-//! [`WORTH_PART`]th of the group's size stay, up to a [`SMALL_PART`]th of the WAL in total. A read error
+//! gets a snapshot. One exception avoids a large snapshot for a few entries: while a member is behind, entries of
+//! at most a [`WORTH_PART`]th of the group's size stay, up to a [`SMALL_PART`]th of the WAL in total. A read error
 //! suspends that exception.
 //!
 //! **Limits per group.** The needed entries of all members may take half of the WAL, beyond which compaction
@@ -166,6 +166,13 @@ impl Compactor {
         }
     }
 
+    /// Rises as the WAL advances. The caller should then look for [old slots](crate::store::Store::old_slots), so that
+    /// it trims them before they are copied.
+    #[must_use]
+    pub fn wal_level(&self, wal: &Wal) -> u64 {
+        wal.log().end_lsn().0 / (self.log_config.client_bytes() / LEVELS)
+    }
+
     /// See [`Store::may_keep`](crate::store::Store::may_keep).
     pub(super) fn may_keep(&self, group: GroupOrdinal, groups: &Groups) -> bool {
         !self.takes_more_than(3, group, groups)
@@ -178,12 +185,14 @@ impl Compactor {
         groups: &Groups,
         wal: &Wal,
         sender: &SnapshotSender,
+        is_member_behind: bool,
     ) -> Option<Slot> {
         let log = &self.log_config;
         // A run's records may lie that far behind its begin.
         let kept = log.client_bytes() / 8 * KEPT_EIGHTHS + log.run_bytes();
         let old = wal.log().end_lsn().0.checked_sub(kept).filter(|_| !self.keeps_old)?;
-        let stays = sender.is_pinned(group) || self.is_worth_keeping(group, groups);
+        let stays =
+            sender.is_pinned(group) || is_member_behind && self.is_worth_keeping(group, groups);
         if stays { None } else { groups.member(group).positions.last_before(Lsn(old)) }
     }
 

@@ -189,6 +189,12 @@ impl Wal {
         self.log.sealed_segments()
     }
 
+    /// Neither a recovery nor a member needs the WAL before this position.
+    #[must_use]
+    pub fn trim_lsn(&self) -> Lsn {
+        self.log.trim_lsn()
+    }
+
     /// Whether the WAL has not overwritten its bytes from `lsn` on. Only then does a mismatch that a background
     /// reader found mean corruption.
     #[must_use]

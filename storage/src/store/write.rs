@@ -453,10 +453,11 @@ impl Store {
     }
 
     /// The last slot whose entry the compactor would soon have to copy. The caller should trim it if it may.
-    /// None if no entry is that old, or if a snapshot's receiver will need the entries.
+    /// None if no entry is that old, if a snapshot's receiver will need the entries, or if a member is behind and
+    /// they are few.
     #[must_use]
-    pub fn old_slots(&self, group: GroupOrdinal) -> Option<Slot> {
-        self.compactor.old_slots(group, &self.groups, &self.wal, &self.sender)
+    pub fn old_slots(&self, group: GroupOrdinal, is_member_behind: bool) -> Option<Slot> {
+        self.compactor.old_slots(group, &self.groups, &self.wal, &self.sender, is_member_behind)
     }
 }
 

@@ -199,11 +199,13 @@ impl Positions {
         later.filter(|(_, run)| run.ballot != LOST).map(|(_, run)| run.batch).min()
     }
 
-    /// The last slot that, like all before it, is of a run that begins before `lsn`.
+    /// The last slot that was first written before `lsn`, as far as is known. A run at a later position that comes before
+    /// an old one is a copy, so it is old too.
     pub(in crate::store) fn last_before(&self, lsn: Lsn) -> Option<Slot> {
-        let is_later = |run: &Run| run.ballot != LOST && run.batch >= lsn;
-        let end = self.runs.iter().position(is_later).unwrap_or(self.runs.len());
-        end.checked_sub(1).map(|at| self.end_of(at))
+        let old = self.runs.iter().rposition(|run| run.ballot != LOST && run.batch < lsn);
+        let end = old.map_or(0, |at| at + 1);
+        let lost = self.runs.range(end..).take_while(|run| run.ballot == LOST).count();
+        (end + lost).checked_sub(1).map(|at| self.end_of(at))
     }
 
     /// The last lost slot up to `slot`, if there is one.
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_old_when_nothing_of_them_or_before_them_is_new() {
+    fn a_copied_slot_does_not_hide_the_old_ones_after_it() {
         let log = LogConfig::standard(ShardId(0), 1);
         let at = |slot: u64| Lsn(slot * log.run_bytes());
         let mut positions = Positions::after(Slot(0));
@@ -276,9 +278,8 @@ mod tests {
         assert_eq!(positions.last_before(at(1)), None);
         assert_eq!(positions.last_before(at(5)), Some(Slot(4)));
         assert_eq!(positions.last_before(at(21)), Some(Slot(20)));
-        // One of them is written anew: it is not old any more, nor is what comes after it.
         positions.note(&log, Slot(3), Ballot(1), at(21), 100);
-        assert_eq!(positions.last_before(at(21)), Some(Slot(2)));
+        assert_eq!(positions.last_before(at(21)), Some(Slot(20)));
     }
 
     #[test]

@@ -136,7 +136,7 @@ fn push_on(watch: &mut Watch, busy: u64, laps: u64) -> Option<Slot> {
     let mut named = None;
     while watch.rig.store.wal.log().end_lsn().0 < end {
         push(watch, busy);
-        named = named.max(watch.rig.store.old_slots(watch.group));
+        named = named.max(watch.rig.store.old_slots(watch.group, true));
     }
     named
 }
@@ -268,7 +268,7 @@ fn what_may_go_does_not_stay_behind_what_cannot_be_read() {
     watch.rig.disk.flip_bit(ShardFile::Log, config.log.offset_bytes(oldest) + 40, 1);
     let named = (0..PATIENCE).find_map(|_| {
         push(&mut watch, busy);
-        watch.rig.store.old_slots(watch.group)
+        watch.rig.store.old_slots(watch.group, true)
     });
     assert_eq!(named, Some(Slot(8)));
     assert!(watch.rig.store.stats().log_read_errors > 0);
