@@ -95,6 +95,12 @@ impl Due {
         }
     }
 
+    /// The size of the row's key if the row is a tombstone, and otherwise 0.
+    #[must_use]
+    pub fn dead_bytes(self, key: &[u8]) -> u64 {
+        if self.version == u64::MAX { 0 } else { key.len() as u64 }
+    }
+
     /// Of the rows of both.
     #[must_use]
     pub fn min(self, other: Due) -> Due {

@@ -9,6 +9,9 @@
 //! something in it can have expired. It also remembers the keys of new tombstones, and purges those without a search.
 //! Only the cursor is stored: a new leader reads everything once, and starts where the last one stopped.
 //!
+//! A purge rewrites a leaf. So while an index is [busy](Sweeper::is_busy), its writes purge the tombstones beside them,
+//! and sweeps take only the spans that tombstones crowd, as in a queue. The others wait until the index is idle.
+//!
 //! **Rule (sweeps).** No row expires before its span is due, whether a slice has read it or a write has added it.
 
 mod due;
@@ -41,6 +44,11 @@ const REST_SECONDS_MAX: u64 = 600;
 const CURSOR_BYTES: u64 = 4 << 20;
 /// If the time goes back by more, a wrong clock may have made valid TTLs look too old.
 const CLOCK_STEP_MICROS: u64 = 3_600_000_000;
+/// An index is idle after so long without a new tombstone.
+const IDLE_NANOS: u64 = 30 * Nanos::PER_SECOND;
+/// It is busy after one tombstone for so many of its bytes, which justifies a pass over all of it later.
+const BUSY_BYTES_PER_TOMBSTONE: u64 = 64 << 10;
+const BUSY_TOMBSTONES_MIN: u64 = 16;
 
 /// The keys after `after`, up to the next span's.
 #[derive(Clone, Debug)]
@@ -48,14 +56,23 @@ struct Span {
     after: Vec<u8>,
     /// Of the rows that the last slice has kept.
     bytes: u64,
+    /// Of the keys of its tombstones, about.
+    dead_bytes: u64,
     due: Due,
     /// Of the last writes. A slice does not see them until their slot is applied.
     written: (Due, Slot),
 }
 
 impl Span {
+    /// When it is due in a busy index.
+    fn busy_due(&self) -> Due {
+        let is_crowded = self.dead_bytes * KEPT_PER_DELETED > self.bytes;
+        if is_crowded { self.due } else { Due::at(self.due.time_micros) }
+    }
+
     fn absorb(&mut self, next: &Span) {
         self.bytes += next.bytes;
+        self.dead_bytes += next.dead_bytes;
         self.due = self.due.min(next.due);
         self.written = (self.written.0.min(next.written.0), self.written.1.max(next.written.1));
     }
@@ -83,6 +100,8 @@ pub struct Swept {
     pub kept_bytes: u64,
     /// That of the others.
     pub deleted_bytes: u64,
+    /// The size of the keys of the tombstones that stay.
+    pub dead_bytes: u64,
 }
 
 /// The part of a configuration that [`Due::of`] depends on.
@@ -105,6 +124,14 @@ pub struct Sweeper {
     span_bytes: usize,
     /// At most that of any span.
     earliest: Due,
+    /// The same for [`Span::busy_due`].
+    busy_earliest: Due,
+    /// Of all spans' rows.
+    row_bytes: u64,
+    is_index: bool,
+    /// An index's tombstones since it was last idle.
+    recent_tombstones: u64,
+    idle_at: Nanos,
     /// By version and key. No span accounts for them.
     tombstones: BTreeSet<(u64, Vec<u8>)>,
     tombstone_bytes: usize,
@@ -134,9 +161,20 @@ impl Sweeper {
         is_needed.then(|| Sweeper {
             policy: (attribute.map(str::to_owned), number),
             judged_micros: 0,
-            spans: vec![Span { after: Vec::new(), bytes: 0, due: Due::UNREAD, written }],
+            spans: vec![Span {
+                after: Vec::new(),
+                bytes: 0,
+                dead_bytes: 0,
+                due: Due::UNREAD,
+                written,
+            }],
             span_bytes: 0,
             earliest: Due::UNREAD,
+            busy_earliest: Due::UNREAD,
+            row_bytes: 0,
+            is_index: matches!(config, Config::Index { .. }),
+            recent_tombstones: 0,
+            idle_at: now,
             tombstones: BTreeSet::new(),
             tombstone_bytes: 0,
             cursor: Vec::new(),
@@ -179,11 +217,17 @@ impl Sweeper {
     }
 
     /// A row was proposed in `slot`, and `applied` is the partition's last applied slot.
-    pub fn note_write(&mut self, key: &[u8], due: Due, slot: Slot, applied: Slot) {
+    pub fn note_write(&mut self, key: &[u8], due: Due, slot: Slot, applied: Slot, now: Nanos) {
         if due == Due::NEVER || planted::has(Bug::SweepMissesWrites) {
             return;
         }
-        if due.time_micros == u64::MAX && self.tombstone_bytes < self.memory_bytes {
+        let is_tombstone = due.time_micros == u64::MAX;
+        if is_tombstone && self.is_index {
+            self.recent_tombstones =
+                if now < self.idle_at { self.recent_tombstones + 1 } else { 1 };
+            self.idle_at = now + IDLE_NANOS;
+        }
+        if is_tombstone && !self.is_busy(now) && self.tombstone_bytes < self.memory_bytes {
             if self.tombstones.insert((due.version, key.to_vec())) {
                 self.tombstone_bytes += ENTRY_BYTES + key.len();
             }
@@ -194,11 +238,34 @@ impl Sweeper {
     }
 
     fn lower(&mut self, key: &[u8], due: Due) -> &mut Span {
-        self.earliest = self.earliest.min(due);
-        let at = self.spans.partition_point(|span| span.after[..] < *key).saturating_sub(1);
+        let at = self.span_of(key);
         let span = &mut self.spans[at];
         span.due = span.due.min(due);
+        span.dead_bytes += due.dead_bytes(key);
+        self.earliest = self.earliest.min(due);
+        self.busy_earliest = self.busy_earliest.min(span.busy_due());
         span
+    }
+
+    fn span_of(&self, key: &[u8]) -> usize {
+        self.spans.partition_point(|span| span.after[..] < *key).saturating_sub(1)
+    }
+
+    /// Whether this is an index whose writes should purge the tombstones beside them.
+    #[must_use]
+    pub fn is_busy(&self, now: Nanos) -> bool {
+        let least = BUSY_TOMBSTONES_MIN.max(self.row_bytes / BUSY_BYTES_PER_TOMBSTONE);
+        now < self.idle_at && self.recent_tombstones >= least
+    }
+
+    /// A write has purged this tombstone beside it.
+    pub fn note_purged_by_write(&mut self, key: &[u8]) {
+        let at = self.span_of(key);
+        self.spans[at].dead_bytes = self.spans[at].dead_bytes.saturating_sub(key.len() as u64);
+    }
+
+    fn earliest(&self, now: Nanos) -> Due {
+        if self.is_busy(now) { self.busy_earliest } else { self.earliest }
     }
 
     /// None unless there is work now.
@@ -207,18 +274,19 @@ impl Sweeper {
         if self.purgeable(horizon).next().is_some() {
             return Some(Urgency::Behind);
         }
-        let is_due = now >= self.rests_until && self.earliest.is_past(horizon);
+        let is_due = now >= self.rests_until && self.earliest(now).is_past(horizon);
         is_due.then(|| if self.has_high_yield() { Urgency::Behind } else { Urgency::Due })
     }
 
     /// How long it takes until there is work, without a write or a higher floor.
     #[must_use]
     pub fn idle_nanos(&self, horizon: Horizon, now: Nanos) -> u64 {
-        let micros = match self.earliest.is_past(horizon) {
+        let micros = match self.earliest(now).is_past(horizon) {
             true => 0,
-            false => self.earliest.time_micros - horizon.now_micros,
+            false => self.earliest(now).time_micros - horizon.now_micros,
         };
-        micros.saturating_mul(Nanos::PER_MICRO).max(self.rests_until.since(now))
+        let busy_nanos = if self.is_busy(now) { self.idle_at.since(now) } else { u64::MAX };
+        micros.saturating_mul(Nanos::PER_MICRO).min(busy_nanos).max(self.rests_until.since(now))
     }
 
     /// The memory that it uses, about.
@@ -256,7 +324,9 @@ impl Sweeper {
         horizon: Horizon,
         now: Nanos,
     ) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
-        let is_due = |span: &Span| span.due.is_past(horizon);
+        let is_busy = self.is_busy(now);
+        let is_due =
+            |span: &Span| if is_busy { span.busy_due() } else { span.due }.is_past(horizon);
         let ahead = &self.spans[self.span_after(&self.cursor)..];
         let Some(first) = ahead.iter().position(is_due) else {
             self.end_pass(now);
@@ -269,7 +339,7 @@ impl Sweeper {
 
     /// Takes in a slice of the state at slot `applied`.
     pub fn note_swept(&mut self, swept: Swept, applied: Slot, now: Nanos) {
-        let Swept { after, last, due, kept_bytes, deleted_bytes } = swept;
+        let Swept { after, last, due, kept_bytes, deleted_bytes, dead_bytes } = swept;
         let first = self.split_after(&after);
         let end = last.as_ref().map_or(self.spans.len(), |last| self.split_after(last));
         if first < end {
@@ -277,8 +347,10 @@ impl Sweeper {
                 self.spans[first..end].iter().map(|it| it.written).filter(|it| it.1 > applied);
             let written =
                 in_flight.fold((Due::NEVER, applied), |all, it| (all.0.min(it.0), all.1.max(it.1)));
-            self.spans[first] = Span { after, bytes: kept_bytes, due: due.min(written.0), written };
+            self.spans[first] =
+                Span { after, bytes: kept_bytes, dead_bytes, due: due.min(written.0), written };
             self.spans.drain(first + 1..end);
+            self.busy_earliest = self.busy_earliest.min(self.spans[first].busy_due());
             self.earliest = self.earliest.min(due);
         }
         self.kept_bytes += kept_bytes;
@@ -298,6 +370,7 @@ impl Sweeper {
             return at;
         }
         self.spans[at].bytes /= 2;
+        self.spans[at].dead_bytes = self.spans[at].dead_bytes.div_ceil(2);
         let upper = Span { after: key.to_vec(), ..self.spans[at] };
         self.spans.insert(at + 1, upper);
         at + 1
@@ -305,12 +378,12 @@ impl Sweeper {
 
     /// Joins the smallest neighbours. The boundary at the cursor stays, or the pass would lose what it has read.
     fn fit_into_memory(&mut self) {
+        self.row_bytes = self.spans.iter().map(|span| span.bytes).sum();
         self.span_bytes = self.spans.iter().map(|span| ENTRY_BYTES + span.after.len()).sum();
         if self.span_bytes <= self.memory_bytes && self.spans.len() <= SPANS_MAX {
             return;
         }
-        let bytes_max =
-            3 * self.spans.iter().map(|span| span.bytes).sum::<u64>() / self.spans.len() as u64;
+        let bytes_max = 3 * self.row_bytes / self.spans.len() as u64;
         self.spans.dedup_by(|next, span| {
             let joins = span.bytes + next.bytes <= bytes_max && next.after != self.cursor;
             if joins {
@@ -322,6 +395,8 @@ impl Sweeper {
 
     fn end_pass(&mut self, now: Nanos) {
         self.earliest = self.spans.iter().fold(Due::NEVER, |all, span| all.min(span.due));
+        self.busy_earliest =
+            self.spans.iter().fold(Due::NEVER, |all, span| all.min(span.busy_due()));
         let seconds = (self.kept_bytes / RESTING_BYTES_PER_SECOND).min(REST_SECONDS_MAX);
         // The rest grows slowly, because the first items to expire may be the start of many.
         self.rest_seconds =

@@ -15,6 +15,7 @@ struct Partition {
     applied: Slot,
     now: Nanos,
     rows_read: usize,
+    row_bytes: u64,
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -34,11 +35,12 @@ impl Partition {
             applied: Slot(1),
             now: Nanos::default(),
             rows_read: 0,
+            row_bytes: ROW_BYTES,
         }
     }
 
     fn propose(&mut self, number: u64, due: Due) {
-        self.sweeper.note_write(&key(number), due, self.applied.next(), self.applied);
+        self.sweeper.note_write(&key(number), due, self.applied.next(), self.applied, self.now);
         self.in_flight.push((key(number), due));
     }
 
@@ -59,9 +61,11 @@ impl Partition {
         for (key, due) in rows {
             if due.is_past(horizon) {
                 self.rows.remove(&key);
-                swept.deleted_bytes += ROW_BYTES;
+                swept.deleted_bytes += self.row_bytes;
             } else {
-                (swept.due, swept.kept_bytes) = (swept.due.min(due), swept.kept_bytes + ROW_BYTES);
+                (swept.due, swept.kept_bytes) =
+                    (swept.due.min(due), swept.kept_bytes + self.row_bytes);
+                swept.dead_bytes += due.dead_bytes(&key);
             }
         }
         self.sweeper.note_swept(swept, self.applied, self.now);
@@ -69,15 +73,20 @@ impl Partition {
 
     /// Sweeps until nothing is due. Returns the rows that slices have read.
     fn sweep(&mut self, horizon: Horizon) -> usize {
+        let rows_read = self.sweep_what_is_due(horizon);
+        assert!(!self.rows.values().any(|due| due.is_past(horizon)));
+        rows_read
+    }
+
+    fn sweep_what_is_due(&mut self, horizon: Horizon) -> usize {
         self.apply();
         for key in self.sweeper.purgeable(horizon).map(<[u8]>::to_vec).collect::<Vec<_>>() {
             self.rows.retain(|its, due| *its != key || !due.is_past(horizon));
             self.sweeper.note_purged(false);
         }
-        while self.sweeper.urgency(horizon, self.sweeper.rests_until).is_some() {
+        while self.sweeper.urgency(horizon, self.now.max(self.sweeper.rests_until)).is_some() {
             self.slice(horizon);
         }
-        assert!(!self.rows.values().any(|due| due.is_past(horizon)));
         std::mem::take(&mut self.rows_read)
     }
 }
@@ -98,6 +107,40 @@ fn tombstones_are_purged_without_a_search() {
     (0..100).for_each(|number| partition.propose(10 * number, Due { version: 5, ..Due::NEVER }));
     assert_eq!((partition.sweep(at(4)), partition.rows.len()), (0, 1_000));
     assert_eq!((partition.sweep(at(5)), partition.rows.len()), (0, 900));
+}
+
+fn tombstone(version: u64) -> Due {
+    Due { version, ..Due::NEVER }
+}
+
+/// Six tombstones crowd each of its spans.
+fn busy_index() -> Partition {
+    let mut partition = Partition { row_bytes: 32, ..Partition::new(1 << 20) };
+    partition.sweep(at(1));
+    (1..BUSY_TOMBSTONES_MIN).for_each(|number| partition.propose(2_000 + number, tombstone(1)));
+    assert_eq!(partition.sweep(at(1)), 0);
+    partition
+}
+
+#[test]
+fn a_busy_index_leaves_scattered_tombstones_to_its_writes_until_it_is_idle() {
+    let mut partition = busy_index();
+    for _ in 0..20 {
+        partition.sweeper.note_purged_by_write(&key(500));
+        partition.propose(500, tombstone(5));
+    }
+    (0..100).for_each(|number| partition.propose(10 * number, tombstone(5)));
+    assert_eq!((partition.sweep_what_is_due(at(5)), partition.rows.len()), (0, 1_000));
+    assert_eq!(partition.sweeper.idle_nanos(at(5), partition.now), IDLE_NANOS);
+    partition.now = partition.now + IDLE_NANOS;
+    assert_eq!((partition.sweep(at(5)), partition.rows.len()), (1_000, 900));
+}
+
+#[test]
+fn a_busy_index_purges_the_tombstones_of_a_queue() {
+    let mut partition = busy_index();
+    (300..330).for_each(|number| partition.propose(number, tombstone(number)));
+    assert_eq!([299, 311, 329].map(|time| partition.sweep(at(time))), [0, 20, 18]);
 }
 
 #[test]

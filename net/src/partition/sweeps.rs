@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use forebay_core::changes::rows::Compound;
+use forebay_core::changes::{Cause, Config};
+use forebay_core::derived::Row;
 use forebay_core::entry::Write;
 use forebay_core::ids::IdMap;
 use forebay_core::sweep::{Due, Horizon, Sweeper, Urgency};
 use forebay_core::time::Nanos;
-use forebay_storage::store::GroupOrdinal;
+use forebay_storage::store::{Current, GroupOrdinal};
 
-use super::{Log, Mark, Partition, Replica};
+use super::{ItemWrite, Log, Mark, Partition, Replica};
 
 /// While a shard's sweepers use less memory, each may have an eighth of it. Beyond that, they get equal shares.
 const MEMORY_BYTES: usize = 32 << 20;
@@ -122,8 +124,40 @@ impl Partition {
         let due = Due::of(self.queue().config(), write.key, value, log.expiry_micros);
         if let Some(led) = self.sweeper.as_mut().filter(|_| due != Due::NEVER) {
             let slot = log.replication.last_slot(log.group);
-            led.sweeper.note_write(write.key, due, slot, log.store.groups.applied_slot(log.group));
+            led.sweeper.note_write(
+                write.key,
+                due,
+                slot,
+                log.store.groups.applied_slot(log.group),
+                log.now,
+            );
             log.agenda.sweeps.check_soon(log.group, log.now);
+        }
+    }
+
+    /// In a busy index, purges the expired tombstones in the leaf that a write of `key` rewrites anyway. The purges
+    /// are logged, so replicas have the same rows at every slot. What cannot be purged now is left to the sweeper.
+    pub(crate) fn purge_beside(&mut self, log: &mut Log<'_>, key: &[u8]) {
+        let Config::Index { floor, .. } = *self.queue().config() else { return };
+        let is_busy = self.sweeper.as_ref().is_some_and(|led| led.sweeper.is_busy(log.now));
+        if !is_busy || log.replica().is_splitting() {
+            return;
+        }
+        // **Rule (index floor).**
+        let is_expired = |value: &[u8]| {
+            Row::parse(value).is_some_and(|row| row.payload.is_empty() && row.version < floor)
+        };
+        for near in log.store.pages.keys_near(log.group, key, &log.store.groups, is_expired) {
+            // **Rule (renewed items).** The leaf lacks the writes since the last checkpoint.
+            let mut value = Vec::new();
+            if log.store.current(log.group, &near, &mut value)
+                == (Current::Item { in_flight: false })
+                && is_expired(&value)
+                && self.propose(log, ItemWrite::new(&near, None, Cause::Expiry)).is_ok()
+                && let Some(led) = &mut self.sweeper
+            {
+                led.sweeper.note_purged_by_write(&near);
+            }
         }
     }
 

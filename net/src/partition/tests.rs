@@ -3,6 +3,7 @@
 use forebay_core::changes::feed::{Stop, StopReason};
 use forebay_core::changes::rows::{TransactionRow, feed_key};
 use forebay_core::changes::{BaseConfig, Body, Cause, Config, Consumer, IndexTarget, Limits};
+use forebay_core::derived::Row;
 use forebay_core::entry::Write;
 use forebay_core::ids::ShardId;
 use forebay_core::item::{Item, Value};
@@ -34,6 +35,28 @@ impl Catalog for KeyRange {
 
 /// Runs a test on a partition with a global index on `city`, and a stream of this view.
 fn with_partition(view: StreamView, test: impl FnOnce(&mut Partition, &mut Log<'_>, &mut SimDisk)) {
+    let index = Index {
+        name: "by-city".to_owned(),
+        schema: KeySchema::partition_only("city", KeyType::S).into(),
+        projected: Projected::All,
+        is_local: false,
+        declared_capacity: None,
+    };
+    let config = Config::Base(Box::new(BaseConfig {
+        revision: 1,
+        schema: KeySchema::partition_only("id", KeyType::S),
+        hash_seed: [0; 16],
+        indexes: vec![IndexTarget { index, table: 8, backfill: 0 }],
+        ttl_attribute: None,
+        stream: Some(Stream { created: 1, view, disabled: None }),
+        stream_table: Some(9),
+        regions: None,
+        limits: Limits { backlog_bytes: 50_000, ..Limits::default() },
+    }));
+    with_config(&config, test);
+}
+
+fn with_config(config: &Config, test: impl FnOnce(&mut Partition, &mut Log<'_>, &mut SimDisk)) {
     let now = Nanos(Nanos::PER_SECOND);
     let disk = &mut SimDisk::new(store_config().log.capacity_bytes(), 2 * BLOCK_BYTES as u64);
     let store: &mut Store = &mut open(0, store_config(), disk, now);
@@ -53,25 +76,7 @@ fn with_partition(view: StreamView, test: impl FnOnce(&mut Partition, &mut Log<'
         expiry_micros: 1_000,
         is_trimming: false,
     };
-    let index = Index {
-        name: "by-city".to_owned(),
-        schema: KeySchema::partition_only("city", KeyType::S).into(),
-        projected: Projected::All,
-        is_local: false,
-        declared_capacity: None,
-    };
-    let config = Config::Base(Box::new(BaseConfig {
-        revision: 1,
-        schema: KeySchema::partition_only("id", KeyType::S),
-        hash_seed: [0; 16],
-        indexes: vec![IndexTarget { index, table: 8, backfill: 0 }],
-        ttl_attribute: None,
-        stream: Some(Stream { created: 1, view, disabled: None }),
-        stream_table: Some(9),
-        regions: None,
-        limits: Limits { backlog_bytes: 50_000, ..Limits::default() },
-    }));
-    next_leader(log, disk).configure(log, &config).unwrap();
+    next_leader(log, disk).configure(log, config).unwrap();
     test(&mut next_leader(log, disk), log, disk);
 }
 
@@ -191,6 +196,41 @@ fn at_its_budget_the_archive_stops_but_an_index_rejects_writes() {
         assert_eq!(put(partition, log, &item("Oslo")), Err(ErrorCode::Overloaded));
         acknowledge_all(partition, log, INDEX);
         assert_eq!(put(partition, log, &item("Oslo")), Ok(2));
+    });
+}
+
+#[test]
+fn a_busy_index_purges_only_current_tombstones_below_its_floor_beside_a_write() {
+    with_config(&Config::Index { floor: 1, oldest: 0 }, |partition, log, disk| {
+        let key = |number: u8| [KEY, &[number]].concat();
+        let write =
+            |partition: &mut Partition, log: &mut Log<'_>, number, version, payload: &[u8]| {
+                let row = Row { version, payload }.to_bytes();
+                partition
+                    .propose(log, ItemWrite::new(&key(number), Some(&row), Cause::Client))
+                    .unwrap();
+            };
+        partition.update_sweeper(log);
+        (1..=20).for_each(|number| write(partition, log, number, number.into(), b""));
+        write(partition, log, 0, 1, b"live");
+        // This reserved row looks like a tombstone.
+        let reserved = forebay_core::changes::rows::sweep_key(ID);
+        log.append(Proposal::Write(Write { key: &reserved, item: Some(&[0; 8]) })).unwrap();
+        apply(log, disk);
+        log.store.checkpointer.want();
+        apply(log, disk);
+        partition.configure(log, &Config::Index { floor: 19, oldest: 0 }).unwrap();
+        write(partition, log, 3, 30, b"applied");
+        write(partition, log, 4, 30, b"");
+        apply(log, disk);
+        write(partition, log, 5, 30, b"in flight");
+        partition.purge_beside(log, &key(21));
+        apply(log, disk);
+        let has = |key: &[u8]| {
+            matches!(log.store.get(log.group, key), forebay_storage::store::Read::Item(_))
+        };
+        assert_eq!(Vec::from_iter((0..=20).filter(|it| has(&key(*it)))), [0, 3, 4, 5, 19, 20]);
+        assert!(has(&reserved));
     });
 }
 

@@ -260,6 +260,22 @@ impl PageStore {
         }
     }
 
+    /// The keys that a write of `key` probably rewrites anyway, and whose values in the group's tree are `wanted`. The
+    /// overlay may have newer values.
+    pub fn keys_near(
+        &self,
+        group: GroupOrdinal,
+        key: &[u8],
+        groups: &Groups,
+        wanted: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Vec<u8>> {
+        let mut keys = walk::keys_near(&self.cache, &groups.get(group).tree, key, wanted);
+        // The leaf may also have reserved rows, and after a split the other half's items.
+        let (first, end) = groups.borders(group);
+        keys.retain(|key| first <= &key[..] && end.is_none_or(|end| &key[..] < end));
+        keys
+    }
+
     /// Reads that succeeded but returned other bytes than the requested page.
     #[must_use]
     pub fn wrong_pages(&self) -> u64 {

@@ -30,6 +30,8 @@ fn blocks_for(bytes: usize) -> usize {
 
 /// Under this a page is combined with the next one.
 const UNDERFULL_BYTES: usize = (BLOCK_BYTES - HEADER_BYTES) * 2 / 5;
+/// From this on, an underfull leaf is combined with the next one only if they fit one page.
+const LAZY_BYTES: usize = (BLOCK_BYTES - HEADER_BYTES) / 4;
 /// From this on, pages are cut off while more entries are coming. It holds a largest page and
 /// enough more that the last pages can still be balanced.
 const STREAM_BYTES: usize = (PAGE_BLOCKS_MAX + 2) * BLOCK_BYTES;
@@ -355,10 +357,17 @@ impl Builder {
         self.size.large > 0 && self.makes_v2_leaves()
     }
 
-    /// Whether the entries are too few for a page of their own. A large one is not: it could push another out of each
-    /// following leaf.
-    pub(crate) fn is_underfull(&self) -> bool {
-        !self.may_widen() && self.truncated_size() < UNDERFULL_BYTES
+    /// Whether the entries should join the `next` page of their parent, because they are too few for their own. A large
+    /// one never does: it could push another out of each following leaf.
+    pub(crate) fn is_underfull(&self, next: Option<ChildRef>) -> bool {
+        let bytes = self.truncated_size();
+        // Evening out two leaves would write both, and free none.
+        let stay_two = |next: ChildRef| {
+            bytes as u64 + next.totals.bytes + SLOT_BYTES as u64 * next.totals.items
+                > capacity(1) as u64
+        };
+        let is_lazy = self.makes_v2_leaves() && next.is_some_and(stay_two);
+        !self.may_widen() && bytes < if is_lazy { LAZY_BYTES } else { UNDERFULL_BYTES }
     }
 
     /// Whether a nearly full page can be cut off and what stays fills half of another. Large entries wait until they

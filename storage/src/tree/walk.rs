@@ -45,6 +45,47 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
     }
 }
 
+/// Replicas cut their leaves in different places. A row with at most so many bytes of items between it and a key
+/// probably shares that key's leaf on all of them.
+const NEAR_BYTES: usize = 1_500;
+
+/// The keys near `key` in its leaf whose items are `wanted`. Finds none unless the leaf is cached.
+pub fn keys_near(
+    cache: &PageCache,
+    tree: &TreeRef,
+    key: &[u8],
+    wanted: impl Fn(&[u8]) -> bool,
+) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    let Some(leaf) = cached_leaf(cache, tree, key) else { return keys };
+    let (before, after) = leaf.search(key).map_or_else(|at| (at, at), |at| (at, at + 1));
+    let mut collect = |entries: &mut dyn Iterator<Item = usize>| {
+        let mut distance = 0;
+        for entry in entries {
+            let Value::Inline(item) = leaf.value(entry) else { continue };
+            if wanted(item) {
+                keys.push(leaf.with_key(entry, <[u8]>::to_vec));
+            }
+            distance += item.len();
+            if distance > NEAR_BYTES {
+                break;
+            }
+        }
+    };
+    collect(&mut (0..before).rev());
+    collect(&mut (after..leaf.count()));
+    keys
+}
+
+fn cached_leaf<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Option<PageView<'c>> {
+    let mut view = PageView::new(cache.peek(&tree.root?.page)?).patched(&[]);
+    while view.level() > 0 {
+        let index = view.child_index(key);
+        view = PageView::new(cache.peek(&view.child_page(index))?).patched(view.patch_of(index));
+    }
+    Some(view)
+}
+
 /// Several keys that are looked for in step; see [`lookup_together`].
 pub const TOGETHER_MAX: usize = 16;
 

@@ -244,6 +244,8 @@ impl Items {
         if row.payload.is_empty() {
             groups.watch.note_tombstone(group, row.version, floor);
         }
+        let (partition, log) = &mut groups.loaded(group);
+        partition.purge_beside(log, key);
         Ok(())
     }
 }

@@ -248,6 +248,7 @@ impl Step<'_> {
                     });
                 } else {
                     (swept.due, swept.kept_bytes) = (swept.due.min(due), swept.kept_bytes + bytes);
+                    swept.dead_bytes += due.dead_bytes(key);
                 }
                 Visit::Continue
             })?;

@@ -4,6 +4,7 @@
 use super::{Merge, MergeInput, PAGE_CUT_COST, State};
 use crate::cache::PageCache;
 use crate::space::SpaceMap;
+use crate::tree::ChildRef;
 use crate::tree::build::{Builder, Fill};
 use crate::tree::open::{Cut, first_separator};
 use crate::tree::place::Blocked;
@@ -60,7 +61,9 @@ impl Merge {
             }
         } else if let Some(full_bytes) = self.next_has_space(cache) {
             self.read_ahead.expect_sharing(full_bytes);
-        } else if !(builder.is_empty() || !at_right_edge && builder.is_underfull()) {
+        } else if !(builder.is_empty()
+            || !at_right_edge && builder.is_underfull(self.next_sibling(cache)))
+        {
             let fill = if at_right_edge && self.appending { Fill::Stream } else { Fill::Even };
             return self.cut(level, fill, cache, space);
         }
@@ -110,9 +113,12 @@ impl Merge {
 
     /// See [`Builder::fits_beside`], for the changed leaf at the path's end.
     fn next_has_space(&self, cache: &PageCache) -> Option<u64> {
-        let [.., parent, leaf] = &self.open[..] else { return None };
-        let may_share = leaf.changed && leaf.child.page.level == 0 && parent.index < parent.count;
-        let next = may_share.then(|| parent.view(cache).child(parent.index))?;
-        self.builders[0].fits_beside(&next)
+        self.open.last().filter(|leaf| leaf.changed && leaf.child.page.level == 0)?;
+        self.builders[0].fits_beside(&self.next_sibling(cache)?)
+    }
+
+    fn next_sibling(&self, cache: &PageCache) -> Option<ChildRef> {
+        let [.., parent, _] = &self.open[..] else { return None };
+        (parent.index < parent.count).then(|| parent.view(cache).child(parent.index))
     }
 }

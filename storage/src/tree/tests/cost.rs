@@ -4,7 +4,7 @@ use super::harness::{Batch, Store};
 use crate::block::BLOCK_BYTES;
 use crate::sim_disk::SimRandom;
 use crate::tree::page::PageVersion;
-use crate::tree::walk::{Lookup, lookup};
+use crate::tree::walk::{Lookup, keys_near, lookup};
 
 const ROWS: usize = 27_000;
 /// After the load, about.
@@ -103,4 +103,40 @@ fn a_put_rewrites_its_leaf_and_rarely_the_parent() {
     assert!((0.9..1.02).contains(&with.leaves_written));
     assert!(with.interiors_written < 0.2 && without.interiors_written > 0.6);
     assert!(with.get_reads < 1.05 * without.get_reads);
+}
+
+/// Each Put changes an index key, and the floor is two checkpoints behind.
+fn index<const N: usize>(version: PageVersion, purges_beside_writes: bool) -> [Cost; N] {
+    let (mut random, mut live, mut dead) = (SimRandom::new(1), Vec::from_iter(0..ROWS), Vec::new());
+    // By then the number of tombstones is stable.
+    measure(version, ROWS * 3 / 2, |put, leader| {
+        let old = std::mem::replace(&mut live[random.below(ROWS)], ROWS + put);
+        dead.push(old);
+        let mut writes =
+            Batch::from([(key(old), Some(put.to_le_bytes().to_vec())), row(ROWS + put)]);
+        let Some(floor) = put.checked_sub(2 * PUTS_PER_CHECKPOINT) else { return writes };
+        if !purges_beside_writes {
+            writes.insert(key(dead[floor]), None);
+            return writes;
+        }
+        let is_expired =
+            |value: &[u8]| value.try_into().is_ok_and(|it| usize::from_le_bytes(it) < floor);
+        for key in [key(old), key(ROWS + put)] {
+            leader.get(&key);
+            let expired = keys_near(&leader.store.cache, &leader.store.tree, &key, is_expired);
+            writes.extend(expired.into_iter().map(|key| (key, None)));
+        }
+        writes
+    })
+}
+
+#[test]
+fn a_changed_index_key_rewrites_about_two_and_a_half_leaves() {
+    let ([swept], [leader, follower]) =
+        (index(PageVersion::V2, false), index(PageVersion::V3, true));
+    println!("swept {swept:.2?}\nleader {leader:.2?}\nfollower {follower:.2?}");
+    assert!(leader.leaves_written < 2.5 && follower.leaves_written < 2.65);
+    for cost in [leader, follower] {
+        assert!(cost.interiors_written < 0.9 && cost.get_reads < 1.05 * swept.get_reads);
+    }
 }
