@@ -228,6 +228,7 @@ impl Checkpointer {
             _ => None,
         };
         merger.start_read_ahead(pages, disk);
+        // Also within a phase: the reservation needs the blocks that this slice has replaced.
         self.enter(next.unwrap_or(self.phase));
         if is_throttled {
             let (bytes, is_merging) = (throttle::STEP_BYTES, self.phase.is_merging());

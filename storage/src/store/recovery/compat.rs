@@ -77,30 +77,27 @@ impl GroupState {
     }
 }
 
-impl Store {
-    /// Gives each group without a member its single member. Returns the position of the last record.
-    pub(super) fn upgrade_memberless(
-        &mut self,
-        member: &dyn Fn(GroupId) -> MemberId,
-        sole: impl Fn(MemberId) -> Configuration,
-        disk: &mut dyn BlockingDisk,
-        now: &mut Nanos,
-    ) -> Result<Option<Lsn>, OpenError> {
-        let memberless: Vec<GroupOrdinal> = self.groups.without_member().collect();
-        let mut last = None;
-        for group in memberless {
-            let id = self.groups.id(group);
-            let (member, role, payload) = (member(id), MemberRole::Storage, &[][..]);
-            let configuration = sole(member);
-            let create = MemberCreate { member, role, configuration: Some(configuration), payload };
-            let (kind, slot) = (RecordKind::MEMBER_CREATE, Slot(0));
-            let position =
-                self.append_blocking(group, (kind, slot), &create.prefix(), disk, now)?;
-            self.groups.get_mut(group).begin_member(member, configuration, position);
-            self.groups.count_member();
-            self.wal.enqueue(position, group, PendingEntry::GroupCreate);
-            last = Some(position);
-        }
-        Ok(last)
+/// Gives each group without a member its single member. Returns the position of the last record.
+pub(super) fn upgrade_memberless(
+    store: &mut Store,
+    member: &dyn Fn(GroupId) -> MemberId,
+    sole: impl Fn(MemberId) -> Configuration,
+    disk: &mut dyn BlockingDisk,
+    now: &mut Nanos,
+) -> Result<Option<Lsn>, OpenError> {
+    let memberless: Vec<GroupOrdinal> = store.groups.without_member().collect();
+    let mut last = None;
+    for group in memberless {
+        let id = store.groups.id(group);
+        let (member, role, payload) = (member(id), MemberRole::Storage, &[][..]);
+        let configuration = sole(member);
+        let create = MemberCreate { member, role, configuration: Some(configuration), payload };
+        let (kind, slot) = (RecordKind::MEMBER_CREATE, Slot(0));
+        let position = store.append_blocking(group, (kind, slot), &create.prefix(), disk, now)?;
+        store.groups.get_mut(group).begin_member(member, configuration, position);
+        store.groups.count_member();
+        store.wal.enqueue(position, group, PendingEntry::GroupCreate);
+        last = Some(position);
     }
+    Ok(last)
 }
