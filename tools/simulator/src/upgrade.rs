@@ -54,8 +54,12 @@ impl Upgrade {
         let from = between(&mut random, 3 * SECOND, latest);
         let ends_one = random.chance(1, 2);
         if (options.backlogs || options.page_moves) && options.nodes > 1 {
-            let version =
-                [ClusterVersion::GLOBAL_TABLES, ClusterVersion::COMPLETENESS][random.below(2)];
+            let versions = [
+                ClusterVersion::GLOBAL_TABLES,
+                ClusterVersion::COMPLETENESS,
+                ClusterVersion::PAGES_V2,
+            ];
+            let version = versions[random.below(if options.backlogs { 2 } else { 3 })];
             return Some(Upgrade { random, from: options.nanos / 2, ends_one, version });
         }
         begins_old.then_some(Upgrade { random, from, ends_one, version: ClusterVersion::FIRST })
