@@ -44,7 +44,7 @@ const REST_SECONDS_MAX: u64 = 600;
 const CURSOR_BYTES: u64 = 4 << 20;
 /// If the time goes back by more, a wrong clock may have made valid TTLs look too old.
 const CLOCK_STEP_MICROS: u64 = 3_600_000_000;
-/// An index is idle after so long without a new tombstone.
+/// An index is idle once [`BUSY_TOMBSTONES_MIN`] new tombstones take longer than this.
 const IDLE_NANOS: u64 = 30 * Nanos::PER_SECOND;
 /// It is busy after one tombstone for so many of its bytes, which justifies a pass over all of it later.
 const BUSY_BYTES_PER_TOMBSTONE: u64 = 64 << 10;
@@ -54,7 +54,7 @@ const BUSY_TOMBSTONES_MIN: u64 = 16;
 #[derive(Clone, Debug)]
 struct Span {
     after: Vec<u8>,
-    /// Of the rows that the last slice has kept.
+    /// Of the rows that the last slice has kept, with an index's changes since.
     bytes: u64,
     /// Of the keys of its tombstones, about.
     dead_bytes: u64,
@@ -225,7 +225,11 @@ impl Sweeper {
         if is_tombstone && self.is_index {
             self.recent_tombstones =
                 if now < self.idle_at { self.recent_tombstones + 1 } else { 1 };
-            self.idle_at = now + IDLE_NANOS;
+            if self.recent_tombstones == 1
+                || self.recent_tombstones.is_multiple_of(BUSY_TOMBSTONES_MIN)
+            {
+                self.idle_at = now + IDLE_NANOS;
+            }
         }
         if is_tombstone && !self.is_busy(now) && self.tombstone_bytes < self.memory_bytes {
             if self.tombstones.insert((due.version, key.to_vec())) {
@@ -256,6 +260,14 @@ impl Sweeper {
     pub fn is_busy(&self, now: Nanos) -> bool {
         let least = BUSY_TOMBSTONES_MIN.max(self.row_bytes / BUSY_BYTES_PER_TOMBSTONE);
         now < self.idle_at && self.recent_tombstones >= least
+    }
+
+    /// A write has changed the size of an index's row. Tombstones crowd a span sooner as its rows go.
+    pub fn note_resized(&mut self, key: &[u8], grown_bytes: i64) {
+        let at = self.span_of(key);
+        let span = &mut self.spans[at];
+        span.bytes = span.bytes.saturating_add_signed(grown_bytes);
+        self.busy_earliest = self.busy_earliest.min(span.busy_due());
     }
 
     /// A write has purged this tombstone beside it.

@@ -113,9 +113,8 @@ fn tombstone(version: u64) -> Due {
     Due { version, ..Due::NEVER }
 }
 
-/// Six tombstones crowd each of its spans.
-fn busy_index() -> Partition {
-    let mut partition = Partition { row_bytes: 32, ..Partition::new(1 << 20) };
+fn busy_index(row_bytes: u64) -> Partition {
+    let mut partition = Partition { row_bytes, ..Partition::new(1 << 20) };
     partition.sweep(at(1));
     (1..BUSY_TOMBSTONES_MIN).for_each(|number| partition.propose(2_000 + number, tombstone(1)));
     assert_eq!(partition.sweep(at(1)), 0);
@@ -124,7 +123,7 @@ fn busy_index() -> Partition {
 
 #[test]
 fn a_busy_index_leaves_scattered_tombstones_to_its_writes_until_it_is_idle() {
-    let mut partition = busy_index();
+    let mut partition = busy_index(32);
     for _ in 0..20 {
         partition.sweeper.note_purged_by_write(&key(500));
         partition.propose(500, tombstone(5));
@@ -138,9 +137,30 @@ fn a_busy_index_leaves_scattered_tombstones_to_its_writes_until_it_is_idle() {
 
 #[test]
 fn a_busy_index_purges_the_tombstones_of_a_queue() {
-    let mut partition = busy_index();
+    let mut partition = busy_index(32);
     (300..330).for_each(|number| partition.propose(number, tombstone(number)));
     assert_eq!([299, 311, 329].map(|time| partition.sweep(at(time))), [0, 20, 18]);
+}
+
+#[test]
+fn a_busy_index_purges_an_emptied_range_of_large_rows() {
+    let mut partition = busy_index(1_000);
+    for number in 300..330 {
+        partition.propose(number, tombstone(5));
+        partition.sweeper.note_resized(&key(number), -984);
+    }
+    assert_eq!(partition.sweep(at(5)), 30);
+}
+
+#[test]
+fn a_trickle_of_tombstones_does_not_keep_an_index_busy() {
+    let mut partition = busy_index(1_000);
+    let busy = [1, 2, 3].map(|number| {
+        partition.propose(number, tombstone(5));
+        partition.now = partition.now + IDLE_NANOS * 2 / 5;
+        partition.sweeper.is_busy(partition.now)
+    });
+    assert_eq!(busy, [true, true, false]);
 }
 
 #[test]

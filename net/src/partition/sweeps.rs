@@ -136,11 +136,13 @@ impl Partition {
     }
 
     /// In a busy index, purges the expired tombstones in the leaf that a write of `key` rewrites anyway. The purges
-    /// are logged, so replicas have the same rows at every slot. What cannot be purged now is left to the sweeper.
-    pub(crate) fn purge_beside(&mut self, log: &mut Log<'_>, key: &[u8]) {
+    /// are logged, so replicas have the same rows at every slot. What cannot be purged now is left to the sweeper,
+    /// which also learns by how much the row's payload has grown.
+    pub(crate) fn purge_beside(&mut self, log: &mut Log<'_>, key: &[u8], grown_bytes: i64) {
         let Config::Index { floor, .. } = *self.queue().config() else { return };
-        let is_busy = self.sweeper.as_ref().is_some_and(|led| led.sweeper.is_busy(log.now));
-        if !is_busy || log.replica().is_splitting() {
+        let Some(led) = &mut self.sweeper else { return };
+        led.sweeper.note_resized(key, grown_bytes);
+        if !led.sweeper.is_busy(log.now) || log.replica().is_splitting() {
             return;
         }
         // **Rule (index floor).**
@@ -153,9 +155,9 @@ impl Partition {
             if log.store.current(log.group, &near, &mut value)
                 == (Current::Item { in_flight: false })
                 && is_expired(&value)
-                && self.propose(log, ItemWrite::new(&near, None, Cause::Expiry)).is_ok()
-                && let Some(led) = &mut self.sweeper
             {
+                let purged = self.propose(log, ItemWrite::new(&near, None, Cause::Expiry));
+                let (Ok(_), Some(led)) = (purged, &mut self.sweeper) else { return };
                 led.sweeper.note_purged_by_write(&near);
             }
         }

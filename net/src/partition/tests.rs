@@ -224,7 +224,10 @@ fn a_busy_index_purges_only_current_tombstones_below_its_floor_beside_a_write() 
         write(partition, log, 4, 30, b"");
         apply(log, disk);
         write(partition, log, 5, 30, b"in flight");
-        partition.purge_beside(log, &key(21));
+        // Each write looks at the four expired tombstones before it.
+        for number in [21, 15, 11, 7, 3] {
+            partition.purge_beside(log, &key(number), 0);
+        }
         apply(log, disk);
         let has = |key: &[u8]| {
             matches!(log.store.get(log.group, key), forebay_storage::store::Read::Item(_))

@@ -317,7 +317,8 @@ impl Builder {
             patched.wide_leaves += child.wide_leaves_within();
         }
         let first = self.key(entries.first()?);
-        // A longer entry could need a page of several blocks, for which no run is reserved.
+        // A longer entry could need a page of several blocks, for which no run is reserved. The standing
+        // reserve covers the rare entry that takes over its parent's longer separator.
         if SLOT_BYTES + page::CHILD_BYTES + first.len() + patch.len() > ENTRY_BYTES_MAX {
             return None;
         }

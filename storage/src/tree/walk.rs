@@ -48,8 +48,10 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
 /// Replicas cut their leaves in different places. A row with at most so many bytes of items between it and a key
 /// probably shares that key's leaf on all of them.
 const NEAR_BYTES: usize = 1_500;
+/// Bounds the work that one write takes on.
+const NEAR_KEYS_MAX: usize = 4;
 
-/// The keys near `key` in its leaf whose items are `wanted`. Finds none unless the leaf is cached.
+/// A few keys near `key` in its leaf whose items are `wanted`. Finds none unless the leaf is cached.
 pub fn keys_near(
     cache: &PageCache,
     tree: &TreeRef,
@@ -63,7 +65,7 @@ pub fn keys_near(
         let mut distance = 0;
         for entry in entries {
             let Value::Inline(item) = leaf.value(entry) else { continue };
-            if wanted(item) {
+            if keys.len() < NEAR_KEYS_MAX && wanted(item) {
                 keys.push(leaf.with_key(entry, <[u8]>::to_vec));
             }
             distance += item.len();

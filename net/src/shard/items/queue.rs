@@ -245,7 +245,7 @@ impl Items {
             groups.watch.note_tombstone(group, row.version, floor);
         }
         let (partition, log) = &mut groups.loaded(group);
-        partition.purge_beside(log, key);
+        partition.purge_beside(log, key, row.payload.len() as i64 - old_bytes as i64);
         Ok(())
     }
 }

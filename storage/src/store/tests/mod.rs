@@ -324,7 +324,7 @@ struct Rig {
     next_item: u64,
     /// Free blocks are taken from the file's start, so that what may be reused is.
     eager: bool,
-    /// The store writes format 13, with pages of version 1, up to this checkpoint.
+    /// The store writes format 13, with pages of version 1, up to this checkpoint. Version 3 begins at three times that.
     version_2_from: u64,
 }
 
@@ -405,7 +405,10 @@ impl Rig {
 
     fn turn(&mut self) -> Work {
         if self.store.checkpointer.number() >= self.version_2_from {
-            self.store.pages.allow_version_3();
+            self.store.pages.allow_version_2();
+            if self.store.checkpointer.number() >= 3 * self.version_2_from {
+                self.store.pages.allow_version_3();
+            }
             self.store.checkpointer.allow_background_freeing();
         }
         if self.eager && self.store.pages.space().file_blocks() > 0 {

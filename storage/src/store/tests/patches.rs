@@ -51,10 +51,20 @@ fn power_cuts_lose_no_write_to_a_tree_with_patches() {
 
 #[test]
 fn the_scrubber_sees_patches() {
-    let (mut rig, _) = patched(3);
+    let (mut rig, group) = patched(3);
+    let old = scrub::pages(&rig.store, &rig.disk);
+    update_a_few(&mut rig, group);
+    full::all_merged(&mut rig);
     rig.store.scrubber.set_period(Some(Nanos::PER_SECOND));
     rig.scrub(1);
     assert_eq!(rig.store.scrubber.stats().damaged, 0);
+    let mut new = scrub::pages(&rig.store, &rig.disk);
+    new.retain(|page| page.level == 0 && !old.contains(page));
+    for leaf in &new {
+        rig.disk.flip_bit(ShardFile::Pages, leaf.id * BLOCK_BYTES as u64 + 100, 1);
+    }
+    rig.scrub(1);
+    assert!(!new.is_empty() && rig.store.scrubber.stats().damaged == new.len() as u64);
 }
 
 #[test]

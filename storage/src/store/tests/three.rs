@@ -460,7 +460,10 @@ impl Three {
         let mut ops = Vec::new();
         // Snapshots, rebuilds and comparisons cross page versions.
         if node.store.checkpointer.number() >= [0, 4, u64::MAX][index] {
-            node.store.pages.allow_version_3();
+            node.store.pages.allow_version_2();
+            if node.store.checkpointer.number() >= 10 * index as u64 {
+                node.store.pages.allow_version_3();
+            }
             node.store.checkpointer.allow_background_freeing();
         }
         node.store.turn(now, &mut ops);
