@@ -127,7 +127,7 @@ bugs! {
         /// A state that others contradict stays.
         KeepDifferentState,
         /// A shard takes part whatever the others remember of it.
-        IgnoreWitnesses,
+        IgnoreObservers,
         /// A restarted shard waits only for the peers that its own, possibly stale, groups name.
         AskOnlyKnownPeers,
         /// A shard that drops a peer forgets its support, epoch and incarnation.

@@ -53,7 +53,7 @@ pub mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
-mod witness;
+mod wal_check;
 
 pub use batch::{
     BATCH_BYTES, BATCH_MESSAGES_MAX, BatchBuilder, BatchReader, ENTRY_BYTES_MAX, Entries, Entry,
@@ -81,7 +81,7 @@ pub use snapshot::{
     NoteKind, SnapshotAsk, SnapshotHead, SnapshotMessage, SnapshotNote, SnapshotPart,
 };
 pub use table::{ArchivedTableStep, DESCRIPTION_BYTES_MAX, StepKind, TableStep};
-pub use witness::{ArchivedRemembered, ArchivedStanding, Remembered, Standing};
+pub use wal_check::{ArchivedRemembered, ArchivedStanding, Remembered, Standing};
 
 use crate::version::ClusterVersion;
 

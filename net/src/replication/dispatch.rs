@@ -46,13 +46,13 @@ impl Replication {
         for (from, step) in std::mem::take(&mut mesh.inbox) {
             match step {
                 MeshStep::Wanted => _ = mesh.want(members, from, now),
-                MeshStep::AskWitnesses => {
-                    if let Some(witnesses) = mesh.roster.local_witnesses_of(from, now) {
-                        mesh.links.send_routed(from, &MeshStep::Witnesses(witnesses));
+                MeshStep::AskObservers => {
+                    if let Some(observers) = mesh.roster.local_observers_of(from, now) {
+                        mesh.links.send_routed(from, &MeshStep::Observers(observers));
                     }
                 }
-                MeshStep::Witnesses(named) => {
-                    wal_check.add_witnesses(members, mesh, from, &named, now)
+                MeshStep::Observers(named) => {
+                    wal_check.add_observers(members, mesh, from, &named, now)
                 }
                 MeshStep::AskPosition => {
                     let marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) } =
@@ -66,7 +66,7 @@ impl Replication {
             let report = Report::new(members, mesh, store, &self.broken_links.unreached);
             let all_leave = self.leaving.all_leave;
             mesh.roster.send(&mut mesh.links, &members.liveness, report, all_leave, repeats, now);
-            wal_check.ask_missing_witnesses(members, mesh, repeats, now);
+            wal_check.ask_missing_observers(members, mesh, repeats, now);
         }
     }
 }

@@ -262,7 +262,7 @@ impl Replication {
         let had_wal_check = mesh.features.wal_check;
         mesh.set_topology(members, topology, now);
         self.transfers.features = mesh.features;
-        wal_check.list_witnesses(members, mesh);
+        wal_check.list_observers(members, mesh);
         if !had_wal_check && mesh.features.wal_check {
             wal_check.untold = mesh.all_peers().filter(|peer| mesh.links.is_up(*peer)).collect();
         }

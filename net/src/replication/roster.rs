@@ -32,8 +32,8 @@ pub(super) struct Report {
     incarnation: u64,
     /// The partners that it does not reach, and since when.
     unreached: Vec<(Peer, Nanos)>,
-    /// The shards that it is a [witness](super::wal_check) of. Known only within its node.
-    witnessed: Vec<u32>,
+    /// The shards that it is an [observer](super::wal_check) of. Known only within its node.
+    observed: Vec<u32>,
 }
 
 impl Report {
@@ -49,13 +49,13 @@ impl Report {
         Report {
             incarnation: members.liveness.incarnation(),
             unreached: unreached.iter().copied().filter(|it| partners.contains(it.0)).collect(),
-            witnessed: partners.iter().chain(former).map(|peer| peer.0).collect(),
+            observed: partners.iter().chain(former).map(|peer| peer.0).collect(),
         }
     }
 
-    fn from_wire(report: &ShardReport, witnessed: Vec<u32>, now: Nanos) -> Report {
+    fn from_wire(report: &ShardReport, observed: Vec<u32>, now: Nanos) -> Report {
         let unreached = report.unreached.iter().map(|it| began(it, now)).collect();
-        Report { incarnation: report.incarnation, unreached, witnessed }
+        Report { incarnation: report.incarnation, unreached, observed }
     }
 
     fn to_wire(&self, peer: Peer, now: Nanos) -> ShardReport {
@@ -184,24 +184,24 @@ impl Roster {
         }
     }
 
-    /// The shards of this node that may be witnesses of `peer`. None while a shard has yet to report.
-    pub(super) fn local_witnesses_of(&self, peer: Peer, now: Nanos) -> Option<Vec<u32>> {
-        let mut witnesses = Vec::new();
+    /// The shards of this node that may be observers of `peer`. None while a shard has yet to report.
+    pub(super) fn local_observers_of(&self, peer: Peer, now: Nanos) -> Option<Vec<u32>> {
+        let mut observers = Vec::new();
         for shard in self.represented.iter().copied().chain([self.me]) {
             let is_absent = self.absent_nanos(shard, now) > 0;
-            if is_absent || self.reports.get(&shard)?.witnessed.contains(&peer.0) {
-                witnesses.push(shard.0);
+            if is_absent || self.reports.get(&shard)?.observed.contains(&peer.0) {
+                observers.push(shard.0);
             }
         }
-        Some(witnesses)
+        Some(observers)
     }
 
     /// Takes in a message, as far as its sender is the source for it.
     pub(super) fn update(&mut self, from: Peer, step: MeshStep, now: Nanos) {
         let me = self.me;
         match step {
-            MeshStep::Shard { report, witnessed } if from.first_shard() == me => {
-                let report = Report::from_wire(&report, witnessed, now);
+            MeshStep::Shard { report, observed } if from.first_shard() == me => {
+                let report = Report::from_wire(&report, observed, now);
                 let (before, after) = (self.unreached_by(from).iter(), report.unreached.iter());
                 let is_same = before.map(|it| it.0).eq(after.map(|it| it.0));
                 self.has_news |= !is_same || self.incarnation_of(from) != report.incarnation;
@@ -244,7 +244,7 @@ impl Roster {
         if !me.is_first_shard() && (is_new || repeats) {
             let step = MeshStep::Shard {
                 report: report.to_wire(me, now),
-                witnessed: report.witnessed.clone(),
+                observed: report.observed.clone(),
             };
             links.send_routed(me.first_shard(), &step);
         }

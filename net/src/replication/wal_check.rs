@@ -17,9 +17,9 @@
 //! [`PATIENCE_NANOS`] for the remaining peers, because one may be gone and two of three must be able to
 //! continue. A late report still counts.
 //!
-//! A *witness* holds no special replica: it is a [partner](super::partners), or any shard that remembers a position. A former partner may be the only
+//! An *observer* is a [partner](super::partners), or any shard that remembers a position. A former partner may be the only
 //! one that knows of a membership change, without which the stale member and another outdated one would be a quorum. A
-//! stale directory does not know its witnesses, so shard 0 of every node names those on its node. They are asked through
+//! stale directory does not know its observers, so shard 0 of every node names those on its node. They are asked through
 //! the relay until they respond, which needs no link.
 //!
 //! A directory that is detectably a copy waits for all of them, or until an operator accepts it.
@@ -57,9 +57,9 @@ pub struct WalCheck {
     pub(super) untold: Vec<Peer>,
     /// Peers that have reported on a link, and are not sent this shard's position yet.
     just_heard: Vec<Peer>,
-    /// The witnesses that have yet to report.
+    /// The observers that have yet to report.
     missing: BTreeSet<Peer>,
-    /// Shard 0 of each node that has yet to name this shard's witnesses there.
+    /// Shard 0 of each node that has yet to name this shard's observers there.
     missing_nodes: BTreeSet<Peer>,
     /// The members may not act yet.
     waits: bool,
@@ -86,13 +86,13 @@ impl WalCheck {
         }
     }
 
-    /// Fails the store if its WAL lacks what the witness has seen.
-    pub(super) fn compare(&mut self, store: &mut Store, witness: Peer, remembered: Remembered) {
+    /// Fails the store if its WAL lacks what the observer has seen.
+    pub(super) fn compare(&mut self, store: &mut Store, observer: Peer, remembered: Remembered) {
         let Remembered { incarnation, durable_lsn } = remembered;
         if incarnation > 0 {
-            store.compare_with(witness, Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
+            store.compare_with(observer, Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
         }
-        self.missing.remove(&witness);
+        self.missing.remove(&observer);
     }
 
     /// Starts the check after a restart, if the cluster version supports it.
@@ -101,12 +101,12 @@ impl WalCheck {
             (self.asks_since, self.waits) = (Some(now), true);
             members.checked_peers = Some(HashSet::new());
             mesh.links.hush();
-            self.list_witnesses(members, mesh);
+            self.list_observers(members, mesh);
         }
     }
 
     /// Lists the shards and nodes to ask. A stale directory learns of some only from a later topology.
-    pub(super) fn list_witnesses(&mut self, members: &Members, mesh: &Mesh) {
+    pub(super) fn list_observers(&mut self, members: &Members, mesh: &Mesh) {
         if self.asks_since.is_none() {
             return;
         }
@@ -121,7 +121,7 @@ impl WalCheck {
     }
 
     /// Repeats the requests that have no response yet. Until [`PATIENCE_NANOS`], every call asks the nodes.
-    pub(super) fn ask_missing_witnesses(
+    pub(super) fn ask_missing_observers(
         &mut self,
         members: &Members,
         mesh: &mut Mesh,
@@ -137,32 +137,32 @@ impl WalCheck {
         }
         for node in self.missing_nodes.clone() {
             if node != mesh.me {
-                mesh.links.send_routed(node, &MeshStep::AskWitnesses);
-            } else if let Some(witnesses) = mesh.roster.local_witnesses_of(node, now) {
-                self.add_witnesses(members, mesh, node, &witnesses, now);
+                mesh.links.send_routed(node, &MeshStep::AskObservers);
+            } else if let Some(observers) = mesh.roster.local_observers_of(node, now) {
+                self.add_observers(members, mesh, node, &observers, now);
             }
         }
     }
 
-    fn ask_position(&self, members: &Members, mesh: &mut Mesh, witness: Peer, now: Nanos) {
-        if mesh.missed_nanos(members, witness, now) == 0 {
-            mesh.links.send_routed(witness, &MeshStep::AskPosition);
+    fn ask_position(&self, members: &Members, mesh: &mut Mesh, observer: Peer, now: Nanos) {
+        if mesh.missed_nanos(members, observer, now) == 0 {
+            mesh.links.send_routed(observer, &MeshStep::AskPosition);
         }
     }
 
-    /// Asks the witnesses that a node's shard 0 has named.
-    pub(super) fn add_witnesses(
+    /// Asks the observers that a node's shard 0 has named.
+    pub(super) fn add_observers(
         &mut self,
         members: &Members,
         mesh: &mut Mesh,
         node: Peer,
-        witnesses: &[u32],
+        observers: &[u32],
         now: Nanos,
     ) {
         if !self.missing_nodes.remove(&node) {
             return;
         }
-        for peer in witnesses.iter().copied().map(Peer) {
+        for peer in observers.iter().copied().map(Peer) {
             if mesh.is_peer(peer) && !members.may_exchange_with(peer) {
                 self.missing.insert(peer);
                 self.ask_position(members, mesh, peer, now);

@@ -301,7 +301,7 @@ impl MarkWriter {
 
     /// See [`Store::compare_with`](crate::store::Store::compare_with).
     pub(super) fn compare_with(&mut self, by: Peer, seen: Seen, wal: &Wal, disk: &mut DiskQueue) {
-        let forgets = !planted::has(Bug::IgnoreWitnesses);
+        let forgets = !planted::has(Bug::IgnoreObservers);
         if forgets && self.marks.has_forgotten(seen, wal.log().durable_lsn()) {
             self.marks.forgotten = Some(seen);
             disk.fail(StoreFailure::Forgotten { by, seen });

@@ -319,9 +319,10 @@ impl World {
     fn what_is_not_marked(&self, number: usize, loss: Loss) -> Option<String> {
         if let Loss::Since { fault } = loss
             && let Some(copies) = self.copies.get(&fault)
-            && self.beside(number).zip(copies).any(|(one, copy)| {
-                !copy.is_witnessed() && !self.is_remembered_later(one, copy.seen)
-            })
+            && self
+                .beside(number)
+                .zip(copies)
+                .any(|(one, copy)| !copy.is_observed() && !self.is_remembered_later(one, copy.seen))
         {
             return Some(format!("nobody remembers more of node {number} than its copy has"));
         }

@@ -248,7 +248,7 @@ impl DataCopy {
     }
 
     /// Whether the other nodes have remembered ever since how far its log was written.
-    pub(super) fn is_witnessed(&self) -> bool {
+    pub(super) fn is_observed(&self) -> bool {
         self.topology.as_ref().is_none_or(|known| !known.version.is_first())
     }
 }

@@ -79,7 +79,7 @@ forebay_core::catches! {
     Bug::TellOtherSlot => by_seed(mixed, 0, "to differ that are the same"),
     Bug::KeepDifferentState => by_seed(mixed, 5, "has another content"),
     Bug::IgnoreMarks => by_seed(mixed, 16, "as if its log had not lost"),
-    Bug::IgnoreWitnesses => by_seed(mixed, 1, "an older copy of its data"),
+    Bug::IgnoreObservers => by_seed(mixed, 1, "an older copy of its data"),
     Bug::NeverYield => by_seed(heavy, 0, "beside expensive requests"),
     Bug::MoveOlderItem => by_seed(page_moves, 1, "content"),
     Bug::EndAtBorder => by_seed(splits, 0, "a range read misses"),

@@ -23,7 +23,7 @@ use super::snapshot::{
     ArchivedSnapshotAsk, ArchivedSnapshotNote, ArchivedSnapshotPart, SnapshotMessage,
 };
 use super::table::{ArchivedTableStep, StepKind};
-use super::witness::{ArchivedRemembered, ArchivedStanding, Remembered, Standing};
+use super::wal_check::{ArchivedRemembered, ArchivedStanding, Remembered, Standing};
 use super::{HANDSHAKE_FRAME_BYTES_MAX, PeerKind};
 use crate::ids::{Slot, TableId};
 use crate::liveness::PairMessage;

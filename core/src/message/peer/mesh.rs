@@ -35,8 +35,8 @@ pub enum MeshStep {
     Shard {
         /// Its state.
         report: ShardReport,
-        /// The shards that it is a witness of: its partners, and all whose WAL position it remembers.
-        witnessed: Vec<u32>,
+        /// The shards that it is an observer of: its partners, and all whose WAL position it remembers.
+        observed: Vec<u32>,
     },
     /// From shard 0 to shard 0 of another node.
     Node {
@@ -54,15 +54,15 @@ pub enum MeshStep {
         /// Whether all reachable nodes are shutting down.
         all_leave: bool,
     },
-    /// A restarted shard asks shard 0 of a node which shards there are its witnesses.
-    AskWitnesses,
+    /// A restarted shard asks shard 0 of a node which shards there are its observers.
+    AskObservers,
     /// The response. It includes the absent shards, which may be.
-    Witnesses(Vec<u32>),
-    /// A restarted shard asks a witness how far it has seen the sender's WAL.
+    Observers(Vec<u32>),
+    /// A restarted shard asks an observer how far it has seen the sender's WAL.
     AskPosition,
     /// The response, as in [`Remembered`](super::Remembered).
     Position {
-        /// Of the recipient's WAL; 0 if the witness remembers none.
+        /// Of the recipient's WAL; 0 if the observer remembers none.
         incarnation: u64,
         /// How far that was durable.
         durable_lsn: u64,

@@ -169,7 +169,7 @@ fn golden_bytes_of_a_clock_step() {
 }
 
 #[test]
-fn golden_bytes_of_witnesses() {
+fn golden_bytes_of_observers() {
     let (incarnation, durable_lsn) = (0x0102, 0x0304);
     let standing = Standing { incarnation, durable_lsn };
     let golden = "02010000000000000403000000000000";

@@ -288,5 +288,5 @@ fn the_start_of_another_shard_is_written_down_at_once_though_nothing_else_is() {
 
 forebay_core::catches! {
     IgnoreMarks => a_lost_segment_is_noticed_and_the_operator_told_how_to_go_on,
-    IgnoreWitnesses => a_log_that_others_remember_better_ends_and_its_members_are_replaced_once,
+    IgnoreObservers => a_log_that_others_remember_better_ends_and_its_members_are_replaced_once,
 }

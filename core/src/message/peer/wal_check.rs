@@ -1,4 +1,4 @@
-//! The messages with which shards witness each other's WALs, so that a shard detects that it has
+//! The messages with which shards observe each other's WALs, so that a shard detects that it has
 //! lost the end of its own.
 //!
 //! ```text
