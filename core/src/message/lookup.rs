@@ -6,6 +6,11 @@
 //! ```
 //!
 //! An unchanged route has the same bytes, so a router checks its cache with one comparison.
+//!
+//! # References
+//! If a request's correlation id has the bit [`LookupRequest::TAKES_REFERENCES`], the reply carries each record once.
+//! A later result has two bytes in its place: the little-endian index of the first result with that record. No record
+//! is so short. An older server only echoes the bit, and an older router never sets it.
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
@@ -15,6 +20,11 @@ use rkyv::{Archive, Serialize};
 pub struct LookupRequest<'a> {
     /// Answered in this order.
     pub questions: Vec<Question<'a>>,
+}
+
+impl LookupRequest<'_> {
+    /// In the correlation id: the sender resolves references.
+    pub const TAKES_REFERENCES: u64 = 1 << 62;
 }
 
 /// Who has this key?
@@ -39,6 +49,21 @@ impl Question<'_> {
 pub struct LookupReply<'a> {
     /// In the order of the questions.
     pub answers: Vec<RouteAnswer<'a>>,
+}
+
+impl ArchivedLookupReply<'_> {
+    /// The results, with references replaced by their records. A dangling reference stays, and is no valid record.
+    pub fn resolved(&self) -> impl Iterator<Item = RouteAnswer<'_>> {
+        let target = |field: &[u8]| {
+            self.answers.get(usize::from(u16::from_le_bytes(field.try_into().ok()?)))
+        };
+        self.answers.iter().map(move |answer| RouteAnswer {
+            state: answer.state,
+            leader: answer.leader.to_native(),
+            table: &target(&answer.table).unwrap_or(answer).table,
+            partition: &target(&answer.partition).unwrap_or(answer).partition,
+        })
+    }
 }
 
 /// Who has the key, as far as this server knows.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
+use std::ops::Range;
 
 use forebay_core::ids::{GroupId, IdMap, TableId};
 use forebay_core::item::ItemRef;
@@ -214,49 +215,72 @@ impl Directory {
         &self,
         request: &ArchivedLookupRequest<'_>,
         is_complete: bool,
+        takes_references: bool,
         send: impl FnOnce(&LookupReply<'_>),
     ) {
         let absent = if is_complete { AnswerState::Unknown } else { AnswerState::NotYet };
         let Directory { map, tables, names, addresses, .. } = self;
-        let located = &mut Vec::new();
+        let mut records = Records { takes_references, ..Records::default() };
         let mut found = Vec::with_capacity(request.questions.len());
-        let mut table_bytes = 0;
-        for question in request.questions.iter() {
+        for (index, question) in (0..).zip(request.questions.iter()) {
+            if records.bytes.len() > ANSWER_BYTES_MAX {
+                found.push((AnswerState::NotYet, RouteAnswer::NO_LEADER, 0..0, 0..0));
+                continue;
+            }
             let (mut id, mut key) = (TableId(question.table.to_native()), question.key.get());
             if id.0 == Question::BY_NAME {
                 (id, key) = (names.0.get(key).copied().unwrap_or(id), &[]);
             }
-            let table = tables.get(&id).map(|table| &*table.record);
-            let begin = located.len();
-            table_bytes += table.map_or(0, <[u8]>::len);
-            if begin + table_bytes > ANSWER_BYTES_MAX {
-                found.push((AnswerState::NotYet, RouteAnswer::NO_LEADER, &[][..], begin));
-                continue;
-            }
-            if id != SYSTEM && (key.is_empty() || table.is_none()) {
-                let state = if table.is_some() { AnswerState::Known } else { absent };
-                found.push((state, RouteAnswer::NO_LEADER, table.unwrap_or_default(), begin));
-                continue;
-            }
-            let route = map.find(id, key);
-            let (mut state, mut leader) = (absent, RouteAnswer::NO_LEADER);
-            if let Some(route) = route {
+            let table = tables.get(&id).map_or(0..0, |it| {
+                records.add(index, &it.record, |to| to.extend_from_slice(&it.record))
+            });
+            let (mut state, mut leader, mut partition) = (absent, RouteAnswer::NO_LEADER, 0..0);
+            if id != SYSTEM && (key.is_empty() || table.is_empty()) {
+                state = if table.is_empty() { absent } else { AnswerState::Known };
+            } else if let Some(route) = map.find(id, key) {
                 let address = |peer: Peer| addresses.get(&peer.0).copied();
-                PartitionRecord::locate(route.record, address, located);
+                partition = records.add(index, route.record, |to| {
+                    PartitionRecord::locate(route.record, address, to)
+                });
                 state = AnswerState::Known;
                 leader = route.leader.map_or(leader, |leader| leader.0);
             }
-            found.push((state, leader, table.unwrap_or_default(), begin));
+            found.push((state, leader, table, partition));
         }
-        let mut end = located.len();
-        let mut answers: Vec<RouteAnswer<'_>> = Vec::with_capacity(found.len());
-        for (state, leader, table, begin) in found.into_iter().rev() {
-            let partition = &located[begin..end];
-            end = begin;
-            answers.push(RouteAnswer { state: state as u8, leader, table, partition });
+        let answers = found.into_iter().map(|(state, leader, table, partition)| RouteAnswer {
+            state: state as u8,
+            leader,
+            table: &records.bytes[table],
+            partition: &records.bytes[partition],
+        });
+        send(&LookupReply { answers: answers.collect() });
+    }
+}
+
+/// The records of one reply.
+#[derive(Default)]
+struct Records {
+    takes_references: bool,
+    bytes: Vec<u8>,
+    /// The first result with each record, by the record's address in the directory.
+    first: IdMap<u64, u16>,
+}
+
+impl Records {
+    /// Adds a stored record to the result with this index, or a reference if an earlier result has it. Returns the range
+    /// of its bytes.
+    fn add(
+        &mut self,
+        index: u16,
+        stored: &[u8],
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> Range<usize> {
+        let (begin, address) = (self.bytes.len(), stored.as_ptr().addr() as u64);
+        match self.takes_references.then(|| *self.first.entry(address).or_insert(index)) {
+            Some(first) if first < index => self.bytes.extend(first.to_le_bytes()),
+            _ => encode(&mut self.bytes),
         }
-        answers.reverse();
-        send(&LookupReply { answers });
+        begin..self.bytes.len()
     }
 }
 

@@ -52,7 +52,8 @@ use forebay_client::tls::Role;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
     AdminReply, ArchivedAdminRequest, ArchivedErrorReply, ArchivedLookupRequest,
-    ArchivedRoutesReply, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind, version_of,
+    ArchivedRoutesReply, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind,
+    LookupRequest, version_of,
 };
 use forebay_core::time::Nanos;
 
@@ -308,7 +309,8 @@ impl Memds {
         self.metrics.lookup_frames.add_shared(1);
         self.metrics.lookups.add_shared(request.questions.len() as u64);
         let Known { directory, is_complete, .. } = &*self.shared.read();
-        directory.answer(request, *is_complete, |reply| {
+        let takes_references = frame.correlation & LookupRequest::TAKES_REFERENCES != 0;
+        directory.answer(request, *is_complete, takes_references, |reply| {
             self.clients.reply(conn, frame.correlation, reply)
         });
         Ok(())

@@ -98,7 +98,7 @@ fn ask(
     let bytes = rkyv::to_bytes::<Failure>(&request).unwrap();
     let request = rkyv::access::<ArchivedLookupRequest<'_>, Failure>(&bytes).unwrap();
     let mut found = None;
-    directory.answer(request, true, |reply| {
+    directory.answer(request, true, false, |reply| {
         let bytes = rkyv::to_bytes::<Failure>(reply).unwrap();
         let reply = rkyv::access::<ArchivedLookupReply<'_>, Failure>(&bytes).unwrap();
         let answer = &reply.answers[0];
@@ -195,7 +195,7 @@ fn answers_to_many_questions_for_the_longest_keys_fit_into_a_frame() {
     let questions = vec![Question { table: TABLE, key: &key }; super::QUESTIONS_MAX];
     let bytes = rkyv::to_bytes::<Failure>(&LookupRequest { questions }).unwrap();
     let request = rkyv::access::<ArchivedLookupRequest<'_>, Failure>(&bytes).unwrap();
-    directory.answer(request, true, |reply| {
+    directory.answer(request, true, false, |reply| {
         let known = |answer: &&RouteAnswer<'_>| answer.state == AnswerState::Known as u8;
         assert!((1000..4000).contains(&reply.answers.iter().filter(known).count()));
         assert_eq!(reply.answers[4095], RouteAnswer::empty(AnswerState::NotYet));
@@ -212,7 +212,7 @@ fn a_name_finds_the_table_that_has_it_now() {
         let bytes = rkyv::to_bytes::<Failure>(&LookupRequest { questions }).unwrap();
         let request = rkyv::access::<ArchivedLookupRequest<'_>, Failure>(&bytes).unwrap();
         let mut found = None;
-        directory.answer(request, true, |reply| {
+        directory.answer(request, true, false, |reply| {
             found = Some((
                 AnswerState::from_wire(reply.answers[0].state),
                 reply.answers[0].table.to_vec(),
@@ -234,4 +234,36 @@ fn a_name_finds_the_table_that_has_it_now() {
     );
     tell(&mut directory, TWO, true, 5, &[]).unwrap();
     assert_eq!(named(&mut directory), (Some(AnswerState::Unknown), Vec::new()));
+}
+
+#[test]
+fn a_reply_with_references_has_the_same_results_and_each_record_once() {
+    let mut directory = directory();
+    let halves = [partition(11, 6, (0, u64::MAX / 2), 1), partition(11, 7, (1 << 63, u64::MAX), 1)];
+    tell(&mut directory, ONE, true, 3, &[table(TABLE), table(11)]).unwrap();
+    tell(&mut directory, TWO, false, 4, &halves).unwrap();
+    let lookups: [(u64, &[u8]); 6] = [
+        (13, &[1]),
+        (Question::BY_NAME, b"table-11"),
+        (TABLE, &[1]),
+        (11, &[1]),
+        (11, &[255]),
+        (0, &[]),
+    ];
+    let reply = |times: usize, takes_references| {
+        let questions = lookups.map(|(table, key)| Question { table, key }).repeat(times);
+        let bytes = rkyv::to_bytes::<Failure>(&LookupRequest { questions }).unwrap();
+        let request = rkyv::access::<ArchivedLookupRequest<'_>, Failure>(&bytes).unwrap();
+        let mut reply = None;
+        directory.answer(request, true, takes_references, |it| {
+            reply = rkyv::to_bytes::<Failure>(it).ok()
+        });
+        reply.unwrap()
+    };
+    let replies = [reply(100, false), reply(100, true)];
+    let [full, short] =
+        replies.each_ref().map(|it| rkyv::access::<ArchivedLookupReply<'_>, Failure>(it).unwrap());
+    assert!(full.resolved().eq(short.resolved()));
+    assert!(full.answers.iter().all(|it| it.table.len() != 2 && it.partition.len() != 2));
+    assert!(replies[1].len() <= reply(1, false).len() + 99 * lookups.len() * 28);
 }

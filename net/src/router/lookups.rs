@@ -211,7 +211,8 @@ impl Lookups {
             questions.push(Question { table: self.asked[index].table, key });
         }
         self.correlation += 1;
-        let (correlation, request) = (self.correlation, LookupRequest { questions });
+        let correlation = self.correlation | LookupRequest::TAKES_REFERENCES;
+        let request = LookupRequest { questions };
         let sent = upstreams.append(self.servers[server], now, |out| {
             frame::append(out, correlation, &request);
         });

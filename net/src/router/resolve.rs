@@ -7,7 +7,7 @@ use std::sync::Arc;
 use forebay_client::guard;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{
-    AnswerState, ArchivedLookupReply, ArchivedRouteAnswer, ErrorCode, Kind, version_of, versions_of,
+    AnswerState, ArchivedLookupReply, ErrorCode, Kind, RouteAnswer, version_of, versions_of,
 };
 use forebay_core::table::{TableDescription, TableRecord, TableStatus};
 use forebay_core::time::Nanos;
@@ -250,7 +250,7 @@ impl Router {
         };
         self.upstreams.answered(at);
         self.context.metrics.lookup_answers.add(answers.len() as u64);
-        for (asked, answer) in asked.iter().zip(answers.iter()) {
+        for (asked, answer) in asked.iter().zip(reply.resolved()) {
             if asked.what == What::Completeness {
                 self.completeness(at, answer.state == AnswerState::Unknown as u8);
             } else {
@@ -275,14 +275,14 @@ impl Router {
         self.observe();
     }
 
-    fn answer(&mut self, asked: &Asked, answer: &ArchivedRouteAnswer<'_>) {
+    fn answer(&mut self, asked: &Asked, answer: RouteAnswer<'_>) {
         if matches!(asked.what, What::Name | What::CachedName) {
-            if !self.name_answered(asked, &answer.table) {
+            if !self.name_answered(asked, answer.table) {
                 self.count_answer(asked, answer);
             }
             return;
         }
-        let (leader, partition) = (answer.leader.to_native(), &answer.partition[..]);
+        let (leader, partition) = (answer.leader, answer.partition);
         if let Some(known) = &asked.known
             && known.is_of(leader, partition)
         {
@@ -293,7 +293,7 @@ impl Router {
             return;
         }
         if !answer.table.is_empty() && self.routes.table(asked.table).is_none() {
-            self.routes.learn_table(asked.table, &answer.table);
+            self.routes.learn_table(asked.table, answer.table);
         }
         let has_table = self.routes.table(asked.table).is_some();
         let Some(request) = self.requests.get(asked.slot, asked.ticket) else { return };
@@ -308,9 +308,9 @@ impl Router {
     }
 
     /// Counts a lookup response that lacks what its request waits for.
-    fn count_answer(&mut self, asked: &Asked, answer: &ArchivedRouteAnswer<'_>) {
+    fn count_answer(&mut self, asked: &Asked, answer: RouteAnswer<'_>) {
         let Some(search) = self.requests.search(asked) else { return };
-        search.has_table |= matches!(asked.what, What::Key(_)) && is_live_table(&answer.table);
+        search.has_table |= matches!(asked.what, What::Key(_)) && is_live_table(answer.table);
         match AnswerState::from_wire(answer.state) {
             Some(AnswerState::Known) if asked.what == What::Presence => search.known += 1,
             Some(AnswerState::Unknown) => search.unknown += 1,
