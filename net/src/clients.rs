@@ -12,11 +12,12 @@
 use forebay_core::message::{ErrorCode, ErrorReply, IdentityReply, Message};
 
 use crate::frame::{self, Frame, FrameError, FrameSerializer, Inbox};
+use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
 
 /// The limit on unsent reply bytes over all clients. Above it, reads are rejected where possible.
 const OUTBOXES_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// A buffer that grew beyond this for a large reply is freed.
+/// A buffer that grew beyond this for a large reply goes to the thread's pool.
 const KEEP_BYTES: usize = 128 * 1024;
 const INBOXES_FULL: &str = "the server's memory for partly received requests is full";
 
@@ -290,6 +291,14 @@ impl<K: Kept> Clients<K> {
         self.outbox_bytes += added;
     }
 
+    /// Call it before a reply that may be large, so that the outbox can reuse a buffer.
+    #[inline]
+    pub(crate) fn expect_reply(&mut self, conn: ConnId, bytes: usize) {
+        if let Some(client) = self.get(conn) {
+            large_buffers::prepare(&mut client.outbox, bytes);
+        }
+    }
+
     /// Serializes `message` into the client's outbox.
     pub(crate) fn reply<M>(&mut self, conn: ConnId, correlation: u64, message: &M)
     where
@@ -407,6 +416,8 @@ impl<K: Kept> Clients<K> {
         buf.clear();
         if client.spare.is_none() && buf.capacity() <= KEEP_BYTES {
             client.spare = Some(buf);
+        } else {
+            large_buffers::recycle(buf);
         }
         if client.open && client.generation == conn.generation {
             (client.sending, client.backlog_bytes) = (false, 0);

@@ -16,6 +16,7 @@ pub mod gac;
 pub mod http_client;
 mod journal;
 pub mod lane;
+mod large_buffers;
 pub mod link;
 pub mod locator;
 pub mod machine;

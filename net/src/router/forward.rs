@@ -508,6 +508,7 @@ impl Router {
         let Caller { conn, correlation, .. } = *caller;
         match caller.origin {
             Origin::Native => {
+                self.clients.expect_reply(conn, payload.len());
                 self.clients.reply_by(conn, |out| append(out, kind, version, correlation, payload))
             }
             Origin::Http => self.http.complete_with(caller, kind, version, payload),

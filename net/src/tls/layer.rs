@@ -22,11 +22,12 @@ use forebay_core::time::Nanos;
 
 use super::trust::Trust;
 use super::{NodeTls, Records, Refusals};
+use crate::large_buffers;
 use crate::machine::{ConnId, Effects, Machine, SendBuf};
 
 /// Sealed buffers kept for the next ones, over all connections.
 const SPARES_MAX: usize = 64;
-/// A buffer that grew beyond this is given back.
+/// A buffer that grew beyond this goes to the thread's pool.
 const SPARE_BYTES_MAX: usize = 128 * 1024;
 
 /// How far a connection's end is.
@@ -94,6 +95,8 @@ impl Layer {
         if self.spares.len() < SPARES_MAX && buf.capacity() <= SPARE_BYTES_MAX {
             buf.clear();
             self.spares.push(buf);
+        } else {
+            large_buffers::recycle(buf);
         }
     }
 
@@ -290,6 +293,7 @@ impl Layer {
             self.spare(out);
             return machine.sent(conn, plain, now);
         }
+        large_buffers::prepare(&mut out, plain.len());
         match found.records.seal(&plain, &mut out) {
             Ok(()) => {
                 found.is_sending = true;

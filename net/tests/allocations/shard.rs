@@ -10,7 +10,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
     AdminRequest, ArchivedTableReply, CreateTableRequest, GetRequest, Kind, PutRequest,
-    ReturnValues,
+    ReturnValues, ScanRequest,
 };
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
@@ -23,7 +23,7 @@ use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp};
 use forebay_storage::log::LogConfig;
 use forebay_storage::store::{self, BlockingDisk, StoreConfig};
 
-use crate::counting::{allocations, watched};
+use crate::counting::{allocated_bytes, allocations, watched};
 
 struct Forgetful;
 
@@ -257,4 +257,32 @@ fn check(bench: &mut Bench, table: u64) {
         assert_eq!(*get, 0, "{rounds:?}");
         assert!(*put <= checkpoints * ALLOCATIONS_PER_CHECKPOINT_MAX, "{rounds:?}");
     }
+}
+
+#[test]
+fn a_warm_shard_reuses_the_buffers_of_scan_pages() {
+    let mut bench = Bench::new();
+    let table = bench.create_table();
+    run(&mut bench, &frames(table, false), Kind::WriteReply);
+    let mut scan = [SendBuf::new()];
+    frame::append(
+        &mut scan[0],
+        1,
+        &ScanRequest {
+            table,
+            epoch: 0,
+            hash_first: 0,
+            hash_last: u64::MAX,
+            limit: 0,
+            filter: None,
+            projection: None,
+            resume: None,
+        },
+    );
+    let [cold, _, warm] = [(); 3].map(|()| {
+        let before = allocated_bytes();
+        run(&mut bench, &scan, Kind::PageReply);
+        allocated_bytes() - before
+    });
+    assert!(cold > 1 << 20 && warm < 64 << 10, "{cold} bytes at first, then {warm}");
 }

@@ -4,6 +4,7 @@ use forebay_core::time::Nanos;
 use forebay_dynamodb::Call;
 use forebay_dynamodb::http::{CONTINUE, Decoder, Event, Framing, Request, Response, Stamp};
 
+use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
 
 /// Longer than the SDKs keep an idle connection, so that the client closes it first.
@@ -12,7 +13,7 @@ pub(in crate::router) const IDLE_NANOS: u64 = 300 * Nanos::PER_SECOND;
 pub(in crate::router) const TRANSFER_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// Pipelined input beyond which the connection is not read while it is busy.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
-/// A send buffer that grew beyond this is freed.
+/// A send buffer that grew beyond this is not kept.
 const KEEP_BYTES: usize = 32 * 1024;
 
 #[derive(Debug)]
@@ -96,7 +97,10 @@ impl Connection {
 
     pub(super) fn sent(&mut self, mut buf: SendBuf, now: Nanos) {
         buf.clear();
-        self.out = if buf.capacity() > KEEP_BYTES { SendBuf::new() } else { buf };
+        match buf.capacity() > KEEP_BYTES {
+            true => large_buffers::recycle(buf),
+            false => self.out = buf,
+        }
         self.work_bytes = 0;
         if let State::Sending { keep_alive } = self.state {
             // An idle connection that is overdue is closed at the end of the turn.

@@ -29,6 +29,7 @@ use forebay_dynamodb::{
 use super::Router;
 use super::drain::Drain;
 use super::requests::{Caller, Origin};
+use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
 use crate::metrics::table_of;
 use access::Access;
@@ -445,8 +446,9 @@ impl Router {
         let bytes = response.body.len();
         if self.http.is_large(bytes) {
             self.http.await_worker(conn, bytes);
+            let mut out = SendBuf::new();
+            large_buffers::prepare(&mut out, bytes);
             let job = move |_: &mut worker::State| {
-                let mut out = SendBuf::new();
                 response.encode(framing, stamp, |bytes| out.extend_from_slice(bytes));
                 out
             };

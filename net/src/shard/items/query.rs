@@ -594,6 +594,7 @@ impl Items {
         if let Some(digest) = page.digest {
             page.items.extend_from_slice(&digest.to_bytes());
         }
+        requests.connections.expect_reply(caller.conn, page.items.len());
         let reply = PageReply {
             items: &page.items,
             count: page.count,
