@@ -34,7 +34,7 @@ use forebay_storage::directory::DataDirectory;
 use forebay_storage::log::LogConfig;
 use forebay_storage::store::{
     self, GroupDescriptor, GroupOrdinal, PageId, RangeEnd, Read, Refused, Store, StoreConfig,
-    Visit, sole,
+    Tenant, Visit, sole,
 };
 
 const SHARD: ShardId = ShardId(0);
@@ -94,7 +94,7 @@ impl Host {
         match self.goal {
             Goal::Turn => self.turns > 1,
             Goal::Chosen(slot) => self.store.groups.applied_slot(self.group) >= slot,
-            Goal::Room => self.store.has_room(),
+            Goal::Room => self.store.has_room(Tenant::default()),
             Goal::Page => !self.loaded.is_empty(),
             Goal::Checkpointed => {
                 let stats = self.store.stats();

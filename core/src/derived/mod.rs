@@ -88,6 +88,14 @@ pub fn base_names(table: &str) -> Vec<String> {
     readings.iter().map(|parts| [parts[0], end(parts[0])].concat()).collect()
 }
 
+/// A hash that is the same for a table and its derived tables. It uses only as much of a name as those keep.
+#[must_use]
+pub fn family_of(table: &str) -> u64 {
+    let bases = base_names(table);
+    let base = bases.first().map_or(table, String::as_str).as_bytes();
+    xxh3_64(&base[..base.len().min(NAME_BYTES_MAX)])
+}
+
 /// The schema of every derived table. No row has these attributes.
 #[must_use]
 pub fn schema() -> KeySchema {

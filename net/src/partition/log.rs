@@ -108,7 +108,7 @@ impl Log<'_> {
     #[inline(always)]
     pub(crate) fn append(&mut self, entry: Proposal<'_>) -> Result<Mark, Blocked> {
         let (group, holds) = (self.group, &self.agenda.holds);
-        if self.replication.holds_writes() && self.replication.leads(group) && !self.is_trimming {
+        if self.replication.holds_writes_of(self.store, group) && !self.is_trimming {
             return Err(self.explain(NotProposed::Changing, entry));
         }
         if !holds.is_empty() && entry.has_key(|key| holds.has(key)) {

@@ -9,7 +9,8 @@
 //!
 //! A follower admits entries at the pace of its own checkpoint. If it dropped the excess, the leader would have
 //! to read those entries from its WAL and resend them, and the follower would fall further behind. The buffer
-//! holds twice the flow-control window ([`super::flow`]). Beyond that, messages are dropped.
+//! holds twice the flow-control window ([`super::flow`]). Tables within their share get a quarter more, for
+//! their leaders' credit. Beyond that, messages are dropped. The link itself never waits.
 //!
 //! A member with buffered entries reports no gap to its leader.
 
@@ -123,7 +124,7 @@ impl Members {
             _ => unreachable!("it has a ballot"),
         };
         if entries.len() > 0 {
-            self.keep(ordinal, (from, peer), message, entries);
+            self.keep(store, ordinal, (from, peer), message, entries);
         }
         let told = Message::Chosen { ballot, chosen, last, trim, ask };
         self.step(store, ordinal, Input::Message { from, peer, message: &told, entries: &[] }, now);
@@ -141,7 +142,13 @@ impl Members {
     ) {
         let staged = self.stage(store, ordinal, from, message, entries.clone(), now);
         if let (true, Message::Accept { .. }) = (staged.is_full, message) {
-            self.keep(ordinal, from, &after(message, staged.taken), entries.skip(staged.taken));
+            self.keep(
+                store,
+                ordinal,
+                from,
+                &after(message, staged.taken),
+                entries.skip(staged.taken),
+            );
         }
     }
 
@@ -230,13 +237,18 @@ impl Members {
     /// Buffers an Accept behind the earlier ones.
     fn keep<'a>(
         &mut self,
+        store: &Store,
         ordinal: GroupOrdinal,
         (from, peer): (MemberId, Peer),
         message: &Message,
         entries: impl Iterator<Item = Entry<'a>> + Clone,
     ) {
         let wanted: usize = entries.clone().map(|entry| entry.bytes.len()).sum();
-        if self.arrivals.late_bytes + wanted > self.arrivals.late_bytes_max {
+        let mut bytes_max = self.arrivals.late_bytes_max;
+        if store.checkpointer.shares.is_within_share(store.groups.tenant(ordinal)) {
+            bytes_max += bytes_max / 4;
+        }
+        if self.arrivals.late_bytes + wanted > bytes_max {
             return;
         }
         let mut late = Late {

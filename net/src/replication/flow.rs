@@ -13,6 +13,10 @@
 //! Acknowledgements admit further writes, so writes slow evenly to the follower's rate. A follower that returns
 //! more than a window behind admits half of what it acknowledges, so it catches up while writes continue.
 //!
+//! **Credit.** A follower admits each group's entries at its table's own pace, so the window fills with the entries of
+//! the busiest tables. A group whose table is within its share may therefore borrow beyond a full window. Only that
+//! group's acknowledgements repay the loan, and all loans together add at most half a window.
+//!
 //! **A follower that stalls** for [`STUCK_NANOS`] may have a brief disk pause. Writes continue evenly, by
 //! [`STUCK_WINDOWS`] more windows, until it counts as lost.
 //!
@@ -49,6 +53,10 @@ const AGAIN_NANOS: u64 = Nanos::PER_SECOND;
 const HARDLY_SLOWER: u64 = 2;
 /// The part of its window that others may be behind while one is called the only one.
 const OTHERS_PART: u64 = 4;
+
+/// The parts of a window that one group may borrow, and that all may.
+const GROUP_CREDIT_PART: u64 = 8;
+const CREDIT_PART: u64 = 2;
 
 /// Why a shard's WAL counts as lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,17 +113,28 @@ pub(super) struct Flow {
     looked_at: Nanos,
     /// Writes may take so much until the next look.
     room_bytes: u64,
+    /// The sum of the groups' loans.
+    pub(super) lent_bytes: u64,
     /// When to measure again, while a WAL lags.
     due: Option<Nanos>,
 }
 
 impl Flow {
     pub(super) fn new(me: Peer, window_bytes: u64, now: Nanos) -> Flow {
-        Flow { me, window_bytes, logs: Vec::new(), looked_at: now, room_bytes: u64::MAX, due: None }
+        Flow {
+            me,
+            window_bytes,
+            logs: Vec::new(),
+            looked_at: now,
+            room_bytes: u64::MAX,
+            lent_bytes: 0,
+            due: None,
+        }
     }
 
     /// Begins a new measurement of all WALs' lag.
     pub(super) fn begin_look(&mut self) {
+        self.lent_bytes = 0;
         // A measurement costs only the peers with writes in flight.
         self.logs.retain(|log| log.reached || log.behind_bytes > 0 || log.trouble.is_some());
         for log in &mut self.logs {
@@ -225,6 +244,12 @@ impl Flow {
     /// Whether writes wait for a follower.
     pub(super) fn holds(&self) -> bool {
         self.room_bytes == 0
+    }
+
+    /// Whether a group that has borrowed so much may write although the window is full.
+    pub(super) fn lends(&self, borrowed_bytes: u64) -> bool {
+        borrowed_bytes < self.window_bytes / GROUP_CREDIT_PART
+            && self.lent_bytes < self.window_bytes / CREDIT_PART
     }
 
     /// No WAL lags.

@@ -38,6 +38,8 @@ pub(super) struct Ahead {
     listed: bool,
     /// The average size of its entries.
     entry_bytes: u64,
+    /// What it wrote while the window was full, and a follower still lacks.
+    pub(super) borrowed_bytes: u64,
     /// What each member had acknowledged at the last look.
     acked: Vec<(MemberId, Slot)>,
     /// How long the lead was kept after it was offered for a full disk.
@@ -178,9 +180,12 @@ impl Members {
     /// Charges a proposed entry to flow control.
     pub(super) fn wrote(&mut self, ordinal: GroupOrdinal, bytes: usize, takes_space: bool) {
         let bytes = bytes as u64 + ENTRY_OVERHEAD_BYTES;
+        let loan_bytes = if self.flow.holds() { bytes } else { 0 };
+        self.flow.lent_bytes += loan_bytes;
         self.flow.wrote(bytes);
         let ahead = &mut self.list[ordinal.0 as usize].as_deref_mut().expect("it proposed").ahead;
         ahead.wrote(bytes, takes_space);
+        ahead.borrowed_bytes += loan_bytes;
         if !std::mem::replace(&mut ahead.listed, true) {
             self.ahead.push(ordinal);
         }
@@ -209,6 +214,7 @@ impl Members {
             let (replica, ahead) = (&member.replica, &mut member.ahead);
             let figures = replica.figures();
             ahead.listed = false;
+            let mut lag_slots = 0;
             let known = replica.configuration().filter(|_| member.serves);
             for other in known.iter().flat_map(|known| known.configuration.members()) {
                 let (durable, reached) = match replica.progress_of(other.id) {
@@ -234,7 +240,12 @@ impl Members {
                     moved * ahead.entry_bytes,
                 );
                 ahead.listed |= behind > 0 && reached;
+                if ahead.borrowed_bytes > 0 && reached && flow.trouble(other.peer).is_none() {
+                    lag_slots = lag_slots.max(behind);
+                }
             }
+            ahead.borrowed_bytes = ahead.borrowed_bytes.min(lag_slots * ahead.entry_bytes);
+            flow.lent_bytes += ahead.borrowed_bytes;
             if !ahead.listed {
                 ahead.acked.clear();
             }

@@ -30,6 +30,17 @@ impl Replication {
         self.members.flow.holds()
     }
 
+    /// The same for one group that is led here, which may have credit.
+    #[inline]
+    #[must_use]
+    pub fn holds_writes_of(&self, store: &Store, group: GroupOrdinal) -> bool {
+        let has_credit = || {
+            store.checkpointer.shares.is_within_share(store.groups.tenant(group))
+                && self.members.flow.lends(self.members.get(group).ahead.borrowed_bytes)
+        };
+        self.holds_writes() && self.leads(group) && !has_credit()
+    }
+
     /// Call it when a full disk has rejected a write. Returns whether leadership is moving to a member that may
     /// have space, in which case the write should wait.
     pub fn yields_when_full(

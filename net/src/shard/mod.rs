@@ -41,7 +41,7 @@ use std::sync::Arc;
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::time::Nanos;
 use forebay_storage::block::DiskDone;
-use forebay_storage::store::{PageId, Store};
+use forebay_storage::store::{PageId, Store, Tenant};
 
 pub use crate::cluster::CapacityNotice;
 pub use groups::siblings::Siblings;
@@ -148,6 +148,8 @@ pub struct Shard {
     events: Vec<Event>,
     /// Pages that arrived since the last turn.
     arrived: Vec<PageId>,
+    /// A reused buffer: the tenants with stalled writes, each after its lag.
+    stalled_tenants: Vec<(u64, Tenant)>,
     /// The deadline for a stopping shard's leader transfers.
     hand_over_until: Option<Nanos>,
     /// When to stop even if clients have not read their last responses.
@@ -170,6 +172,7 @@ impl Shard {
             observer: Observer::default(),
             events: Vec::new(),
             arrived: Vec::new(),
+            stalled_tenants: Vec::new(),
             hand_over_until: None,
             stop_deadline: None,
         }

@@ -1,5 +1,6 @@
 //! What each table gets of a shard that has more to do than it can.
 
+use forebay_core::derived::{family_of, index_table_name, stream_table_name};
 use forebay_core::time::Nanos;
 
 use crate::requests::{bytes, get, item, key, put};
@@ -9,7 +10,10 @@ const SEEDS: usize = 6;
 
 /// A shard with two tables that are in use, a client for each, and the tables' ids.
 fn two_tables(seed: u64) -> (Sim, [(Client, u64); 2]) {
-    let mut sim = Sim::new(SimConfig::SMALL, seed);
+    two_tables_on(Sim::new(SimConfig::SMALL, seed))
+}
+
+fn two_tables_on(mut sim: Sim) -> (Sim, [(Client, u64); 2]) {
     let users = ["busy", "quiet"].map(|name| {
         let table = sim.create_table(name, None, 1).id.0;
         (sim.connect(0), table)
@@ -75,4 +79,61 @@ fn tables_that_want_all_of_a_shard_get_as_much_of_it_as_each_other() {
         others += clients.map(|client| sim.peer(client).replies.len()).iter().sum::<usize>();
     }
     assert!(others / SEEDS < 5000, "{} to 4000", others / SEEDS);
+}
+
+/// Two tables each keep so many Puts in flight, and pause for so many steps between Puts, while the merge is the limit.
+/// They share one connection, as behind a router. Returns each table's sorted latencies, in steps.
+fn write_beyond_the_merge_rate(loads: [(usize, usize); 2]) -> [Vec<usize>; 2] {
+    let config = SimConfig {
+        segments: 64,
+        checkpoint_interval_nanos: 60 * Nanos::PER_SECOND,
+        ..SimConfig::SMALL
+    };
+    let (mut sim, [(client, first), (_, second)]) = two_tables_on(Sim::new(config, 1));
+    let (mut in_flight, mut latencies) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    for step in 0..40_000 {
+        for (at, table) in [first, second].into_iter().enumerate() {
+            in_flight[at].retain(|(correlation, sent_at)| {
+                let Some(reply) = sim.reply(client, *correlation) else { return true };
+                assert!(matches!(reply, Reply::Written(_)), "{reply:?}");
+                latencies[at].extend((step > 10_000).then_some(step - sent_at));
+                false
+            });
+            let (depth, pause) = loads[at];
+            if in_flight[at].len() < depth && step % pause == 0 {
+                let item = item(&sim.random.below(5_000).to_string(), "x".repeat(900));
+                in_flight[at].push((sim.ask(client, &put(table, &bytes(&item))), step));
+            }
+        }
+        sim.hosts[0].hold_pages = step % 20 != 0;
+        sim.step();
+    }
+    latencies.iter_mut().for_each(|it| it.sort_unstable());
+    latencies
+}
+
+#[test]
+fn a_table_within_its_share_does_not_wait_for_the_merges_of_another() {
+    let [busy, quiet] = write_beyond_the_merge_rate([(200, 1), (200, 50)]);
+    let (median, p99) = (busy[busy.len() / 2], quiet[quiet.len() * 99 / 100]);
+    assert!(median > 300, "the busy table is not paced: {median} steps");
+    assert!(p99 < 20, "the quiet table's p99 is {p99} steps, the busy one's median {median}");
+}
+
+#[test]
+fn tables_share_the_merge_rate_equally_whatever_their_writes_in_flight() {
+    let [deep, shallow] = write_beyond_the_merge_rate([(200, 1), (20, 1)]).map(|it| it.len());
+    assert!(
+        (1_000..10_000).contains(&deep) && deep.abs_diff(shallow) < deep / 10,
+        "{deep} to {shallow}"
+    );
+}
+
+#[test]
+fn indexes_and_streams_count_toward_the_share_of_their_table() {
+    for table in ["orders", "shop.orders", &"x".repeat(255)] {
+        let derived = [index_table_name(table, "by.day"), stream_table_name(table)];
+        assert_eq!(derived.map(|it| family_of(&it)), [family_of(table); 2]);
+        assert_ne!(family_of(table), family_of("shop"));
+    }
 }

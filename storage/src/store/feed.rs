@@ -24,7 +24,7 @@ impl Store {
     ) -> Result<Handle, Refused> {
         let unlogged_bytes = record_bytes(record.bytes().len());
         self.memtable.admit_entry(record.bytes().len(), &self.disk)?;
-        self.checkpointer.admit_at_pace(&self.wal, &self.memtable)?;
+        self.checkpointer.admit_at_pace(self.groups.tenant(group), &self.wal, &self.memtable)?;
         self.admit_to_wal(group, unlogged_bytes)?;
         let (is_merged, claim) = (self.is_merged(group), self.memtable.claim());
         self.items(group).stage_record(record, unlogged_bytes, is_merged, claim)

@@ -130,6 +130,8 @@ impl<'a> GroupItems<'a> {
             self.checkpointer.schedule.hasten();
             return Err(Refused::Overloaded);
         };
+        let bytes = key.len() + item.map_or(0, <[u8]>::len);
+        self.checkpointer.shares.charge(self.groups.tenant(self.group), bytes);
         if is_item {
             self.checkpointer.pacing.count_delete(tree, item.map_or(0, <[u8]>::len), self.pages);
         }
@@ -250,7 +252,7 @@ impl<'a> GroupItems<'a> {
 
     /// Makes an entry's writes, all or none. The pacer may refuse it, as it does a client's write.
     pub(super) fn apply(&mut self, slot: Slot, entry: Entry<'_>, wal: &Wal) -> Result<(), Refused> {
-        self.checkpointer.admit_at_pace(wal, self.memtable)?;
+        self.checkpointer.admit_at_pace(self.groups.tenant(self.group), wal, self.memtable)?;
         match entry {
             Entry::Write(write) => self.write_with(slot, write, Claim::Replication)?,
             Entry::Compound(_) | Entry::Queued(_) => {

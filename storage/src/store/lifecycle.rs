@@ -32,7 +32,7 @@ impl Store {
         // A table cannot be deleted before its founders exist.
         let is_founder = descriptor.configuration.is_some();
         let claim = if is_founder { Claim::Delivery } else { Claim::Growth };
-        self.admit(descriptor.payload.len(), Runs::default(), claim)?;
+        self.admit(super::Tenant::default(), descriptor.payload.len(), Runs::default(), claim)?;
         if let Some(earlier) = self.groups.find(descriptor.group) {
             if self.groups.get(earlier).member.as_ref().is_some_and(|member| member.lost)
                 && !self.groups.get(earlier).dropped
@@ -94,7 +94,7 @@ impl Store {
     /// # Errors
     /// Nothing was begun; see [`Refused`].
     pub fn drop_group(&mut self, group: GroupOrdinal) -> Result<Ticket, Refused> {
-        self.admit(0, Runs::default(), Claim::Release)?;
+        self.admit(super::Tenant::default(), 0, Runs::default(), Claim::Release)?;
         if self.groups.is_splitting(group) && !planted::has(Bug::DropHalf) {
             // **Rule (both or neither).**
             self.checkpointer.schedule.hasten();

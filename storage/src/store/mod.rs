@@ -84,7 +84,7 @@ use wal::PendingEntry;
 
 pub use catch_up::CatchUp;
 pub use change_log::ChangeLogReader;
-pub use checkpoint::Checkpointer;
+pub use checkpoint::{Checkpointer, Shares, Tenant};
 pub use compactor::Compactor;
 pub use groups::{DigestAt, Divided, GroupDescriptor, GroupOrdinal, Groups, LostMember};
 pub use hole_puncher::{HolePuncher, UNUSED_NANOS};
@@ -282,10 +282,10 @@ impl Store {
         self.is_new
     }
 
-    /// Whether memory, WAL space and WAL buffers can take a typical write now. Also true if the write would be
-    /// rejected for a reason that waiting does not change.
+    /// Whether memory, WAL space and WAL buffers can take a typical write of the tenant now.
+    /// Also true if the write would be rejected for a reason that waiting does not change.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_room(&self, tenant: Tenant) -> bool {
         if self.disk.has_failed() || self.disk.is_closing() {
             return true;
         }
@@ -293,7 +293,7 @@ impl Store {
         if self.pages.run_wanted() > 0 && !self.pages.is_disk_full() {
             return false;
         }
-        if self.checkpointer.admit_at_pace(&self.wal, &self.memtable).is_err() {
+        if self.checkpointer.admit_at_pace(tenant, &self.wal, &self.memtable).is_err() {
             return false;
         }
         match self.checkpointer.reservation.admit(
@@ -421,6 +421,7 @@ impl Store {
     fn retry_page_reads(&mut self, now: Nanos, work: &mut Work) {
         let Store { groups, pages, receiver, repair, disk, .. } = self;
         pages.expire_failures(now);
+        pages.requests_first_until.take_if(|until| now >= *until);
         for (group, page) in pages.recheck_suspects(work, disk) {
             repair.found_damaged(group, page, groups, receiver);
         }

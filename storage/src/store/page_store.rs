@@ -33,6 +33,8 @@ const RECOUNT_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const READ_RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The pause before the file is grown again after the file system refused.
 pub(super) const GROW_RETRY_NANOS: u64 = Nanos::PER_SECOND;
+/// See [`PageStore::put_requests_first`].
+const REQUESTS_FIRST_NANOS: u64 = Nanos::PER_SECOND;
 /// Pages that wait for their second read, at most.
 const SUSPECTS_MAX: usize = 64;
 
@@ -54,6 +56,7 @@ pub struct PageStore {
     loaded: Vec<PageId>,
     /// Pages to read as soon as a cache frame is free.
     unread: Vec<PageRef>,
+    pub(super) requests_first_until: Option<Nanos>,
     /// Unreadable pages, and when each may be read again.
     damaged: HashMap<PageRef, Nanos>,
     /// In a cell, because readers have only shared access.
@@ -85,6 +88,7 @@ impl PageStore {
             space,
             loaded: Vec::new(),
             unread: Vec::new(),
+            requests_first_until: None,
             damaged: HashMap::new(),
             suspects: RefCell::default(),
             page_read_errors: 0,
@@ -131,6 +135,12 @@ impl PageStore {
         }
     }
 
+    /// Call it when a request that does not itself wait for the merge reads a page. A submitted read cannot be
+    /// overtaken, so merges keep few reads in flight for a while.
+    pub fn put_requests_first(&mut self, now: Nanos) {
+        self.requests_first_until = Some(now + REQUESTS_FIRST_NANOS);
+    }
+
     /// Advances a merge by up to `budget` units of work.
     pub(super) fn step_merge(
         &mut self,
@@ -138,6 +148,7 @@ impl PageStore {
         input: &mut impl MergeInput,
         budget: usize,
     ) -> MergeStep {
+        merge.yield_to_requests(self.requests_first_until.is_some());
         merge.step(input, &mut self.cache, &mut self.space, budget)
     }
 

@@ -45,7 +45,7 @@ use forebay_core::split::{Lineage, Split};
 
 use super::groups::{Accepted, Upper};
 use super::wal::Append;
-use super::{Divided, GroupOrdinal, NewPass, Refused, Store};
+use super::{Divided, GroupOrdinal, NewPass, Refused, Store, Tenant};
 use crate::log::AppendError;
 use crate::log::format::record_bytes;
 use crate::space::Runs;
@@ -135,7 +135,12 @@ impl Store {
         claim: Claim,
     ) -> Result<Handle, Refused> {
         let claim = self.pages.claim_for(group, key, claim, &self.groups);
-        self.admit(key.len() + item.map_or(0, <[u8]>::len), runs, claim)?;
+        self.admit(
+            self.groups.tenant(group),
+            key.len() + item.map_or(0, <[u8]>::len),
+            runs,
+            claim,
+        )?;
         let write = Write { key, item };
         let unlogged_bytes = record_bytes(Entry::Write(write).payload_bytes());
         self.admit_to_wal(group, unlogged_bytes)?;
@@ -159,9 +164,15 @@ impl Store {
     }
 
     /// Checks the store's state, the entry's size, the pacer and the disk space, in that order.
-    pub(super) fn admit(&self, bytes: usize, runs: Runs, claim: Claim) -> Result<(), Refused> {
+    pub(super) fn admit(
+        &self,
+        tenant: Tenant,
+        bytes: usize,
+        runs: Runs,
+        claim: Claim,
+    ) -> Result<(), Refused> {
         self.memtable.admit_entry(bytes, &self.disk)?;
-        self.checkpointer.admit_at_pace(&self.wal, &self.memtable)?;
+        self.checkpointer.admit_at_pace(tenant, &self.wal, &self.memtable)?;
         self.checkpointer.reservation.admit(
             runs.single_bytes(bytes),
             runs,
@@ -415,7 +426,7 @@ impl Store {
     /// space.
     pub fn forge(&mut self, group: GroupOrdinal, key: &[u8], item: &[u8]) -> bool {
         let slot = self.groups.applied_slot(group);
-        self.checkpointer.admit_at_pace(&self.wal, &self.memtable).is_ok()
+        !self.checkpointer.holds_writes(&self.wal, &self.memtable)
             && self.items(group).write(slot, key, Some(item)).is_ok()
     }
 

@@ -222,6 +222,11 @@ impl Merge {
         self.within = Some(Within::new(first, end));
     }
 
+    /// Sets whether read-ahead leaves most of the device's queue to requests.
+    pub fn yield_to_requests(&mut self, yields: bool) {
+        self.read_ahead.yields = yields;
+    }
+
     /// Pages that the merge will need soon. Each is named once; call this after every step.
     pub fn read_ahead<I: MergeInput>(&mut self, input: &I, cache: &PageCache) -> &[PageRef] {
         self.read_ahead.refill(&self.tree, input, cache)

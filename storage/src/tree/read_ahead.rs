@@ -21,6 +21,8 @@ use crate::cache::PageCache;
 
 /// Pages of one level that are requested ahead of the merge, at most.
 const WINDOW_PAGES_MAX: usize = 64;
+/// The same while requests read from the device too.
+const YIELDING_PAGES_MAX: usize = 16;
 /// Read-ahead stops after this many cached pages in a row.
 const CACHED_PAGES_MAX: usize = 4 * WINDOW_PAGES_MAX;
 
@@ -29,6 +31,7 @@ const CACHED_PAGES_MAX: usize = 4 * WINDOW_PAGES_MAX;
 pub(super) struct ReadAhead {
     /// By level: leaves and their parents. Higher pages are few, and are requested on the way.
     levels: [Level; 2],
+    pub(super) yields: bool,
     /// How many more cached pages may be found before it stops; 0 while it is stopped.
     cached_pages_left: usize,
     /// The bytes of a full leaf, and for how many more leaves a full one's neighbour is read too.
@@ -88,7 +91,9 @@ impl ReadAhead {
         self.requests.clear();
         let Some(root) = tree.root.filter(|_| self.cached_pages_left > 0) else { return &[] };
         // No more than will surely still be cached when the merge comes to them.
-        let pages_max = WINDOW_PAGES_MAX.min(cache.room_blocks() / 16).max(2);
+        let cached_max = (cache.room_blocks() / 16).max(2);
+        let pages_max =
+            cached_max.min(if self.yields { YIELDING_PAGES_MAX } else { WINDOW_PAGES_MAX });
         for level in (0..root.page.level.min(2)).rev() {
             // Reads are submitted in batches, in which the kernel joins adjacent ones.
             if self.levels[usize::from(level)].window.len() <= pages_max / 2 {

@@ -2,16 +2,21 @@
 
 use forebay_core::message::peer::Entry;
 use forebay_core::paxos::EntryKind;
+use forebay_storage::store::Tenant;
 
 use super::*;
 
-#[test]
-fn followers_that_merge_slowly_slow_the_leader_evenly() {
+fn roomy_world() -> World {
     // Log and overlay in the proportion of the defaults.
     let mut config = StoreConfig { overlay_generation_bytes: 4 << 20, ..store_config() };
     (config.log.segments, config.overlay_fill_percent) = (64, 75);
     config.checkpoint_interval_nanos = 3_600 * Nanos::PER_SECOND;
-    let mut world = World::with_stores([MemberRole::Storage; NODES], 5, config);
+    World::with_stores([MemberRole::Storage; NODES], 5, config)
+}
+
+#[test]
+fn followers_that_merge_slowly_slow_the_leader_evenly() {
+    let mut world = roomy_world();
     let leader = world.await_leader(false);
     // 400 writes are offered, 16 at a time.
     let mut tenth_of_a_second = |are_followers_slow: bool| {
@@ -66,10 +71,68 @@ fn a_follower_whose_memory_is_full_of_unchosen_entries_accepts_their_replacement
     };
     (1..=150).for_each(|slot| accept(&mut world, 1, Slot(slot), Slot(0)));
     let last = world.status(0).figures.last_slot;
-    assert!(last < Slot(150) && !world.nodes[0].store.has_room(), "{:?}", world.status(0));
+    assert!(
+        last < Slot(150) && !world.nodes[0].store.has_room(Tenant::default()),
+        "{:?}",
+        world.status(0)
+    );
 
     (1..=last.0).for_each(|slot| accept(&mut world, 2, Slot(slot), Slot(slot)));
     world.run(500, false);
     assert_eq!(world.status(0).figures.applied_slot, last);
-    assert!(world.nodes[0].store.has_room());
+    assert!(world.nodes[0].store.has_room(Tenant::default()));
+}
+
+#[test]
+fn a_group_within_its_share_writes_on_credit_while_slow_followers_pace_another() {
+    let mut world = roomy_world();
+    let leader = world.await_leader(false);
+    let (quiet, members) = (GroupOrdinal(1), configuration([MemberRole::Storage; NODES]));
+    for (index, Node { replication, store, .. }) in world.nodes.iter_mut().enumerate() {
+        let created = replication.create(store, GroupId(8), member(index), members, b"");
+        assert_eq!(created.unwrap().0, quiet);
+        store.groups.set_tenant(quiet, Tenant(1));
+    }
+    world.run(2_000, false);
+    for Node { replication, store, .. } in &mut world.nodes {
+        _ = replication.members.hand_over(store, quiet, peer_of(leader, ShardId(0)), world.now);
+    }
+    world.run(100, false);
+    let put = |world: &mut World, group| {
+        let key = world.random.bits().to_be_bytes();
+        let Node { replication, store, .. } = &mut world.nodes[leader];
+        let write = Proposal::Write(Write { key: &key, item: Some(&[7; 900]) });
+        (!replication.holds_writes_of(store, group))
+            .then(|| replication.propose(store, group, write).ok())?
+    };
+    let (busy, mut pending, mut latencies, mut held) =
+        (world.nodes[leader].group, None, Vec::new(), 0);
+    for turn in 0..30_000 {
+        world.now = world.now + Nanos::PER_MILLI / 4;
+        // The busy group takes all of the window first.
+        while turn % 16 == 0 && put(&mut world, busy).is_some() {}
+        if turn > 15_000 && turn % 64 == 0 && pending.is_none() {
+            held += usize::from(world.nodes[leader].replication.holds_writes());
+            pending = Some((turn, None));
+        }
+        if let Some((since, slot)) = &mut pending {
+            *slot = slot.or_else(|| put(&mut world, quiet));
+            if slot.is_some_and(|it| it <= world.nodes[leader].store.groups.applied_slot(quiet)) {
+                latencies.push(turn - *since);
+                pending = None;
+            }
+        }
+        for index in 0..NODES {
+            world.nodes[index].disk_ops = if index == leader { 32 } else { 1 };
+            world.turn(index, None);
+        }
+    }
+    latencies.sort_unstable();
+    assert!(held > 100, "the window was full for {held} of {latencies:?}");
+    assert!(latencies[latencies.len() * 99 / 100] < 100, "{latencies:?}");
+
+    // Credit ends if the followers acknowledge nothing.
+    while put(&mut world, busy).is_some() {}
+    let lent = std::iter::from_fn(|| put(&mut world, quiet)).count();
+    assert!((100..150).contains(&lent), "{lent} writes");
 }

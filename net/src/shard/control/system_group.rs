@@ -333,6 +333,7 @@ impl Control {
             groups.tables.closed.insert(description.id);
         }
         groups.tables.add(&description, range, epoch, group);
+        groups.store.groups.set_tenant(group, groups.tables.tenant(description.id.0));
         Some(())
     }
 

@@ -31,7 +31,7 @@ use forebay_core::message::{ErrorCode, Lag};
 use forebay_core::paxos::{Az, Configuration, MemberId};
 use forebay_core::table::PartitionDescription;
 use forebay_core::time::Nanos;
-use forebay_storage::store::{GroupOrdinal, Refused, Ticket};
+use forebay_storage::store::{GroupOrdinal, Refused, Tenant, Ticket};
 
 use crate::frame::PROTOCOL_VERSION;
 use crate::machine::ConnId;
@@ -171,10 +171,11 @@ impl Groups {
         Refusal::not_started(self.is_clustered())
     }
 
-    /// Whether stalled writes can resume.
-    pub(super) fn has_space(&self) -> bool {
-        let replication = self.replication.as_deref();
-        !replication.is_some_and(Replication::holds_writes) && self.store.has_room()
+    /// Whether the tenant's stalled writes may be able to resume.
+    pub(super) fn has_space(&self, tenant: Tenant) -> bool {
+        let is_held = self.replication.as_deref().is_some_and(Replication::holds_writes);
+        (!is_held || self.store.checkpointer.shares.is_within_share(tenant))
+            && self.store.has_room(tenant)
     }
 
     /// Whether this member is about to become the leader, so that requests can wait for it.

@@ -12,7 +12,7 @@ use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
-use forebay_storage::store::{GroupOrdinal, Store};
+use forebay_storage::store::{GroupOrdinal, Store, Tenant};
 
 use super::siblings::{Change, Entry, Publisher, Siblings};
 use crate::partition::Catalog;
@@ -54,6 +54,7 @@ pub(in crate::shard) struct Table {
     pub(in crate::shard) description: Arc<TableDescription>,
     /// What it holds, if it is a derived table.
     pub(in crate::shard) derived: Option<derived::Kind>,
+    tenant: Tenant,
     /// It is deleted, and only the archive and prepared transactions still need it.
     pub(in crate::shard) is_retired: bool,
     /// False for a derived or retired table, and for [`HOME_TABLE`].
@@ -67,8 +68,8 @@ impl Table {
     fn new(description: Arc<TableDescription>, publisher: Option<Arc<Publisher>>) -> Table {
         let derived = derived::kind_of(&description.name);
         let has_items = derived.is_none() && description.name != HOME_TABLE;
-        let partitions = Vec::new();
-        Table { description, derived, is_retired: false, has_items, partitions, publisher }
+        let (partitions, tenant) = (Vec::new(), Tenant(derived::family_of(&description.name)));
+        Table { description, derived, tenant, is_retired: false, has_items, partitions, publisher }
     }
 
     /// This shard's partitions: group, and the keys that it holds.
@@ -248,6 +249,11 @@ impl Tables {
                 "no table with this id has a partition on this shard",
             )
         })
+    }
+
+    /// Whose share of the merge rate the table's writes use.
+    pub(in crate::shard) fn tenant(&self, id: u64) -> Tenant {
+        self.by_id.get(&TableId(id)).map_or_else(Tenant::default, |table| table.tenant)
     }
 
     /// Closes a table to clients. Returns whether that is news.

@@ -5,6 +5,10 @@
 //! socket. It does so when too many responses wait to be sent (sooner if many connections are slow:
 //! see [`OUTBOXES_BYTES_MAX`]), when too many of the connection's writes are stalled, and while a
 //! large frame waits for [memory](crate::shard::admission::large_frames).
+//!
+//! A router sends all tables' requests over one connection, so pausing it for one table's stalled writes would delay
+//! the others. A connection that has carried several tables is paused for stalls only while the shard's queues are
+//! crowded.
 
 use std::ops::{Deref, DerefMut};
 
@@ -47,6 +51,11 @@ pub(in crate::shard) struct Connection {
     is_limited: bool,
     /// Writes that wait for space in the store.
     stalled: u32,
+    /// The last table that a request named, and whether an earlier one named another.
+    table: u64,
+    has_several_tables: bool,
+    /// Its stalled writes do not pause it at the moment.
+    may_stall_more: bool,
     /// Memory reserved for the large frame that the client is sending.
     reserved_bytes: usize,
     /// Memory that the connection is waiting to reserve.
@@ -70,11 +79,11 @@ impl Kept for Connection {
 
     #[inline]
     fn is_full(&self) -> bool {
-        self.stalled > STALLED_PAUSE
+        self.stalled > STALLED_PAUSE && !self.may_stall_more
     }
 
     fn has_drained(&self) -> bool {
-        self.wants_bytes == 0 && self.stalled <= STALLED_PAUSE / 2
+        self.wants_bytes == 0 && (self.stalled <= STALLED_PAUSE / 2 || self.may_stall_more)
     }
 }
 
@@ -229,18 +238,28 @@ impl Connections {
         })
     }
 
+    /// Records the table of a request; 0 if it has none.
+    #[inline]
+    pub(super) fn note_table(&mut self, conn: ConnId, table: u64) {
+        if let Some(it) = self.clients.kept_mut(conn).filter(|it| table != 0 && it.table != table) {
+            it.has_several_tables = std::mem::replace(&mut it.table, table) != 0;
+        }
+    }
+
     /// Counts a stalled write of the connection.
-    pub(super) fn stalled(&mut self, conn: ConnId) {
+    pub(super) fn stalled(&mut self, conn: ConnId, is_crowded: bool) {
         if let Some(connection) = self.clients.kept_mut(conn) {
             connection.stalled += 1;
-            self.has_stalled |= connection.is_full();
+            connection.may_stall_more = connection.has_several_tables && !is_crowded;
+            self.has_stalled |= connection.stalled > STALLED_PAUSE;
         }
     }
 
     /// Records that one of the connection's stalled writes has resumed.
-    pub(super) fn unstalled(&mut self, conn: ConnId) {
+    pub(super) fn unstalled(&mut self, conn: ConnId, is_crowded: bool) {
         if let Some(connection) = self.clients.kept_mut(conn) {
             connection.stalled -= 1;
+            connection.may_stall_more = connection.has_several_tables && !is_crowded;
             self.clients.may_go_on(conn);
         }
     }
@@ -381,7 +400,7 @@ mod tests {
         assert_eq!(connections.idle_with_reservation(at(12), IDLE_NANOS), None);
         assert_eq!(connections.idle_with_reservation(at(13), IDLE_NANOS), Some(conn));
         // Its earlier writes wait for the store.
-        (0..=STALLED_PAUSE).for_each(|_| connections.stalled(conn));
+        (0..=STALLED_PAUSE).for_each(|_| connections.stalled(conn, false));
         (11..=20).for_each(|second| _ = connections.send_keepalives_to_stalled(at(second)));
         connections.unstall_all();
         assert_eq!(connections.idle_with_reservation(at(22), IDLE_NANOS), None);

@@ -33,6 +33,7 @@ use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 
 use super::caller::Trailer;
+use super::stalls::must_queue;
 use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
 use super::waiting::{Request, Wait};
 use crate::audit::Sender;
@@ -140,11 +141,15 @@ pub(in crate::shard) enum Payload<'a> {
 }
 
 impl Payload<'_> {
-    pub(in crate::shard) fn len(&self) -> usize {
+    pub(super) fn bytes(&self) -> &[u8] {
         match self {
-            Payload::Arrived(bytes) => bytes.len(),
-            Payload::Copied(copy) => copy.len(),
+            Payload::Arrived(bytes) => bytes,
+            Payload::Copied(copy) => copy,
         }
+    }
+
+    pub(in crate::shard) fn len(&self) -> usize {
+        self.bytes().len()
     }
 }
 
@@ -153,6 +158,17 @@ where
     T: Portable + for<'c> CheckBytes<HighValidator<'c, Failure>>,
 {
     rkyv::access::<T, Failure>(payload).map_err(|_| Refusal::malformed())
+}
+
+/// The table of a client's request or of a restore; 0 for other requests.
+pub(super) fn table_named(caller: Caller, payload: &[u8]) -> Result<u64, Refusal> {
+    Ok(match caller.kind {
+        Kind::Restore => match message::<ArchivedRestoreRequest<'_>>(payload)? {
+            ArchivedRestoreRequest::Digest(scan) => scan.table.to_native(),
+            ArchivedRestoreRequest::Load { batch, .. } => batch.table.to_native(),
+        },
+        _ => caller.table,
+    })
 }
 
 fn is_write(kind: Kind) -> bool {
@@ -211,6 +227,7 @@ impl Shard {
             arrived_at: now,
         };
         self.requests.count_request(caller.kind);
+        self.requests.connections.note_table(conn, table);
         // Before admission, because a refusal would make the shard look like an older release's.
         if guard::is_request(&frame) {
             self.requests.connections.identify(conn, &identity::reply(&self.groups));
@@ -248,7 +265,7 @@ impl Shard {
             Kind::Get if !is_saturated && !caller.eventual && !caller.reports_consumed() => {
                 items.queue_get(groups, requests, caller, frame.payload)
             }
-            Kind::Put if !is_saturated && requests.waiting.counts().space == 0 => {
+            Kind::Put if !is_saturated && !must_queue(groups, requests, caller, frame.payload) => {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
             // Before it can wait for space, so that the audit log gets its sender.
@@ -327,14 +344,12 @@ impl Shard {
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
-        if is_write(caller.kind) && self.requests.waiting.counts().space > 0 {
+        if is_write(caller.kind)
+            && must_queue(&self.groups, &self.requests, caller, payload.bytes())
+        {
             return self.suspend(Wait::Space, caller, payload, progress);
         }
-        let bytes = match &payload {
-            Payload::Arrived(bytes) => bytes,
-            Payload::Copied(copy) => &copy[..],
-        };
-        let outcome = self.dispatch(caller, bytes, progress);
+        let outcome = self.dispatch(caller, payload.bytes(), progress);
         self.apply_outcome(caller, payload, outcome);
     }
 
@@ -353,13 +368,7 @@ impl Shard {
             // A request does not wait for itself.
             drop(hold.take());
         }
-        let table = TableId(match caller.kind {
-            Kind::Restore => match message::<ArchivedRestoreRequest<'_>>(payload)? {
-                ArchivedRestoreRequest::Digest(scan) => scan.table.to_native(),
-                ArchivedRestoreRequest::Load { batch, .. } => batch.table.to_native(),
-            },
-            _ => caller.table,
-        });
+        let table = TableId(table_named(caller, payload)?);
         if !self.groups.tables.add_foreign(table)? {
             return self.call_handler(caller, payload, progress);
         }

@@ -7,6 +7,7 @@
 //! | [`access`], [`regions`] | what a restricted certificate and another region may ask |
 //! | [`waiting`] | the table of requests that cannot finish yet |
 //! | [`resume`] | suspending and resuming those requests |
+//! | [`stalls`] | each table's queue of writes that wait for space |
 //! | [`caller`], [`refusal`] | a response's recipient; errors |
 //!
 //! [`Requests`] owns this state, and sends responses and errors.
@@ -17,6 +18,7 @@ mod connections;
 pub(super) mod dispatch;
 pub(super) mod regions;
 mod resume;
+mod stalls;
 pub(super) mod waiting;
 
 use std::sync::Arc;

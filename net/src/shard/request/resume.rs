@@ -6,9 +6,7 @@
 //! BatchGet continues after the last key that it read.) This is correct whatever changed meanwhile,
 //! because the first run decided nothing.
 //!
-//! A write for which the store has no space right now is *stalled*: it waits in a queue, and all
-//! later writes queue behind it. Writes therefore slow down smoothly, and are rejected only when
-//! that queue is full.
+//! A write for which the store has no space right now is [stalled](super::stalls).
 //!
 //! **Rule (fence).** A request for a key that a split is moving waits until the fence ends. If
 //! the fence's queue is full, the request gets `NotLeader` with a retry delay, which clients of
@@ -24,6 +22,7 @@ use forebay_core::transaction::CONFLICT;
 use forebay_storage::store::GroupOrdinal;
 
 use super::dispatch::{Outcome, Payload, Progress};
+use super::stalls::tenant_of;
 use super::waiting::{Request, Then, Wait};
 use crate::partition::Mark;
 use crate::refusal::Refusal;
@@ -64,7 +63,15 @@ impl Shard {
                 return self.suspend(wait, caller, payload, progress);
             }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
-                let page = self.groups.store.fetch(page);
+                // The writes of the busiest tables wait for the merge anyway.
+                let (store, tables) = (&mut self.groups.store, &self.groups.tables);
+                if is_read(caller.kind)
+                    || caller.table != 0
+                        && store.checkpointer.shares.is_within_share(tables.tenant(caller.table))
+                {
+                    store.pages.put_requests_first(self.groups.now);
+                }
+                let page = store.fetch(page);
                 return self.suspend(Wait::Page(page), caller, payload, progress);
             }
             Ok(Outcome::Fetch(_, progress)) => {
@@ -89,7 +96,7 @@ impl Shard {
     /// Queues a request to run again later, or rejects it if the queue is full.
     pub(super) fn suspend(
         &mut self,
-        wait: Wait,
+        mut wait: Wait,
         caller: Caller,
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
@@ -117,7 +124,8 @@ impl Shard {
             return self.requests.done_with(payload);
         }
         if wait == Wait::Space {
-            self.requests.connections.stalled(caller.conn);
+            wait = Wait::Stalled(tenant_of(&self.groups, caller, payload.bytes()));
+            self.requests.connections.stalled(caller.conn, waiting.is_crowded());
             self.groups.context.metrics.writes_stalled.add(1);
         }
         let then = Then::Run(self.requests.keep(payload), progress);
@@ -293,36 +301,6 @@ impl Shard {
             self.resume_all(Wait::Locks);
         }
         Some(look_at)
-    }
-
-    /// Runs stalled writes while the store has space. A write whose group is changing its members
-    /// or leader stays queued in its position, but does not block the writes behind it.
-    pub(in crate::shard) fn resume_stalled(&mut self) {
-        if self.requests.waiting.counts().space == 0 {
-            return;
-        }
-        let mut queue = self.requests.waiting.take(Wait::Space);
-        while self.groups.has_space()
-            && let Some(Request { caller, then }) = self.requests.waiting.next(&mut queue)
-        {
-            let Then::Run(payload, progress) = then else {
-                unreachable!("only requests stall, never responses")
-            };
-            match self.dispatch(caller, &payload, progress).or_else(Outcome::wait_if_temporary) {
-                Ok(Outcome::Wait(Wait::Space, progress)) => {
-                    let then = Then::Run(payload, progress);
-                    self.requests.waiting.push(Wait::Space, Request { caller, then });
-                    continue;
-                }
-                outcome => self.apply_outcome(caller, Payload::Copied(payload), outcome),
-            }
-            self.requests.connections.unstalled(caller.conn);
-            // Arrival approximates the start of the stall: a write stalls in its first turn, or as
-            // soon as its page is read.
-            let waited = self.groups.now.since(caller.arrived_at);
-            self.groups.context.metrics.writes_stalled_nanoseconds.add(waited);
-        }
-        self.requests.waiting.put_back(Wait::Space, queue);
     }
 
     /// Continues the requests that have yielded, until this turn's budget is spent. Tables take turns, and so do the

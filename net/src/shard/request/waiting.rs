@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   Wait::Page(7)         ─► request ─► request       one queue per awaited event,
-//!   Wait::Space           ─► request                  linked through one array of nodes
+//!   Wait::Stalled(table)  ─► request                  linked through one array of nodes
 //!   Wait::Chosen(group 3) ─► response ─► response
 //! ```
 //!
@@ -15,13 +15,13 @@
 //! other requests. A leader whose disk hangs keeps its fence for as long as the hang lasts, and
 //! serves the lower half meanwhile.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use forebay_core::ids::TableId;
 use forebay_core::message::StepIndexUnits;
 use forebay_core::message::transact::TransactReply;
 use forebay_core::message::{ChangeReply, FeedReply};
-use forebay_storage::store::{GroupOrdinal, PageId};
+use forebay_storage::store::{GroupOrdinal, PageId, Tenant};
 
 use super::dispatch::Progress;
 use crate::machine::{ConnId, SendBuf};
@@ -55,8 +55,11 @@ pub(in crate::shard) enum Wait {
     Share(GroupOrdinal),
     /// A page from the disk.
     Page(PageId),
-    /// Space in the store, or the end of a change of members or leader. The write is *stalled*.
+    /// Space in the store, or the end of a change of members or leader. The shard queues such a write as
+    /// [`Wait::Stalled`].
     Space,
+    /// The same, behind the earlier writes of its tenant.
+    Stalled(Tenant),
     /// The end of this group's split, or the group's first election.
     Fence(GroupOrdinal),
     /// Log entries to be chosen and applied.
@@ -173,7 +176,7 @@ impl Counts {
         match wait {
             Wait::Share(_) => (&mut self.share, &mut self.held_bytes),
             Wait::Page(_) => (&mut self.page, &mut self.held_bytes),
-            Wait::Space => (&mut self.space, &mut self.held_bytes),
+            Wait::Space | Wait::Stalled(_) => (&mut self.space, &mut self.held_bytes),
             Wait::Fence(_) => (&mut self.fence, &mut self.fence_bytes),
             Wait::Chosen(_) => (&mut self.chosen, &mut self.held_bytes),
             Wait::Outbox(_) => (&mut self.outbox, &mut self.outbox_bytes),
@@ -222,7 +225,8 @@ impl Queue {
 /// All queues. Those on the write path are found without hashing.
 #[derive(Debug, Default)]
 struct Queues {
-    space: Queue,
+    /// None of them is empty.
+    stalled: BTreeMap<Tenant, Queue>,
     tickets: Queue,
     /// By group.
     slots: Vec<Queue>,
@@ -235,7 +239,7 @@ impl Queues {
     #[inline(always)]
     fn of(&mut self, wait: Wait) -> &mut Queue {
         match wait {
-            Wait::Space => &mut self.space,
+            Wait::Stalled(tenant) => self.stalled.entry(tenant).or_default(),
             Wait::Chosen(Mark::Ticket(_)) => &mut self.tickets,
             Wait::Chosen(Mark::Slot(group, ..)) => {
                 let index = group.0 as usize;
@@ -293,12 +297,25 @@ impl Waiting {
             && self.counts.held_bytes < HELD_BYTES_MAX
     }
 
+    pub(super) fn has_stalled(&self, tenant: Tenant) -> bool {
+        self.queues.stalled.contains_key(&tenant)
+    }
+
+    pub(super) fn stalled_tenants(&self) -> impl Iterator<Item = Tenant> {
+        self.queues.stalled.keys().copied()
+    }
+
+    /// Whether waiting requests use a quarter of their limits.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.counts.space >= STALLED_MAX / 4 || self.counts.held_bytes >= HELD_BYTES_MAX / 4
+    }
+
     /// Whether one more request of so many bytes may wait.
     pub(super) fn can_queue(&self, wait: Wait, bytes: usize) -> bool {
         let counts = &self.counts;
         match wait {
             Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
-            Wait::Page(_) | Wait::Space => self.may_stall(),
+            Wait::Page(_) | Wait::Space | Wait::Stalled(_) => self.may_stall(),
             Wait::Locks => counts.locks < STALLED_MAX,
             Wait::Turn(_) => counts.turn < STALLED_MAX && counts.held_bytes < HELD_BYTES_MAX,
             Wait::Queues => counts.queues < STALLED_MAX,
@@ -369,7 +386,9 @@ impl Waiting {
     pub(in crate::shard) fn take(&mut self, over: Wait) -> Queue {
         let reached = match over {
             Wait::Chosen(reached) => reached,
-            Wait::Space => return std::mem::take(&mut self.queues.space),
+            Wait::Stalled(tenant) => {
+                return self.queues.stalled.remove(&tenant).unwrap_or_default();
+            }
             _ => return self.queues.others.remove(&over).unwrap_or_default(),
         };
         let rest = self.queues.of(over);
@@ -441,6 +460,8 @@ mod tests {
     use super::*;
     use crate::partition::Term;
 
+    const STALLED: Wait = Wait::Stalled(Tenant(1));
+
     #[inline(always)]
     fn push(waiting: &mut Waiting, wait: Wait, correlation: u64) {
         let then = Then::Run(waiting.copy(&[7; 100]), None);
@@ -474,13 +495,13 @@ mod tests {
     #[test]
     fn who_has_to_wait_again_keeps_its_place() {
         let mut waiting = Waiting::default();
-        (0..4).for_each(|number| push(&mut waiting, Wait::Space, number));
-        let mut queue = waiting.take(Wait::Space);
+        (0..4).for_each(|number| push(&mut waiting, STALLED, number));
+        let mut queue = waiting.take(STALLED);
         let first = waiting.next(&mut queue).unwrap();
-        waiting.push(Wait::Space, first);
+        waiting.push(STALLED, first);
         waiting.next(&mut queue).unwrap();
-        waiting.put_back(Wait::Space, queue);
-        assert_eq!(popped(&mut waiting, Wait::Space), [0, 2, 3]);
+        waiting.put_back(STALLED, queue);
+        assert_eq!(popped(&mut waiting, STALLED), [0, 2, 3]);
         assert_eq!(waiting.nodes.len(), 4, "places are used again");
     }
 
@@ -490,7 +511,7 @@ mod tests {
         while waiting.can_queue(fence, 100) {
             push(&mut waiting, fence, 0);
         }
-        assert!(waiting.can_queue(Wait::Space, 100));
+        assert!(waiting.can_queue(STALLED, 100));
         assert_eq!(waiting.counts().held_bytes, 0);
         assert_eq!(waiting.drain().count(), FENCED_MAX);
         assert!(waiting.is_drained() && waiting.pop(fence).is_none());

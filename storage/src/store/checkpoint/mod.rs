@@ -42,6 +42,7 @@ mod reclaimer;
 mod replaced;
 mod reservation;
 mod schedule;
+mod shares;
 mod throttle;
 
 use forebay_core::admission::Units;
@@ -63,6 +64,7 @@ use schedule::Schedule;
 use throttle::Throttle;
 
 pub(super) use reservation::{RESERVE_BLOCKS, compound_blocks, first_blocks};
+pub use shares::{Shares, Tenant};
 
 /// Page writes in flight while nothing is urgent: the log shares the device.
 const PAGE_WRITES_MAX: usize = 4;
@@ -116,6 +118,8 @@ pub struct Checkpointer {
     pub(super) merger: Merger,
     committer: Committer,
     pub(super) pacing: Pacing,
+    /// Each table's use of the merge rate.
+    pub shares: Shares,
     throttle: Throttle,
     pub(super) reservation: Reservation,
 }
@@ -137,6 +141,7 @@ impl Checkpointer {
             merger: Merger::new(superblock.catalog, dropped),
             committer: Committer::new(node_id, config.log, superblock),
             pacing: Pacing::new(config),
+            shares: Shares::new(config.overlay_generation_bytes),
             throttle: Throttle::default(),
             reservation: Reservation::default(),
         }
@@ -196,6 +201,7 @@ impl Checkpointer {
             self.enter(Phase::Writing);
         }
         self.begun_at = now;
+        self.shares.forget_idle();
         self.pacing.begin(self.progress(), now, groups, wal, memtable);
         freezes
     }
@@ -320,9 +326,19 @@ impl Checkpointer {
         Progress { phase: self.phase, merge: self.merger.progress, written_bytes }
     }
 
-    /// Rejects a write as overloaded if writes are too far ahead of the checkpoint.
-    pub(super) fn admit_at_pace(&self, wal: &Wal, memtable: &Memtable) -> Result<(), Refused> {
-        self.pacing.admit(self.progress(), wal, memtable)
+    /// Rejects a write as overloaded if its tenant is too far ahead of the checkpoint.
+    pub(super) fn admit_at_pace(
+        &self,
+        tenant: Tenant,
+        wal: &Wal,
+        memtable: &Memtable,
+    ) -> Result<(), Refused> {
+        self.pacing.admit(|| self.shares.priority(tenant), self.progress(), wal, memtable)
+    }
+
+    /// Whether the busiest tenant's writes wait for the checkpoint.
+    pub(super) fn holds_writes(&self, wal: &Wal, memtable: &Memtable) -> bool {
+        self.pacing.admit(|| 0.0, self.progress(), wal, memtable).is_err()
     }
 
     pub(super) fn are_writes_pressed(&self, wal: &Wal, memtable: &Memtable) -> bool {

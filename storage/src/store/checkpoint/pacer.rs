@@ -22,6 +22,8 @@ use forebay_core::time::Nanos;
 pub(super) const HEAD_START: f64 = 0.25;
 /// The merge should be done when this part of the room is used.
 pub(super) const DONE_AT: f64 = 0.8;
+/// What the highest priority adds to the allowance. It exceeds a service's batch, by which any tenant can overdraw.
+const OVERDRAFT_MAX: f64 = 0.25;
 /// Writes are released in groups, which share a log batch: each batch takes whole blocks and a flush.
 const TICK_NANOS: u64 = Nanos::PER_MILLI;
 /// The previous checkpoint's rate weighs as much as this part of the current one.
@@ -88,6 +90,11 @@ impl Pacer {
     /// How much of the room writes may have used.
     pub(super) fn allowed(&self) -> f64 {
         self.allowed
+    }
+
+    /// The same for a tenant of this [priority](super::shares).
+    pub(super) fn allowed_with(&self, priority: f64) -> f64 {
+        self.allowed + priority * (1.0 - self.allowed).clamp(0.0, OVERDRAFT_MAX)
     }
 
     /// When [`Pacer::tick`] is due.

@@ -9,7 +9,7 @@
 //!
 //! **Faster writes wait.** Above that rate, the [pacer](super::pacer) releases the headroom at the checkpoint's
 //! measured speed, so each write waits a little. A follower's entries pass the same admission, and its
-//! acknowledgements pace the leader.
+//! acknowledgements pace the leader. Tables get equal [shares](super::shares) of that rate.
 //!
 //! Both need headroom, so checkpoints begin while half of the WAL is free. Then no write waits longer than the
 //! device takes for the operations that it has in flight.
@@ -91,6 +91,7 @@ impl Pacing {
     /// Rejects a write as overloaded if writes are too far ahead of the checkpoint.
     pub(super) fn admit(
         &self,
+        priority: impl FnOnce() -> f64,
         progress: Progress,
         wal: &Wal,
         memtable: &Memtable,
@@ -102,7 +103,11 @@ impl Pacing {
         if progress.phase == Phase::Idle || progress.merge.is_blocked {
             return Ok(());
         }
-        if self.headroom_used(wal, memtable) <= self.pacer.allowed() || self.pacer.is_within_batch {
+        let used = self.headroom_used(wal, memtable);
+        if used <= self.pacer.allowed()
+            || self.pacer.is_within_batch
+            || used <= self.pacer.allowed_with(priority())
+        {
             Ok(())
         } else {
             Err(Refused::Overloaded)
@@ -168,12 +173,12 @@ impl Pacing {
         memtable: &Memtable,
         pages: &PageStore,
     ) {
-        let was_holding = self.admit(progress, wal, memtable).is_err();
+        let was_holding = self.admit(|| 0.0, progress, wal, memtable).is_err();
         if now >= self.pacer.next_tick() {
             let share = progress.phase.writes_pages().then(|| self.finished_share(progress, pages));
             self.pacer.tick(share, now);
         }
-        match self.admit(progress, wal, memtable) {
+        match self.admit(|| 0.0, progress, wal, memtable) {
             Ok(()) => work.run_again |= was_holding,
             Err(_) => work.wake_by(self.pacer.next_tick()),
         }

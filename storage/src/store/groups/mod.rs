@@ -22,6 +22,7 @@ use forebay_core::ids::{Ballot, GroupId, IdMap, Slot};
 use forebay_core::paxos::{ConfigurationAt, Held, MemberId, MemberRole, Recovered};
 use forebay_core::split::Lineage;
 
+use super::Tenant;
 use super::catalog::CatalogEntry;
 use super::write::A_MEMBER;
 use super::{GroupStats, Memtable, StoreStats};
@@ -87,6 +88,7 @@ pub(super) struct GroupState {
     pub(super) is_upper_half: bool,
     /// It has applied or received [reserved rows](forebay_core::changes::rows).
     pub(super) has_reserved: bool,
+    pub(super) tenant: Tenant,
     /// The last search in its change log.
     pub(super) search: Option<Box<Search>>,
     /// The parent whose tree a checkpoint was merging when this group split off. This group gets the merged
@@ -506,6 +508,18 @@ impl Groups {
     pub(super) fn is_standalone(&self) -> bool {
         self.is_standalone
     }
+
+    /// Whose share of the merge rate the group's writes use.
+    #[inline]
+    #[must_use]
+    pub fn tenant(&self, group: GroupOrdinal) -> Tenant {
+        self.get(group).tenant
+    }
+
+    /// Sets the group's tenant. It is not stored, so call this after every start.
+    pub fn set_tenant(&mut self, group: GroupOrdinal, tenant: Tenant) {
+        self.get_mut(group).tenant = tenant;
+    }
 }
 
 impl GroupState {
@@ -530,6 +544,7 @@ impl GroupState {
             sharing: TreeSharing::None,
             is_upper_half: false,
             has_reserved: false,
+            tenant: Tenant::default(),
             search: None,
             tree_of: None,
             birth: None,
@@ -566,6 +581,7 @@ impl GroupState {
             sharing: TreeSharing::None,
             is_upper_half: false,
             has_reserved,
+            tenant: Tenant::default(),
             search: None,
             tree_of: None,
             birth: None,

@@ -439,11 +439,8 @@ impl SnapshotReceiver {
             let pause = rebuild.pass.step(&mut items, &mut applied_bytes);
             if is_pressed {
                 rebuild.credit_bytes -= applied_bytes as i64;
-                rebuild.contended_bytes += if checkpointer.admit_at_pace(wal, memtable).is_err() {
-                    applied_bytes
-                } else {
-                    0
-                };
+                rebuild.contended_bytes +=
+                    if checkpointer.holds_writes(wal, memtable) { applied_bytes } else { 0 };
             }
             if !was_requested && rebuild.pass.request(0).is_some() {
                 rebuild.request_number += 1;

@@ -31,7 +31,10 @@ fn a_full_disk_refuses_puts_by_name_and_deletes_make_room() {
         assert!(count > 20);
         // What was accepted becomes durable in the trees.
         rig.settle();
-        assert!(rig.store.has_room(), "a put is to be refused by name, not to wait");
+        assert!(
+            rig.store.has_room(Tenant::default()),
+            "a put is to be refused by name, not to wait"
+        );
         rig.checkpoint_if_changed();
         space::assert_no_leak_when_idle(&mut rig);
         // Deletes are accepted, all of them in the end, and make room.
@@ -493,7 +496,7 @@ fn never_stuck(config: StoreConfig, puts: usize, bytes: impl Fn(usize) -> usize)
     let (mut refused, mut waited) = (0, 0);
     for number in 0..puts {
         loop {
-            if !rig.store.has_room() {
+            if !rig.store.has_room(Tenant::default()) {
                 waited += 1;
             }
             match rig.put(group, &key(number % 50), bytes(number)) {
@@ -595,9 +598,9 @@ fn refused_writes_use_up_neither_memory_nor_slots() {
         assert_eq!(rig.put(group, &key(1), 6_000), Err(Refused::Overloaded));
     }
     assert_eq!(rig.store.memtable.overlay().active_bytes(), bytes);
-    assert!(!rig.store.has_room());
+    assert!(!rig.store.has_room(Tenant::default()));
     rig.settle();
-    assert!(rig.store.has_room());
+    assert!(rig.store.has_room(Tenant::default()));
     rig.put_patiently(group, &key(1), 6_000);
     rig.settle();
     rig.reopen();

@@ -512,19 +512,19 @@ fn memory_comes_free_when_entries_are_let_go_of_though_nobody_stages_another() {
             watch.rig.pump();
         }
         let mut others = Vec::new();
-        while watch.rig.store.has_room() {
+        while watch.rig.store.has_room(Tenant::default()) {
             let staged = watch.rig.store.stage(watch.group, &key(50), Some(&item(slot, 2_000)));
             let Ok(handle) = staged else { break };
             others.push(handle);
         }
         others.into_iter().for_each(|handle| watch.rig.store.discard(handle));
         for _ in 0..1_000 {
-            if watch.rig.store.has_room() {
+            if watch.rig.store.has_room(Tenant::default()) {
                 break;
             }
             watch.rig.pump();
         }
-        assert!(watch.rig.store.has_room(), "after {slot} undecided entries");
+        assert!(watch.rig.store.has_room(Tenant::default()), "after {slot} undecided entries");
     }
 }
 

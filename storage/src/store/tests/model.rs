@@ -200,10 +200,13 @@ fn step(rig: &mut Rig) {
             let group = some(rig);
             check_range(rig, group);
         }
-        71 if groups.len() < 5 && rig.store.has_room() => {
+        71 if groups.len() < 5 && rig.store.has_room(Tenant::default()) => {
             rig.create();
         }
-        72 if groups.len() > 2 && rig.random.chance(1, 3) && rig.store.has_room() => {
+        72 if groups.len() > 2
+            && rig.random.chance(1, 3)
+            && rig.store.has_room(Tenant::default()) =>
+        {
             let group = some(rig);
             rig.drop_group(group);
         }

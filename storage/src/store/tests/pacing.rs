@@ -56,6 +56,8 @@ struct Client {
     in_flight: VecDeque<(OpId, u64)>,
     busy_until: u64,
     page_writes: (u64, u64),
+    /// The most page reads that one turn has started.
+    reads_max: usize,
     keys: usize,
     item_bytes: usize,
 }
@@ -66,7 +68,17 @@ impl Client {
         let group = rig.create();
         rig.settle();
         let (in_flight, busy_until, page_writes) = (VecDeque::new(), 0, (0, 0));
-        Client { rig, group, device, in_flight, busy_until, page_writes, keys, item_bytes }
+        Client {
+            rig,
+            group,
+            device,
+            in_flight,
+            busy_until,
+            page_writes,
+            reads_max: 0,
+            keys,
+            item_bytes,
+        }
     }
 
     /// A turn, and the ends of operations until the next one.
@@ -82,6 +94,8 @@ impl Client {
             rig.advance();
         }
         rig.store.turn(rig.now, &mut rig.ops);
+        let is_read = |op: &&DiskOp| matches!(op, DiskOp::Read { file: ShardFile::Pages, .. });
+        self.reads_max = self.reads_max.max(rig.ops.iter().filter(is_read).count());
         for op in rig.ops.drain(..) {
             if let DiskOp::Write { bytes, file: ShardFile::Pages, .. } = &op {
                 self.page_writes.0 += 1;
@@ -227,7 +241,11 @@ fn writes_are_called_pressed_before_they_wait_and_not_where_the_device_has_time(
                     .rig
                     .store
                     .checkpointer
-                    .admit_at_pace(&client.rig.store.wal, &client.rig.store.memtable)
+                    .admit_at_pace(
+                        Tenant::default(),
+                        &client.rig.store.wal,
+                        &client.rig.store.memtable,
+                    )
                     .is_err(),
             );
         }
@@ -443,4 +461,19 @@ fn the_rest_of_a_batch_is_not_paced_but_cannot_overfill_the_log() {
     assert!(has_passed);
     client.run(100, 1);
     client.end();
+}
+
+#[test]
+fn merges_start_few_reads_at_once_while_requests_read_pages() {
+    let device = Device { nanos_each: 20_000, bytes_per_second: 400 << 20, flush_nanos: 1_000_000 };
+    let mut client =
+        Client::new(StoreConfig { cache_bytes: 8 << 20, ..config() }, device, 60_000, 900);
+    client.run(2_000, 64);
+    client.rig.store.pages.put_requests_first(client.rig.now);
+    let [yielding, afterwards] = [(); 2].map(|()| {
+        client.reads_max = 0;
+        client.run(900, 64);
+        client.reads_max
+    });
+    assert!(yielding > 0 && 2 * yielding <= afterwards, "{yielding} and {afterwards} reads");
 }
