@@ -114,6 +114,8 @@ proptest! {
         pair.send(0, &plain);
         let mut sealed = std::mem::take(&mut pair.wire[1]);
         let at = at.index(sealed.len());
+        // TLS 1.3 ignores the minor version in a record's header.
+        prop_assume!(at != 2);
         sealed[at] ^= 1 << bit;
         pair.wire[1] = sealed;
         match pair.carry(&[piece]) {
