@@ -11,13 +11,13 @@ use crate::machine::SendBuf;
 /// The allocator reuses smaller buffers well.
 const BYTES_MIN: usize = 128 << 10;
 /// The capacity that one thread keeps.
-const POOL_BYTES_MAX: usize = 16 << 20;
+const POOL_BYTES_MAX: usize = 8 << 20;
 /// A buffer is not used for less than this part of it, because a slow client may hold it for long.
 const USED_PART_MIN: usize = 8;
 
 thread_local! {
-/// Empty buffers, the least recently used first.
-static POOL: RefCell<Vec<SendBuf>> = const { RefCell::new(Vec::new()) };
+    /// Empty buffers, the least recently used first.
+    static POOL: RefCell<Vec<SendBuf>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Moves `buf` into a pooled buffer if it would have to grow for a payload of so many bytes, and one fits.
@@ -70,6 +70,6 @@ mod tests {
             buf.capacity()
         };
         assert!(capacity_for(BYTES_MIN) < BYTES_MIN, "a far larger buffer was taken");
-        assert_eq!((0..100).filter(|_| capacity_for(1 << 20) == 2 << 20).count(), 8);
+        assert_eq!((0..100).filter(|_| capacity_for(1 << 20) == 2 << 20).count(), 4);
     }
 }

@@ -16,6 +16,10 @@ use crate::replication::Replication;
 use crate::shard::groups::Groups;
 use crate::shard::{Caller, Shard};
 
+/// A tenant's writes that may stall again in one turn while the followers' window is full. If its groups have no
+/// credit, every turn would otherwise run the entire queue in vain.
+const FUTILE_MAX: usize = 16;
+
 /// The tenant that a request writes to. Services name a group, and clients a table.
 pub(super) fn tenant_of(groups: &Groups, caller: Caller, payload: &[u8]) -> Tenant {
     let id = match caller.kind {
@@ -68,7 +72,7 @@ impl Shard {
     /// A write whose group is changing its members or leader keeps its position, but does not block those behind it.
     fn resume_tenant(&mut self, tenant: Tenant) {
         let wait = Wait::Stalled(tenant);
-        let mut queue = self.requests.waiting.take(wait);
+        let (mut queue, mut futile) = (self.requests.waiting.take(wait), 0);
         while self.groups.has_space(tenant)
             && let Some(Request { caller, then }) = self.requests.waiting.next(&mut queue)
         {
@@ -79,8 +83,9 @@ impl Shard {
                 Ok(Outcome::Wait(Wait::Space, progress)) => {
                     let then = Then::Run(payload, progress);
                     self.requests.waiting.push(wait, Request { caller, then });
-                    // Without credit, every turn would run the entire queue in vain.
-                    if self.groups.replication.as_deref().is_some_and(Replication::holds_writes) {
+                    let replication = self.groups.replication.as_deref();
+                    futile += usize::from(replication.is_some_and(Replication::holds_writes));
+                    if futile == FUTILE_MAX {
                         break;
                     }
                     continue;

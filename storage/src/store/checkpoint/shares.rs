@@ -6,6 +6,9 @@
 //!
 //! So tenants that all want more than their share advance together, and a tenant that wants less is never paced. A
 //! shard with one tenant is paced as if this module did not exist.
+//!
+//! Many tenants can be behind at once, and need long to catch up. So a tenant is *overdue* once the others have written
+//! half of the largest lag since its last row. Its next write then goes first.
 
 use forebay_core::ids::IdMap;
 
@@ -24,8 +27,10 @@ pub struct Tenant(pub u64);
 /// What each tenant has written, on a scale that all of them share.
 #[derive(Debug)]
 pub struct Shares {
-    /// A tenant without an entry has the largest lag.
-    written: IdMap<Tenant, u64>,
+    /// Each tenant's count, and `total` after its last row. A tenant without an entry has the largest lag.
+    written: IdMap<Tenant, (u64, u64)>,
+    /// The cost of all rows.
+    total: u64,
     /// The busiest tenant's count.
     front: u64,
     lag_bytes_max: u64,
@@ -34,22 +39,29 @@ pub struct Shares {
 impl Shares {
     pub(super) fn new(generation_bytes: usize) -> Shares {
         let lag_bytes_max = LAG_BYTES_MAX.min(generation_bytes as u64 / LAG_GENERATION_PART);
-        Shares { written: IdMap::default(), front: 0, lag_bytes_max }
+        Shares { written: IdMap::default(), total: 0, front: 0, lag_bytes_max }
     }
 
     /// Counts a staged row.
     #[inline]
     pub(in crate::store) fn charge(&mut self, tenant: Tenant, bytes: usize) {
-        let written = self.written.entry(tenant).or_default();
+        let cost = ROW_BYTES + bytes as u64;
+        self.total += cost;
+        let (written, last) = self.written.entry(tenant).or_default();
         let least = self.front.saturating_sub(self.lag_bytes_max);
-        *written = least.max(*written) + ROW_BYTES + bytes as u64;
+        (*written, *last) = (least.max(*written) + cost, self.total);
         self.front = self.front.max(*written);
     }
 
-    /// How far the tenant is behind the busiest one. Waiting tenants are served in descending order of it.
+    /// How far the tenant is behind the busiest one; more than the largest lag if it is overdue.
+    /// Waiting tenants are served in descending order of it.
     #[must_use]
     pub fn lag_bytes(&self, tenant: Tenant) -> u64 {
-        self.front - self.written.get(&tenant).copied().unwrap_or(0)
+        let (written, last) = self.written.get(&tenant).copied().unwrap_or_default();
+        match self.total - last {
+            passed if passed >= self.lag_bytes_max / 2 => self.lag_bytes_max + passed,
+            _ => self.lag_bytes_max.min(self.front - written),
+        }
     }
 
     /// From 0 for the busiest tenant, to 1.
@@ -65,13 +77,28 @@ impl Shares {
 
     /// Drops the entries that no longer affect a priority, such as those of deleted tables.
     pub(super) fn forget_idle(&mut self) {
-        self.written.retain(|_, written| self.front - *written < self.lag_bytes_max);
+        self.written.retain(|_, (written, _)| self.front - *written < self.lag_bytes_max);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_busiest_tenant_keeps_writing_while_many_others_catch_up() {
+        for others in [50, 1_000] {
+            let mut shares = Shares::new(1 << 30);
+            shares.charge(Tenant(0), 1 << 30);
+            let mut waited_rows = 0;
+            for _ in 0..5_000 {
+                let next = (0..=others).map(Tenant).max_by_key(|it| shares.lag_bytes(*it)).unwrap();
+                shares.charge(next, 1_000);
+                waited_rows = if next == Tenant(0) { 0 } else { waited_rows + 1 };
+                assert!(waited_rows <= others.max(350), "beside {others} tenants");
+            }
+        }
+    }
 
     #[test]
     fn an_idle_tenant_saves_only_a_bounded_burst_and_takes_no_memory() {
