@@ -46,6 +46,7 @@ mod run;
 mod runtime;
 mod skipped;
 mod snapshot;
+mod sort;
 mod status;
 mod table_list;
 #[cfg(test)]
@@ -71,6 +72,7 @@ pub use requests::Request;
 pub use run::GapCause;
 pub use runtime::{Runtime, Scratch, micros, timeout};
 pub use snapshot::Totals;
+pub use sort::{RunSorter, SortedRun, write_order};
 pub use status::TableStatus;
 pub use table_list::TableList;
 pub use timeline::{Gap, Timeline, Window};

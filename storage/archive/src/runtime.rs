@@ -25,8 +25,13 @@ pub trait Runtime {
     /// A number that no other process draws.
     fn random(&self) -> u64;
 
-    /// A new, empty file for records that a replay cannot sort in memory.
+    /// A new, empty file for records that cannot be sorted in memory.
     fn scratch(&self) -> io::Result<Box<dyn Scratch>>;
+
+    /// The free space for such files that work may use if it could also do without them.
+    fn spare_scratch_bytes(&self) -> u64 {
+        u64::MAX
+    }
 }
 
 /// None if `work` takes longer than `limit`.

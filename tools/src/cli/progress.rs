@@ -23,6 +23,12 @@ impl Progress {
         Progress { step, total, bar, next_line_at: Instant::now() + LINE_INTERVAL }
     }
 
+    /// Begins another step with the same total.
+    pub(super) fn set_step(&mut self, step: &'static str) {
+        self.step = step;
+        self.bar.set_prefix(step);
+    }
+
     /// `done` is in the unit of the total.
     pub(super) fn update(&mut self, done: u64, items: u64) {
         if !self.bar.is_hidden() {

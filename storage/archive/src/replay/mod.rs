@@ -10,15 +10,14 @@
 //! code shares nothing with the storage engine, so it can serve as the reference replica.
 
 mod scan;
-mod sort;
 
+use crate::sort::{Merger, Sorted};
 use forebay_core::digest::Digest;
 use forebay_core::global::item_of;
 use forebay_core::key::hash_hint;
 use forebay_core::routing::KeyRange;
 use scan::Piece;
 use serde::{Deserialize, Serialize};
-use sort::{Merger, Sorted};
 
 use crate::archive::Archive;
 use crate::error::Error;

@@ -11,12 +11,12 @@ use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
 
-use super::sort::{Change, Sorted, Sorter};
 use crate::archive::{Archive, REQUEST_COST_BYTES, REQUESTS_MAX};
 use crate::error::Error;
 use crate::format::{Mark, RunId, Section};
 use crate::layout::{Name, TableKey};
 use crate::snapshot::{Anchor, Comparable, LiveDigest, Snapshot};
+use crate::sort::{Change, Sorted, Sorter};
 use crate::timeline::{Plan, Timeline};
 
 /// Hashes of the latest records, with which repeated records are compared. An older repetition is skipped unseen.

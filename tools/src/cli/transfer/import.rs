@@ -119,8 +119,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let path = fs::canonicalize(&args.from).ok().filter(|_| !source.is_pipe());
     let path = path.map(|path| with_suffix(&path, &format!(".import-{}", args.table)));
     let mut checkpoint = Checkpoint::load(path, &table, fingerprint, !exists);
-    if checkpoint.items > 0 {
-        console::note(&format!("resuming after {} item(s)", checkpoint.items));
+    if checkpoint.stored_items() > 0 {
+        console::note(&format!("resuming after {} item(s)", checkpoint.stored_items()));
     }
     if let Err(failure) = store(&runtime, &table, &source, checked.items, &mut checkpoint) {
         let outcome = match created {
@@ -130,7 +130,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             }
             _ => format!(
                 "at least {} item(s) were stored in {}; repeat the command to store the rest",
-                checkpoint.items, args.table
+                checkpoint.stored_items(),
+                args.table
             ),
         };
         return Err(with_outcome(failure, &outcome));

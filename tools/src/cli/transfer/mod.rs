@@ -11,7 +11,7 @@
 //! | `folder`, `input` | an export's folder; a file that is imported |
 //! | `output` | converts a folder to one file |
 //! | `source` | what is imported; the check that precedes the first write |
-//! | `store` | batched writes, and the record from which a killed import resumes |
+//! | `store` | sorted writes, and the record from which a killed import resumes |
 //! | `duplicates` | finds repeated keys in bounded memory |
 //! | `json`, `csv` | the formats, on top of [`formats`](forebay_services::formats) |
 //! | `capacity`, `settings` | read and restore a table's definition |

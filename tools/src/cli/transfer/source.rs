@@ -20,7 +20,7 @@ use crate::cli::data::{check_item, of_file};
 use crate::cli::progress::Progress;
 
 /// Items between two updates of the progress.
-const PROGRESS_ITEMS: u64 = 64;
+pub(super) const PROGRESS_ITEMS: u64 = 64;
 
 /// Receives each item of a source, with its encoded key.
 type Visitor<'a> = dyn FnMut(Position, &[u8], Item) -> Result<(), Failure> + 'a;

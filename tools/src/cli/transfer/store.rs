@@ -1,17 +1,21 @@
-//! Writes a checked source to a table in batches, and records how far it is so that a killed import can resume.
+//! Writes a checked source to a table in sorted runs, and records how far it is so that a killed import can resume.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use forebay_core::item::size::item_size_bytes;
+use forebay_archive::{RunSorter, write_order};
+use forebay_core::item::ItemRef;
+use forebay_core::key::KeyBuf;
 use forebay_core::message::ErrorCode;
+use forebay_core::table::KeySchema;
 use forebay_net::client::{BatchWrite, Table};
-use forebay_server::exit::{Exit, Failure};
+use forebay_server::exit::{Exit, Failure, of_file};
+use forebay_services::host;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
-use super::source::Source;
+use super::duplicates::Position;
+use super::source::{PROGRESS_ITEMS, Source};
 use super::write_whole;
 use crate::cli::data::failed;
 use crate::cli::data::retry::Retries;
@@ -22,13 +26,17 @@ const BATCH_ITEMS_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// How many items of which source are in which table. It is kept in a file beside the source.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     /// Tells the table from a later one of the same name.
     created_unix_millis: u64,
     /// See [`Source::fingerprint`].
     source: String,
-    pub(super) items: u64,
+    /// The source's first items.
+    items: u64,
+    /// Older releases ignore it, and store the run again.
+    #[serde(default)]
+    run: PartialRun,
     /// Whether this import or the one that it resumes created the table.
     #[serde(default)]
     pub(super) made_table: bool,
@@ -37,7 +45,21 @@ pub(super) struct Checkpoint {
     path: Option<PathBuf>,
 }
 
+/// The stored part of the sorted run that follows a checkpoint's items.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct PartialRun {
+    /// The number of its last item in the source.
+    end: u64,
+    /// Its items with a lower [`write_order`] are stored.
+    order: u64,
+    items: u64,
+}
+
 impl Checkpoint {
+    pub(super) fn stored_items(&self) -> u64 {
+        self.items + self.run.items
+    }
+
     /// The checkpoint at `path` if it is for this table and source, or else a new one.
     pub(super) fn load(
         path: Option<PathBuf>,
@@ -51,7 +73,13 @@ impl Checkpoint {
             Some(it) if it.source == source && it.created_unix_millis == created_unix_millis => {
                 Checkpoint { path, ..it }
             }
-            _ => Checkpoint { created_unix_millis, source, items: 0, made_table, path },
+            _ => Checkpoint {
+                created_unix_millis,
+                source,
+                made_table,
+                path,
+                ..Checkpoint::default()
+            },
         }
     }
 
@@ -80,30 +108,68 @@ pub(super) fn store(
     if checkpoint.made_table {
         checkpoint.save();
     }
-    let description = table.description();
-    let (skipped, mut retries) = (checkpoint.items, Retries::on_throttle_or_outage());
-    let mut progress = Progress::new("importing", total_items);
-    // By key: a batch may hold a key only once, and the last item wins.
-    let (mut batch, mut batch_bytes) = (BTreeMap::new(), 0);
-    source.read(&description.schema, &mut |position, key, item| {
-        if position.item <= skipped {
+    let (description, mut retries) = (table.description(), Retries::on_throttle_or_outage());
+    let keys = (&description.schema, &description.hash_seed);
+    let sorter = RunSorter::for_import(host::runtime());
+    store_sorted(source, keys, total_items, sorter, checkpoint, &mut |writes| {
+        runtime.block_on(store_batch(table, writes, &mut retries))?;
+        if table.description().id != description.id {
+            let message = format!("table {} was deleted and created again", table.name());
+            return Err(Failure::new(Exit::Other, message));
+        }
+        Ok(())
+    })
+}
+
+/// Passes each batch to `write`. Of the items with one key, the source's last is written last.
+fn store_sorted(
+    source: &Source,
+    (schema, hash_seed): (&KeySchema, &[u8; 16]),
+    total_items: u64,
+    mut sorter: RunSorter,
+    checkpoint: &mut Checkpoint,
+    write: &mut dyn FnMut(Vec<BatchWrite>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let of_scratch = of_file(Path::new("the temporary file in $TMPDIR or /var/tmp"));
+    let (resumed, mut skipped_items, mut key) = (checkpoint.run, 0, KeyBuf::new());
+    let mut progress = Progress::new("sorting", total_items);
+    source.read(schema, &mut |Position { item: number, .. }, _, item| {
+        if number <= checkpoint.items {
             return Ok(());
         }
-        batch_bytes += item_size_bytes(&item.0);
-        batch.insert(key.to_vec(), BatchWrite::Put(item));
-        let is_full = batch.len() >= BATCH_ITEMS_MAX || batch_bytes >= BATCH_BYTES_MAX;
-        if is_full || position.item == total_items {
-            ensure_unchanged(source, checkpoint)?;
-            let writes = std::mem::take(&mut batch).into_values().collect();
-            runtime.block_on(store_batch(table, writes, &mut retries))?;
-            if table.description().id != description.id {
-                let message = format!("table {} was deleted and created again", table.name());
-                return Err(Failure::new(Exit::Other, message));
-            }
-            (checkpoint.items, batch_bytes) = (position.item, 0);
-            checkpoint.save();
-            progress.update(position.item, position.item);
+        let bytes = item.to_bytes().expect("the source has checked the item");
+        schema
+            .extract_from_item(hash_seed, ItemRef::trusted(&bytes), &mut key)
+            .expect("and its key");
+        if number <= resumed.end && write_order(key.as_bytes()) < resumed.order {
+            skipped_items += 1;
+        } else {
+            sorter.push(key.as_bytes(), &bytes);
         }
+        if number.is_multiple_of(PROGRESS_ITEMS) {
+            progress.update(number, number);
+        }
+        if !sorter.is_full() && number != total_items {
+            return Ok(());
+        }
+        progress.set_step("importing");
+        let mut run = sorter.take().map_err(&of_scratch)?;
+        while run.next_order().is_some() {
+            ensure_unchanged(source, checkpoint)?;
+            let batch = run.next_batch(BATCH_ITEMS_MAX, BATCH_BYTES_MAX).map_err(&of_scratch)?;
+            write(
+                batch.iter().map(|(_, it)| BatchWrite::Put(ItemRef::trusted(it).into())).collect(),
+            )?;
+            if let Some(order) = run.next_order() {
+                checkpoint.run =
+                    PartialRun { end: number, order, items: skipped_items + run.passed_rows() };
+                checkpoint.save();
+                progress.update(checkpoint.stored_items(), checkpoint.stored_items());
+            }
+        }
+        (checkpoint.items, checkpoint.run, skipped_items) = (number, PartialRun::default(), 0);
+        checkpoint.save();
+        progress.set_step("sorting");
         Ok(())
     })?;
     ensure_unchanged(source, checkpoint)
@@ -136,6 +202,62 @@ async fn store_batch(
             let is_full = error.code() == Some(ErrorCode::DiskFull);
             let exit = if is_full { Exit::DiskFull } else { Exit::Other };
             return Err(Failure::new(exit, error.to_string()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use forebay_core::item::Item;
+    use forebay_core::table::KeyType;
+
+    use super::*;
+
+    #[test]
+    fn an_import_resumes_after_any_batch_with_runs_of_any_size_and_keeps_the_last_items() {
+        let (file, schema) =
+            (tempfile::NamedTempFile::new().unwrap(), KeySchema::partition_only("id", KeyType::S));
+        let lines = Vec::from_iter((0..5_000).map(|it| format!("{},{it}", it % 3_500)));
+        fs::write(&file, format!("id,n\n{}", lines.join("\n"))).unwrap();
+        let source = Source::open(file.path(), "t", None, &Default::default()).unwrap();
+        let by_id = |item: Item| (format!("{:?}", item.0["id"]), item);
+        let item =
+            |it: u32| Item::new().with("id", (it % 3_500).to_string()).with("n", it.to_string());
+        let expected = BTreeMap::from_iter((0..5_000).map(item).map(by_id));
+        let (small, large) = (200_000, 1 << 20);
+        for (first, second) in [(large, large), (large, small), (small, large)] {
+            for batches in 1..4 {
+                let mut checkpoint =
+                    Checkpoint { source: source.fingerprint().unwrap(), ..Checkpoint::default() };
+                let (mut table, mut written) = (BTreeMap::new(), 0);
+                for (memory_bytes, mut left) in [(first, batches), (second, 99)] {
+                    let sorter = RunSorter::new(host::runtime(), memory_bytes, 0);
+                    let write = &mut |writes: Vec<BatchWrite>| {
+                        left =
+                            u8::checked_sub(left, 1).ok_or(Failure::new(Exit::Other, "killed"))?;
+                        written += writes.len();
+                        for write in writes {
+                            let BatchWrite::Put(item) = write else { panic!("a delete") };
+                            table.extend([by_id(item)]);
+                        }
+                        Ok(())
+                    };
+                    let result = store_sorted(
+                        &source,
+                        (&schema, &[7; 16]),
+                        5_000,
+                        sorter,
+                        &mut checkpoint,
+                        write,
+                    );
+                    assert_eq!(result.is_err(), left == 0);
+                    checkpoint = serde_json::from_value(serde_json::json!(checkpoint)).unwrap();
+                }
+                assert!(table == expected, "{first} {second} {batches}");
+                assert!(written <= if first == second { 3_500 } else { 5_000 }, "{written}");
+            }
         }
     }
 }

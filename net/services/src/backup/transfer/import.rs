@@ -3,7 +3,6 @@
 //! The job's source has no name, and the import's id in place of a backup's. Its progress holds a [`Cursor`] in place
 //! of a key. The outcome is stored before the table opens, so a kill in between loses nothing.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 
 use forebay_archive::{ArchivedTable, Definition, TableKey};
@@ -31,6 +30,19 @@ pub(super) struct Cursor {
     pub(super) line: u64,
     /// Of all those.
     pub(super) outcome: Outcome,
+    /// Older releases ignore it, and load the run again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) run: Option<PartialRun>,
+}
+
+/// The stored part of the sorted run that follows a [`Cursor`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct PartialRun {
+    /// The run's last object and line.
+    pub(super) end: (String, u64),
+    /// Its items with a lower [`write_order`](forebay_archive::write_order) are stored.
+    pub(super) order: u64,
+    pub(super) items: u64,
 }
 
 impl Cursor {
@@ -44,8 +56,8 @@ impl Cursor {
     }
 }
 
-/// Encoded items by their encoded keys, and the cursor after them.
-pub(super) type Chunk = (BTreeMap<Vec<u8>, Vec<u8>>, Cursor);
+/// Encoded keys and items in key order, and the cursor after them.
+pub(super) type Chunk = (Vec<(Vec<u8>, Vec<u8>)>, Cursor);
 
 impl Transfers {
     fn import_source(&self, import: &Transfer) -> Source {
@@ -89,7 +101,10 @@ impl Transfers {
 
     pub(super) async fn with_progress(&self, import: Transfer) -> Result<Transfer> {
         let Some((table, job)) = self.imported_table(&import).await? else { return Ok(import) };
-        let outcome = job.as_ref().map(Cursor::of).unwrap_or_default().outcome;
+        let Cursor { mut outcome, run, .. } = job.as_ref().map(Cursor::of).unwrap_or_default();
+        let items = run.map_or(0, |it| it.items);
+        outcome.items += items;
+        outcome.read_items += items;
         Ok(Transfer { record: record_of(table), outcome, ..import })
     }
 
@@ -114,7 +129,10 @@ impl Transfers {
             let chunks = stream::poll_fn(|context| chunks.poll_recv(context));
             let batches =
                 chunks.flat_map(|chunk| stream::iter(batches(chunk, &mut cursor))).map(Ok);
-            try_join(reading, loader.load(batches, |_| {})).await?;
+            // The chunks that precede an error of the reader are still stored.
+            let (read, ()) =
+                try_join(async { Ok(reading.await) }, loader.load(batches, |_| {})).await?;
+            read?;
             lease.outlast_doubts().await;
             let outcome = Outcome { items: loader.read_digest(|_| {}).await?.0, ..cursor.outcome };
             let loaded = Transfer { record: record_of(table), outcome, ..import };
@@ -122,14 +140,19 @@ impl Transfers {
             Ok::<_, BackupError>(loaded)
         };
         let loaded = match select(pin!(work), pin!(lease.keep())).await {
-            Either::Left((loaded, _)) => loaded?,
+            Either::Left((Ok(loaded), _)) => loaded,
+            Either::Left((Err(error), _)) => {
+                // Records the last progress.
+                let _ = lease.renew().await;
+                return Err(error);
+            }
             Either::Right((error, _)) => return Err(error),
         };
         lease.open().await.map(|()| loaded)
     }
 }
 
-/// A chunk is sorted by key, not by line, so only its last batch advances the cursor.
+/// Only a chunk's last batch advances the cursor.
 fn batches((items, after): Chunk, cursor: &mut Cursor) -> Vec<Batch> {
     let (before, mut last) = (std::mem::replace(cursor, after).to_prefix(), Batch::default());
     let full = items.iter().filter_map(|(key, item)| last.add(KeyRef::trusted(key), item));

@@ -1,16 +1,22 @@
-//! An external merge sort of writes by key and time.
+//! An external merge sort of writes by key and time. A replay sorts all its writes at once; imports sort
+//! [runs](RunSorter) of bounded size.
 //!
 //! A write is encoded as key bytes (2), item bytes (4; 0 for a delete), time (8), slot (8), key and item.
+
+mod runs;
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::io::{self, BufWriter, Cursor, SeekFrom, Write as _};
+use std::ops::Range;
 use std::rc::Rc;
 
 use crate::format::take;
 use crate::runtime::{Runtime, Scratch};
+
+pub use runs::{RunSorter, SortedRun, write_order};
 
 const HEADER_BYTES: usize = 22;
 const BUFFER_BYTES: usize = 64 << 10;
@@ -51,23 +57,30 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Sorted writes. Several readers may share the file.
+type SharedFile = Rc<RefCell<Box<dyn Scratch>>>;
+
+/// Sorted writes in a part of a file, which several readers may share.
 #[derive(Clone)]
 pub(super) struct Sorted {
-    file: Rc<RefCell<Box<dyn Scratch>>>,
+    file: SharedFile,
+    range: Range<u64>,
     level: u32,
 }
 
 impl Sorted {
+    /// Appends to the file.
     fn write(
-        file: Box<dyn Scratch>,
+        file: SharedFile,
         level: u32,
-        fill: impl FnOnce(&mut BufWriter<Box<dyn Scratch>>) -> io::Result<()>,
+        fill: impl FnOnce(&mut BufWriter<&mut Box<dyn Scratch>>) -> io::Result<()>,
     ) -> io::Result<Sorted> {
-        let mut writer = BufWriter::with_capacity(BUFFER_BYTES, file);
+        let mut open = file.borrow_mut();
+        let start = open.seek(SeekFrom::End(0))?;
+        let mut writer = BufWriter::with_capacity(BUFFER_BYTES, &mut *open);
         fill(&mut writer)?;
         writer.flush()?;
-        Ok(Sorted { file: Rc::new(RefCell::new(writer.into_parts().0)), level })
+        let range = start..writer.get_mut().stream_position()?;
+        Ok(Sorted { file: Rc::clone(&file), range, level })
     }
 }
 
@@ -93,18 +106,17 @@ impl Sorter {
         if !(self.hashes.0..=self.hashes.1).contains(&hash) {
             return Ok(());
         }
-        self.offsets.push((hash, self.unsorted.len()));
-        change.encode(&mut self.unsorted)?;
+        self.buffer(hash, change);
         if self.unsorted.len() < self.memory_bytes {
             return Ok(());
         }
-        self.spill(self.runtime.scratch()?)?;
+        self.spill(self.new_file()?)?;
         while let Some(first) = self.files.len().checked_sub(FILES_MAX)
             && self.files[first].level == self.files[self.files.len() - 1].level
         {
             let level = self.files[first].level + 1;
             let mut merger = Merger::new(&self.files.split_off(first))?;
-            self.files.push(Sorted::write(self.runtime.scratch()?, level, |file| {
+            self.files.push(Sorted::write(self.new_file()?, level, |file| {
                 while let Some(change) = merger.peek() {
                     change.encode(file)?;
                     merger.advance()?;
@@ -115,29 +127,41 @@ impl Sorter {
         Ok(())
     }
 
-    fn spill(&mut self, file: Box<dyn Scratch>) -> io::Result<()> {
+    fn buffer(&mut self, hash: u64, change: Change<'_>) {
+        self.offsets.push((hash, self.unsorted.len()));
+        change.encode(&mut self.unsorted).expect("memory takes any bytes");
+    }
+
+    fn new_file(&self) -> io::Result<SharedFile> {
+        Ok(Rc::new(RefCell::new(self.runtime.scratch()?)))
+    }
+
+    /// After an error, the writes are still in memory.
+    fn spill(&mut self, file: SharedFile) -> io::Result<()> {
         let at = |offset: usize| Change::decode(&self.unsorted[offset..]).expect("it was encoded");
         self.offsets.sort_unstable_by(|a, b| {
             a.0.cmp(&b.0).then_with(|| (at(a.1).order(), a.1).cmp(&(at(b.1).order(), b.1)))
         });
         self.files.push(Sorted::write(file, 0, |file| {
-            self.offsets.drain(..).try_for_each(|(_, offset)| at(offset).encode(file))
+            self.offsets.iter().try_for_each(|&(_, offset)| at(offset).encode(file))
         })?);
+        self.offsets.clear();
         self.unsorted.clear();
         Ok(())
     }
 
     /// The last writes stay in memory, so a small replay needs no temporary file.
     pub(super) fn finish(mut self) -> io::Result<Vec<Sorted>> {
-        self.spill(Box::new(Cursor::new(Vec::with_capacity(self.unsorted.len()))))?;
+        let memory = Cursor::new(Vec::with_capacity(self.unsorted.len()));
+        self.spill(Rc::new(RefCell::new(Box::new(memory))))?;
         Ok(self.files)
     }
 }
 
 /// A file's next write. The greatest reader has the least write, as [`BinaryHeap`] needs.
 struct Reader {
+    /// Its range is what is still unread.
     sorted: Sorted,
-    file_offset: u64,
     buffer: Vec<u8>,
     offset: usize,
 }
@@ -152,11 +176,12 @@ impl Reader {
         while Change::decode(&self.buffer[self.offset..]).is_none() {
             self.buffer.drain(..std::mem::take(&mut self.offset));
             let (mut file, kept) = (self.sorted.file.borrow_mut(), self.buffer.len());
-            self.buffer.resize(kept + BUFFER_BYTES, 0);
-            file.seek(SeekFrom::Start(self.file_offset))?;
-            let read = file.read(&mut self.buffer[kept..])?;
-            self.buffer.truncate(kept + read);
-            self.file_offset += read as u64;
+            let unread = &mut self.sorted.range;
+            let read = (unread.end - unread.start).min(BUFFER_BYTES as u64);
+            self.buffer.resize(kept + read as usize, 0);
+            file.seek(SeekFrom::Start(unread.start))?;
+            file.read_exact(&mut self.buffer[kept..])?;
+            unread.start += read;
             if read == 0 {
                 return if kept == 0 {
                     Ok(false)
@@ -196,7 +221,7 @@ impl Merger {
     pub(super) fn new(files: &[Sorted]) -> io::Result<Merger> {
         let mut readers = BinaryHeap::new();
         for sorted in files.iter().cloned() {
-            let mut reader = Reader { sorted, file_offset: 0, buffer: Vec::new(), offset: 0 };
+            let mut reader = Reader { sorted, buffer: Vec::new(), offset: 0 };
             if reader.fill()? {
                 readers.push(reader);
             }
