@@ -217,11 +217,27 @@ fn io_counter(pid: u32, prefix: &str) -> Option<u64> {
 
 /// CPU time of a whole process, user and system, in microseconds (in clock ticks, 10 ms each).
 pub(crate) fn process_cpu_micros(pid: u32) -> Option<u64> {
+    Some(stat_sum(pid, 14, 2)? * 10_000)
+}
+
+/// The same with the children that it has reaped.
+pub(crate) fn cpu_micros_with_reaped(pid: u32) -> Option<u64> {
+    Some(stat_sum(pid, 14, 4)? * 10_000)
+}
+
+/// The children that it has not reaped.
+pub(crate) fn children(pid: u32) -> Vec<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let all = entries.filter_map(|it| it.file_name().to_str()?.parse().ok());
+    all.filter(|it| stat_sum(*it, 4, 1) == Some(pid.into())).collect()
+}
+
+/// The sum of `count` fields of `/proc/PID/stat`, which proc(5) numbers.
+fn stat_sum(pid: u32, first: usize, count: usize) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command's name ends with the last parenthesis; utime and stime are fields 14 and 15.
+    // Field 2 is the command's name, which ends with the last parenthesis.
     let fields = stat.rsplit(')').next()?.split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
-    Some(ticks * 10_000)
+    fields.skip(first - 3).take(count).map(|it| it.parse::<u64>().ok()).sum()
 }
 
 /// CPU time of all threads that these processes have now, in nanoseconds. What ended threads used is not in it.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::support::{bench, durable_dir, forebay, succeeds};
+use crate::support::{bench, durable_dir, forebay, skip, succeeds};
 
 const SHORT: &str = "--duration 1 --warmup 0 --rounds 1 --records 1000 --connections 4 --depths 1";
 
@@ -83,16 +83,32 @@ fn sizing_counts_each_roles_work_and_the_cores_are_drawn() {
 }
 
 #[test]
-fn the_production_workload_is_signed_and_served() {
+fn forebay_and_postgres_serve_the_production_workload() {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let programs = versions.map(|it| it.path().join("bin")).find(|it| it.join("postgres").exists());
     if forebay().is_none() {
         return;
     }
-    let dir = durable_dir();
+    let peer = programs.map(|it| format!("--postgres {}", it.display())).unwrap_or_default();
+    // PostgreSQL's user may be unable to enter the build directory.
+    let dir = tempfile::tempdir_in("/var/tmp").unwrap();
     let words = format!("figures --only production --memory-mib 64 --times-cache 0.01 {SHORT}");
-    let text = succeeds(&bench(&words, dir.path()));
-    for name in ["GetItem, forebay", "PutItem, forebay", "half each, forebay"] {
-        let cells = row(&text, name);
-        assert!(cells[1] != "0" && cells[4] != "0.0", "{text}");
+    let text = succeeds(&bench(&format!("{words} {peer}"), dir.path()));
+    let (peaks, halves) = text.split_once("open loop at half").unwrap();
+    let assert_served = |store: &str, cpu_column: usize| {
+        let names = ["GetItem", "PutItem", "half each"].map(|it| format!("{it}, {store}"));
+        for cells in names.iter().map(|name| row(peaks, name)) {
+            assert!(cells[1] != "0" && cells[cpu_column] != "0.0", "{text}");
+        }
+        assert_ne!(row(halves, &names[0])[1], "0", "{text}");
+    };
+    assert_served("forebay", 4);
+    if peer.is_empty() {
+        skip("Debian's package postgresql is not installed");
+    } else {
+        assert_served("postgres", 3);
+        assert!(!row(peaks, "PutItem, postgres")[6].starts_with('0'), "{text}");
+        assert!(text.contains("Not a steady state:** postgres"), "{text}");
     }
     nothing_stays(dir.path());
 }

@@ -6,7 +6,7 @@
 //! | gets | cached gets per second, depth 1 and 16 | valkey and redis; the echo floor |
 //! | replicated-puts | durable puts on three nodes | etcd |
 //! | api | PutItem and GetItem of `forebay dev` | Dynoxide |
-//! | production | rate and cost of signed HTTPS with an index and the archive, beyond the cache | another binary |
+//! | production | rate and cost of signed HTTPS with an index and the archive, beyond the cache | another binary, PostgreSQL |
 //! | sparse-puts | small puts beyond memory: rate, written bytes and space | RocksDB |
 //! | transfers, failover | the commands of these names | etcd; none |
 //! | log | throughput of the WAL writer alone | the device at the same batch size and depth |
@@ -168,6 +168,9 @@ pub(crate) struct FiguresArgs {
     /// Path of `librocksdb.so`, which `sparse-puts` loads and measures
     #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]
     pub(crate) rocksdb: Option<PathBuf>,
+    /// Directory of PostgreSQL's programs, such as /usr/lib/postgresql/15/bin; `production` then measures it too
+    #[arg(long, value_name = "DIR", value_parser = postgres_programs)]
+    pub(crate) postgres: Option<PathBuf>,
     /// Size of the data, as a multiple of the page cache in `production` and of the memory in `sparse-puts`
     #[arg(long, value_name = "FACTOR", default_value_t = 10.0, value_parser = factor)]
     pub(crate) times_cache: f64,
@@ -219,6 +222,16 @@ pub(crate) struct FiguresArgs {
     pub(crate) shards: Option<u16>,
     #[command(flatten)]
     pub(crate) bench: BenchArgs,
+}
+
+fn postgres_programs(text: &str) -> Result<PathBuf, &'static str> {
+    let has_all = |dir: &PathBuf| {
+        ["initdb", "postgres", "psql", "pgbench"].iter().all(|it| dir.join(it).is_file())
+    };
+    std::fs::canonicalize(text)
+        .ok()
+        .filter(has_all)
+        .ok_or("expected a directory with initdb, postgres, psql and pgbench")
 }
 
 fn factor(text: &str) -> Result<f64, &'static str> {

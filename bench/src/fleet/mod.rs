@@ -16,6 +16,7 @@ mod forebay;
 pub(crate) mod front;
 pub(crate) mod metrics;
 pub(crate) mod ports;
+pub(crate) mod postgres;
 pub(crate) mod process;
 pub(crate) mod site;
 mod spawn;

@@ -148,6 +148,11 @@ impl OwnedProcess {
         }
     }
 
+    /// The file with its output.
+    pub(crate) fn log(&self) -> &Path {
+        &self.log
+    }
+
     /// Its number.
     pub(crate) fn pid(&self) -> u32 {
         self.child.0.id()

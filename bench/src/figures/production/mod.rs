@@ -1,9 +1,12 @@
 //! `figures --only production`: the DynamoDB API as applications use it, with every cost of a production cluster.
 
+mod pgbench;
+
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::{Bench, SETTLE_TIMEOUT};
+use super::{Bench, BenchArgs, SETTLE_TIMEOUT};
 use crate::compare::contest;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, micros, whole};
@@ -31,16 +34,39 @@ const CAUSES: [(&str, [&str; 2]); 6] = [
     ("change log", ["pages_change_log_written", "pages_change_log_read"]),
     ("extents", ["pages_extent_written", "pages_extent_read"]),
 ];
-/// The results of a round that come before those of the causes.
-const TOTALS: usize = 7;
+/// A round of writes with fewer checkpoints does not show a store's steady state.
+const CHECKPOINTS_MIN: f64 = 2.0;
 
-/// A cluster with its table.
-struct Loaded {
-    name: &'static str,
-    cluster: Cluster,
-    /// The arguments that `load` and `run` share.
-    data: String,
+/// What each store is to do in one round.
+#[derive(Clone, Copy)]
+struct Round<'a> {
+    args: &'a BenchArgs,
+    workload: &'a str,
+    seed: u64,
+    /// Operations per second in an open loop; None for a closed loop.
+    rate: Option<u64>,
 }
+
+/// One store's round. Costs are per operation.
+#[derive(Default)]
+struct Measured {
+    command: String,
+    rate: f64,
+    p50_micros: f64,
+    p99_micros: f64,
+    cpu_micros: f64,
+    router_micros: f64,
+    read_bytes: f64,
+    written_bytes: f64,
+    /// Those that one server completed under the load.
+    checkpoints: f64,
+    errors: f64,
+    /// The bytes of each metric of [`CAUSES`]; empty for a peer.
+    by_cause: Vec<f64>,
+}
+
+/// A loaded store's name, and the function that measures it.
+type Store = (&'static str, Box<dyn Fn(Round<'_>) -> Result<Measured, BenchError>>);
 
 pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let args = &bench.args.bench;
@@ -54,13 +80,8 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
             bench.args.memory_mib, bench.args.times_cache
         ),
     );
-    let place = bench.cluster_place();
-    let other = bench.args.against.as_ref().map(|it| ("forebay-other", place.of_program(it)));
-    let (mut all, mut records) = (Vec::new(), None);
-    for (name, place) in other.into_iter().chain([("forebay", place)]) {
-        all.push(load(bench, name, &place, &mut records)?);
-    }
-    let mut table = Table::new([
+    let stores = load_all(bench)?;
+    let mut peaks = Table::new([
         "median of rounds",
         "ops/s",
         "p99 us",
@@ -68,52 +89,61 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         "router us",
         "read",
         "written",
+        "checkpoints",
         "errors, all rounds",
     ]);
+    let mut halves =
+        Table::new(["open loop at half of its peak", "ops/s", "p50 us", "p99 us", "errors"]);
     let mut causes = Table::new(labelled("written / read", |at| CAUSES[at].0));
-    let (mut commands, mut seed) = (Vec::new(), 1);
+    let (mut commands, mut too_short) = (Vec::new(), BTreeSet::new());
+    // With the same seed, a round would find its items in the cache, and leave the index as it is.
+    let mut seed = 1;
     for (workload, title) in WORKLOADS {
-        let mut results = vec![Vec::new(); all.len()];
+        let mut results = Vec::from_iter(stores.iter().map(|_| Vec::new()));
         for number in 1..=args.rounds {
             eprintln!("production, {title}: round {number} of {}", args.rounds);
-            // With the same seed, a round would find its items in the cache, and leave the index as it is.
             seed += 1;
-            for (Loaded { cluster, data, .. }, rounds) in all.iter().zip(&mut results) {
-                let words = format!(
-                    "run {data} --workload {workload} --distribution uniform --duration {} --warmup 0",
-                    args.duration
-                );
-                rounds.push(round(cluster, &format!("{words} --seed {seed}"))?);
-                commands.push(contest::shown(&words));
+            for ((_, measure), rounds) in stores.iter().zip(&mut results) {
+                rounds.push(measure(Round { args, workload, seed, rate: None })?);
             }
         }
         let mut rates = Vec::new();
-        for (Loaded { name, .. }, rounds) in all.iter().zip(results) {
-            let column = |at: usize| Vec::from_iter(rounds.iter().map(|round| round[at]));
-            let [rate, p99, cpu, router, read, written] =
-                std::array::from_fn(|at| Spread::of(&column(at)).median);
-            let (label, errors) = (format!("{title}, {name}"), whole(column(6).iter().sum()));
-            let median = |at: usize| bytes(Spread::of(&column(TOTALS + at)).median);
-            let cell = |at| format!("{} / {}", median(2 * at), median(2 * at + 1));
-            causes.row(labelled(label.clone(), cell));
-            table.row([
+        seed += 1;
+        for ((name, measure), rounds) in stores.iter().zip(results) {
+            let (label, rate) = (format!("{title}, {name}"), median(&rounds, |it| it.rate));
+            peaks.row(peak_row(&label, &rounds));
+            if !rounds[0].by_cause.is_empty() {
+                let cell = |at: usize| bytes(median(&rounds, |it| it.by_cause[at]));
+                causes.row(labelled(label.clone(), |at| {
+                    format!("{} / {}", cell(2 * at), cell(2 * at + 1))
+                }));
+            }
+            if workload != "gets" && rounds.iter().any(|it| it.checkpoints < CHECKPOINTS_MIN) {
+                too_short.insert(*name);
+            }
+            let half =
+                measure(Round { args, workload, seed, rate: Some((rate as u64 / 2).max(1)) })?;
+            halves.row([
                 label,
-                whole(rate),
-                micros(p99),
-                micros(cpu),
-                micros(router),
-                bytes(read),
-                bytes(written),
-                errors,
+                whole(half.rate),
+                micros(half.p50_micros),
+                micros(half.p99_micros),
+                whole(half.errors),
             ]);
+            commands.extend([rounds[0].command.clone(), half.command]);
             rates.push(((*name).to_owned(), rate));
         }
         bench.rank(&format!("production, {title}"), &rates)?;
     }
     bench.say_commands(&commands);
-    bench.say(&table.render());
-    bench.say("The WAL's writes include its compaction. A binary that lacks a metric shows 0.");
+    bench.say(&peaks.render());
+    bench.say(&halves.render());
+    bench.say("The WAL's writes include its compaction. A binary that lacks a metric shows 0.\n");
     bench.say(&causes.render());
+    for name in too_short {
+        bench.say(&format!("**Not a steady state:** {name} completed fewer than {CHECKPOINTS_MIN} checkpoints in a round with writes. \
+             Raise `--duration`.\n"));
+    }
     Ok(())
 }
 
@@ -122,13 +152,48 @@ fn labelled<T: Clone>(label: T, cell: impl Fn(usize) -> T) -> [T; CAUSES.len() +
     std::array::from_fn(|at| if at == 0 { label.clone() } else { cell(at - 1) })
 }
 
-/// The first cluster's cache decides the number of `records`.
+fn median(rounds: &[Measured], value: impl Fn(&Measured) -> f64) -> f64 {
+    Spread::of(&Vec::from_iter(rounds.iter().map(value))).median
+}
+
+fn peak_row(label: &str, rounds: &[Measured]) -> [String; 9] {
+    [
+        label.to_owned(),
+        whole(median(rounds, |it| it.rate)),
+        micros(median(rounds, |it| it.p99_micros)),
+        micros(median(rounds, |it| it.cpu_micros)),
+        micros(median(rounds, |it| it.router_micros)),
+        bytes(median(rounds, |it| it.read_bytes)),
+        bytes(median(rounds, |it| it.written_bytes)),
+        whole(median(rounds, |it| it.checkpoints)),
+        whole(rounds.iter().map(|it| it.errors).sum()),
+    ]
+}
+
+fn load_all(bench: &mut Bench<'_>) -> Result<Vec<Store>, BenchError> {
+    let (args, place) = (bench.args, bench.cluster_place());
+    let other = args.against.as_ref().map(|it| ("forebay-other", place.of_program(it)));
+    let (mut stores, mut records, mut tls) = (Vec::<Store>::new(), None, None);
+    for (name, place) in other.into_iter().chain([("forebay", place)]) {
+        let (cluster, data) = load(bench, name, &place, &mut records)?;
+        // pgbench encrypts, but does not verify the server's certificate.
+        tls = cluster.certificates().map(|dir| ["n1.pem", "n1.key"].map(|it| dir.join(it)));
+        stores.push((name, Box::new(move |round| measure(&cluster, &data, round))));
+    }
+    if let (Some(programs), Some(records), Some(tls)) = (&args.postgres, records, tls) {
+        let postgres = pgbench::load(bench, programs, records, tls)?;
+        stores.push(("postgres", Box::new(move |round| pgbench::measure(&postgres, round))));
+    }
+    Ok(stores)
+}
+
+/// Also returns the arguments that `load` and `run` share. The first cluster's cache decides the number of `records`.
 fn load(
     bench: &mut Bench<'_>,
     name: &'static str,
     place: &Place,
     records: &mut Option<u64>,
-) -> Result<Loaded, BenchError> {
+) -> Result<(Cluster, String), BenchError> {
     let (args, api) = (bench.args, SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)));
     let shape = Shape {
         api: Some(api),
@@ -166,36 +231,43 @@ fn load(
     eprintln!("production: loaded {records} items; backfilling the index");
     forebay(index)?;
     quiet(&cluster)?;
-    Ok(Loaded { name, cluster, data })
+    Ok((cluster, data))
 }
 
-/// One measurement, in the order of the tables' columns.
-fn round(cluster: &Cluster, words: &str) -> Result<Vec<f64>, BenchError> {
+fn measure(cluster: &Cluster, data: &str, round: Round<'_>) -> Result<Measured, BenchError> {
+    let Round { args, workload, seed, rate } = round;
+    let rate = rate.map(|rate| format!(" --rate {rate}")).unwrap_or_default();
+    let words = format!(
+        "run {data} --workload {workload} --distribution uniform --duration {} --warmup 0{rate}",
+        args.duration
+    );
     let counters = || {
         let router_micros = sys::named_threads_cpu_nanos(cluster.pids(), "router") / 1000;
         let read_bytes = cluster.pids().filter_map(sys::read_bytes).sum::<u64>();
         [cluster.cpu_micros(), router_micros, read_bytes, cluster.written_bytes().unwrap_or(0)]
     };
     let (before, causes_before) = (counters(), bytes_by_cause(cluster)?);
-    let report = contest::run(words)?;
+    let metrics = Metrics::read(cluster.https()[0])?;
+    let report = contest::run(&format!("{words} --seed {seed}"))?;
+    let checkpoints = Metrics::read(cluster.https()[0])?.grown(&metrics, "checkpoint_number");
     quiet(cluster)?;
     let (after, operations) = (counters(), report.achieved_ops_s * report.duration_s);
-    let [cpu, router, read, written] =
+    let [cpu_micros, router_micros, read_bytes, written_bytes] =
         std::array::from_fn(|at| quotient(after[at].saturating_sub(before[at]) as f64, operations));
-    let totals: [f64; TOTALS] = [
-        report.achieved_ops_s,
-        report.overall.p99_us,
-        cpu,
-        router,
-        read,
-        written,
-        report.errors as f64,
-    ];
     let causes = bytes_by_cause(cluster)?.into_iter().zip(causes_before);
-    Ok(totals
-        .into_iter()
-        .chain(causes.map(|(after, before)| quotient(after - before, operations)))
-        .collect())
+    Ok(Measured {
+        command: contest::shown(&words),
+        rate: report.achieved_ops_s,
+        p50_micros: report.overall.p50_us,
+        p99_micros: report.overall.p99_us,
+        cpu_micros,
+        router_micros,
+        read_bytes,
+        written_bytes,
+        checkpoints,
+        errors: report.errors as f64,
+        by_cause: causes.map(|(after, before)| quotient(after - before, operations)).collect(),
+    })
 }
 
 /// The metrics of [`CAUSES`], summed over the nodes.

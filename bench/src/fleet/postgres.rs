@@ -1,0 +1,281 @@
+//! A PostgreSQL primary with two standbys, of which one must have flushed each commit.
+//!
+//! PostgreSQL reads through the kernel's cache, which would hold the whole table. So each server gets its memory as
+//! `shared_buffers`, and [`Postgres::without_kernel_cache`] keeps evicting its tables' files. Unlike a cgroup's limit,
+//! that needs no root, and does not count the memory of the connections' processes.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Advice, fadvise};
+
+use super::ports::free_port;
+use super::process::{OwnedDir, OwnedProcess, none_has_died};
+use super::spawn::{Output, shown, spawn};
+use super::{Place, READY_TIMEOUT};
+use crate::error::BenchError;
+use crate::sys;
+
+const NAMES: [&str; 3] = ["primary", "standby1", "standby2"];
+/// PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65_534;
+const EVICT_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A vacuum or a standby can be far behind after a long round.
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+
+/// Autovacuum starts at once, so that it runs in the round that has made it necessary.
+const SETTINGS: &str = "\
+listen_addresses = '127.0.0.1'
+unix_socket_directories = ''
+dynamic_shared_memory_type = mmap
+ssl = on
+synchronous_standby_names = 'ANY 1 (standby1, standby2)'
+max_wal_size = 4GB
+random_page_cost = 1.1
+autovacuum_naptime = 1s
+autovacuum_vacuum_cost_delay = 0
+log_checkpoints = on
+";
+
+/// Three running servers.
+pub(crate) struct Postgres {
+    programs: PathBuf,
+    /// In the order of [`NAMES`], each with its port.
+    servers: Vec<(OwnedProcess, u16)>,
+    dir: OwnedDir,
+    /// What it adds to `postgresql.conf`.
+    pub(crate) settings: String,
+}
+
+impl Postgres {
+    /// `programs` has `initdb`, `postgres`, `psql` and `pgbench`. `tls` are the files of a certificate and its key.
+    pub(crate) fn start(
+        programs: &Path,
+        place: &Place,
+        (memory_mib, connections): (u64, u32),
+        tls: [PathBuf; 2],
+    ) -> Result<Postgres, BenchError> {
+        // A standby refuses a limit below the 100 with which initdb has run.
+        let connections = connections + 100;
+        let mut cluster = Postgres {
+            programs: programs.to_owned(),
+            servers: Vec::new(),
+            dir: OwnedDir::create(&place.data_dir, "postgres")?,
+            settings: format!(
+                "{SETTINGS}shared_buffers = {memory_mib}MB\nmax_connections = {connections}\n"
+            ),
+        };
+        cluster.create_directories(tls)?;
+        for name in NAMES {
+            if let Some((_, primary)) = cluster.servers.first() {
+                cluster
+                    .sql(&format!("select pg_create_physical_replication_slot('{name}', true)"))?;
+                let primary = cluster.address(*primary).replace('\'', "''");
+                let settings = format!(
+                    "primary_conninfo = '{primary} application_name={name}'\nprimary_slot_name = {name}\n"
+                );
+                cluster.append(&format!("{name}/postgresql.conf"), &settings)?;
+                cluster.append(&format!("{name}/standby.signal"), "")?;
+            }
+            let (port, data) = (free_port()?, cluster.path(name));
+            let words = cluster.as_owner(&["postgres", "-D", &data, "-p", &port.to_string()]);
+            let spawned = spawn("postgres", &words, place, data.as_ref(), Output::Log)?;
+            cluster.servers.push((spawned.process, port));
+            cluster.wait_until(port, "true", READY_TIMEOUT)?;
+        }
+        let has_quorum = "count(*) = 2 from pg_stat_replication where sync_state = 'quorum'";
+        cluster.wait_until(cluster.servers[0].1, has_quorum, READY_TIMEOUT)?;
+        Ok(cluster)
+    }
+
+    fn create_directories(&self, tls: [PathBuf; 2]) -> Result<(), BenchError> {
+        chown(self.dir.path(), owner(), owner()).map_err(of_file(self.dir.path()))?;
+        // Otherwise any local user could run programs as the servers' owner.
+        let password = format!("{:x}", rand::random::<u128>());
+        self.append("password", &password)?;
+        self.append("passfile", &format!("*:*:*:*:{password}\n"))?;
+        let (primary, password) = (self.path(NAMES[0]), self.path("password"));
+        let mut words = self.as_owner(&["initdb", &primary, "--pwfile", &password]);
+        let options = "--username=bench --auth=scram-sha-256 --locale=C --data-checksums --no-sync";
+        words.extend(options.split(' ').map(str::to_owned));
+        run(&words, None)?;
+        self.append("primary/postgresql.conf", &self.settings)?;
+        for (from, to) in tls.iter().zip(["primary/server.crt", "primary/server.key"]) {
+            self.append(to, &fs::read_to_string(from).map_err(of_file(from))?)?;
+        }
+        for standby in &NAMES[1..] {
+            run(&["cp", "-a", &primary, &self.path(standby)].map(str::to_owned), None)?;
+        }
+        Ok(())
+    }
+
+    /// The absolute path of a file in the cluster's directory.
+    pub(crate) fn path(&self, name: &str) -> String {
+        let path = self.dir.path().join(name);
+        std::path::absolute(&path).unwrap_or(path).display().to_string()
+    }
+
+    /// Appends to such a file, which only the servers' owner may read.
+    pub(crate) fn append(&self, name: &str, text: &str) -> Result<(), BenchError> {
+        let path = self.dir.path().join(name);
+        let file = File::options().create(true).append(true).mode(0o600).open(&path);
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+        written.and_then(|()| chown(&path, owner(), owner())).map_err(of_file(&path))
+    }
+
+    fn command(&self, words: &[&str]) -> Vec<String> {
+        let program = self.programs.join(words[0]).display().to_string();
+        [program].into_iter().chain(words[1..].iter().map(|it| (*it).to_owned())).collect()
+    }
+
+    fn as_owner(&self, words: &[&str]) -> Vec<String> {
+        let prefix = owner().map(|id| {
+            format!("setpriv --reuid={id} --regid={id} --clear-groups --reset-env --pdeathsig=QUIT")
+        });
+        let prefix = prefix.iter().flat_map(|it| it.split(' ')).map(str::to_owned);
+        prefix.chain(self.command(words)).collect()
+    }
+
+    fn address(&self, port: u16) -> String {
+        let passfile = self.path("passfile");
+        format!(
+            "hostaddr=127.0.0.1 port={port} user=bench dbname=postgres sslmode=require passfile='{passfile}'"
+        )
+    }
+
+    /// Runs a statement on the primary, and returns its rows.
+    pub(crate) fn sql(&self, statement: &str) -> Result<String, BenchError> {
+        self.sql_at(self.servers[0].1, statement)
+    }
+
+    fn sql_at(&self, port: u16, statement: &str) -> Result<String, BenchError> {
+        run(&self.command(&["psql", "-XAtwc", statement, &self.address(port)]), None)
+    }
+
+    /// Runs pgbench against the primary, and returns its output.
+    pub(crate) fn pgbench(
+        &self,
+        options: &[String],
+        core: Option<usize>,
+    ) -> Result<String, BenchError> {
+        run(
+            &[&self.command(&["pgbench"]), options, &[self.address(self.servers[0].1)]].concat(),
+            core,
+        )
+    }
+
+    fn wait_until(&self, port: u16, condition: &str, limit: Duration) -> Result<(), BenchError> {
+        let began = Instant::now();
+        loop {
+            match self.sql_at(port, &format!("select {condition}")) {
+                Ok(rows) if rows == "t" => return Ok(()),
+                last if began.elapsed() > limit => {
+                    let source = std::io::Error::other(format!("`{condition}` is still {}", last?));
+                    return Err(BenchError::Io { what: "waiting for PostgreSQL", source });
+                }
+                _ => none_has_died()?,
+            }
+            std::thread::sleep(POLL_INTERVAL.max(began.elapsed() / 20));
+        }
+    }
+
+    /// Waits for autovacuum, and until all servers have written the changes so far to their tables.
+    pub(crate) fn settle(&self) -> Result<(), BenchError> {
+        let is_idle = "count(*) = 0 from pg_stat_activity where backend_type = 'autovacuum worker'";
+        self.wait_until(self.servers[0].1, is_idle, WAIT_MAX)?;
+        self.sql("checkpoint")?;
+        let end = self.sql("select pg_current_wal_lsn()")?;
+        self.servers[1..].iter().try_for_each(|(_, port)| {
+            self.wait_until(*port, &format!("pg_last_wal_replay_lsn() >= '{end}'"), WAIT_MAX)?;
+            self.sql_at(*port, "checkpoint").map(drop)
+        })
+    }
+
+    /// The checkpoints that the primary has completed.
+    pub(crate) fn checkpoints(&self) -> usize {
+        let log = fs::read_to_string(self.servers[0].0.log()).unwrap_or_default();
+        log.matches("checkpoint complete").count()
+    }
+
+    /// The CPU microseconds, and the bytes read and written, of all processes that the servers have had.
+    pub(crate) fn costs(&self) -> [u64; 3] {
+        let all = || {
+            let parents = self.servers.iter().map(|(process, _)| process.pid());
+            Vec::from_iter(parents.flat_map(|pid| sys::children(pid).into_iter().chain([pid])))
+        };
+        loop {
+            let pids = all();
+            let sums = [sys::cpu_micros_with_reaped, sys::read_bytes, sys::written_bytes]
+                .map(|counter| pids.iter().copied().filter_map(counter).sum());
+            // The counters of a child that has ended meanwhile have moved to its parent.
+            if pids == all() {
+                return sums;
+            }
+        }
+    }
+
+    /// Runs `work` while the kernel caches the tables' and indexes' pages only for a moment.
+    pub(crate) fn without_kernel_cache<T>(
+        &self,
+        work: impl FnOnce() -> T,
+    ) -> Result<T, BenchError> {
+        let database = self.sql("select oid from pg_database where datname = 'postgres'")?;
+        let directories = NAMES.map(|name| self.path(&format!("{name}/base/{database}")));
+        let evict = move || {
+            let files = directories.iter().flat_map(fs::read_dir).flatten().flatten();
+            // The catalog's files have shorter numbers.
+            let is_own = |name: &str| name.bytes().take_while(u8::is_ascii_digit).count() >= 5;
+            for file in files.filter(|it| is_own(&it.file_name().to_string_lossy())) {
+                let _ = File::open(file.path()).map(|it| fadvise(it, 0, None, Advice::DontNeed));
+            }
+        };
+        evict();
+        std::thread::scope(|scope| {
+            let (_running, ended) = channel::<()>();
+            scope.spawn(move || {
+                while ended.recv_timeout(EVICT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    evict();
+                }
+            });
+            Ok(work())
+        })
+    }
+}
+
+impl Drop for Postgres {
+    /// After SIGKILL, a server's children would still write to the directory that is being removed.
+    fn drop(&mut self) {
+        for (process, _) in self.servers.iter().rev() {
+            sys::signal(process.pid(), libc::SIGQUIT);
+            let _ = sys::wait_for_cpu_micros(process.pid());
+        }
+    }
+}
+
+/// The user and group of the servers, unless they are this process's.
+fn owner() -> Option<u32> {
+    rustix::process::geteuid().is_root().then_some(NOBODY)
+}
+
+fn of_file(path: &Path) -> impl Fn(std::io::Error) -> BenchError + '_ {
+    |source| BenchError::File { path: path.to_owned(), source }
+}
+
+/// Runs a program to its end, and returns its output.
+fn run(words: &[String], core: Option<usize>) -> Result<String, BenchError> {
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]).stdin(Stdio::null()).env("LC_ALL", "C").env_remove("PGPASSWORD");
+    sys::prepare_child(&mut command, core);
+    let output = command.output().map_err(of_file(words[0].as_ref()))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+    let message = format!("{}  {}", String::from_utf8_lossy(&output.stderr), shown(words, core));
+    Err(BenchError::Io { what: "PostgreSQL", source: std::io::Error::other(message) })
+}
