@@ -16,7 +16,7 @@ pub const FULL_DISK_BUDGET_PART: u64 = 16;
 /// Why a write is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A client has requested it.
+    /// A client, a pump or a restore has requested it.
     Client,
     /// A sweep has found the row expired.
     Expiry,

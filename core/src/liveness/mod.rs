@@ -219,7 +219,7 @@ struct Link {
     answers: Vec<suspicion::Answered>,
 }
 
-/// One shard's view of its peers. One shard's heartbeats and lease support for each of its peers.
+/// One shard's heartbeats and lease support for each of its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Liveness {
     me: Peer,

@@ -264,7 +264,7 @@ pub enum TransactReply {
         /// Of each action.
         costs: Vec<Cost>,
     },
-    /// See there.
+    /// The attempt has committed.
     Committed(Commitment),
     /// This partition has no receipt. After a Resolve or a Lookup, that is final unless it names its parent.
     Absent(Option<Address>),

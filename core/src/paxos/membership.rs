@@ -87,7 +87,7 @@ pub struct Member {
     pub role: MemberRole,
 }
 
-/// The members of a group from one slot on. See the module's docs.
+/// The members of a group from one slot on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     members: [Member; MEMBERS_MAX],

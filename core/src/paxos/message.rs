@@ -102,7 +102,7 @@ pub enum Refusal {
     },
 }
 
-/// A message between two members of a group. See the module's docs. Rare large fields are boxed,
+/// A message between two members of a group. Rare large fields are boxed,
 /// because every message is moved several times between the socket and the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {

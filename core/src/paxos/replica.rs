@@ -61,7 +61,7 @@ pub(super) struct LeaderSeen {
     pub(super) incarnation: u64,
 }
 
-/// One member's state machine. See the module's docs and [`crate::paxos`].
+/// One member's state machine. [`crate::paxos`] describes the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub(super) id: MemberId,

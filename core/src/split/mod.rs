@@ -69,7 +69,7 @@ pub const SPLIT_BYTES_MAX: usize = HEADER_BYTES
 /// "fb-split": the ids of children are part of the format.
 const SEED: u64 = u64::from_le_bytes(*b"fb-split");
 
-/// A log entry that splits its group's partition. The log entry that gives the upper part of a partition's keys to a new group.
+/// The log entry that gives the upper part of a partition's keys to a new group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Split {
     epoch: u64,

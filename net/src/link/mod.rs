@@ -219,7 +219,7 @@ struct Link {
     relayed: (u64, u64),
 }
 
-/// All links of a shard. See the module's docs.
+/// All links of a shard.
 #[derive(Debug)]
 pub struct Links {
     me: Identity,

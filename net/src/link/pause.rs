@@ -19,7 +19,7 @@ use forebay_core::time::Nanos;
 
 use super::LinkSettings;
 
-/// Detects pauses of this process. See the module's docs.
+/// Detects pauses of this process.
 #[derive(Clone, Copy, Debug)]
 pub struct PauseGuard {
     late_nanos_max: u64,

@@ -1,4 +1,4 @@
-//! [`Agenda`]: the timers and notifications that partitions leave for their shard. An idle partition has no entry.
+//! [`Agenda`]: the timers and notifications that partitions leave for their shard.
 
 use std::collections::{BTreeSet, VecDeque};
 

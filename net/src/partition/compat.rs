@@ -4,11 +4,11 @@
 use forebay_core::changes::{ChangeLog, Place, Span, TRIM_ROWS_MAX};
 use forebay_core::version::ClusterVersion;
 
-use super::{Blocked, Log, Replica};
+use super::{Blocked, Log, ReplicaView};
 
 /// Gives each consumer its own cursor, once the version allows it.
 #[inline]
-pub(super) fn follow_version(changes: &mut ChangeLog, replica: Replica<'_>) {
+pub(super) fn follow_version(changes: &mut ChangeLog, replica: ReplicaView<'_>) {
     if let Some(queue) = changes.queue_mut().filter(|it| !it.is_upgraded())
         && replica.has_version(ClusterVersion::CHANGE_LOG)
     {
@@ -17,7 +17,7 @@ pub(super) fn follow_version(changes: &mut ChangeLog, replica: Replica<'_>) {
 }
 
 /// How many of the archive's rows one record may delete, if the version limits that.
-pub(super) fn trim_rows_max(replica: Replica<'_>) -> Option<u64> {
+pub(super) fn trim_rows_max(replica: ReplicaView<'_>) -> Option<u64> {
     (!replica.has_version(ClusterVersion::CHANGE_LOG)).then_some(TRIM_ROWS_MAX)
 }
 

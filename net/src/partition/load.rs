@@ -11,7 +11,7 @@ use forebay_core::transaction::{Inheritance, Locks};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::Visit;
 
-use super::{Blocked, Log, Mark, Partition, Replica, compat, completed};
+use super::{Blocked, Log, Mark, Partition, ReplicaView, compat, completed};
 use crate::refusal::Refusal;
 use crate::replication::Proposal;
 
@@ -99,7 +99,7 @@ impl Partition {
     /// The transactions' floor and clock that a split proposed now passes to its child.
     pub(crate) fn clock_for_child(
         &self,
-        replica: Replica<'_>,
+        replica: ReplicaView<'_>,
         now_micros: u64,
     ) -> Option<Inheritance> {
         let (mut passed, feed) = (self.locks.inheritance(now_micros), &self.changes.feed);
@@ -179,7 +179,7 @@ fn parents_config(log: &Log<'_>) -> Result<Option<Config>, Blocked> {
     let inherited = log.replica().lineage().and_then(Lineage::inherited_queue);
     let Some((id, inheritance)) = inherited else { return Ok(None) };
     let parent = log.store.groups.ordinal(id).filter(|it| log.replication.has_member(*it));
-    match parent.map(|group| Replica { group, ..log.replica() }.json_row(rows::config_key)) {
+    match parent.map(|group| ReplicaView { group, ..log.replica() }.json_row(rows::config_key)) {
         Some(Ok(config)) => Ok(config.filter(|config| inheritance.admits(config))),
         Some(Err(missing @ Blocked::Page(_))) => Err(missing),
         None | Some(Err(_)) => Ok(None),

@@ -7,7 +7,7 @@ use forebay_core::trim::TRIM_BYTES_MAX;
 use forebay_storage::store::{ChangeLogReader, GroupOrdinal, RangeEnd, Refused, Store, Ticket};
 use forebay_storage::tree::PageRef;
 
-use super::{Agenda, Catalog, Replica, space};
+use super::{Agenda, LocalTables, ReplicaView, space};
 use crate::refusal::{RETRY_NANOS, Refusal};
 use crate::replication::{NotProposed, Proposal, Replication};
 
@@ -58,7 +58,7 @@ impl Blocked {
         Refusal::damaged().into()
     }
 
-    /// Succeeds if waiting can help.
+    /// Succeeds if waiting can help. For a redirect with the leader's address, the caller checks the leadership first.
     pub(crate) fn may_wait(self) -> Result<(), Refusal> {
         match self {
             Blocked::Stalled | Blocked::Page(_) => Ok(()),
@@ -92,7 +92,7 @@ pub(crate) struct Log<'a> {
     pub(crate) term: Term,
     pub(crate) store: &'a mut Store,
     pub(crate) replication: &'a mut Replication,
-    pub(crate) catalog: &'a dyn Catalog,
+    pub(crate) tables: &'a dyn LocalTables,
     pub(crate) agenda: &'a mut Agenda,
     pub(crate) now: Nanos,
     /// The time for timestamps, in microseconds since 1970.
@@ -123,7 +123,8 @@ impl Log<'_> {
         }
     }
 
-    #[cold]
+    /// Inlined, so that a plain write never builds its `Log` in memory.
+    #[inline(always)]
     fn explain(&mut self, reason: NotProposed, entry: Proposal<'_>) -> Blocked {
         match reason {
             NotProposed::Changing if entry.has_key(|key| self.replica().is_fenced(key)) => {
@@ -168,9 +169,9 @@ impl Log<'_> {
     }
 
     #[inline]
-    pub(crate) fn replica(&self) -> Replica<'_> {
-        let Log { group, catalog, now, .. } = *self;
-        Replica { group, store: self.store, replication: Some(self.replication), catalog, now }
+    pub(crate) fn replica(&self) -> ReplicaView<'_> {
+        let Log { group, tables, now, .. } = *self;
+        ReplicaView { group, store: self.store, replication: Some(self.replication), tables, now }
     }
 
     /// The applied rows of the change log.

@@ -16,6 +16,7 @@
 //! | [`archive`] | the archive's records: runs, bases, its cursor |
 //! | [`trims`] | the other consumers' cursors, and the deletion of rows behind all cursors |
 //! | [`sweeps`] | when rows expire |
+//! | [`contention`] | which locks other requests meet |
 //! | [`space`] | what gives way on a full disk |
 //! | [`agenda`], [`news`], [`holds`] | timers, notifications and held keys, which a shard's partitions share |
 //! | [`compat`] | logs before cluster version 14 |
@@ -44,7 +45,7 @@ use forebay_core::transaction::Locks;
 pub(crate) use agenda::Agenda;
 pub(crate) use holds::Hold;
 pub(crate) use log::{Blocked, Log, Mark, Term, completed};
-pub(crate) use replica::{Catalog, Replica};
+pub(crate) use replica::{LocalTables, ReplicaView};
 pub(crate) use sweeps::LedSweeper;
 pub(crate) use write::{ItemWrite, LOCK_RETRY_NANOS, Proposed};
 

@@ -1,4 +1,4 @@
-//! [`Replica`]: a read-only view of one group's replica, whether or not it leads.
+//! [`ReplicaView`]: a read-only view of one group's replica, whether or not it leads.
 
 use forebay_core::changes::rows::{self, RowKey};
 use forebay_core::ids::GroupId;
@@ -14,7 +14,7 @@ use super::Blocked;
 use crate::replication::Replication;
 
 /// What the control plane has told a shard about its partitions.
-pub(crate) trait Catalog {
+pub(crate) trait LocalTables {
     /// The partition's keys and epoch. After a split, its lineage has newer ones.
     fn range_and_epoch(&self, group: GroupOrdinal) -> Option<(&KeyRange, u64)>;
     /// Whether the partition's table was deleted, and only the archive or transactions still need it.
@@ -23,16 +23,16 @@ pub(crate) trait Catalog {
 
 /// A replica's key range, fence, free space and reserved rows.
 #[derive(Clone, Copy)]
-pub(crate) struct Replica<'a> {
+pub(crate) struct ReplicaView<'a> {
     pub(crate) group: GroupOrdinal,
     pub(crate) store: &'a Store,
     /// None until a shard of a cluster knows the topology.
     pub(crate) replication: Option<&'a Replication>,
-    pub(crate) catalog: &'a dyn Catalog,
+    pub(crate) tables: &'a dyn LocalTables,
     pub(crate) now: Nanos,
 }
 
-impl<'a> Replica<'a> {
+impl<'a> ReplicaView<'a> {
     pub(crate) fn id(self) -> GroupId {
         self.store.groups.id(self.group)
     }
@@ -56,7 +56,7 @@ impl<'a> Replica<'a> {
 
     /// The partition's epoch, which every split raises.
     pub(super) fn epoch(self) -> u64 {
-        let described = || self.catalog.range_and_epoch(self.group).map_or(0, |(_, epoch)| epoch);
+        let described = || self.tables.range_and_epoch(self.group).map_or(0, |(_, epoch)| epoch);
         self.lineage().map_or_else(described, Lineage::epoch)
     }
 
@@ -64,7 +64,7 @@ impl<'a> Replica<'a> {
     pub(crate) fn range(self) -> Option<&'a KeyRange> {
         self.lineage()
             .map(Lineage::range)
-            .or_else(|| Some(self.catalog.range_and_epoch(self.group)?.0))
+            .or_else(|| Some(self.tables.range_and_epoch(self.group)?.0))
     }
 
     /// The partition's keys, without those that a proposed split gives away.
@@ -114,7 +114,7 @@ impl<'a> Replica<'a> {
         }
     }
 
-    /// Like [`Replica::row`], for JSON. `null` counts as absent.
+    /// Like [`ReplicaView::row`], for JSON. `null` counts as absent.
     pub(crate) fn json_row<T: DeserializeOwned>(
         self,
         key: impl FnOnce(GroupId) -> RowKey,

@@ -7,7 +7,7 @@ use forebay_core::table::StreamView;
 use forebay_core::time::Nanos;
 use forebay_storage::store::HOW_TO_FREE_SPACE;
 
-use super::{ItemWrite, Log, Partition, Replica};
+use super::{ItemWrite, Log, Partition, ReplicaView};
 use crate::refusal::Refusal;
 
 /// After a rejected delete, another region's cursor may hold this part of the queue's limit: 1 MiB by default.
@@ -31,7 +31,7 @@ pub(super) fn followers_full() -> Refusal {
 impl Partition {
     /// **Rule (free space).** Throttles deletes while an index lags on full disks. The stream would copy their old images
     /// while the index holds their records, and so use up the reserve that the index needs to catch up.
-    pub(super) fn admit_delete(&self, replica: Replica<'_>) -> Result<(), Refusal> {
+    pub(super) fn admit_delete(&self, replica: ReplicaView<'_>) -> Result<(), Refusal> {
         if let Some(queue) = self.changes.queue()
             && queue.config().base().is_some_and(streams_old_images)
             && let Some(index) = queue.index_behind(INDEX_BACKLOG_BYTES_MAX)
@@ -50,7 +50,7 @@ impl Partition {
 
     /// Discards the large backlogs of the archive and of other regions, if full disks block this partition's writes.
     pub(crate) fn shed_backlogs(&mut self, log: &mut Log<'_>) {
-        if !log.replica().lacks_space(0) || log.catalog.is_retired(log.group) {
+        if !log.replica().lacks_space(0) || log.tables.is_retired(log.group) {
             return;
         }
         if let Some(queue) = self.changes.queue_mut() {

@@ -11,7 +11,7 @@ use forebay_core::sweep::{Due, Horizon, Sweeper, Urgency};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal};
 
-use super::{ItemWrite, Log, Mark, Partition, Replica};
+use super::{ItemWrite, Log, Mark, Partition, ReplicaView};
 
 /// While a shard's sweepers use less memory, each may have an eighth of it. Beyond that, they get equal shares.
 const MEMORY_BYTES: usize = 32 << 20;
@@ -166,12 +166,12 @@ impl Partition {
     /// None unless the partition needs a sweep now.
     pub(crate) fn sweep_urgency(
         &self,
-        replica: Replica<'_>,
+        replica: ReplicaView<'_>,
         expiry_micros: u64,
     ) -> Option<Urgency> {
         let horizon = Horizon::of(self.changes.queue()?.config(), expiry_micros);
         let urgency = self.sweeper.as_ref()?.sweeper.urgency(horizon, replica.now);
-        urgency.filter(|_| !replica.catalog.is_retired(replica.group))
+        urgency.filter(|_| !replica.tables.is_retired(replica.group))
     }
 
     /// Notifies the pump if a sweep is due, closes an old stream shard, and sets the timer again.

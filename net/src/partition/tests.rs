@@ -23,7 +23,7 @@ const ID: GroupId = GroupId(7);
 const KEY: &[u8] = b"hashhash\x00\x01k";
 const INDEX: Consumer = Consumer::Index(8);
 
-impl Catalog for KeyRange {
+impl LocalTables for KeyRange {
     fn range_and_epoch(&self, _: GroupOrdinal) -> Option<(&KeyRange, u64)> {
         Some((self, 1))
     }
@@ -69,7 +69,7 @@ fn with_config(config: &Config, test: impl FnOnce(&mut Partition, &mut Log<'_>, 
         term: Term::default(),
         store,
         replication,
-        catalog: &KeyRange::of_hashes(0, u64::MAX),
+        tables: &KeyRange::of_hashes(0, u64::MAX),
         agenda: &mut Agenda::default(),
         now,
         unix_micros: 1_000,

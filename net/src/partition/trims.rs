@@ -11,7 +11,7 @@ use forebay_storage::store::Visit;
 use super::{Blocked, Log, Partition, compat, completed};
 
 const TIDY_NANOS: u64 = Nanos::PER_SECOND;
-/// Trims of one log in one call.
+/// Trims of one log in one call. Before cluster version 14, each deletes only a few rows.
 pub(super) const TRIMS_MAX: usize = 16;
 /// Rows for which an acknowledgement logs a trim.
 const TRIM_ROWS_MIN: u64 = TRIM_ROWS_MAX;
@@ -75,7 +75,7 @@ impl Partition {
     pub(super) fn tidy(&mut self, log: &mut Log<'_>, is_thorough: bool) {
         if log.replica().leads()
             && self.changes.queue().is_some()
-            && !log.catalog.is_retired(log.group)
+            && !log.tables.is_retired(log.group)
             && !self.try_tidy(log, is_thorough).map_err(|it| log.prefetch(it)).unwrap_or(false)
         {
             self.tidy_soon(log);

@@ -77,10 +77,10 @@ pub enum NotDivided {
     /// Choose a place between two of its keys.
     #[error("the partition has no keys on one side of the cut")]
     Outside,
-    /// See there.
+    /// Paxos allows no split now.
     #[error(transparent)]
     NotNow(#[from] NotSplit),
-    /// See there.
+    /// The store has rejected the entry.
     #[error(transparent)]
     Refused(#[from] Refused),
 }

@@ -173,7 +173,7 @@ impl RoleTls {
     }
 }
 
-/// A state machine wrapped in TLS. A state machine whose connections are encrypted.
+/// A state machine whose connections are encrypted.
 #[derive(Debug)]
 pub(crate) struct WithTls<M> {
     pub(crate) machine: M,

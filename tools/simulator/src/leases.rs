@@ -20,7 +20,7 @@ use super::splits;
 use super::workload::Target;
 use super::world::World;
 
-/// The leases and leaders that a run has seen.
+/// Counts elections, by node.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     /// How often members began to lead.

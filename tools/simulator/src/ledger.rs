@@ -40,7 +40,7 @@ pub(super) struct Reading {
     expected: bool,
 }
 
-/// The acknowledged writes that must survive.
+/// The outcome of each write-once key.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     entries: Vec<Entry>,

@@ -298,10 +298,7 @@ impl Options {
 
     /// Whether clients' answers go unchecked, so that only the reference replica can find the planted bug.
     fn trusts_answers(&self) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        return self.planted == Some(Bug::MergeLosesItem);
-        #[cfg(not(feature = "planted-bugs"))]
-        false
+        self.planted == Some(Bug::MergeLosesItem)
     }
 
     /// How many shards a node starts with.

@@ -110,7 +110,7 @@ pub struct Planned {
     pub fault: Fault,
 }
 
-/// What goes wrong in one run. The faults of one run, with their times.
+/// The faults of one run, with their times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// In the order of their beginnings.

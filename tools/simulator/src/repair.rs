@@ -39,7 +39,7 @@ pub(super) const REPAIR_NANOS: u64 = 15 * SECOND;
 /// The groups whose copies fit into that time. Each further one gets another second.
 const REPAIR_GROUPS: usize = 16;
 
-/// The injected corruption that has yet to be repaired.
+/// The repair deadline, and what the nodes have found.
 #[derive(Debug, Default)]
 pub(super) struct Repair {
     /// Identities that nobody may use any more.

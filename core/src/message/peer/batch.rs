@@ -106,7 +106,7 @@ pub struct Pushed {
     pub full: bool,
 }
 
-/// Gathers messages. See the module's docs.
+/// Gathers messages.
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
     buffer: AlignedVec<16>,

@@ -90,7 +90,7 @@ pub struct GroupReport {
     pub ballot: Ballot,
     /// The members, by the newest configuration that is chosen.
     pub at: ConfigurationAt,
-    /// See there.
+    /// What the leader knows of each member.
     pub marks: Marks,
 }
 
@@ -151,7 +151,7 @@ impl Marks {
     }
 }
 
-/// One step. See the module's docs.
+/// A report or an order about a group's members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberStep {
     /// "I lead the system group: report to me."
@@ -374,7 +374,7 @@ pub enum MemberStep {
     },
 }
 
-/// The layout on the wire. See the module's docs.
+/// The layout on the wire.
 #[derive(Debug, Archive, Serialize)]
 pub struct MemberFrame<'a> {
     step: u8,

@@ -111,7 +111,7 @@ impl Archiving {
         self.store(context, archive)
     }
 
-    /// Whether claims have to wait for [`SystemState::check_directories`].
+    /// Whether claims have to wait for [`Archiving::check_directories`].
     pub(crate) fn may_be_copy(&self) -> bool {
         !self.is_original && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
     }
@@ -184,7 +184,7 @@ impl Archiving {
     /// The archive with one more claim, and its item; None if the cluster has left that folder.
     ///
     /// The shard proposes the item itself, so that table requests never wait behind claims, and then calls
-    /// [`SystemState::claimed`].
+    /// [`Archiving::claimed`].
     pub(crate) fn next_claim(
         &self,
         context: &Context,

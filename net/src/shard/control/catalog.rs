@@ -1,4 +1,4 @@
-//! The handler for the indexers' catalog requests, on the shard that leads the system group.
+//! The handler for the table services' catalog requests, on the shard that leads the system group.
 
 use forebay_core::admission::Caps;
 use forebay_core::global::{Greeting, Members, OTHER_TABLE, ReplicaChange, Replicas};

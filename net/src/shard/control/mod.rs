@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`system_group`] | loads and drives the system group's state machine; table requests |
 //! | [`table_changes`], [`table_settings`] | creates and drops this shard's partitions; a table's settings |
-//! | [`catalog`] | the indexer's reads of the catalog, and its progress reports |
+//! | [`catalog`] | the table services' reads of the catalog, and their progress reports |
 //! | [`replacement`] | replaces lost replicas, and executes membership changes |
 //! | [`moves`] | load reports for rebalancing; draining |
 //! | [`splits`], [`split_reports`] | splits partitions, and reports splits to the system group |

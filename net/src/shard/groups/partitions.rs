@@ -13,7 +13,7 @@ use forebay_core::transaction::Locks;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::Groups;
-use crate::partition::{Agenda, Blocked, ItemWrite, Log, Mark, Partition, Proposed, Replica};
+use crate::partition::{Agenda, Blocked, ItemWrite, Log, Mark, Partition, Proposed, ReplicaView};
 use crate::refusal::{RETRY_NANOS, Refusal};
 use crate::replication::Proposal;
 
@@ -158,9 +158,9 @@ impl Groups {
     }
 
     #[inline]
-    pub(in crate::shard) fn replica(&self, group: GroupOrdinal) -> Replica<'_> {
+    pub(in crate::shard) fn replica(&self, group: GroupOrdinal) -> ReplicaView<'_> {
         let replication = self.replication.as_deref();
-        Replica { group, store: &self.store, replication, catalog: &self.tables, now: self.now }
+        ReplicaView { group, store: &self.store, replication, tables: &self.tables, now: self.now }
     }
 
     #[inline(always)]
@@ -174,7 +174,7 @@ impl Groups {
             is_trimming: false,
             store: &mut self.store,
             replication: self.replication.as_deref_mut().ok_or(Blocked::NotLeading)?,
-            catalog: &self.tables,
+            tables: &self.tables,
             agenda: &mut self.agenda,
         };
         Ok((log, &mut self.partitions))
@@ -194,8 +194,10 @@ impl Groups {
         group: GroupOrdinal,
         act: impl FnOnce(&mut Partition, &mut Log<'_>),
     ) {
-        if self.partition(group).is_some() {
-            let (partition, mut log) = self.loaded(group);
+        if let Ok((mut log, partitions)) = self.log(group)
+            && let Some(partition) = partitions.loaded.get_mut(&group)
+            && log.store.groups.has_id(group, partition.id)
+        {
             act(partition, &mut log);
         }
     }

@@ -11,7 +11,7 @@ use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Read};
 
 use super::Groups;
-use crate::partition::Catalog;
+use crate::partition::LocalTables;
 
 /// Rows that one order proposes or fetches. The order is repeated.
 const ROWS_AT_ONCE: usize = 64;

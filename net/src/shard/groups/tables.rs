@@ -15,7 +15,7 @@ use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Store, Tenant};
 
 use super::siblings::{Change, Entry, Publisher, Siblings};
-use crate::partition::Catalog;
+use crate::partition::LocalTables;
 use crate::refusal::Refusal;
 
 /// A partition of this shard.
@@ -407,7 +407,7 @@ impl Tables {
     }
 }
 
-impl Catalog for Tables {
+impl LocalTables for Tables {
     fn range_and_epoch(&self, group: GroupOrdinal) -> Option<(&KeyRange, u64)> {
         self.locate(group).map(|(_, partition)| (&partition.range, partition.epoch))
     }

@@ -15,7 +15,7 @@ use forebay_storage::store::GroupOrdinal;
 
 use super::Groups;
 use crate::journal::Journal;
-use crate::partition::{Catalog, Partition};
+use crate::partition::{LocalTables, Partition};
 
 /// How often the status of a busy queue is reported.
 const STATUS_NANOS: u64 = Nanos::PER_SECOND;

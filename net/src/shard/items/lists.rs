@@ -8,7 +8,7 @@ use forebay_core::planted::{self, Bug};
 use forebay_storage::store::GroupOrdinal;
 
 use super::{feed, queue};
-use crate::partition::Catalog;
+use crate::partition::LocalTables;
 use crate::refusal::Refusal;
 use crate::shard::groups::Groups;
 use crate::shard::request::regions::is_shared;

@@ -122,7 +122,7 @@ impl Shard {
     /// Puts the gauges where the control lane reads them, a few times a second.
     pub(super) fn observe(&mut self) {
         let metrics = &self.groups.context.metrics;
-        // In every turn, because the node's indexer starts on it.
+        // In every turn, because the node's table services start on it.
         let feature_tables = self.control.system.leader().map_or(0, |lead| lead.listed_count());
         metrics.feature_tables.set(feature_tables as u64);
         let is_ready = metrics.phase() == ShardPhase::Recovering && self.is_ready();
@@ -173,7 +173,7 @@ impl Shard {
         metrics
             .archive_wanted
             .set((archive.is_none() && self.control.relay.awaits_archive()).into());
-        // The node's indexer starts on the first queue.
+        // The node's table services start on the first queue.
         if walks || metrics.change_queues.get() == 0 {
             metrics.change_queues.set(self.groups.partitions.queue_count() as u64);
         }

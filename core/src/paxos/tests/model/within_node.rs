@@ -18,8 +18,6 @@ struct WithinNode {
     small: Small,
     /// The changes that are chosen before the search starts.
     done: usize,
-    /// The checker runs on its own thread, where the test's bug must be planted again.
-    bug: Option<crate::planted::Bug>,
 }
 
 fn node(peer: Peer) -> u32 {
@@ -36,7 +34,7 @@ impl WithinNode {
         let budget = Budget { changes: 2, ..budget };
         let small = Small { configuration, nodes: 4, budget, ..leader_change() };
         let bug = Some(crate::planted::Bug::TwoVotesOnNode).filter(|it| crate::planted::has(*it));
-        WithinNode { small, done, bug }
+        WithinNode { small: Small { bug, ..small }, done }
     }
 
     /// Takes the action, and delivers all messages.
@@ -77,7 +75,6 @@ impl Model for WithinNode {
     }
 
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
-        crate::planted::plant(self.bug);
         match action {
             Action::Change(index) => {
                 let known = before.members[index].replica.configuration()?.configuration;
