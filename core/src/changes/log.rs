@@ -4,6 +4,7 @@
 //! record has its slot.
 
 use super::feed::{Feed, Stamp};
+use super::old_image::Reduced;
 use super::rows::Compound;
 use super::{BaseConfig, Body, Change, Place, Queue, Tail};
 use crate::entry::Write;
@@ -53,6 +54,7 @@ pub struct RecordBuffers {
     change: Vec<u8>,
     archived: Vec<u8>,
     versioned: Vec<u8>,
+    reduced: Reduced,
 }
 
 /// A write, with what the leader has looked up for its record.
@@ -70,6 +72,8 @@ pub struct LeaderWrite<'a> {
     pub stamp: Option<Stamp>,
     /// The archive may hold the other consumers' row instead of getting its own.
     pub may_share: bool,
+    /// The cluster version allows a [reduced old image](Change::changed_indexes).
+    pub may_reduce: bool,
 }
 
 /// The head of a partition's change log and its consumers' cursors, as the leader has proposed them.
@@ -125,7 +129,9 @@ impl ChangeLog {
         };
         let held_bytes_max =
             input.may_share.then(|| self.feed.budget_bytes() / FULL_DISK_BUDGET_PART);
-        let change = Change { archived, ..change };
+        let change = queue.with_stream(Change { archived, ..change });
+        let base = self.base().filter(|_| input.may_reduce);
+        let change = base.and_then(|base| to.reduced.of(base, change)).unwrap_or(change);
         Some(Compound::Queue(queue.change(change, held_bytes_max, time_micros, &mut to.change)))
     }
 
@@ -152,7 +158,15 @@ fn change_of<'a>(
     let LeaderWrite { write, stored, cause, now_micros, .. } = input;
     let (old, is_expiry, is_remote) =
         (stored.and_then(item_of), cause == Cause::Expiry, cause == Cause::Remote);
-    let change = Change { write, old, is_expiry, is_remote, stream: None, archived: None };
+    let change = Change {
+        write,
+        old,
+        is_expiry,
+        is_remote,
+        stream: None,
+        archived: None,
+        changed_indexes: None,
+    };
     let origin = queue.config().base().and_then(BaseConfig::origin);
     // An expired value that is no item is a tombstone, and other regions purge their own.
     let Some(origin) = origin.filter(|_| !is_remote && (old.is_some() || !is_expiry)) else {

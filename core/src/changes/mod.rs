@@ -46,6 +46,7 @@
 //! | `consumer`, `cursor` | the progress of derived tables, and of other regions |
 //! | [`feed`] | the archive's records, runs and cursor |
 //! | `record`, [`rows`] | the format of the queue's records, and the rows that each record writes |
+//! | `old_image` | reduces an old image to what the consumers need |
 //! | `search` | finds the archive's position among shared rows |
 //! | [`check`] | the verifications that a partition runs |
 //! | `config`, `status` | what the coordinator tells a partition, and what its leader reports |
@@ -56,6 +57,7 @@ mod consumer;
 mod cursor;
 pub mod feed;
 mod log;
+mod old_image;
 mod queue;
 mod record;
 pub mod rows;
@@ -68,6 +70,7 @@ pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
 pub use consumer::{Consumer, LAG_THROTTLE, lagging_index};
 pub use cursor::{Cursor, Cursors};
 pub use log::{Cause, ChangeLog, FULL_DISK_BUDGET_PART, LeaderWrite, QueuePhase, RecordBuffers};
+pub use old_image::ChangedIndexes;
 pub use queue::{Backfill, Inheritance, Queue, Span, State, Tail};
 pub use record::{Body, Change, Control, Note, Place, Record, TRIM_ROWS_MAX};
 pub use search::Search;

@@ -553,8 +553,17 @@ impl Queue {
         now_micros.max(self.head.time_micros + 1)
     }
 
-    /// The record of a write, with [`Change::stream`] filled in. Its row is also the archive's, if the rows that the
-    /// archive holds are within `held_bytes_max`.
+    /// Fills in [`Change::stream`]. The old image must still be complete.
+    #[must_use]
+    pub fn with_stream<'a>(&self, change: Change<'a>) -> Change<'a> {
+        // In a global table, a write that changes nothing still needs its version.
+        let view = self.config.base().and_then(|base| Some(base.stream?.view));
+        let view = view.filter(|_| change.old != change.new_image());
+        let stream = view.zip(self.state.shard.map(|shard| shard.id.opened_micros));
+        Change { stream, ..change }
+    }
+
+    /// The record of a write. Its row is also the archive's, if the archive's rows are within `held_bytes_max`.
     #[inline]
     pub fn change<'a>(
         &self,
@@ -565,15 +574,11 @@ impl Queue {
     ) -> Record<'a> {
         let fits = held_bytes_max.is_some_and(|max| self.held.map_or(0, Span::bytes) <= max);
         let shared = change.archived.filter(|_| self.is_upgraded && fits);
-        // In a global table, a write that changes nothing still needs its version.
-        let view = self.config.base().and_then(|base| Some(base.stream?.view));
-        let view = view.filter(|_| change.old != change.new_image());
-        let stream = view.zip(self.state.shard.map(|shard| shard.id.opened_micros));
         Record::encode(
             self.head,
             shared.map_or(self.shared_position, |it| it.position()),
             self.next_time(now_micros),
-            Body::Change(Change { stream, ..change }),
+            Body::Change(change),
             to,
         )
     }

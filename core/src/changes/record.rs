@@ -10,10 +10,11 @@
 //!
 //! | bytes | field | meaning |
 //! |---|---|---|
-//! | 1 | flags | 1: the item has expired; 2: the write is a feed record; 4: it came from another region |
+//! | 1 | flags | 1: the item has expired; 2: the write is a feed record; 4: it came from another region; 8: the old image is reduced |
 //! | 1 | view | the stream's [`StreamView`]; 0 without a stream |
 //! | 8 | shard | when its stream shard was opened |
 //! | 4 + n | old image | empty if there was no item |
+//! | 4 + n | indexes | with flag 8: the [`ChangedIndexes`] |
 //! | the rest | write | a [feed record](feed::ArchiveRecord) of one write; or the key (4 + n) and the new image |
 //!
 //! A control record goes on with:
@@ -26,11 +27,11 @@
 //! | the rest | note | a [`Note`] in JSON, or nothing |
 //!
 //! Integers are little-endian. Replicas store the JSON as it is, and only leaders and pumps read it.
-//! Kinds other than 1 and 2, and trims of more than [`TRIM_ROWS_MAX`] rows, need cluster version 14.
+//! Kinds other than 1 and 2, and trims of more than [`TRIM_ROWS_MAX`] rows, need cluster version 14; flag 8 needs 15.
 
 use serde::{Deserialize, Serialize};
 
-use super::{push_part, take_part};
+use super::{ChangedIndexes, push_part, take_part};
 use crate::changes::feed;
 use crate::derived::stream::Shard;
 use crate::entry::Write;
@@ -50,6 +51,7 @@ const HEADER_BYTES: usize = 25;
 const EXPIRED: u8 = 1;
 const ARCHIVED: u8 = 2;
 const REMOTE: u8 = 4;
+const REDUCED: u8 = 8;
 
 /// Where a record ends in its queue. The default precedes the first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +71,8 @@ pub struct Change<'a> {
     pub write: Write<'a>,
     /// The item that it replaces.
     pub old: Option<&'a [u8]>,
+    /// If present, no other index needs the change, and `old` has only the key attributes of these.
+    pub changed_indexes: Option<ChangedIndexes<'a>>,
     /// The item's TTL had passed.
     pub is_expiry: bool,
     /// Another region has sent the write, so this one does not send it on.
@@ -155,13 +159,19 @@ impl<'a> Record<'a> {
             push(shared_position, to);
         }
         match body {
-            Body::Change(Change { write, old, is_expiry, is_remote, stream, archived }) => {
+            Body::Change(change) => {
+                let Change { write, old, changed_indexes, is_expiry, is_remote, stream, archived } =
+                    change;
                 let flags = (u8::from(is_expiry) * EXPIRED)
                     | (u8::from(is_remote) * REMOTE)
+                    | (u8::from(changed_indexes.is_some()) * REDUCED)
                     | (u8::from(archived.is_some()) * ARCHIVED);
                 to.extend([flags, stream.map_or(0, |(view, _)| view as u8)]);
                 push(stream.map_or(0, |(_, shard)| shard), to);
                 push_part(old.unwrap_or_default(), to);
+                if let Some(ChangedIndexes(tables)) = changed_indexes {
+                    push_part(tables.as_flattened(), to);
+                }
                 if let Some(archived) = archived {
                     to.extend_from_slice(archived.bytes());
                 } else {
@@ -216,13 +226,19 @@ impl<'a> Record<'a> {
             let (state, config) = (take_part(&mut rest)?, take_part(&mut rest)?);
             return Some(Body::Control(Control { trim, keeps_earlier, state, config, note: rest }));
         }
-        let (CHANGE, &[flags @ 0..8, view @ 0..5]) = (kind, rest.split_off(..2)?) else {
+        let (CHANGE, &[flags @ 0..16, view @ 0..5]) = (kind, rest.split_off(..2)?) else {
             return None;
         };
         let view = StreamView::ALL.into_iter().find(|it| *it as u8 == view);
         let stream = view.zip(Some(take_number(&mut rest)?));
         let image = |bytes: &'a [u8]| Some(bytes).filter(|it| !it.is_empty());
         let old = image(take_part(&mut rest)?);
+        let changed_indexes = if flags & REDUCED == 0 {
+            None
+        } else {
+            let (tables, []) = take_part(&mut rest)?.as_chunks() else { return None };
+            Some(ChangedIndexes(tables))
+        };
         let (write, archived) = if flags & ARCHIVED == 0 {
             (Write { key: take_part(&mut rest)?, item: image(rest) }, None)
         } else {
@@ -230,7 +246,8 @@ impl<'a> Record<'a> {
             (archived.writes().next()?, Some(archived))
         };
         let (is_expiry, is_remote) = (flags & EXPIRED != 0, flags & REMOTE != 0);
-        Some(Body::Change(Change { write, old, is_expiry, is_remote, stream, archived }))
+        let change = Change { write, old, changed_indexes, is_expiry, is_remote, stream, archived };
+        Some(Body::Change(change))
     }
 
     /// Its encoding.

@@ -20,6 +20,7 @@ const CHANGE: Change<'_> = Change {
     is_remote: false,
     stream: None,
     archived: None,
+    changed_indexes: None,
 };
 
 fn config(revision: u64) -> Config {
@@ -48,8 +49,10 @@ fn log(
 }
 
 fn write(queue: &mut Queue, now_micros: u64) -> Place {
-    Record::trusted(&log(queue, now_micros, |queue, to| queue.change(CHANGE, None, now_micros, to)))
-        .place()
+    Record::trusted(&log(queue, now_micros, |queue, to| {
+        queue.change(queue.with_stream(CHANGE), None, now_micros, to)
+    }))
+    .place()
 }
 
 fn configured() -> (Queue, Vec<u8>) {
@@ -66,13 +69,19 @@ fn note(record: Record<'_>) -> Note {
 #[test]
 fn the_layout_of_a_change_is_fixed_and_damaged_records_never_panic() {
     let (mut queue, control) = configured();
-    let change = log(&mut queue, 0, |queue, to| queue.change(CHANGE, None, 0, to));
+    let change =
+        log(&mut queue, 0, |queue, to| queue.change(queue.with_stream(CHANGE), None, 0, to));
     assert_eq!(change[..17], *b"\x01\x02\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0");
     assert_eq!(
         change[25..],
         *b"\0\x02\x05\0\0\0\0\0\0\0\x03\0\0\0old\x0b\0\0\0hashhash\x00\x01knew"
     );
-    for bytes in [change, control] {
+    let changed_indexes = Some(ChangedIndexes(&[*b"table id"]));
+    let reduced = log(&mut queue, 0, |queue, to| {
+        queue.change(Change { changed_indexes, ..CHANGE }, None, 0, to)
+    });
+    assert_eq!(reduced[25..54], *b"\x08\0\0\0\0\0\0\0\0\0\x03\0\0\0old\x08\0\0\0table id");
+    for bytes in [change, reduced, control] {
         let (entry, mut message) = (Entry::Queued(Record::trusted(&bytes)), Vec::new());
         entry.append_to_message(&mut message);
         assert_eq!(Entry::from_message(entry.kind(), &message), Some(entry));

@@ -130,6 +130,12 @@ impl StreamView {
         StreamView::NewAndOldImages,
     ];
 
+    /// Whether its records have the item that a write replaced.
+    #[must_use]
+    pub fn has_old_image(self) -> bool {
+        matches!(self, StreamView::OldImage | StreamView::NewAndOldImages)
+    }
+
     /// DynamoDB's name.
     #[must_use]
     pub fn name(self) -> &'static str {

@@ -17,7 +17,7 @@ const INDEX_BACKLOG_BYTES_MAX: u64 = 32 << 10;
 
 fn streams_old_images(base: &BaseConfig) -> bool {
     let view = base.stream.as_ref().filter(|it| it.disabled.is_none()).map(|it| it.view);
-    matches!(view, Some(StreamView::OldImage | StreamView::NewAndOldImages))
+    view.is_some_and(StreamView::has_old_image)
 }
 
 #[cold]

@@ -144,6 +144,16 @@ fn a_write_records_the_old_item_in_flight_and_returns_its_cost() {
 }
 
 #[test]
+fn without_a_stream_of_old_images_a_change_keeps_only_the_old_index_key() {
+    with_partition(StreamView::NewImage, |partition, log, disk| {
+        let key = |city| Item::new().with("city", city);
+        let large = key("Oslo").with("id", "k").with("text", "x".repeat(2_500)).to_bytes().unwrap();
+        assert_eq!([large, item("Rome")].map(|it| put(partition, log, &it)), [Ok(3), Ok(4)]);
+        assert_eq!(old_images(log, disk), [None, key("Oslo").to_bytes().ok()]);
+    });
+}
+
+#[test]
 fn a_new_leader_loads_a_lock_that_admits_only_the_commit() {
     with_partition(StreamView::NewImage, |_, log, disk| {
         // A head of zeros, the locked key, and the effect of a check.

@@ -10,6 +10,7 @@ use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::CONFLICT;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, Read};
 
 use super::{Blocked, Log, Mark, Partition};
@@ -72,8 +73,15 @@ impl Partition {
             // On a full disk, a delete's old image must not wait for the archive.
             let may_share =
                 stamp.is_some() && self.changes.needs_old_values() && !log.replica().is_disk_full();
-            let input =
-                LeaderWrite { write, stored, cause, now_micros: log.unix_micros, stamp, may_share };
+            let input = LeaderWrite {
+                write,
+                stored,
+                cause,
+                now_micros: log.unix_micros,
+                stamp,
+                may_share,
+                may_reduce: log.replica().has_version(ClusterVersion::REDUCED_IMAGES),
+            };
             let record = self.changes.record_of(input, &mut buffers.record);
             let mark = match record {
                 Some(record) => self.append(log, record)?,

@@ -50,7 +50,7 @@ fn share(queue: &mut Queue, feed: &mut Feed, held_bytes_max: u64) -> Vec<u8> {
     let archived = feed.write(stamp, WRITE, &mut bytes);
     feed.proposed(archived);
     let change = Change { archived: Some(archived), ..CHANGE };
-    log(queue, 0, |queue, to| queue.change(change, Some(held_bytes_max), 0, to))
+    log(queue, 0, |queue, to| queue.change(queue.with_stream(change), Some(held_bytes_max), 0, to))
 }
 
 fn keys_of(record: &[u8]) -> Vec<Vec<u8>> {
@@ -165,7 +165,7 @@ fn only_a_stream_shard_with_records_is_closed_by_age_also_under_a_new_leader() {
     let (mut queue, late) = (new_queue(), 2 * Limits::default().shard_micros);
     assert!(!queue.is_shard_over(1, late));
     let stored = queue.state().clone();
-    let last = log(&mut queue, 0, |queue, to| queue.change(CHANGE, None, 0, to));
+    let last = log(&mut queue, 0, |queue, to| queue.change(queue.with_stream(CHANGE), None, 0, to));
     let next = Queue::resume(7, Record::trusted(&last).into(), stored, indexed(1));
     assert!(
         queue.is_shard_over(1, late)

@@ -144,8 +144,9 @@ fn a_peer_holds_the_backlog_until_its_cursor_is_dropped_and_a_new_copy_restarts_
             is_remote: false,
             stream: None,
             archived: None,
+            changed_indexes: None,
         };
-        let record = queue.change(change, None, 1, &mut bytes);
+        let record = queue.change(queue.with_stream(change), None, 1, &mut bytes);
         queue.proposed(record, 1);
         queue.note_delivered(Consumer::All, record.place(), 1);
         queue.drop_cursors(1);

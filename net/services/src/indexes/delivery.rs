@@ -339,11 +339,10 @@ impl<'a> Deliveries<'a> {
             self.check_parent(batch).await?;
             let (consumer, records) = (batch.source.lane.1, Vec::from_iter(batch.records()));
             for target in config.indexes.iter().filter(|it| consumer.has_index(it)) {
-                indexes.entry(target.table).or_default().extend(rows::of_changes(
-                    config,
-                    &target.index,
-                    &records,
-                ));
+                indexes
+                    .entry(target.table)
+                    .or_default()
+                    .extend(rows::of_changes(config, target, &records));
             }
             if let Some(table) = config.stream_table.filter(|_| consumer.has_stream()) {
                 let rows =

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use forebay_core::changes::{BaseConfig, Body, Change, Record};
+use forebay_core::changes::{BaseConfig, Body, Change, IndexTarget, Record};
 use forebay_core::derived::Row;
 use forebay_core::global::item_of;
 use forebay_core::item::ItemRef;
@@ -28,13 +28,17 @@ pub(crate) fn of_items(config: &BaseConfig, index: &Index, items: &Rows, version
 }
 
 /// For each change, a tombstone under the old index key and a row under the new one, as far as they differ.
-pub(crate) fn of_changes(config: &BaseConfig, index: &Index, records: &[Record<'_>]) -> Rows {
+pub(crate) fn of_changes(
+    config: &BaseConfig,
+    target: &IndexTarget,
+    records: &[Record<'_>],
+) -> Rows {
     let mut rows = Vec::new();
     for record in records {
         let Body::Change(change @ Change { write, old, .. }) = record.body() else { continue };
         let [old, new] =
-            [old, change.new_image()].map(|item| index_row(config, index, write.key, item));
-        if old == new {
+            [old, change.new_image()].map(|item| index_row(config, &target.index, write.key, item));
+        if !change.changed_indexes.map_or(old != new, |it| it.contains(target.table)) {
             continue;
         }
         let version = record.place().time_micros;
@@ -47,58 +51,108 @@ pub(crate) fn of_changes(config: &BaseConfig, index: &Index, records: &[Record<'
 
 #[cfg(test)]
 mod tests {
-    use forebay_core::changes::{Config, Limits, Place, Queue, State};
+    use forebay_core::changes::{
+        Cause, ChangeLog, Config, LeaderWrite, Limits, Place, Queue, QueuePhase, State,
+    };
     use forebay_core::entry::Write;
-    use forebay_core::item::Item;
-    use forebay_core::key::KeyBuf;
-    use forebay_core::table::{KeySchema, KeyType, Projected};
+    use forebay_core::item::{Item, Value};
+    use forebay_core::table::{KeySchema, KeyType, Projected, Stream, StreamView};
 
     use super::*;
+    use crate::streams::rows::of_stream;
+
+    const KEY: &[u8] = b"hashhash\x00\x01k";
+
+    fn change_log(view: StreamView) -> ChangeLog {
+        let indexes = [
+            ("a", Projected::All, false),
+            ("a", Projected::KeysOnly, false),
+            ("b", Projected::Include(vec!["c".to_owned()]), false),
+            ("b", Projected::KeysOnly, true),
+            ("id", Projected::All, false),
+        ];
+        let indexes = (1..).zip(indexes).map(|(table, (key, projected, is_local))| {
+            let (name, schema) =
+                (format!("{table}"), KeySchema::partition_only(key, KeyType::S).into());
+            let index = Index { name, schema, projected, is_local, declared_capacity: None };
+            IndexTarget { index, table, backfill: 0 }
+        });
+        let config = Config::Base(Box::new(BaseConfig {
+            revision: 1,
+            schema: KeySchema::partition_only("id", KeyType::S),
+            hash_seed: [7; 16],
+            indexes: indexes.collect(),
+            ttl_attribute: None,
+            stream: Some(Stream { created: 1, view, disabled: None }),
+            stream_table: Some(9),
+            regions: None,
+            limits: Limits::default(),
+        }));
+        let mut queue = Queue::new(1, Place::default(), State::default(), config.clone());
+        queue.proposed(queue.configure(&config, 1, 0, &mut Vec::new()), 0);
+        ChangeLog { phase: QueuePhase::Running(Box::new(queue)), ..ChangeLog::default() }
+    }
+
+    /// The rows of each index and of the stream, and the size of the record.
+    fn rows(
+        log: &ChangeLog,
+        [stored, item]: [Option<&[u8]>; 2],
+        may_reduce: bool,
+    ) -> (Vec<Rows>, usize) {
+        let (write, cause, to) = (Write { key: KEY, item }, Cause::Client, &mut Default::default());
+        let input = LeaderWrite {
+            write,
+            stored,
+            cause,
+            now_micros: 1,
+            stamp: None,
+            may_share: false,
+            may_reduce,
+        };
+        let record = Record::parse(log.record_of(input, to).unwrap().bytes()).unwrap();
+        let config = log.base().unwrap();
+        let rows = config.indexes.iter().map(|it| of_changes(config, it, &[record]));
+        (rows.chain([of_stream(&config.hash_seed, 1, &[record])]).collect(), record.bytes().len())
+    }
 
     /// A transaction commits such an item if the index was added after its prepare.
     #[test]
     fn an_item_with_an_index_key_of_another_type_has_no_row() {
-        let index = Index {
-            name: "by-size".to_owned(),
-            schema: KeySchema::partition_only("size", KeyType::N).into(),
-            projected: Projected::All,
-            is_local: false,
-            declared_capacity: None,
-        };
-        let config = BaseConfig {
-            revision: 1,
-            schema: KeySchema::partition_only("id", KeyType::S),
-            hash_seed: [7; 16],
-            indexes: Vec::new(),
-            ttl_attribute: None,
-            stream: None,
-            stream_table: None,
-            regions: None,
-            limits: Limits::default(),
-        };
-        let mut key = KeyBuf::new();
-        key.set(&config.hash_seed, b"a", &[]).unwrap();
-        let (key, item) = (key.as_bytes(), || Item::new().with("id", "a"));
+        let (log, item) = (change_log(StreamView::NewImage), || Item::new().with("id", "k"));
         let [fit, unfit] =
-            [item().with("size", 1), item().with("size", "large")].map(|it| it.to_bytes().unwrap());
-        let queue =
-            Queue::new(1, Place::default(), State::default(), Config::Base(config.clone().into()));
+            [item().with("a", "x"), item().with("a", 1)].map(|it| it.to_bytes().unwrap());
         let payloads = |old: Option<&[u8]>, new: &[u8]| -> Vec<Vec<u8>> {
-            let (write, mut bytes) = (Write { key, item: Some(new) }, Vec::new());
-            let change = Change {
-                write,
-                old,
-                is_expiry: false,
-                is_remote: false,
-                stream: None,
-                archived: None,
-            };
-            let rows = of_changes(&config, &index, &[queue.change(change, None, 1, &mut bytes)]);
-            rows.iter().map(|(_, row)| Row::parse(row).unwrap().payload.to_vec()).collect()
+            let (rows, _) = rows(&log, [old, Some(new)], true);
+            rows[0].iter().map(|(_, row)| Row::parse(row).unwrap().payload.to_vec()).collect()
         };
         assert!(payloads(None, &unfit).is_empty());
         assert_eq!(payloads(Some(&fit), &unfit), [b""], "the old row gets a tombstone");
         assert_eq!(payloads(Some(&unfit), &fit), [&fit[..]]);
-        assert!(of_items(&config, &index, &vec![(key.to_vec(), unfit)], 1).is_empty());
+        let (config, items) = (log.base().unwrap(), vec![(KEY.to_vec(), unfit)]);
+        assert!(of_items(config, &config.indexes[0].index, &items, 1).is_empty());
+    }
+
+    #[test]
+    fn a_reduced_old_image_gives_every_consumer_the_same_rows_as_the_entire_one() {
+        let values = ["x".into(), "y".repeat(99).into(), Value::from(1)];
+        let mut items = vec![Item::new().with("id", "k")];
+        for (name, count) in [("a", 3), ("b", 2), ("c", 2), ("z", 2)] {
+            for item in items.clone() {
+                items.extend(values[..count].iter().map(|it| item.clone().with(name, it.clone())));
+            }
+        }
+        let images = Vec::from_iter(items.iter().map(|it| it.to_bytes().ok()).chain([None]));
+        for view in StreamView::ALL {
+            let (log, mut saved_bytes) = (change_log(view), 0);
+            for old in &images {
+                for new in images.iter().filter(|it| *it != old) {
+                    let change = [old.as_deref(), new.as_deref()];
+                    let [entire, reduced] = [false, true].map(|it| rows(&log, change, it));
+                    assert_eq!(entire.0, reduced.0, "{view:?}: {change:?}");
+                    saved_bytes += entire.1.checked_sub(reduced.1).expect("no record grows");
+                }
+            }
+            assert_eq!(saved_bytes == 0, view.has_old_image());
+        }
     }
 }

@@ -106,10 +106,11 @@ impl Shard {
             is_remote: false,
             stream: None,
             archived: None,
+            changed_indexes: None,
         };
         let mut logs = self.logs.borrow_mut();
         let (queue, records) = logs.entry(group).or_insert_with(|| (queue(group), Vec::new()));
-        let record = queue.change(change, None, time_micros, &mut bytes);
+        let record = queue.change(queue.with_stream(change), None, time_micros, &mut bytes);
         queue.proposed(record, time_micros);
         records.push(bytes);
         queue.behind().for_each(|consumer| deliveries.wake(&base(group), consumer));

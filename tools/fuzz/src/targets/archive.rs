@@ -136,6 +136,7 @@ fn queue_seeds(archived: ArchiveRecord<'_>) -> [Vec<u8>; 3] {
     let change = changes::Change {
         write,
         old: None,
+        changed_indexes: None,
         is_expiry: false,
         is_remote: false,
         stream: None,
