@@ -159,3 +159,53 @@ class Copies(Case):
         deleted = self.client.delete_table(TableName="twin")["TableDescription"]
         self.assertEqual(deleted["ProvisionedThroughput"]["WriteCapacityUnits"], 7)
         self.assertIn("was deleted", copy.run("--to-table", "twin", code=2))
+
+    def within(self, **options):
+        name = self.create("N", **options).name
+        return name, Copy(self, name, self.dev.url, self.dev.url, "--to-table", f"{name}-copy")
+
+    def test_a_finish_without_a_stream_compares(self):
+        name, copy = self.within()
+        copy.run()
+        self.client.put_item(TableName=name, Item=item(1))
+        self.assertIn("is missing in the target", copy.run("--finish", code=17))
+
+    def test_a_lost_position_reverts_no_item_and_makes_the_finish_compare(self):
+        other, call = self.other.client, self.other.call
+        other.create_table(**definition("rewound", "N", **stream("NEW_IMAGE")))
+        for version in [1, 2]:
+            other.put_item(TableName="rewound", Item=item(0, version))
+        copy = self.inward("rewound", "--follow")
+
+        def only_the_oldest_record(operation, body):
+            if operation == "GetRecords" and not expired and contents(self.client, "rewound"):
+                expired.append(body)
+                return 400, {"__type": "ExpiredIteratorException"}
+            status, response = call(operation, body)
+            if "Records" in response:
+                response["Records"] = [it for it in response["Records"] if it["dynamodb"]["NewImage"]["version"]["N"] == "1"]
+            return status, response
+
+        expired = []
+        self.other.call = only_the_oldest_record
+        self.assertIn("verified: no item differed", copy.run("--finish"))
+        self.assertEqual(list(contents(self.client, "rewound").values()), [item(0, 2)])
+
+    def test_swapped_ends_do_not_empty_a_protected_table(self):
+        name, copy = self.within()
+        self.client.create_table(**definition(f"{name}-copy", "N", DeletionProtectionEnabled=True))
+        fill(self.client, f"{name}-copy", 30)
+        self.assertIn("has deletion protection", copy.run("--overwrite", code=2))
+        self.assertEqual(len(contents(self.client, f"{name}-copy")), 30)
+        copy.run("--overwrite", "--delete-protected")
+        self.assertEqual(contents(self.client, f"{name}-copy"), {})
+
+    def test_an_item_that_the_target_rejects_is_named(self):
+        name, copy = self.within()
+        fill(self.client, name, 30)
+        self.client.put_item(TableName=name, Item=key(7) | {"color": {"NULL": True}})
+        index = {"IndexName": "color", "KeySchema": [{"AttributeName": "color", "KeyType": "HASH"}], "Projection": {"ProjectionType": "ALL"}}
+        table = definition(f"{name}-copy", "N", GlobalSecondaryIndexes=[index])
+        table["AttributeDefinitions"].append({"AttributeName": "color", "AttributeType": "S"})
+        self.client.create_table(**table)
+        self.assertIn('key is {"pk":{"S":"key-2"},"sk":{"N":"1"}}', copy.run(code=1))

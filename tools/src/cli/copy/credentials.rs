@@ -21,6 +21,10 @@ pub(super) struct Key {
 
 type Settings = BTreeMap<String, String>;
 
+/// With any of these, the AWS CLI prefers a role to the profile's own key.
+const ROLE_SETTINGS: [&str; 3] = ["role_arn", "sso_role_name", "web_identity_token_file"];
+const ROLE_ADVICE: &str = "For a role or SSO, use a profile with `credential_process = aws configure export-credentials --profile NAME`";
+
 /// Where one end's settings come from.
 pub(super) struct Credentials {
     /// `FROM` or `TO`.
@@ -43,7 +47,16 @@ impl Credentials {
     /// Reads the files each time, since temporary keys are replaced during a long copy.
     pub(super) fn key(&self) -> Result<Key> {
         let layers = self.layers()?;
-        for layer in &layers {
+        let (end, option, profile) = (self.end, self.end.to_lowercase(), self.profile_name());
+        let role =
+            ROLE_SETTINGS.iter().find(|name| layers.iter().any(|it| it.contains_key(**name)));
+        let first_file = 1 + usize::from(self.profile.is_none());
+        for (index, layer) in layers.iter().enumerate() {
+            if let Some(role) = role.filter(|_| index >= first_file) {
+                return Err(usage(format!(
+                    "--{option} would not sign as the AWS CLI does: {role} is set for the profile {profile}. {ROLE_ADVICE}"
+                )));
+            }
             let get = |name: &str| layer.get(name).cloned();
             if let Some((access_key_id, secret_access_key)) =
                 get("access_key_id").zip(get("secret_access_key"))
@@ -55,11 +68,10 @@ impl Credentials {
                 return run_process(&command);
             }
         }
-        let (end, option, profile) = (self.end, self.end.to_lowercase(), self.profile_name());
         Err(usage(format!(
             "no credentials for --{option}: the profile {profile} has neither a key nor a credential_process. Name \
-             another with --{option}-profile, or set {end}_AWS_ACCESS_KEY_ID and {end}_AWS_SECRET_ACCESS_KEY. For a \
-             role or SSO, use a profile with `credential_process = aws configure export-credentials --profile NAME`"
+             another with --{option}-profile, or set {end}_AWS_ACCESS_KEY_ID and {end}_AWS_SECRET_ACCESS_KEY. \
+             {ROLE_ADVICE}"
         )))
     }
 
@@ -131,6 +143,10 @@ mod tests {
             aws_access_key_id = file
             aws_secret_access_key = s
             region = eu-north-1
+            [profile role]
+            aws_access_key_id = base
+            aws_secret_access_key = s
+            role_arn = another-account
             [profile process] # temporary keys
             credential_process = echo '{"Version":1,"AccessKeyId":"run","SecretAccessKey":"s","SessionToken":"t"}'"#;
         std::fs::write(&file, text).unwrap();
@@ -153,6 +169,7 @@ mod tests {
         assert_eq!(found("TO", None).unwrap(), "to,,us-west-2");
         assert_eq!(found("FROM", Some("plain")).unwrap(), "file,,eu-north-1");
         assert_eq!(found("FROM", Some("process")).unwrap(), "run,t,us-west-2");
+        assert_eq!(found("FROM", Some("role")), None);
         assert_eq!(found("FROM", Some("misspelt")), None);
     }
 }

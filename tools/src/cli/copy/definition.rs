@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use super::endpoint::Endpoint;
 use super::table::{Table, elements};
-use super::{Result, usage};
+use super::{Args, Result, scan, usage};
 
+const PROTECTION: &str = "DeletionProtectionEnabled";
 const INDEX_LISTS: [&str; 2] = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"];
 /// What a new on-demand table of DynamoDB serves.
 const ON_DEMAND_READ_UNITS: f64 = 12_000.0;
@@ -103,15 +104,21 @@ async fn tags(table: &Table<'_>) -> Result<Vec<Value>> {
 pub(super) async fn check_target(
     source: &Table<'_>,
     target: &Table<'_>,
-    overwrite: bool,
+    args: &Args,
 ) -> Result<()> {
     let (from, to) = (&source.description, &target.description);
     let problem = if source.identity() == target.identity() {
         "is the source itself: name another endpoint, or --to-table"
     } else if key(from) != key(to) {
         "has another key than the source: delete it, or name another with --to-table"
-    } else if !overwrite && has_items(target).await? {
-        "has items: name another with --to-table, or add --overwrite to replace and delete them"
+    } else if !args.overwrite && !target.first_items(json!({ "Limit": 1 })).await?.is_empty() {
+        "has items: check the order of --from and --to; then name another with --to-table, or add --overwrite to replace and delete them"
+    } else if to[PROTECTION] == true
+        && !args.delete_protected
+        && scan::prunes_most(source, target).await?
+    {
+        "has deletion protection, and the source lacks most of its items: check the order of --from and --to, or add \
+         --delete-protected to delete them"
     } else if ttl_attribute(target).await?.is_some() {
         "has TTL enabled, which would delete items during the copy: disable it first"
     } else {
@@ -125,17 +132,6 @@ pub(super) async fn check_target(
         return Ok(());
     };
     Err(usage(format!("{target} {problem}")))
-}
-
-async fn has_items(table: &Table<'_>) -> Result<bool> {
-    let mut request = json!({ "Limit": 1 });
-    loop {
-        let page = table.scan(request.clone()).await?;
-        match page.last_evaluated_key {
-            Some(key) if page.items.is_empty() => request["ExclusiveStartKey"] = key,
-            _ => return Ok(!page.items.is_empty()),
-        }
-    }
 }
 
 /// The definitions of the key's attributes.
@@ -199,7 +195,6 @@ pub(super) async fn finish(
     target: &Table<'_>,
     view: Option<&str>,
 ) -> Result<()> {
-    const PROTECTION: &str = "DeletionProtectionEnabled";
     let has_indexes =
         |it: &Value| elements(&it[INDEX_LISTS[0]]).all(|index| index["IndexStatus"] != "CREATING");
     let now = await_active(target, has_indexes).await?;

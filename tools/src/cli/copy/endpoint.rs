@@ -51,7 +51,7 @@ impl From<Rejection> for Failure {
     }
 }
 
-type Sent<T> = std::result::Result<T, Rejection>;
+pub(super) type Sent<T> = std::result::Result<T, Rejection>;
 
 /// A client of one endpoint of the DynamoDB API.
 pub(super) struct Endpoint {
@@ -82,14 +82,18 @@ pub(super) fn parse_url(text: &str) -> std::result::Result<Url, &'static str> {
 /// For a host of AWS: its region, and the URL of the Streams API there.
 fn of_aws(url: &Url) -> Option<(String, Url)> {
     let mut labels = url.host_str()?.split('.');
-    labels.find(|label| matches!(*label, "dynamodb" | "dynamodb-fips" | "ddb"))?;
+    let service = labels.find(|it| matches!(it.trim_end_matches("-fips"), "dynamodb" | "ddb"))?;
     let region = labels.next()?;
-    let domain = match Vec::from_iter(labels)[..] {
-        [.., "amazonaws", "com"] | ["api", "aws"] => "amazonaws.com",
-        [.., "amazonaws", "com", "cn"] => "amazonaws.com.cn",
+    let (name, domain) = match Vec::from_iter(labels)[..] {
+        [.., "amazonaws", "com"] => ("streams.dynamodb", "amazonaws.com"),
+        [.., "amazonaws", "com", "cn"] => ("streams.dynamodb", "amazonaws.com.cn"),
+        ["api", "aws"] => ("streams-dynamodb", "api.aws"),
         _ => return None,
     };
-    Some((region.to_owned(), format!("https://streams.dynamodb.{region}.{domain}").parse().ok()?))
+    // In GovCloud, the plain host is the FIPS endpoint.
+    let is_plain = region.starts_with("us-gov-") && domain != "api.aws";
+    let fips = if service.ends_with("-fips") && !is_plain { "-fips" } else { "" };
+    Some((region.to_owned(), format!("https://{name}{fips}.{region}.{domain}").parse().ok()?))
 }
 
 impl Endpoint {
@@ -113,6 +117,17 @@ impl Endpoint {
             has_responded: false.into(),
             noted_at: Instant::now().into(),
         })
+    }
+
+    pub(super) fn is_aws(&self) -> bool {
+        of_aws(&self.url).is_some()
+    }
+
+    fn service(&self, operation: &str) -> (&Url, &'static str) {
+        match STREAM_OPERATIONS.contains(&operation) {
+            true => (&self.streams_url, "DynamoDBStreams"),
+            false => (&self.url, "DynamoDB"),
+        }
     }
 
     /// The server's clock.
@@ -141,7 +156,8 @@ impl Endpoint {
                 Ok(body) => return Ok(body),
                 Err(error) => error,
             };
-            error.message = format!("{operation} at {}: {}", self.url, error.message);
+            error.message =
+                format!("{operation} at {}: {}", self.service(operation).0, error.message);
             let is_transient = TRANSIENT.contains(&&*error.kind)
                 || error.kind == "LimitExceeded" && STREAM_OPERATIONS.contains(&operation);
             if UNAUTHENTICATED.contains(&&*error.kind) && !has_renewed {
@@ -174,10 +190,7 @@ impl Endpoint {
     }
 
     async fn send(&self, operation: &str, body: &str, key: &Key) -> Sent<String> {
-        let (url, service) = match STREAM_OPERATIONS.contains(&operation) {
-            true => (&self.streams_url, "DynamoDBStreams"),
-            false => (&self.url, "DynamoDB"),
-        };
+        let (url, service) = self.service(operation);
         let signer = Signer {
             key_id: &key.access_key_id,
             secret: &key.secret_access_key.as_str().into(),
@@ -258,6 +271,12 @@ mod tests {
             let (region, streams) = of(host).unwrap();
             assert_eq!(region, "eu-west-1");
             assert_eq!(streams.authority(), "streams.dynamodb.eu-west-1.amazonaws.com");
+        }
+        for (host, prefix) in [
+            ("dynamodb-fips.us-east-1.amazonaws.com", "streams."),
+            ("dynamodb.us-east-1.api.aws", "streams-"),
+        ] {
+            assert_eq!(of(host).unwrap().1.authority(), format!("{prefix}{host}"));
         }
         assert_eq!(of("dynamodb.internal.example.com"), None);
         assert!(["localhost:8000", "http://a:b@c"].iter().all(|it| parse_url(it).is_err()));

@@ -1,7 +1,7 @@
 //! `copy`: copies a table between two endpoints of the DynamoDB API, while the source is in use.
 //!
 //! ```text
-//!   note the stream's end ─► ┌► one page of each stream shard ─► one page of each scan segment ─► save ┐
+//!   note the stream's end ─► ┌► the new records of each shard ─► one page of each scan segment ─► save ┐
 //!                            └─────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
@@ -71,12 +71,15 @@ pub(crate) struct Args {
     /// Compare both tables after the scan, or with --finish after the last write, and name the items that differ
     #[arg(long)]
     verify: bool,
-    /// The source's writers are stopped: copy their last changes, turn on the target's TTL and stream, and exit
+    /// The source's writers are stopped: copy their last changes, or compare both tables if no stream has them all; turn on the target's TTL and stream, and exit
     #[arg(long)]
     finish: bool,
     /// Accept a target that has items: replace them, and delete those that the source lacks
     #[arg(long)]
     overwrite: bool,
+    /// Let --overwrite delete most items of a target that has deletion protection
+    #[arg(long, requires = "overwrite")]
+    delete_protected: bool,
     /// The share of the source's read capacity to use
     #[arg(long, value_name = "PERCENT", default_value_t = 25)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=100))]
@@ -134,7 +137,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
                     Some(target) => target,
                     None => definition::create(&source, &to, name).await?,
                 };
-                definition::check_target(&source, &target, args.overwrite).await?;
+                definition::check_target(&source, &target, args).await?;
                 let mut state = State::new(&source, &target, args.overwrite);
                 state.stream_view = definition::stream_view(&source.description);
                 if args.follow {
@@ -145,6 +148,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
                 (target, state)
             }
         };
+        let [from, to] =
+            [&source, &target].map(|it| it.description["TableArn"].as_str().unwrap_or(&it.name));
+        console::note(&format!("copying {from} to {to}"));
         rounds::run(args, [&source, &target], state, &directory).await
     })
 }

@@ -34,8 +34,8 @@ struct Rounds<'a> {
     written_at: Instant,
     /// When the last suspect was found.
     suspected_at: Instant,
-    /// DynamoDB may return empty pages ahead of records, so only a comparison after the last write proves the finish.
-    needs_last_verification: bool,
+    /// This process has begun a comparison since the last write.
+    has_compared: bool,
 }
 
 pub(super) async fn run<'a>(
@@ -63,16 +63,25 @@ pub(super) async fn run<'a>(
         records: 0,
         written_at: now,
         suspected_at: now,
-        needs_last_verification: args.verify && args.finish,
+        has_compared: false,
     };
     rounds.run(directory).await?;
-    let state = rounds.state;
+    let Rounds { state, has_compared, .. } = rounds;
     let contents = match state.shards {
-        Some(_) if args.verify && args.finish => "the source's items",
+        _ if has_compared => "the source's items",
         Some(_) => "the source's items and the changes that its stream has shown (not verified)",
         None => "the source's items, unless they were written after the copy began",
     };
     if args.finish {
+        console::note(
+            "assumed: the source's writers have stopped, and nothing else writes to the target",
+        );
+        if !has_compared {
+            console::note(&format!(
+                "assumed: the stream shows each write within {} s",
+                args.stream_delay
+            ));
+        }
         definition::finish(source, target, state.stream_view.as_deref()).await?;
         directory.save(&State { is_finished: true, ..state })?;
         console::print(&format!("safe to switch: {target} has {contents}\n"));
@@ -90,8 +99,8 @@ impl Rounds<'_> {
         loop {
             let began = Instant::now();
             let is_quiet = began >= self.poll_at && self.poll().await?;
-            if is_quiet && self.needs_last_verification && self.state.is_scanned() {
-                (self.needs_last_verification, is_in_sync) = (false, false);
+            if is_quiet && self.must_compare() && self.state.is_scanned() {
+                (self.has_compared, is_in_sync) = (true, false);
                 self.state.verify();
             }
             if self.may_scan() && began >= self.pace.ready_at {
@@ -99,7 +108,7 @@ impl Rounds<'_> {
             }
             self.pace.pay(self.tables[0].read_units.get(), began);
             directory.save(&self.state)?;
-            let is_scanned = self.state.is_scanned() && !self.needs_last_verification;
+            let is_scanned = self.state.is_scanned() && !self.must_compare();
             if !is_in_sync && is_scanned && !self.polled.is_behind {
                 is_in_sync = true;
                 self.announce(directory)?;
@@ -114,6 +123,13 @@ impl Rounds<'_> {
             let scan_at = if self.may_scan() { self.pace.ready_at } else { self.poll_at };
             tokio::time::sleep_until(self.poll_at.min(scan_at).into()).await;
         }
+    }
+
+    /// Only an unbroken stream, or a comparison after the last write, makes a switch safe.
+    fn must_compare(&self) -> bool {
+        self.args.finish
+            && !self.has_compared
+            && (self.args.verify || !self.state.has_all_changes())
     }
 
     /// The stream goes first, because its records expire.
@@ -136,10 +152,15 @@ impl Rounds<'_> {
         if may_judge || may_end {
             self.follower.await_writes(shards).await?;
         }
+        let was_unbroken = shards.is_unbroken;
         self.polled = self.follower.poll(shards, &mut self.state.suspects).await?;
         self.records += self.polled.records;
-        self.needs_last_verification |=
-            self.polled.has_writes && self.args.verify && self.args.finish;
+        self.has_compared &= !self.polled.has_writes;
+        if was_unbroken && !shards.is_unbroken {
+            console::note(
+                "the stream may have dropped unread changes, so --finish will compare both tables",
+            );
+        }
         if self.polled.has_backlog {
             self.poll_at = Instant::now();
         }
@@ -188,7 +209,9 @@ impl Rounds<'_> {
     fn announce(&self, directory: &StateDirectory) -> Result<()> {
         match self.state.differences {
             None => {}
-            Some(0) if self.args.verify => console::print("verified: no item differed\n"),
+            Some(0) if self.args.verify || self.has_compared => {
+                console::print("verified: no item differed\n")
+            }
             Some(0) => {}
             Some(count) => {
                 let message = format!(

@@ -114,6 +114,18 @@ impl Scan {
     }
 }
 
+/// Whether [`Pass::Prune`] would delete most of the target, by a sample from many segments.
+pub(super) async fn prunes_most(source: &Table<'_>, target: &Table<'_>) -> Result<bool> {
+    const SEGMENTS: u32 = 32;
+    let mut sample = Vec::new();
+    for segment in 0..SEGMENTS {
+        let request = json!({ "Segment": segment, "TotalSegments": SEGMENTS, "Limit": 8 });
+        sample.extend(target.first_items(request).await?);
+    }
+    let absent = look_up(&sample, source, |_, found| found.is_none()).await?;
+    Ok(2 * absent.len() > sample.len())
+}
+
 /// The keys of the items that `is_wanted` accepts, given what `other` has under their key.
 async fn look_up(
     items: &[Box<RawValue>],

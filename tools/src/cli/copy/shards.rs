@@ -1,14 +1,14 @@
 //! Decides which stream shards are read, and from where. It does no I/O.
 //!
 //! *Invariant*: of each item's records since the copy began, none is skipped, and the last is applied last. Where the
-//! stream cannot show that, the result is a [`Gap`].
+//! stream cannot show that, the result is a [`Gap`], or the stream is no longer [unbroken](Shards::is_unbroken).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 /// A stream keeps its records for 24 hours. The rest is a margin for clocks.
-const RETAINED_SECONDS: u64 = 23 * 3600;
+pub(super) const RETAINED_SECONDS: u64 = 23 * 3600;
 
 /// Why records may be missing.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,6 +29,9 @@ pub(super) struct Shards {
     by_id: BTreeMap<String, Shard>,
     /// When the shards were last listed. Shards that were missing then have no older record.
     listed_unix_seconds: u64,
+    /// No record since before the scan can have been missed. Release 0.2.0 did not check that.
+    #[serde(default)]
+    pub(super) is_unbroken: bool,
 }
 
 /// The progress in one shard.
@@ -44,11 +47,14 @@ pub(super) struct Shard {
     pub(super) last: Option<(String, u64)>,
     /// Every record from before this time is applied, or is older than the copy.
     pub(super) complete_unix_seconds: u64,
+    /// The reader lost its position, and began again at the oldest record. Its images may be older than the target's.
+    #[serde(default)]
+    pub(super) is_rewound: bool,
 }
 
 impl Shard {
-    /// Whether reading from the oldest record skips nothing. That is how a quiet shard resumes: it has had no record,
-    /// or its last one has expired.
+    /// Whether reading from the oldest record skips nothing, given the usual retention. That is how a quiet shard
+    /// resumes: it has had no record, or its last one has expired.
     pub(super) fn may_start_at_horizon(&self, now: u64) -> bool {
         now.abs_diff(self.complete_unix_seconds) < RETAINED_SECONDS
             && self.last.as_ref().is_none_or(|(_, at)| at + RETAINED_SECONDS < now)
@@ -78,7 +84,7 @@ impl Shards {
             };
             by_id.entry(parent.clone()).or_insert(done);
         }
-        Shards { arn, by_id, listed_unix_seconds: now }
+        Shards { arn, by_id, listed_unix_seconds: now, is_unbroken: true }
     }
 
     /// Takes a new listing.
@@ -120,6 +126,15 @@ impl Shards {
     pub(super) fn readable(&mut self) -> Vec<(&String, &mut Shard)> {
         let waits: Vec<_> = self.by_id.values().map(|it| it.is_done || self.waits(it)).collect();
         self.by_id.iter_mut().zip(waits).filter(|(_, waits)| !waits).map(|(it, _)| it).collect()
+    }
+
+    /// The earliest time that a record can have in the shards that are about to be read from their oldest record.
+    pub(super) fn unopened_since(&self) -> Option<u64> {
+        let unopened = self
+            .by_id
+            .values()
+            .filter(|it| !it.is_done && it.iterator.is_none() && !self.waits(it));
+        unopened.map(|it| it.complete_unix_seconds).min()
     }
 
     fn waits(&self, shard: &Shard) -> bool {
@@ -175,6 +190,17 @@ mod tests {
         ] {
             shards.update(&listing(listed), DAY).unwrap();
             assert_eq!((&*read(&mut shards), shards.is_at_open_shards()), (expected, is_current));
+        }
+    }
+
+    #[test]
+    fn a_new_shard_has_no_record_from_before_the_last_listing_without_it() {
+        let mut shards = Shards::new(String::new(), &listing("a"), 5);
+        read(&mut shards);
+        shards.update(&listing("a. a>b"), 9).unwrap();
+        for expected in [None, Some(5), None] {
+            assert_eq!(shards.unopened_since(), expected);
+            read(&mut shards);
         }
     }
 

@@ -44,6 +44,11 @@ impl State {
         State { tables, overwrites, scans, ..State::default() }
     }
 
+    /// Whether the copy has followed an unbroken stream since before its scan.
+    pub(super) fn has_all_changes(&self) -> bool {
+        self.shards.as_ref().is_some_and(|it| it.is_unbroken)
+    }
+
     /// Whether only the stream is left.
     pub(super) fn is_scanned(&self) -> bool {
         self.scans.is_empty() && self.suspects.is_empty()

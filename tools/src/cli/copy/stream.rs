@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use forebay_core::derived::stream::RETENTION_MICROS_MIN;
 use forebay_core::item::ItemRef;
 use forebay_dynamodb::item_to_json;
 use forebay_server::exit::{Exit, Failure};
@@ -12,12 +13,14 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::endpoint::Rejection;
-use super::shards::{Gap, Listed, Shard, Shards};
+use super::shards::{Gap, Listed, RETAINED_SECONDS, Shard, Shards};
 use super::state::StateDirectory;
 use super::table::{Table, delete, elements, put};
 use super::{Result, definition};
 
 const SHARDS_AT_ONCE: usize = 32;
+/// Of one shard in one poll. A poll of all shards can take longer than a busy one needs to fill a page.
+const PAGES_MAX: usize = 16;
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// While a closed shard's children are awaited.
 const LIST_INTERVAL_SHORT: Duration = Duration::from_secs(1);
@@ -52,7 +55,7 @@ struct Change {
     new_image: Option<Box<RawValue>>,
 }
 
-/// What one page of each shard held.
+/// What a poll has found.
 #[derive(Default)]
 pub(super) struct Polled {
     pub(super) records: u64,
@@ -63,6 +66,17 @@ pub(super) struct Polled {
     /// More records may be waiting.
     pub(super) is_behind: bool,
     pub(super) lag_seconds: u64,
+    is_rewound: bool,
+}
+
+impl Polled {
+    fn add(&mut self, other: &Polled) {
+        self.records += other.records;
+        self.has_writes |= other.has_writes;
+        self.has_backlog |= other.has_backlog;
+        self.is_rewound |= other.is_rewound;
+        self.lag_seconds = self.lag_seconds.max(other.lag_seconds);
+    }
 }
 
 /// Enables the stream if necessary, and finds its present end.
@@ -141,7 +155,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Applies one page of each readable shard, and removes the changed keys from `suspects`.
+    /// Applies the next pages of each readable shard, and removes the changed keys from `suspects`.
     pub(super) async fn poll(
         &mut self,
         shards: &mut Shards,
@@ -155,23 +169,46 @@ impl Follower<'_> {
             listed.and_then(|listed| shards.update(&listed, now)).map_err(|it| self.gap(it))?;
             self.listed_at = Some(Instant::now());
         }
-        let mut all = Polled::default();
+        let (mut all, unopened_since) = (Polled::default(), shards.unopened_since());
         let add = |(page, keys): (Polled, Vec<String>)| {
-            all.records += page.records;
-            all.has_writes |= page.has_writes;
-            all.has_backlog |= page.has_backlog;
-            all.lag_seconds = all.lag_seconds.max(page.lag_seconds);
+            all.add(&page);
             keys.iter().for_each(|key| _ = suspects.remove(key));
             std::future::ready(Ok(()))
         };
-        let pages = stream::iter(shards.readable()).map(|(id, it)| self.apply_page(&arn, id, it));
+        let pages = stream::iter(shards.readable()).map(|(id, it)| self.apply_pages(&arn, id, it));
         pages.buffer_unordered(SHARDS_AT_ONCE).try_for_each(add).await?;
+        // A reader that starts at the oldest record is not told of expired ones, and no API reports the retention.
+        let endpoint = self.source.endpoint;
+        let retained_seconds =
+            if endpoint.is_aws() { RETAINED_SECONDS } else { RETENTION_MICROS_MIN / 1_000_000 };
+        let is_late =
+            unopened_since.is_some_and(|at| at + retained_seconds <= endpoint.unix_seconds());
+        shards.is_unbroken &= !is_late && !all.is_rewound;
         all.is_behind =
             all.has_backlog || all.lag_seconds > CURRENT_LAG_SECONDS || !shards.is_at_open_shards();
         Ok(all)
     }
 
-    /// Also returns the changed keys.
+    /// Reads until the shard has no backlog. Also returns the changed keys.
+    async fn apply_pages(
+        &self,
+        arn: &str,
+        id: &str,
+        shard: &mut Shard,
+    ) -> Result<(Polled, Vec<String>)> {
+        let (mut all, mut keys) = (Polled::default(), Vec::new());
+        for _ in 0..PAGES_MAX {
+            let (page, changed) = self.apply_page(arn, id, shard).await?;
+            all.add(&page);
+            (all.has_backlog, all.lag_seconds) = (page.has_backlog, page.lag_seconds);
+            keys.extend(changed);
+            if shard.is_done || !page.has_backlog {
+                break;
+            }
+        }
+        Ok((all, keys))
+    }
+
     async fn apply_page(
         &self,
         arn: &str,
@@ -181,7 +218,7 @@ impl Follower<'_> {
         let now = self.source.endpoint.unix_seconds();
         let text = self.read_page(arn, id, shard).await?;
         let Page { records, next_shard_iterator } = self.source.endpoint.parse(&text)?;
-        let keys = self.apply(&records).await?;
+        let keys = self.apply(&records, shard.is_rewound).await?;
         let last = records.last().map(|it| &it.dynamodb);
         let last =
             last.map(|it| (it.sequence_number.clone(), it.approximate_creation_date_time as u64));
@@ -200,12 +237,13 @@ impl Follower<'_> {
                 || records.len() >= FULL_RECORDS
                 || text.len() >= FULL_BYTES,
             lag_seconds: now - reached,
+            is_rewound: shard.is_rewound,
             ..Polled::default()
         };
         Ok((polled, keys))
     }
 
-    async fn read_page(&self, arn: &str, id: &str, shard: &Shard) -> Result<String> {
+    async fn read_page(&self, arn: &str, id: &str, shard: &mut Shard) -> Result<String> {
         let read = async |iterator: &str| {
             let request = json!({ "ShardIterator": iterator }).to_string();
             self.source.endpoint.call("GetRecords", &request).await
@@ -226,6 +264,7 @@ impl Follower<'_> {
         let found = match found {
             Some(found) => found,
             None if shard.may_start_at_horizon(self.source.endpoint.unix_seconds()) => {
+                shard.is_rewound |= shard.iterator.is_some();
                 iterator(self.source, [arn, id, "TRIM_HORIZON"], None).await
             }
             None => return Err(self.gap(Gap(format!("{id} was trimmed")))),
@@ -234,23 +273,26 @@ impl Follower<'_> {
     }
 
     /// Writes each item's last state, and returns the keys.
-    async fn apply(&self, records: &[Record]) -> Result<Vec<String>> {
+    async fn apply(&self, records: &[Record], ignores_images: bool) -> Result<Vec<String>> {
         let (mut last, mut writes, mut without_image) = (BTreeMap::new(), Vec::new(), Vec::new());
         for record in records {
             last.insert(self.source.decode(&record.dynamodb.keys)?.0, record);
         }
         for (key, record) in &last {
             match &record.dynamodb.new_image {
+                _ if ignores_images => without_image.push(key.clone()),
                 _ if record.event_name == "REMOVE" => writes.push(delete(key)),
                 Some(image) => writes.push(put(image.get())),
                 None => without_image.push(key.clone()),
             }
         }
         self.target.write(&writes).await?;
-        // An item that is gone has a later record.
-        let copy = self.source.get(&without_image, async |_, items| {
-            let puts = items.values().map(|item| put(&item_to_json(ItemRef::trusted(item))));
-            self.target.write(&Vec::from_iter(puts)).await
+        let copy = self.source.get(&without_image, async |keys, items| {
+            let write = |key: &String| match items.get(key) {
+                Some(item) => put(&item_to_json(ItemRef::trusted(item))),
+                None => delete(key),
+            };
+            self.target.write(&Vec::from_iter(keys.iter().map(write))).await
         });
         copy.await.map(|()| last.into_keys().collect())
     }

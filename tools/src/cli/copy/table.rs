@@ -14,9 +14,11 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::Result;
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, Rejection, Sent};
 
 const WRITES_MAX: usize = 25;
+/// A request may have 16 MB as sent.
+const WRITE_BYTES_MAX: usize = 8 << 20;
 const READS_MAX: usize = 100;
 /// For each page.
 const BATCHES_IN_FLIGHT: usize = 4;
@@ -136,6 +138,17 @@ impl<'a> Table<'a> {
         Ok(page)
     }
 
+    /// The first page of a scan that has items, if there is one.
+    pub(super) async fn first_items(&self, mut request: Value) -> Result<Vec<Box<RawValue>>> {
+        loop {
+            let page = self.scan(request.clone()).await?;
+            match page.last_evaluated_key {
+                Some(key) if page.items.is_empty() => request["ExclusiveStartKey"] = key,
+                _ => return Ok(page.items),
+            }
+        }
+    }
+
     /// Emulators may report nothing.
     fn count(&self, consumed: &Value, estimated_units: usize) {
         let units = consumed["CapacityUnits"].as_f64().unwrap_or(estimated_units as f64);
@@ -171,7 +184,9 @@ impl<'a> Table<'a> {
 
     /// Applies [`put`]s and [`delete`]s of distinct keys, in any order.
     pub(super) async fn write(&self, writes: &[String]) -> Result<()> {
-        let batches = stream::iter(writes.chunks(WRITES_MAX));
+        let largest_bytes = writes.iter().map(String::len).max().unwrap_or(1);
+        let batches =
+            stream::iter(writes.chunks((WRITE_BYTES_MAX / largest_bytes).clamp(1, WRITES_MAX)));
         let written = batches.map(|writes| self.write_batch(writes.to_vec()));
         written.buffer_unordered(BATCHES_IN_FLIGHT).try_collect().await
     }
@@ -180,19 +195,39 @@ impl<'a> Table<'a> {
         let mut since = Instant::now();
         while !writes.is_empty() {
             let request = format!("[{}]", writes.join(","));
-            let response = self.batch("BatchWriteItem", &request, "NONE").await?;
+            let response = match self.batch("BatchWriteItem", &request, "NONE").await {
+                Err(error) if error.kind == "Validation" => {
+                    return self.write_singly(&writes, error).await;
+                }
+                response => response?,
+            };
             let left = response.unprocessed_items.values().flatten();
             self.keep_unprocessed(&mut writes, left, &mut since).await?;
         }
         Ok(())
     }
 
-    async fn batch(&self, operation: &str, request: &str, units: &str) -> Result<BatchResponse> {
+    /// Finds the item for which a batch was rejected, and names it.
+    async fn write_singly(&self, writes: &[String], mut error: Rejection) -> Result<()> {
+        if let [write] = writes {
+            let request: BTreeMap<&str, BTreeMap<&str, &RawValue>> = self.endpoint.parse(write)?;
+            for item in request.values().flat_map(BTreeMap::values) {
+                error.message += &format!("; the item's key is {}", self.decode(item)?.0);
+            }
+            return Err(error.into());
+        }
+        for write in writes {
+            Box::pin(self.write_batch(vec![write.clone()])).await?;
+        }
+        Ok(())
+    }
+
+    async fn batch(&self, operation: &str, request: &str, units: &str) -> Sent<BatchResponse> {
         let name = json!(self.name);
         let body = format!(
             r#"{{"ReturnConsumedCapacity":"{units}","RequestItems":{{{name}:{request}}}}}"#
         );
-        Ok(self.endpoint.parse(&self.endpoint.call(operation, &body).await?)?)
+        self.endpoint.parse(&self.endpoint.call(operation, &body).await?)
     }
 
     /// Replaces `sent` with what is `left`, and pauses if that is anything.
