@@ -153,7 +153,7 @@ pub struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Its stub: see the module's docs.
+    /// The record without its key and images, which marks the end of deleted records.
     #[must_use]
     pub fn stub(self) -> Record<'static> {
         Record { event: self.event, time_micros: self.time_micros, key: &[], old: None, new: None }

@@ -79,7 +79,7 @@ impl GacServer {
     }
 }
 
-/// A GAC server's state machine; see the module's docs.
+/// A GAC server's state machine.
 #[derive(Debug)]
 pub struct Gac {
     /// The server's id, chosen at random when it starts.

@@ -168,7 +168,7 @@ impl Shared {
     }
 }
 
-/// The state machine of a MemDS server's thread; see the module's docs.
+/// The state machine of a MemDS server's thread.
 #[derive(Debug)]
 pub struct Memds {
     clients: Clients<Client>,

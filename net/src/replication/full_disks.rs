@@ -148,7 +148,7 @@ impl FullDisks {
 }
 
 impl Members {
-    /// Withdraws from the groups whose logs are blocked; see the module's docs.
+    /// Withdraws from the groups whose logs are blocked.
     pub(super) fn withdraw_if_blocked(&mut self, store: &mut Store, now: Nanos) {
         let FullDisks { peers, searched_at, waiting, withdrawn_at, .. } = &mut self.full_disks;
         if now.since(*searched_at) < BLOCKED_NANOS {

@@ -123,7 +123,7 @@ pub struct RouterContext {
     pub metrics: Arc<RouterMetrics>,
 }
 
-/// One thread of a router; see the module's docs.
+/// One thread of a router.
 #[derive(Debug)]
 pub struct Router {
     context: RouterContext,

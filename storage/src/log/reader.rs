@@ -42,7 +42,7 @@ impl Fed {
     }
 }
 
-/// See the module's page. Invariant: `fed[start..]` begins at `point.lsn`, unless `skip_bytes`
+/// Decodes the WAL's batches. Invariant: `fed[start..]` begins at `point.lsn`, unless `skip_bytes`
 /// of the stream are still to be dropped before it.
 #[derive(Debug)]
 pub(crate) struct ChainReader {

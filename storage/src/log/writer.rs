@@ -164,7 +164,7 @@ impl Pending {
     }
 }
 
-/// The log's writing end. See the module's page.
+/// The log's writing end.
 #[derive(Debug)]
 pub struct LogWriter {
     config: LogConfig,

@@ -256,7 +256,7 @@ impl DataCopy {
 /// A node that has run for so long has written down that its cluster exists.
 const FOUNDED_NANOS: u64 = 6 * Nanos::PER_SECOND;
 
-/// A node, or one shard of it: see the module's docs.
+/// A node, or one shard of it.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) number: usize,

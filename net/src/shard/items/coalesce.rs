@@ -44,7 +44,7 @@ struct Located {
     payload_end: usize,
 }
 
-/// The queue; see the module's docs.
+/// The Gets that have arrived together, and are served together.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct CoalescedGets {
     gets: Vec<Located>,

@@ -46,7 +46,9 @@ impl Regions {
             tokio::time::sleep(START_INTERVAL).await;
         }
         loop {
-            if let Ok(Some(pairings)) = spawn_blocking(move || fetch(node)).await {
+            let fetched = spawn_blocking(move || fetch(node)).await;
+            // The supervisor reports a panic, and restarts the thread.
+            if let Some(pairings) = fetched.expect("the request for the pairings has panicked") {
                 self.follow(*pairings);
             }
             tokio::time::sleep(REFRESH_INTERVAL).await;
