@@ -1,6 +1,7 @@
 """`forebay copy` between Ministack and Forebay, and within Forebay."""
 
 import json
+import time
 from contextlib import ExitStack
 from unittest import mock
 
@@ -169,6 +170,14 @@ class Copies(Case):
         copy.run()
         self.client.put_item(TableName=name, Item=item(1))
         self.assertIn("is missing in the target", copy.run("--finish", code=17))
+
+    def test_an_item_that_has_expired_since_its_copy_is_no_difference(self):
+        name, copy = self.within()
+        self.client.put_item(TableName=name, Item=key(1) | {"ends": {"N": str(int(time.time()) - 60)}})
+        copy.run()
+        self.client.update_time_to_live(TableName=name, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
+        eventually(lambda: not contents(self.client, name))
+        self.assertIn("verified: no item differed", copy.run("--finish"))
 
     def test_a_lost_position_reverts_no_item_and_makes_the_finish_compare(self):
         other, call = self.other.client, self.other.call

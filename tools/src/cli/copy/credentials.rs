@@ -23,7 +23,7 @@ type Settings = BTreeMap<String, String>;
 
 /// With any of these, the AWS CLI prefers a role to the profile's own key.
 const ROLE_SETTINGS: [&str; 3] = ["role_arn", "sso_role_name", "web_identity_token_file"];
-const ROLE_ADVICE: &str = "For a role or SSO, use a profile with `credential_process = aws configure export-credentials --profile NAME`";
+const ROLE_ADVICE: &str = "For a role or SSO, name a profile that has `credential_process = aws configure export-credentials --profile NAME`";
 
 /// Where one end's settings come from.
 pub(super) struct Credentials {
@@ -54,7 +54,8 @@ impl Credentials {
         for (index, layer) in layers.iter().enumerate() {
             if let Some(role) = role.filter(|_| index >= first_file) {
                 return Err(usage(format!(
-                    "--{option} would not sign as the AWS CLI does: {role} is set for the profile {profile}. {ROLE_ADVICE}"
+                    "--{option} would not sign as the AWS CLI does: {role} is set in the environment or for \
+                     the profile {profile}. {ROLE_ADVICE}"
                 )));
             }
             let get = |name: &str| layer.get(name).cloned();

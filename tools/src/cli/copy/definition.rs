@@ -40,6 +40,7 @@ pub(super) async fn create<'a>(
     let began = Instant::now();
     loop {
         if let Some(table) = Table::find(to, name).await? {
+            table.note_arn("target");
             return Ok(table);
         }
         to.pause(began, "the new table is not visible yet").await?;
@@ -122,16 +123,20 @@ pub(super) async fn check_target(
     } else if ttl_attribute(target).await?.is_some() {
         "has TTL enabled, which would delete items during the copy: disable it first"
     } else {
-        for list in INDEX_LISTS {
-            for name in elements(&from[list]).map(|index| &index["IndexName"]) {
-                if elements(&to[list]).all(|index| index["IndexName"] != *name) {
-                    console::note(&format!("the existing target lacks the index {name}"));
-                }
-            }
-        }
+        note_missing_indexes(from, to);
         return Ok(());
     };
     Err(usage(format!("{target} {problem}")))
+}
+
+fn note_missing_indexes(from: &Value, to: &Value) {
+    for list in INDEX_LISTS {
+        for name in elements(&from[list]).map(|index| &index["IndexName"]) {
+            if elements(&to[list]).all(|index| index["IndexName"] != *name) {
+                console::note(&format!("the existing target lacks the index {name}"));
+            }
+        }
+    }
 }
 
 /// The definitions of the key's attributes.
@@ -198,6 +203,7 @@ pub(super) async fn finish(
     let has_indexes =
         |it: &Value| elements(&it[INDEX_LISTS[0]]).all(|index| index["IndexStatus"] != "CREATING");
     let now = await_active(target, has_indexes).await?;
+    note_missing_indexes(&source.description, &now);
     if let Some(view) = view.filter(|_| stream_view(&now).is_none()) {
         enable_stream(target, view).await?;
     }

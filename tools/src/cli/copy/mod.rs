@@ -126,6 +126,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             source.ok_or_else(|| usage(format!("{} has no table {}", args.from, args.table)))?;
         let name = args.to_table.as_ref().unwrap_or(&args.table);
         let existing = Table::find(&to, name).await?;
+        source.note_arn("source");
+        existing.iter().for_each(|it| it.note_arn("target"));
 
         let id = xxh3_64(format!("{source} {} {name}", args.to).as_bytes()) as u32;
         let path = args.state.clone().unwrap_or_else(|| format!("forebay-copy-{id:08x}").into());
@@ -148,9 +150,6 @@ pub(crate) fn run(args: &Args) -> Result<()> {
                 (target, state)
             }
         };
-        let [from, to] =
-            [&source, &target].map(|it| it.description["TableArn"].as_str().unwrap_or(&it.name));
-        console::note(&format!("copying {from} to {to}"));
         rounds::run(args, [&source, &target], state, &directory).await
     })
 }

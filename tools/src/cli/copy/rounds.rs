@@ -9,7 +9,7 @@ use forebay_server::exit::{Exit, Failure};
 
 use super::scan::{Pace, Pass};
 use super::state::{State, StateDirectory};
-use super::stream::{Follower, Polled};
+use super::stream::{CURRENT_LAG_SECONDS, Follower, Polled};
 use super::table::Table;
 use super::{Args, Result, definition};
 
@@ -26,6 +26,8 @@ struct Rounds<'a> {
     state: State,
     follower: Follower<'a>,
     pace: Pace,
+    /// The source's.
+    ttl_attribute: Option<String>,
     polled: Polled,
     poll_at: Instant,
     /// Applied by this process.
@@ -58,6 +60,7 @@ pub(super) async fn run<'a>(
         state,
         follower: Follower { source, target, directory, listed_at: None },
         pace: Pace::new(units, now),
+        ttl_attribute: definition::ttl_attribute(source).await?,
         polled: Polled::default(),
         poll_at: now,
         records: 0,
@@ -132,10 +135,10 @@ impl Rounds<'_> {
             && (self.args.verify || !self.state.has_all_changes())
     }
 
-    /// The stream goes first, because its records expire.
+    /// A stream that falls behind goes first, because its records expire.
     fn may_scan(&self) -> bool {
         !self.state.scans.is_empty()
-            && !self.polled.has_backlog
+            && !(self.polled.has_backlog && self.polled.lag_seconds > CURRENT_LAG_SECONDS)
             && self.state.suspects.len() < SUSPECTS_MAX
     }
 
@@ -158,7 +161,7 @@ impl Rounds<'_> {
         self.has_compared &= !self.polled.has_writes;
         if was_unbroken && !shards.is_unbroken {
             console::note(
-                "the stream may have dropped unread changes, so --finish will compare both tables",
+                "the stream no longer proves that all changes have arrived, so --finish will compare both tables",
             );
         }
         if self.polled.has_backlog {
@@ -176,7 +179,9 @@ impl Rounds<'_> {
 
     async fn scan(&mut self) -> Result<()> {
         let scan = &mut self.state.scans[0];
-        let differing = scan.round(self.tables, self.args.segments, &mut self.pace).await?;
+        let differing = scan
+            .round(self.tables, self.args.segments, self.ttl_attribute.as_deref(), &mut self.pace)
+            .await?;
         if !differing.is_empty() {
             self.suspected_at = Instant::now();
             self.state.suspects.extend(differing);

@@ -5,6 +5,8 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
+use forebay_core::changes::TTL_AGE_SECONDS_MAX;
+use forebay_core::item::{ItemRef, ValueRef};
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -65,6 +67,7 @@ impl Scan {
         &mut self,
         [source, target]: [&Table<'_>; 2],
         segments: u16,
+        ttl_attribute: Option<&str>,
         pace: &mut Pace,
     ) -> Result<Vec<String>> {
         let first = |segment| json!({ "Segment": segment, "TotalSegments": segments });
@@ -88,7 +91,11 @@ impl Scan {
                     // The first pass has compared the items that both tables have.
                     let compares = self.pass == Pass::VerifySource;
                     let keys = look_up(&page.items, other, |own, found| {
-                        found.is_none_or(|found| compares && found != own)
+                        match found {
+                            Some(found) => compares && found != own,
+                            // The source's TTL goes on after its writers have stopped, and the target's will catch up.
+                            None => compares || !is_expired(own, ttl_attribute, source),
+                        }
                     });
                     let keys = keys.await?;
                     differing.borrow_mut().extend(keys);
@@ -112,6 +119,16 @@ impl Scan {
         }
         Ok(differing.into_inner())
     }
+}
+
+fn is_expired(item: &[u8], ttl_attribute: Option<&str>, source: &Table<'_>) -> bool {
+    let value = ttl_attribute.and_then(|name| ItemRef::trusted(item).get(name));
+    let Some(ValueRef::N(seconds)) = value else { return false };
+    let now = source.endpoint.unix_seconds() as f64;
+    seconds
+        .to_string()
+        .parse()
+        .is_ok_and(|it: f64| (0.0..TTL_AGE_SECONDS_MAX as f64).contains(&(now - it)))
 }
 
 /// Whether [`Pass::Prune`] would delete most of the target, by a sample from many segments.

@@ -28,7 +28,7 @@ pub(super) struct Shards {
     pub(super) arn: String,
     by_id: BTreeMap<String, Shard>,
     /// When the shards were last listed. Shards that were missing then have no older record.
-    listed_unix_seconds: u64,
+    pub(super) listed_unix_seconds: u64,
     /// No record since before the scan can have been missed. Release 0.2.0 did not check that.
     #[serde(default)]
     pub(super) is_unbroken: bool,
@@ -47,9 +47,9 @@ pub(super) struct Shard {
     pub(super) last: Option<(String, u64)>,
     /// Every record from before this time is applied, or is older than the copy.
     pub(super) complete_unix_seconds: u64,
-    /// The reader lost its position, and began again at the oldest record. Its images may be older than the target's.
+    /// When the reader last began again at the oldest record. Earlier images may be older than the target's items.
     #[serde(default)]
-    pub(super) is_rewound: bool,
+    pub(super) rewound_unix_seconds: Option<u64>,
 }
 
 impl Shard {

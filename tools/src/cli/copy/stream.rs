@@ -22,13 +22,15 @@ const SHARDS_AT_ONCE: usize = 32;
 /// Of one shard in one poll. A poll of all shards can take longer than a busy one needs to fill a page.
 const PAGES_MAX: usize = 16;
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
+/// After a longer pause, DynamoDB's empty pages do not show that the reader has caught up.
+const PAUSE_SECONDS_MAX: u64 = 60;
 /// While a closed shard's children are awaited.
 const LIST_INTERVAL_SHORT: Duration = Duration::from_secs(1);
 /// A page of either size may have been cut off: a record can fill 800 KB of its 1 MB.
 const FULL_RECORDS: usize = 1000;
 const FULL_BYTES: usize = 200_000;
 /// Some servers round a record's time down to a minute.
-const CURRENT_LAG_SECONDS: u64 = 65;
+pub(super) const CURRENT_LAG_SECONDS: u64 = 65;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -66,7 +68,8 @@ pub(super) struct Polled {
     /// More records may be waiting.
     pub(super) is_behind: bool,
     pub(super) lag_seconds: u64,
-    is_rewound: bool,
+    /// An iterator had expired. Any number of empty pages can follow the older position that replaces it.
+    has_expired: bool,
 }
 
 impl Polled {
@@ -74,7 +77,7 @@ impl Polled {
         self.records += other.records;
         self.has_writes |= other.has_writes;
         self.has_backlog |= other.has_backlog;
-        self.is_rewound |= other.is_rewound;
+        self.has_expired |= other.has_expired;
         self.lag_seconds = self.lag_seconds.max(other.lag_seconds);
     }
 }
@@ -166,6 +169,8 @@ impl Follower<'_> {
         if self.listed_at.is_none_or(|at| at.elapsed() >= interval) {
             let listed = list(self.source, &arn).await?.ok_or(Gap("it was disabled".to_owned()));
             let now = self.source.endpoint.unix_seconds();
+            let has_paused = now > shards.listed_unix_seconds + PAUSE_SECONDS_MAX;
+            shards.is_unbroken &= !(has_paused && self.source.endpoint.is_aws());
             listed.and_then(|listed| shards.update(&listed, now)).map_err(|it| self.gap(it))?;
             self.listed_at = Some(Instant::now());
         }
@@ -183,7 +188,7 @@ impl Follower<'_> {
             if endpoint.is_aws() { RETAINED_SECONDS } else { RETENTION_MICROS_MIN / 1_000_000 };
         let is_late =
             unopened_since.is_some_and(|at| at + retained_seconds <= endpoint.unix_seconds());
-        shards.is_unbroken &= !is_late && !all.is_rewound;
+        shards.is_unbroken &= !is_late && !all.has_expired;
         all.is_behind =
             all.has_backlog || all.lag_seconds > CURRENT_LAG_SECONDS || !shards.is_at_open_shards();
         Ok(all)
@@ -216,9 +221,9 @@ impl Follower<'_> {
         shard: &mut Shard,
     ) -> Result<(Polled, Vec<String>)> {
         let now = self.source.endpoint.unix_seconds();
-        let text = self.read_page(arn, id, shard).await?;
+        let (text, has_expired) = self.read_page(arn, id, shard).await?;
         let Page { records, next_shard_iterator } = self.source.endpoint.parse(&text)?;
-        let keys = self.apply(&records, shard.is_rewound).await?;
+        let keys = self.apply(&records, shard.rewound_unix_seconds).await?;
         let last = records.last().map(|it| &it.dynamodb);
         let last =
             last.map(|it| (it.sequence_number.clone(), it.approximate_creation_date_time as u64));
@@ -237,13 +242,14 @@ impl Follower<'_> {
                 || records.len() >= FULL_RECORDS
                 || text.len() >= FULL_BYTES,
             lag_seconds: now - reached,
-            is_rewound: shard.is_rewound,
+            has_expired,
             ..Polled::default()
         };
         Ok((polled, keys))
     }
 
-    async fn read_page(&self, arn: &str, id: &str, shard: &mut Shard) -> Result<String> {
+    /// Also returns whether the iterator had expired.
+    async fn read_page(&self, arn: &str, id: &str, shard: &mut Shard) -> Result<(String, bool)> {
         let read = async |iterator: &str| {
             let request = json!({ "ShardIterator": iterator }).to_string();
             self.source.endpoint.call("GetRecords", &request).await
@@ -251,10 +257,10 @@ impl Follower<'_> {
         if let Some(iterator) = &shard.iterator {
             match read(iterator).await {
                 Err(error) if error.kind == "ExpiredIterator" => {}
-                page => return page.map_err(|it| self.failure(it)),
+                page => return page.map(|it| (it, false)).map_err(|it| self.failure(it)),
             }
         }
-        let mut found = None;
+        let (mut found, has_expired) = (None, shard.iterator.is_some());
         if let Some((number, _)) = &shard.last {
             let after =
                 iterator(self.source, [arn, id, "AFTER_SEQUENCE_NUMBER"], Some(number)).await;
@@ -264,23 +270,27 @@ impl Follower<'_> {
         let found = match found {
             Some(found) => found,
             None if shard.may_start_at_horizon(self.source.endpoint.unix_seconds()) => {
-                shard.is_rewound |= shard.iterator.is_some();
+                shard.rewound_unix_seconds =
+                    has_expired.then(|| self.source.endpoint.unix_seconds());
                 iterator(self.source, [arn, id, "TRIM_HORIZON"], None).await
             }
             None => return Err(self.gap(Gap(format!("{id} was trimmed")))),
         };
-        async { read(&found?).await }.await.map_err(|it| self.failure(it))
+        async { Ok((read(&found?).await?, has_expired)) }.await.map_err(|it| self.failure(it))
     }
 
     /// Writes each item's last state, and returns the keys.
-    async fn apply(&self, records: &[Record], ignores_images: bool) -> Result<Vec<String>> {
+    async fn apply(&self, records: &[Record], rewound_at: Option<u64>) -> Result<Vec<String>> {
         let (mut last, mut writes, mut without_image) = (BTreeMap::new(), Vec::new(), Vec::new());
         for record in records {
             last.insert(self.source.decode(&record.dynamodb.keys)?.0, record);
         }
         for (key, record) in &last {
+            let created = record.dynamodb.approximate_creation_date_time as u64;
             match &record.dynamodb.new_image {
-                _ if ignores_images => without_image.push(key.clone()),
+                _ if rewound_at.is_some_and(|at| created <= at + CURRENT_LAG_SECONDS) => {
+                    without_image.push(key.clone())
+                }
                 _ if record.event_name == "REMOVE" => writes.push(delete(key)),
                 Some(image) => writes.push(put(image.get())),
                 None => without_image.push(key.clone()),

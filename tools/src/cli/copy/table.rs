@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use forebay_core::item::{ItemRef, ItemWriter};
 use forebay_dynamodb::{item_from_json, item_to_json};
+use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
@@ -102,6 +103,14 @@ impl<'a> Table<'a> {
         ["TableName", "TableId", "CreationDateTime"]
             .map(|it| self.description[it].to_string())
             .join(" ")
+    }
+
+    /// The ARN shows the account and the region that the credentials have reached.
+    pub(super) fn note_arn(&self, role: &str) {
+        console::note(&format!(
+            "{role}: {}",
+            self.description["TableArn"].as_str().unwrap_or(&self.name)
+        ));
     }
 
     /// An operation that takes `TableName`.
