@@ -63,7 +63,7 @@ mod tests {
 
     const KEY: &[u8] = b"hashhash\x00\x01k";
 
-    fn change_log(view: StreamView) -> ChangeLog {
+    fn change_log(view: StreamView, index_count: u64) -> ChangeLog {
         let indexes = [
             ("a", Projected::All, false),
             ("a", Projected::KeysOnly, false),
@@ -71,7 +71,7 @@ mod tests {
             ("b", Projected::KeysOnly, true),
             ("id", Projected::All, false),
         ];
-        let indexes = (1..).zip(indexes).map(|(table, (key, projected, is_local))| {
+        let indexes = (1..=index_count).zip(indexes).map(|(table, (key, projected, is_local))| {
             let (name, schema) =
                 (format!("{table}"), KeySchema::partition_only(key, KeyType::S).into());
             let index = Index { name, schema, projected, is_local, declared_capacity: None };
@@ -118,7 +118,7 @@ mod tests {
     /// A transaction commits such an item if the index was added after its prepare.
     #[test]
     fn an_item_with_an_index_key_of_another_type_has_no_row() {
-        let (log, item) = (change_log(StreamView::NewImage), || Item::new().with("id", "k"));
+        let (log, item) = (change_log(StreamView::NewImage, 1), || Item::new().with("id", "k"));
         let [fit, unfit] =
             [item().with("a", "x"), item().with("a", 1)].map(|it| it.to_bytes().unwrap());
         let payloads = |old: Option<&[u8]>, new: &[u8]| -> Vec<Vec<u8>> {
@@ -142,8 +142,8 @@ mod tests {
             }
         }
         let images = Vec::from_iter(items.iter().map(|it| it.to_bytes().ok()).chain([None]));
-        for view in StreamView::ALL {
-            let (log, mut saved_bytes) = (change_log(view), 0);
+        for (view, index_count) in StreamView::ALL.into_iter().zip([0, 5, 1, 1]) {
+            let (log, mut saved_bytes) = (change_log(view, index_count), 0);
             for old in &images {
                 for new in images.iter().filter(|it| *it != old) {
                     let change = [old.as_deref(), new.as_deref()];
