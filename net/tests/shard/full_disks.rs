@@ -151,7 +151,7 @@ fn deletes_with_old_images_free_a_full_disk() {
 #[test]
 fn on_a_full_disk_large_records_are_delivered_one_at_a_time() {
     let mut full = Full::new(40_000);
-    full.configure(false);
+    full.ask_queue(configure(base_config(&full.table, false, StreamView::OldImage)));
     full.deliver();
     (0..3).for_each(|number| assert_eq!(full.delete(number), None));
     for _ in 0..3 {

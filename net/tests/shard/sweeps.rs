@@ -233,13 +233,32 @@ fn a_purge_reads_only_the_tombstones_below_the_floor() {
     let mut partition = index();
     partition.write(0..3_000, 5, true);
     partition.pass();
-    partition.write((0..3_000).step_by(100), 6, false);
+    partition.write((0..3_000).step_by(300), 6, false);
     partition.write(1..2, 7, false);
-    partition.write(100..101, 7, true);
+    partition.write(300..301, 7, true);
     assert!(!partition.is_due());
     partition.configure(&Config::Index { floor: 7, oldest: 1 });
     assert!(partition.is_due() && partition.pass().1 < 2_000);
-    assert_eq!(partition.slices().concat().len(), 3_000 - 29);
+    assert_eq!(partition.slices().concat().len(), 3_000 - 9);
+}
+
+#[test]
+fn a_busy_index_purges_beside_its_writes_and_the_rest_once_it_is_idle() {
+    let mut partition = index();
+    partition.write(0..3_000, 5, true);
+    partition.pass();
+    partition.write((0..3_000).step_by(100), 6, false);
+    partition.configure(&Config::Index { floor: 7, oldest: 1 });
+    let rows_after = |partition: &mut Partition, seconds: u64| {
+        partition.sim.now.0 += seconds * 1_000_000_000;
+        partition.sim.steps(2_000);
+        partition.pass();
+        partition.slices().concat().len()
+    };
+    assert_eq!(rows_after(&mut partition, 10), 3_000 - 15);
+    partition.write(2_499..2_500, 7, true);
+    assert_eq!(rows_after(&mut partition, 0), 3_000 - 16);
+    assert_eq!(rows_after(&mut partition, 30), 3_000 - 30);
 }
 
 #[test]
