@@ -96,7 +96,7 @@ impl Full {
     }
 
     fn configure(&mut self, is_global: bool) {
-        let request = configure(base_config(&self.table, is_global, StreamView::KeysOnly));
+        let request = configure(base_config(&self.table, is_global, StreamView::OldImage));
         self.ask_queue(request);
     }
 
@@ -151,7 +151,7 @@ fn deletes_with_old_images_free_a_full_disk() {
 #[test]
 fn on_a_full_disk_large_records_are_delivered_one_at_a_time() {
     let mut full = Full::new(40_000);
-    full.ask_queue(configure(base_config(&full.table, false, StreamView::OldImage)));
+    full.configure(false);
     full.deliver();
     (0..3).for_each(|number| assert_eq!(full.delete(number), None));
     for _ in 0..3 {
