@@ -12,7 +12,7 @@ pub const UNRESOLVED: &str = "the host name does not resolve";
 /// How long a starting server waits for DNS.
 const NAMES_WAIT: Duration = Duration::from_secs(60);
 
-/// Repeats `attempt` while it fails because a name does not resolve. After [`NAMES_WAIT`], the exit code lets a service
+/// Repeats `attempt` while it fails because a name does not resolve. After `NAMES_WAIT`, the exit code lets a service
 /// manager restart the server.
 pub fn await_names<T>(attempt: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
     let mut since = None;

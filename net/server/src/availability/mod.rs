@@ -4,7 +4,7 @@
 //! | module | from | to |
 //! |---|---|---|
 //! | [`summary`] | the history's reports | availability, error budgets and a timeline |
-//! | [`incidents`] | the same | periods of failures, with their likely cause |
+//! | `incidents` | the same | periods of failures, with their likely cause |
 
 pub(crate) mod incidents;
 pub mod summary;

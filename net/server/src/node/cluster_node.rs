@@ -5,7 +5,7 @@
 //! version ([`Node::set_topology`]).
 //!
 //! A node that starts at its old addresses with an empty directory rejoins as a new node
-//! ([`Rejoin`]).
+//! (`Rejoin`).
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -140,7 +140,7 @@ pub(crate) fn open_directory(
 /// For `check`: the change of the shard count that is pending, if any. It takes no lock.
 ///
 /// # Errors
-/// [`open_directory`] would reject the configured count.
+/// `open_directory` would reject the configured count.
 pub fn pending_resize(config: &NodeConfig) -> Result<Option<String>, Failure> {
     let Some((path, node_id, found)) = DataDirectory::peek(&config.data_dirs()) else {
         return Ok(None);

@@ -138,7 +138,7 @@ impl Rounds<'_> {
     /// A stream that falls behind goes first, because its records expire.
     fn may_scan(&self) -> bool {
         !self.state.scans.is_empty()
-            && !(self.polled.has_backlog && self.polled.lag_seconds > CURRENT_LAG_SECONDS)
+            && (!self.polled.has_backlog || self.polled.lag_seconds <= CURRENT_LAG_SECONDS)
             && self.state.suspects.len() < SUSPECTS_MAX
     }
 
