@@ -14,10 +14,9 @@ const SEEDS: u64 = 64;
 
 /// Whether a run fails with the bug, with `words` in the checker's message. It must be clean without the bug.
 fn by_seed(bug: Bug, kind: fn(u64) -> Options, pinned: u64, words: &str) -> bool {
-    let bug = bug;
     let catches = |seed| {
         let failure = run(&Options { planted: Some(bug), ..kind(seed) }).failure;
-        println!("{}, seed {seed}: {failure:?}", format!("{bug:?}"));
+        println!("{bug:?}, seed {seed}: {failure:?}");
         failure.is_some_and(|failure| failure.message.contains(words))
     };
     let Some(seed) = catching_seed(&format!("{bug:?}"), pinned, SEEDS, &catches) else {
