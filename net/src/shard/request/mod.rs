@@ -8,7 +8,7 @@
 //! | [`waiting`] | the table of requests that cannot finish yet |
 //! | [`resume`] | suspending and resuming those requests |
 //! | [`stalls`] | each table's queue of writes that wait for space |
-//! | [`caller`], [`refusal`] | a response's recipient; errors |
+//! | [`caller`] | a response's recipient |
 //!
 //! [`Requests`] owns this state, and sends responses and errors.
 

@@ -283,8 +283,7 @@ fn a_pages_file_shorter_than_its_superblock_says_is_refused_by_name() {
 fn files_of_another_node_or_geometry_are_refused_by_name() {
     let mut rig = sample(true);
     let mut config = rig.config;
-    let opened =
-        open(config, 7, buffers(&config), &mut Blocking(&mut rig.disk), rig.now, 1, &mut |_| {});
+    let opened = open(config, 7, buffers(&config), &mut rig.disk, rig.now, 1, &mut |_| {});
     assert!(matches!(opened, Err(OpenError::Foreign { expected: 7, found: NODE })));
     config.log.segments += 1;
     let opened = open_on(&config, &mut rig.disk, rig.now);

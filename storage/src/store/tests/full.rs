@@ -33,7 +33,7 @@ fn a_full_disk_refuses_puts_by_name_and_deletes_make_room() {
         rig.settle();
         assert!(
             rig.store.has_room(Tenant::default()),
-            "a put is to be refused by name, not to wait"
+            "a put must fail with a specific error, and not wait"
         );
         rig.checkpoint_if_changed();
         space::assert_no_leak_when_idle(&mut rig);

@@ -139,7 +139,7 @@ fn a_recovery_reads_only_as_much_log_as_there_is() {
             assert!(at.done_bytes <= at.total_bytes);
             read = at.done_bytes;
         };
-        let (buffers, disk) = (buffers(&config), &mut Blocking(&mut disk));
+        let (buffers, disk) = (buffers(&config), &mut disk);
         open(config, NODE, buffers, disk, rig.now, 1, &mut progress).expect("whole");
         read
     };

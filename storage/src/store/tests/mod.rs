@@ -57,17 +57,6 @@ use crate::tree::PageRef;
 
 const NODE: u128 = 0xfeed;
 
-/// Carries out one operation after the other on a simulated disk.
-struct Blocking<'a>(&'a mut SimDisk);
-
-impl BlockingDisk for Blocking<'_> {
-    fn carry_out(&mut self, op: DiskOp) -> DiskDone {
-        self.0.submit(op);
-        let op = self.0.in_flight().last().expect("just submitted");
-        self.0.complete(op).expect("in flight")
-    }
-}
-
 /// So little of everything that log, memory and cache run out all the time.
 fn tiny() -> StoreConfig {
     StoreConfig {
@@ -116,8 +105,7 @@ fn buffers(config: &StoreConfig) -> Vec<BlockBuf> {
 }
 
 fn open_on(config: &StoreConfig, disk: &mut SimDisk, now: Nanos) -> Result<Opened, OpenError> {
-    let mut opened =
-        open(*config, NODE, buffers(config), &mut Blocking(disk), now, 1, &mut |_| {})?;
+    let mut opened = open(*config, NODE, buffers(config), disk, now, 1, &mut |_| {})?;
     sole::resume(&mut opened.store);
     Ok(opened)
 }

@@ -95,7 +95,7 @@ fn the_wal_releases_a_pending_record_only_when_it_is_durable() {
     assert!(wal.pop_durable().is_none() && wal.durable_ticket() < ticket);
     let mut disk = device(&config);
     for op in queue.ops_mut().drain(..) {
-        wal.write_done(Blocking(&mut disk).carry_out(op), Nanos(0)).unwrap();
+        wal.write_done(disk.carry_out(op), Nanos(0)).unwrap();
     }
     assert!(wal.pop_durable().is_some() && wal.durable_ticket() == ticket);
 }

@@ -26,8 +26,8 @@ fn copy(disk: &SimDisk) -> SimDisk {
 
 fn read(config: &StoreConfig, disk: &mut SimDisk) -> Salvage {
     let before = [ShardFile::Log, ShardFile::Pages].map(|file| disk.image(file));
-    let mut salvage = Salvage::read(*config, NODE, &mut Blocking(disk), &mut |_| {}).unwrap();
-    salvage.check_pages(&|_| true, &mut Blocking(disk), &mut |_| {});
+    let mut salvage = Salvage::read(*config, NODE, disk, &mut |_| {}).unwrap();
+    salvage.check_pages(&|_| true, disk, &mut |_| {});
     assert!(before == [ShardFile::Log, ShardFile::Pages].map(|file| disk.image(file)));
     salvage
 }
@@ -36,7 +36,7 @@ fn read(config: &StoreConfig, disk: &mut SimDisk) -> Salvage {
 fn open_new(config: &StoreConfig, disk: &mut SimDisk) -> Store {
     let mut config = *config;
     config.log.log_id = IDENTITY.log_id;
-    let opened = open(config, NEW, buffers(&config), &mut Blocking(disk), NOW, 1, &mut |_| {});
+    let opened = open(config, NEW, buffers(&config), disk, NOW, 1, &mut |_| {});
     let Opened { store, warning } = opened.unwrap();
     assert_eq!(warning, None);
     store
@@ -47,7 +47,7 @@ fn a_salvaged_shard_keeps_its_list_of_dropped_trees() {
     let (mut rig, _) = dropped::dropping(0, 300);
     dropped::checkpoint_now(&mut rig);
     let mut disk = copy(&rig.disk);
-    read(&rig.config, &mut disk).refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    read(&rig.config, &mut disk).refound(&IDENTITY, &mut disk, NOW).unwrap();
     let store = open_new(&rig.config, &mut disk);
     assert!(store.checkpointer.merger.reclaimer.is_freeing());
     space::assert_no_leak(&store, &mut disk);
@@ -70,11 +70,11 @@ fn the_last_of_three_keeps_all_that_it_accepted_and_becomes_the_only_member() {
             let last = Slot(found.chosen_slot.0 + found.in_doubt);
             in_doubt += found.in_doubt;
             behind += u64::from(last.0 < three.truth.len() as u64);
-            let items: Items = salvage.items(GROUP, &mut Blocking(&mut disk)).into_iter().collect();
+            let items: Items = salvage.items(GROUP, &mut disk).into_iter().collect();
             if found.in_doubt == 0 {
                 assert_eq!(items, three.items_at(found.chosen_slot));
             }
-            salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+            salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
 
             let mut store = open_new(&config, &mut disk);
             let now = contents(&mut store, &mut disk, NOW).unwrap().remove(&GROUP.0).unwrap();
@@ -166,7 +166,7 @@ fn the_old_shard_is_back_when_its_superblocks_are() {
     let rig = alone(config, 8);
     let mut disk = copy(&rig.disk);
     let before = disk.image(ShardFile::Pages)[..2 * BLOCK_BYTES].to_vec();
-    read(&config, &mut disk).refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    read(&config, &mut disk).refound(&IDENTITY, &mut disk, NOW).unwrap();
     let mut pages = disk.image(ShardFile::Pages);
     pages[..2 * BLOCK_BYTES].copy_from_slice(&before);
     let mut disk = SimDisk::from_image(&disk.image(ShardFile::Log), &pages);
@@ -196,7 +196,7 @@ fn what_lies_around_a_damaged_part_of_the_log_is_kept_and_the_rest_is_counted() 
         assert!(salvage.log_damage().is_some());
         let found = salvage.groups().next().unwrap();
         partly += u64::from((1..10).contains(&found.missing));
-        salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+        salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
         let mut store = open_new(&config, &mut disk);
         let items = contents(&mut store, &mut disk, NOW).unwrap().remove(&1).unwrap();
         let all = &rig.model.chosen[&1];
@@ -214,7 +214,7 @@ fn what_lies_around_a_damaged_part_of_the_log_is_kept_and_the_rest_is_counted() 
 fn groups_without_a_member_are_founded_anew_whole() {
     let rig = super::upgrade::lone(1);
     let mut disk = copy(&rig.disk);
-    read(&rig.config, &mut disk).refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    read(&rig.config, &mut disk).refound(&IDENTITY, &mut disk, NOW).unwrap();
     let found = contents(&mut open_new(&rig.config, &mut disk), &mut disk, NOW).unwrap();
     assert!(found == rig.model.chosen, "{}", rig.model.explain(&found));
 }
@@ -248,7 +248,7 @@ fn items_on_damaged_pages_are_counted_and_the_others_get_a_tree_of_their_own() {
     let salvage = read(&config, &mut disk);
     let found = salvage.groups().next().unwrap();
     assert_eq!(found.damaged_pages, 2);
-    salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
     let mut store = open_new(&config, &mut disk);
     let items = contents(&mut store, &mut disk, NOW).unwrap().remove(&group).unwrap();
     let all = &rig.model.chosen[&group];
@@ -266,7 +266,7 @@ fn a_salvage_sees_patches() {
     let salvage = read(&rig.config, &mut disk);
     let found = salvage.groups().next().unwrap();
     assert_eq!(found.damaged_pages, 1);
-    salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
     let mut store = open_new(&rig.config, &mut disk);
     let items = contents(&mut store, &mut disk, NOW).unwrap().remove(&group).unwrap();
     let all = &rig.model.chosen[&group];
@@ -283,7 +283,7 @@ fn a_group_that_was_not_here_begins_with_what_is_written_to_it() {
     salvage.write(GroupId::SYSTEM, &key(1), Some(b"a")).unwrap();
     salvage.write(GroupId::SYSTEM, &key(2), Some(b"b")).unwrap();
     salvage.write(GroupId::SYSTEM, &key(1), None).unwrap();
-    salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
     let mut store = open_new(&config, &mut disk);
     let payload =
         store.groups.list().find(|(_, group)| group.id == GroupId::SYSTEM).unwrap().1.payload;
@@ -295,7 +295,7 @@ fn a_group_that_was_not_here_begins_with_what_is_written_to_it() {
 /// All items of all groups.
 fn all_items(salvage: &Salvage, disk: &mut SimDisk) -> Contents {
     let items = |found: SalvagedGroup| {
-        let items = salvage.items(found.group, &mut Blocking(disk));
+        let items = salvage.items(found.group, disk);
         (found.group.0, items.into_iter().collect())
     };
     salvage.groups().map(items).collect()
@@ -333,7 +333,7 @@ fn a_group_that_was_divided_gives_back_both_halves() {
             }
             let held: Vec<_> = salvage.groups().map(|found| (found.group, found.holds)).collect();
             halves += held.len() - 1;
-            salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+            salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
 
             let mut store = open_new(&config, &mut disk);
             assert!(contents(&mut store, &mut disk, NOW).unwrap() == items);
@@ -387,7 +387,7 @@ fn a_split_that_cannot_be_read_is_known_by_the_childs_birth() {
             let held = found.holds.map_or(KeyRange::ALL, |(range, _)| range);
             assert!(items[&found.group.0].keys().all(|key| held.contains(key)), "seed {seed}");
         }
-        salvage.refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+        salvage.refound(&IDENTITY, &mut disk, NOW).unwrap();
         let mut store = open_new(&config, &mut disk);
         assert!(contents(&mut store, &mut disk, NOW).unwrap() == items, "seed {seed}");
     }

@@ -10,7 +10,7 @@ use crate::tree::{PageRef, verify};
 
 /// The bytes of an extent as a later read would find them.
 pub(super) fn read(disk: &mut SimDisk, page: &PageRef) -> Result<BlockBuf, DiskError> {
-    let done = Blocking(disk).carry_out(DiskOp::Read {
+    let done = disk.carry_out(DiskOp::Read {
         op: OpId(1),
         file: ShardFile::Pages,
         offset_bytes: page.id * BLOCK_BYTES as u64,

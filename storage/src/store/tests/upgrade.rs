@@ -25,7 +25,7 @@ impl BlockingDisk for Cut<'_> {
             };
             self.writes = left;
         }
-        Blocking(self.disk).carry_out(op)
+        self.disk.carry_out(op)
     }
 }
 
@@ -124,14 +124,14 @@ fn every_group_gets_its_member_whatever_write_is_the_last_before_a_power_cut() {
         let mut disk = disk.after_power_cut(&mut rig.random);
         let mut store =
             open_on(&rig.config, &mut disk, rig.now).expect("a crash is no damage").store;
-        begin(&mut store, 1, &mut Blocking(&mut disk), rig.now).expect("there is room");
+        begin(&mut store, 1, &mut disk, rig.now).expect("there is room");
         check(&mut store, &mut disk, &rig, 1);
         drop(store);
         // It is so for good, also where the zone turns out to be another.
         let mut disk = disk.after_power_cut(&mut rig.random);
         let mut store = open_on(&rig.config, &mut disk, rig.now).expect("no damage").store;
         check(&mut store, &mut disk, &rig, 1);
-        begin(&mut store, 7, &mut Blocking(&mut disk), rig.now).expect("there is room");
+        begin(&mut store, 7, &mut disk, rig.now).expect("there is room");
         drop(store);
         let mut disk = disk.after_power_cut(&mut rig.random);
         let mut store = open_on(&rig.config, &mut disk, rig.now).expect("no damage").store;
@@ -146,13 +146,13 @@ fn the_older_superblock_leads_to_the_same_members() {
         let mut rig = lone(seed);
         let mut disk = rig.disk.after_power_cut(&mut rig.random);
         let mut store = open_on(&rig.config, &mut disk, rig.now).expect("no damage").store;
-        begin(&mut store, 1, &mut Blocking(&mut disk), rig.now).expect("there is room");
+        begin(&mut store, 1, &mut disk, rig.now).expect("there is room");
         let before = store.checkpointer.number();
         store.checkpointer.schedule.demand();
         let mut now = rig.now;
         while store.checkpointer.number() == before {
             now.0 += Nanos::PER_MILLI;
-            store.turn_blocking(&mut Blocking(&mut disk), now).expect("there is room");
+            store.turn_blocking(&mut disk, now).expect("there is room");
         }
         let block = store.checkpointer.superblock().block();
         drop(store);

@@ -19,7 +19,7 @@ fn fragmented(item_bytes: usize) -> (Rig, u64) {
     assert!(rig.store.groups.get(rig.ordinal(group)).tree.wide_leaves_max() > 250);
     let space = rig.store.pages.space_mut();
     let grow = space.grow(1, 6_000, OpId(1)).expect("no growth under way");
-    assert_eq!(space.grown(Blocking(&mut rig.disk).carry_out(grow).result), Ok(true));
+    assert_eq!(space.grown(rig.disk.carry_out(grow).result), Ok(true));
     space.occupy(u64::MAX, 2);
     rig.disk.set_bytes_max(ShardFile::Pages, rig.disk.file_bytes(ShardFile::Pages));
     (rig, group)
