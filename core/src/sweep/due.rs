@@ -117,8 +117,9 @@ impl Due {
     }
 }
 
-/// Rounded up. A negative one is 0, and a huge one the maximum.
-fn ttl_seconds(item: &[u8], attribute: &str) -> Option<u64> {
+/// The item's TTL in seconds since 1970, rounded up. A negative one is 0, and a huge one the maximum.
+#[must_use]
+pub fn ttl_seconds(item: &[u8], attribute: &str) -> Option<u64> {
     let ValueRef::N(number) = ItemRef::trusted(item).get(attribute)? else { return None };
     number
         .to_number()

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use due::{Due, Horizon};
+pub use due::{Due, Horizon, ttl_seconds};
 
 use crate::changes::Config;
 use crate::ids::Slot;

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use forebay_core::changes::TTL_AGE_SECONDS_MAX;
-use forebay_core::item::{ItemRef, ValueRef};
+use forebay_core::sweep::ttl_seconds;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -122,13 +122,9 @@ impl Scan {
 }
 
 fn is_expired(item: &[u8], ttl_attribute: Option<&str>, source: &Table<'_>) -> bool {
-    let value = ttl_attribute.and_then(|name| ItemRef::trusted(item).get(name));
-    let Some(ValueRef::N(seconds)) = value else { return false };
-    let now = source.endpoint.unix_seconds() as f64;
-    seconds
-        .to_string()
-        .parse()
-        .is_ok_and(|it: f64| (0.0..TTL_AGE_SECONDS_MAX as f64).contains(&(now - it)))
+    let ttl = ttl_attribute.and_then(|name| ttl_seconds(item, name));
+    let age_seconds = ttl.and_then(|ttl| source.endpoint.unix_seconds().checked_sub(ttl));
+    age_seconds.is_some_and(|age| age < TTL_AGE_SECONDS_MAX)
 }
 
 /// Whether [`Pass::Prune`] would delete most of the target, by a sample from many segments.
