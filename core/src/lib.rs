@@ -39,4 +39,5 @@ pub mod text;
 pub mod time;
 pub mod transaction;
 pub mod trim;
+pub mod vector;
 pub mod version;

@@ -60,6 +60,8 @@ impl ClusterVersion {
     pub const HOME_DRAINS: ClusterVersion = ClusterVersion(14);
     /// Every server identifies its cluster, and nodes have host names and announce their addresses.
     pub const IDENTITY: ClusterVersion = ClusterVersion(15);
+    /// Tables may have [vector indexes](crate::vector).
+    pub const VECTORS: ClusterVersion = ClusterVersion(15);
     /// A change's old image has only what its consumers need.
     pub const REDUCED_IMAGES: ClusterVersion = ClusterVersion(15);
     /// Shards pass on routers' reports of unreachable shards, and canaries have a second internal table.

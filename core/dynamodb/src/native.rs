@@ -40,11 +40,11 @@ impl NativeRequest {
     }
 
     /// A Query or Scan whose reply [`NativeReply::read_page`] reads.
-    pub(crate) fn with_budget<M>(budget: PageBudget, message: &M) -> NativeRequest
+    pub(crate) fn with_budget<M>(budget: PageBudget, probe: &[u8], message: &M) -> NativeRequest
     where
         M: Message + for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
     {
-        let request = NativeRequest::with_preamble(&budget.preamble(), message);
+        let request = NativeRequest::with_preamble(&[&budget.preamble(), probe].concat(), message);
         NativeRequest { version: request.version + BUDGET_VERSION_OFFSET, ..request }
     }
 

@@ -60,8 +60,8 @@ impl Reduced {
         }
         let changed = ChangedIndexes(&self.tables);
         let is_key = |name: &str| {
-            let indexes = config.indexes.iter().filter(|it| changed.contains(it.table));
-            indexes.flat_map(|it| it.index.schema.keys()).any(|key| key.name == name)
+            let mut indexes = config.indexes.iter().filter(|it| changed.contains(it.table));
+            indexes.any(|it| it.index.is_keyed_by(name))
         };
         self.keys.clear();
         let mut keys = ItemWriter::new(&mut self.keys);

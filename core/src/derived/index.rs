@@ -17,10 +17,11 @@ use siphasher::sip128::SipHasher13;
 
 use crate::admission::Units;
 use crate::expression::SortKeyCondition;
-use crate::item::{ItemRef, ItemWriter};
+use crate::item::{ItemRef, ItemWriter, ValueRef};
 use crate::key::{KeyBuf, KeyError, KeyPart};
 use crate::limits::{ENCODED_KEY_BYTES_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use crate::table::{Index, IndexSchema, KeyAttribute, KeySchema, Projected};
+use crate::vector::VectorSchema;
 
 /// A longer partition key is cut here.
 const PARTITION_BYTES_MAX: usize = 896;
@@ -133,12 +134,17 @@ fn key_values<'a>(
     schema: &IndexSchema,
     item: ItemRef<'a>,
 ) -> impl Iterator<Item = Result<&'a [u8], KeyError>> {
-    let parts = [(&schema.partition, KeyPart::Partition), (&schema.sort, KeyPart::Sort)];
+    let is_vector = schema.vector().is_some();
+    let parts = [
+        (&schema.partition[is_vector.into()..], KeyPart::Partition),
+        (&schema.sort[..], KeyPart::Sort),
+    ];
     parts.into_iter().flat_map(move |(attributes, part)| {
         let mut bytes = 0;
         attributes.iter().map(move |attribute: &KeyAttribute| {
             let value = attribute.key_bytes(part, item)?;
-            bytes += value.len();
+            // Inline filters are no part of a row's key.
+            bytes += if is_vector && part == KeyPart::Sort { 0 } else { value.len() };
             check_size(part, bytes).map(|()| value)
         })
     })
@@ -147,6 +153,9 @@ fn key_values<'a>(
 /// Checks an item that is about to be written against an index's name and schema. The error is DynamoDB's message.
 pub fn check_item(index: &str, schema: &IndexSchema, item: ItemRef<'_>) -> Result<(), String> {
     const INVALID: &str = "One or more parameter values were invalid";
+    if let Some(Err(problem)) = schema.vector().map(|it| it.packed(item)) {
+        return Err(format!("{INVALID}. {problem} IndexName: {index}"));
+    }
     for (attribute, value) in schema.keys().zip(key_values(schema, item)) {
         let key = &attribute.name;
         return Err(match value {
@@ -169,15 +178,38 @@ pub fn check_item(index: &str, schema: &IndexSchema, item: ItemRef<'_>) -> Resul
     Ok(())
 }
 
+fn vector_row_key(
+    schema: VectorSchema<'_>,
+    seed: &[u8; 16],
+    item_key: &[u8],
+    item: ItemRef<'_>,
+) -> Result<Vec<u8>, KeyError> {
+    let (part, item_hash, mut key) = (KeyPart::Partition, hash(seed, item_key), KeyBuf::new());
+    schema.packed(item).ok().flatten().ok_or(KeyError::Missing { part })?;
+    let value = schema.hash.map_or(Ok(&item_hash[..]), |it| it.key_bytes(part, item))?;
+    check_size(part, value.len())?;
+    key.set(seed, &partition_key(seed, value), &item_hash)?;
+    Ok(key.as_bytes().to_vec())
+}
+
 impl Index {
+    /// Whether this attribute can decide if an item has a row, or that row's key.
+    pub(crate) fn is_keyed_by(&self, name: &str) -> bool {
+        self.schema.keys().any(|key| key.name == name)
+            || self.schema.vector().is_some_and(|it| it.attribute == name)
+    }
+
     /// The encoded key of the item's row. `item_key` is its encoded key in the base table. `item` needs only the
-    /// index's key attributes; an error means that it is not in the index.
+    /// index's key attributes and vector; an error means that it is not in the index.
     pub fn row_key(
         &self,
         seed: &[u8; 16],
         item_key: &[u8],
         item: ItemRef<'_>,
     ) -> Result<Vec<u8>, KeyError> {
+        if let Some(vector) = self.schema.vector() {
+            return vector_row_key(vector, seed, item_key, item);
+        }
         let values: Vec<_> = key_values(&self.schema, item).collect::<Result<_, _>>()?;
         let (partition, sort) = values.split_at(self.schema.partition.len());
         let mut prefix = KeyBuf::new();
@@ -189,7 +221,7 @@ impl Index {
     /// Whether the index returns this attribute. `table` is the base table's schema.
     #[must_use]
     pub fn projects(&self, table: &KeySchema, name: &str) -> bool {
-        let is_key = || table.keys().chain(self.schema.keys()).any(|key| key.name == name);
+        let is_key = || table.keys().any(|key| key.name == name) || self.is_keyed_by(name);
         match &self.projected {
             Projected::All => true,
             Projected::Include(names) => is_key() || names.iter().any(|it| it == name),
@@ -224,13 +256,30 @@ impl Index {
         }
     }
 
+    /// The same for a vector index: the size of the row that is written or deleted.
+    pub(crate) fn vector_write_bytes(
+        &self,
+        table: &KeySchema,
+        old: Option<ItemRef<'_>>,
+        new: Option<ItemRef<'_>>,
+    ) -> u64 {
+        let has_row = |item: &ItemRef<'_>| self.row_key(&[0; 16], &[], *item).is_ok();
+        let [old, new] = [old, new].map(|item| Some(self.project(table, item.filter(has_row)?)));
+        let changed = new.as_ref().or(old.as_ref()).filter(|_| old != new);
+        changed.map_or(0, |row| ItemRef::trusted(row).size_bytes() as u64)
+    }
+
     fn project<'a>(&self, table: &KeySchema, item: ItemRef<'a>) -> Cow<'a, [u8]> {
-        if self.projected == Projected::All {
+        let vector =
+            self.schema.vector().and_then(|it| Some((it.attribute, it.packed(item).ok()??)));
+        if self.projected == Projected::All && vector.is_none() {
             return item.bytes().into();
         }
         let mut bytes = Vec::new();
         let mut writer = ItemWriter::new(&mut bytes);
         for (name, value) in item.iter().filter(|(name, _)| self.projects(table, name)) {
+            let value =
+                vector.as_ref().filter(|it| it.0 == name).map_or(value, |it| ValueRef::B(&it.1));
             writer.push(name, value).expect("a part of an item is an item");
         }
         writer.finish().expect("a part of an item is an item");

@@ -136,7 +136,8 @@ impl TableSettings {
         // A global index has units exactly if its table has.
         let with_units = |index: &Index, table: Option<Capacity>| {
             let sent = peer.features.index(&index.name).and_then(|it| it.declared_capacity);
-            let declared_capacity = table.filter(|_| !index.is_local).map(|it| sent.unwrap_or(it));
+            let declared_capacity =
+                table.filter(|_| index.is_global()).map(|it| sent.unwrap_or(it));
             Index { declared_capacity, ..index.clone() }
         };
         match part {

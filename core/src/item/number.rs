@@ -268,6 +268,27 @@ impl<'a> NumberRef<'a> {
         Number::copy(self.0)
     }
 
+    /// Rounds its first nine pairs to f64 and that to f32, alike on every CPU. None if it is too large.
+    pub(crate) fn to_f32(self) -> Option<f32> {
+        static POWERS: [f64; 80] = {
+            let (mut powers, mut at) = ([1.0; 80], 1);
+            while at < powers.len() {
+                powers[at] = powers[at - 1] * 100.0;
+                at += 1;
+            }
+            powers
+        };
+        let (bytes, negative) = (self.0, self.0[0] < ZERO);
+        let first = if negative { !bytes[0] } else { bytes[0] };
+        let pairs = &bytes[1..(bytes.len() - usize::from(negative)).min(10)];
+        let pair_of = |byte: u8| u64::from(if negative { COMPLEMENT - byte } else { byte });
+        let whole = pairs.iter().fold(0, |whole, byte| whole * 100 + pair_of(*byte)) as f64;
+        let exponent = i32::from(first) - PAIR_EXPONENT_BIAS + 1 - pairs.len() as i32;
+        let power = POWERS[exponent.unsigned_abs() as usize];
+        let magnitude = if exponent < 0 { whole / power } else { whole * power } as f32;
+        magnitude.is_finite().then_some(if negative { -magnitude } else { magnitude })
+    }
+
     fn digits(&self) -> Digits {
         let bytes = self.0;
         let mut unpacked =

@@ -37,6 +37,9 @@ pub enum PageContent {
     /// page begins has acknowledged. A Query waits for the local indexes.
     /// The read must be strongly consistent, and it charges no capacity.
     Delivered = 3,
+    /// The rows of a vector index that are nearest to the [probe](crate::vector::Probe) after the preamble. The page has
+    /// [its own size](crate::vector::Search::is_full). Since cluster version 15.
+    Nearest = 4,
 }
 
 /// How much one page may read, and whether it returns the items.
@@ -78,8 +81,13 @@ impl PageBudget {
     pub fn from_payload(payload: &[u8]) -> Option<PageBudget> {
         let bytes: &[u8; PREAMBLE_BYTES] = payload.first_chunk()?;
         let item_bytes_max = u32::from_le_bytes(*bytes.first_chunk()?);
-        let contents =
-            [PageContent::Items, PageContent::Count, PageContent::Totals, PageContent::Delivered];
+        let contents = [
+            PageContent::Items,
+            PageContent::Count,
+            PageContent::Totals,
+            PageContent::Delivered,
+            PageContent::Nearest,
+        ];
         let budget = PageBudget { item_bytes_max, content: *contents.get(usize::from(bytes[4]))? };
         (budget.preamble() == *bytes && item_bytes_max as usize <= PAGE_ITEM_BYTES_MAX)
             .then_some(budget)
@@ -99,7 +107,7 @@ mod tests {
         assert_eq!(PageBudget::from_payload(&golden[..15]), None);
         for at in [3, 4, 15] {
             let mut bad = golden;
-            bad[at] = 4;
+            bad[at] = 5;
             assert_eq!(PageBudget::from_payload(&bad), None, "{at}");
         }
     }

@@ -37,6 +37,9 @@ pub struct IndexUnits {
     pub is_local: bool,
     /// Half units.
     pub halves: u64,
+    /// What a vector index reports instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vector_bytes: Option<u64>,
 }
 
 /// The [`IndexUnits`] of a transaction's actions, each with its position.
@@ -48,9 +51,17 @@ impl IndexUnits {
     pub fn of_write(base: &BaseConfig, old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<IndexUnits> {
         let (old, new) = (old.map(ItemRef::trusted), new.map(ItemRef::trusted));
         let changed = base.indexes.iter().map(|target| &target.index).filter_map(|index| {
-            let (Units { halves }, is_local) =
-                (index.write_units(&base.schema, old, new), index.is_local);
-            (halves > 0).then(|| IndexUnits { name: index.name.clone(), is_local, halves })
+            let (halves, vector_bytes) = match index.is_vector() {
+                true => (0, Some(index.vector_write_bytes(&base.schema, old, new))),
+                false => (index.write_units(&base.schema, old, new).halves, None),
+            };
+            let is_local = index.is_local;
+            (vector_bytes.unwrap_or(halves) > 0).then(|| IndexUnits {
+                name: index.name.clone(),
+                is_local,
+                halves,
+                vector_bytes,
+            })
         });
         changed.collect()
     }
@@ -168,7 +179,12 @@ mod tests {
 
     #[test]
     fn index_units_lie_between_the_archive_and_the_tables_units() {
-        let indexes = vec![IndexUnits { name: "i".to_owned(), is_local: true, halves: 4 }];
+        let indexes = vec![IndexUnits {
+            name: "i".to_owned(),
+            is_local: true,
+            halves: 4,
+            vector_bytes: None,
+        }];
         let reply = [&b"ar"[..], &IndexUnits::trailer(&indexes, Units { halves: 2 })].concat();
         let json = br#"[{"name":"i","is_local":true,"halves":4}]"#;
         assert_eq!(reply, [b"ar", &json[..], &[41, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]].concat());

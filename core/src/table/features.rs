@@ -17,6 +17,7 @@ use crate::derived::{index_table_name, stream, stream_table_name};
 use crate::global::{Missing, ReplicaChange, Replicas, Sharing};
 use crate::item::{Item, ItemRef, MapRef, ValueRef};
 use crate::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
+use crate::vector::VECTOR_INDEXES_MAX;
 use crate::version::ClusterVersion;
 
 /// Global indexes of one table.
@@ -34,7 +35,7 @@ const INDEX_KEYS: &str = "index_keys";
 /// What users declare. The default is a table without features.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Features {
-    /// Global and local ones.
+    /// Global, local and vector indexes.
     pub indexes: Vec<Index>,
     /// An item expires when this attribute is a number of seconds since 1970 that has passed.
     pub ttl_attribute: Option<String>,
@@ -55,6 +56,30 @@ pub struct Index {
     pub is_local: bool,
     /// Of a global index. It is enforced if the table's capacity is.
     pub declared_capacity: Option<Capacity>,
+}
+
+impl Index {
+    /// Whether it is a [vector index](crate::vector), which only SearchVectors reads.
+    #[must_use]
+    pub fn is_vector(&self) -> bool {
+        self.schema.vector().is_some()
+    }
+
+    /// Whether it is a global secondary index.
+    #[must_use]
+    pub fn is_global(&self) -> bool {
+        !self.is_local && !self.is_vector()
+    }
+
+    /// DynamoDB's name of the list that has it.
+    #[must_use]
+    pub fn list_name(&self) -> &'static str {
+        match (self.is_local, self.is_vector()) {
+            (true, _) => "LocalSecondaryIndexes",
+            (_, true) => "VectorIndexes",
+            _ => "GlobalSecondaryIndexes",
+        }
+    }
 }
 
 /// What a router needs to know of an [`Index`] to write to its table. It is small, because every lookup returns it.
@@ -182,12 +207,26 @@ impl Features {
                 }
             }
         }
+        let vectors = Vec::from_iter(self.indexes.iter().filter_map(|it| it.schema.vector()));
+        for vector in &vectors {
+            let name = vector.attribute;
+            if types.keys().any(|key| *key == name) {
+                return Err(format!(
+                    "{name} cannot be both a vector and part of a key or search schema"
+                ));
+            }
+            if vectors.iter().any(|it| it.attribute == name && it.dimensions != vector.dimensions) {
+                return Err(format!("all vector indexes on {name} must have the same dimensions"));
+            }
+            projected += 1 + vector.filters.len();
+        }
         let local = self.indexes.iter().filter(|index| index.is_local).count();
         let schemas = self.indexes.iter().map(|index| &index.schema);
         let key_bytes = schemas.filter(|it| it.is_multi_attribute()).map(|it| to_json(it).len());
         let limits = [
             (local, LOCAL_INDEXES_MAX, "local indexes"),
-            (self.indexes.len() - local, GLOBAL_INDEXES_MAX, "global indexes"),
+            (vectors.len(), VECTOR_INDEXES_MAX, "vector indexes"),
+            (self.indexes.len() - local - vectors.len(), GLOBAL_INDEXES_MAX, "global indexes"),
             (projected, PROJECTED_ATTRIBUTES_MAX, "projected attributes"),
             (
                 key_bytes.sum(),

@@ -26,9 +26,9 @@ pub struct IndexSchema {
 }
 
 impl IndexSchema {
-    /// The partition attributes, and then the sort attributes.
+    /// The partition attributes, and then the sort attributes. For a vector index, those of its search schema.
     pub fn keys(&self) -> impl Iterator<Item = &KeyAttribute> {
-        self.partition.iter().chain(&self.sort)
+        self.partition.iter().skip(self.vector().is_some().into()).chain(&self.sort)
     }
 
     /// The same, each with DynamoDB's name of its role.
@@ -46,7 +46,9 @@ impl IndexSchema {
     /// Checks the attributes' number and names. The error is a message for the user.
     pub(super) fn validate(&self) -> Result<(), String> {
         let (partition, sort) = (self.partition.len(), self.sort.len());
-        if partition == 0 || partition.max(sort) > KEY_PART_ATTRIBUTES_MAX {
+        if let Some(vector) = self.vector() {
+            vector.validate()?;
+        } else if partition == 0 || partition.max(sort) > KEY_PART_ATTRIBUTES_MAX {
             return Err("a key has 1 to 4 partition and at most 4 sort attributes".to_owned());
         }
         let mut names = BTreeSet::new();

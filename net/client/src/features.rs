@@ -38,6 +38,14 @@ pub struct IndexDescription {
     pub backfill_percent: u8,
 }
 
+impl IndexDescription {
+    /// Whether it is a vector index. Only the DynamoDB API reads one, and its `schema` and `key` are opaque.
+    #[must_use]
+    pub fn is_vector(&self) -> bool {
+        self.key.vector().is_some()
+    }
+}
+
 pub(super) fn invalid(message: String) -> ClientError {
     ClientError::refused(ErrorCode::InvalidRequest, message)
 }
@@ -97,7 +105,7 @@ impl Table {
         .await
     }
 
-    /// Lists the global and local indexes.
+    /// Lists the global, local and vector indexes.
     pub async fn indexes(&self) -> Result<Vec<IndexDescription>, ClientError> {
         let (_, TableSettings { features, feature_state, .. }) = self.settings().await?;
         let describe = |table::Index { name, schema: key, projected, is_local, .. }| {

@@ -31,6 +31,11 @@ impl Table {
         // In this order, an index that is replaced in between causes an error and never a wrong result.
         let rows = self.derived(&index_table_name(self.name(), name)).await;
         let description = self.describe_index(name).await?;
+        if description.is_vector() {
+            return Err(invalid(format!(
+                "index {name} is a vector index; use SearchVectors of the DynamoDB API"
+            )));
+        }
         if !description.is_ready {
             let percent = description.backfill_percent;
             let message = format!("index {name} is still backfilling ({percent} %)");

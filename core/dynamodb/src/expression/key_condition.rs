@@ -202,7 +202,7 @@ pub(crate) fn mirrored(comparison: Comparison) -> Comparison {
     }
 }
 
-fn key_bytes(key: &KeyAttribute, part: KeyPart, value: &Value) -> Result<Vec<u8>> {
+pub(crate) fn key_bytes(key: &KeyAttribute, part: KeyPart, value: &Value) -> Result<Vec<u8>> {
     let bytes = match value {
         _ if value.type_name() != key.key_type.name() => {
             return Err(Error::invalid_parameter(

@@ -16,7 +16,7 @@ mod reserved;
 mod tree;
 mod update;
 
-pub(crate) use key_condition::{KeyCondition, mirrored};
+pub(crate) use key_condition::{KeyCondition, key_bytes, mirrored};
 pub(crate) use parser::{parse_condition, parse_projection};
 pub(crate) use placeholders::Placeholders;
 pub(crate) use tree::{Node, attribute_of, check_bounds, compile_error};

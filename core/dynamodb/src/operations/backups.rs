@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::names::{backup_arn, checked_table_name, optional_name, table_name};
-use super::table_description::Table;
+use super::table_description::{INDEX_LISTS, Table};
 use super::{Context, Next, Operation, Parsed, archive_call};
 use crate::backup::{BackupAction, BackupError, BackupFault, BackupInfo};
 use crate::error::{Exception, Result};
@@ -115,6 +115,11 @@ fn feature_details(backup: &BackupInfo, context: &Context) -> Result<Value> {
     let info = |index: &Value| {
         let mut info = json!({});
         copy(index, &["IndexName", "KeySchema", "Projection", "OnDemandThroughput"], &mut info);
+        copy(
+            index,
+            &["VectorAttribute", "SearchSchema", "Dimensions", "DistanceFunction"],
+            &mut info,
+        );
         if let Some(units) = index.get("ProvisionedThroughput") {
             copy(
                 units,
@@ -124,7 +129,7 @@ fn feature_details(backup: &BackupInfo, context: &Context) -> Result<Value> {
         }
         info
     };
-    for kind in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"] {
+    for kind in INDEX_LISTS {
         if let Some(indexes) = described[kind].as_array() {
             details[kind] = indexes.iter().map(info).collect();
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use forebay_core::admission::Units;
 use forebay_core::message::{INDEX_UNITS_VERSION, IndexUnits, Kind};
 use forebay_core::table::{Index, IndexKey};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::error::Result;
 use crate::json::{ObjectWriter, Params};
@@ -17,6 +17,8 @@ pub(super) struct Consumed {
     table: Units,
     /// The global and the local ones, by name.
     indexes: [BTreeMap<String, Units>; 2],
+    /// The bytes written to vector indexes.
+    vectors: BTreeMap<String, u64>,
 }
 
 impl From<Units> for Consumed {
@@ -28,14 +30,20 @@ impl From<Units> for Consumed {
 impl Consumed {
     pub(super) fn new(table: Units, indexes: impl IntoIterator<Item = IndexUnits>) -> Consumed {
         let mut consumed = Consumed::from(table);
-        for IndexUnits { name, is_local, halves } in indexes {
-            consumed.indexes[usize::from(is_local)].insert(name, Units { halves });
+        for IndexUnits { name, is_local, halves, vector_bytes } in indexes {
+            match vector_bytes {
+                Some(bytes) => _ = consumed.vectors.insert(name, bytes),
+                None => _ = consumed.indexes[usize::from(is_local)].insert(name, Units { halves }),
+            }
         }
         consumed
     }
 
     pub(super) fn add(&mut self, other: &Consumed) {
         self.table += other.table;
+        for (name, bytes) in &other.vectors {
+            *self.vectors.entry(name.clone()).or_default() += bytes;
+        }
         for (sums, more) in self.indexes.iter_mut().zip(&other.indexes) {
             more.iter().for_each(|(name, units)| *sums.entry(name.clone()).or_default() += *units);
         }
@@ -91,7 +99,7 @@ impl Report {
         units: Units,
     ) {
         let (name, is_local) = (index.name.clone(), index.is_local);
-        let index = IndexUnits { name, is_local, halves: units.halves };
+        let index = IndexUnits { name, is_local, halves: units.halves, vector_bytes: None };
         self.write(body, table_name, Consumed::new(Units::ZERO, [index]));
     }
 
@@ -129,7 +137,7 @@ impl Report {
     }
 
     fn entry(self, table_name: &str, consumed: &Consumed, kind: Option<&str>) -> ObjectWriter {
-        let Consumed { table, indexes } = consumed;
+        let Consumed { table, indexes, vectors } = consumed;
         let members = || ["CapacityUnits"].into_iter().chain(kind);
         let total: Units = indexes.iter().flat_map(BTreeMap::values).chain([table]).copied().sum();
         let mut entry = ObjectWriter::new();
@@ -141,6 +149,12 @@ impl Report {
         let capacity =
             |units: &Units| Value::from_iter(members().map(|name| (name, units.as_f64())));
         entry.literal("Table", capacity(table));
+        if !vectors.is_empty() {
+            let by_name = vectors
+                .iter()
+                .map(|(name, it)| (name, json!({ "VectorWriteRequestBytes": *it as f64 })));
+            entry.literal("VectorIndexes", Value::from_iter(by_name));
+        }
         let kinds = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"].into_iter().zip(indexes);
         for (kind, indexes) in kinds.filter(|(_, indexes)| !indexes.is_empty()) {
             let by_name = indexes.iter().map(|(name, units)| (name, capacity(units)));

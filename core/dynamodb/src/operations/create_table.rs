@@ -21,7 +21,7 @@ use super::table_description::{Table, Totals, configure_request, describe_reques
 use super::table_reader::Settling;
 use super::tags::{add_tags, read_tags};
 use super::throughput::Requested;
-use super::{Context, Next, Operation, Parsed};
+use super::{Context, Next, Operation, Parsed, vector_definition};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 use crate::native::{self, NativeReply, unreadable};
@@ -200,6 +200,7 @@ pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
     let declared = Declared::read(params)?;
     let tags = read_tags(params)?;
     let requested = Definitions::read(params)?;
+    let vectors = vector_definition::read_list(params, "VectorIndexes")?.unwrap_or_default();
     params.finish()?;
     let definitions = definitions.unwrap_or_default();
     let schema = key_schema(&keys, &definitions)?;
@@ -209,11 +210,14 @@ pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
         )));
     }
     // An error in the attributes comes before one in the billing mode.
-    if requested.is_empty() {
+    if requested.is_empty() && vectors.is_empty() {
         check_all_used(&definitions, &schema, &[])?;
     }
     let capacity = declared.capacity(false)?;
-    let indexes = requested.indexes(&schema, &definitions, capacity)?;
+    let mut indexes = requested.indexes(&schema, &definitions, capacity)?;
+    for vector in &vectors {
+        indexes.push(vector.index(&definitions, capacity)?);
+    }
     check_all_used(&definitions, &schema, &indexes)?;
     let features =
         Features { indexes, stream_view: declared.first_stream_view()?, ttl_attribute: None };

@@ -24,21 +24,31 @@ pub(super) struct Definition {
     name: String,
     is_local: bool,
     keys: Named,
-    projection_type: Option<&'static str>,
-    included: Option<Vec<String>>,
+    projection: RequestedProjection,
     throughput: Option<(u64, u64)>,
     limits: Requested,
 }
 
-fn index_name(params: &mut Params<'_>) -> Result<String> {
+pub(super) fn index_name(params: &mut Params<'_>) -> Result<String> {
     Ok(optional_name(params.require("IndexName"), "IndexName")?.unwrap_or_default())
 }
 
-impl Definition {
-    /// The result is meaningless after a violation.
-    fn read(params: &mut Params<'_>, is_local: bool) -> Result<Definition> {
-        let name = index_name(params)?;
-        let keys = read_keys(params, if is_local { 2 } else { 2 * KEY_PART_ATTRIBUTES_MAX })?;
+pub(super) fn one_index_at_a_time() -> Error {
+    Error::new(
+        Exception::LimitExceeded,
+        "Subscriber limit exceeded: Only 1 online index can be created or deleted simultaneously per table",
+    )
+}
+
+/// An index's `Projection`.
+#[derive(Debug)]
+pub(super) struct RequestedProjection {
+    projection_type: Option<&'static str>,
+    included: Option<Vec<String>>,
+}
+
+impl RequestedProjection {
+    pub(super) fn read(params: &mut Params<'_>) -> Result<RequestedProjection> {
         let (mut projection_type, mut included) = (None, None::<Vec<String>>);
         if let Some(mut projection) = params.require("Projection").object("Projection")? {
             projection_type =
@@ -54,14 +64,10 @@ impl Definition {
             }
             projection.reject_unread()?;
         }
-        let (throughput, limits) = match is_local {
-            true => (None, Requested::default()),
-            false => (read_throughput(params, "ProvisionedThroughput")?, Requested::read(params)?),
-        };
-        Ok(Definition { name, is_local, keys, projection_type, included, throughput, limits })
+        Ok(RequestedProjection { projection_type, included })
     }
 
-    fn projected(&self) -> Result<Projected> {
+    pub(super) fn projected(&self) -> Result<Projected> {
         let problem = match (self.projection_type, &self.included) {
             (Some("INCLUDE"), Some(names)) if let Some(name) = first_repeated(names) => {
                 format!("Duplicate element in NonKeyAttributes: {name}")
@@ -79,6 +85,20 @@ impl Definition {
         };
         Err(Error::invalid_parameter(problem))
     }
+}
+
+impl Definition {
+    /// The result is meaningless after a violation.
+    fn read(params: &mut Params<'_>, is_local: bool) -> Result<Definition> {
+        let name = index_name(params)?;
+        let keys = read_keys(params, if is_local { 2 } else { 2 * KEY_PART_ATTRIBUTES_MAX })?;
+        let projection = RequestedProjection::read(params)?;
+        let (throughput, limits) = match is_local {
+            true => (None, Requested::default()),
+            false => (read_throughput(params, "ProvisionedThroughput")?, Requested::read(params)?),
+        };
+        Ok(Definition { name, is_local, keys, projection, throughput, limits })
+    }
 
     fn index(&self, table: &KeySchema, types: &Named, billing: Capacity) -> Result<Index> {
         let (name, is_local) = (self.name.clone(), self.is_local);
@@ -92,7 +112,13 @@ impl Definition {
                 Some(capacity(&name, self.throughput, billing)?),
             )
         };
-        Ok(Index { name, schema, projected: self.projected()?, is_local, declared_capacity })
+        Ok(Index {
+            name,
+            schema,
+            projected: self.projection.projected()?,
+            is_local,
+            declared_capacity,
+        })
     }
 }
 
@@ -223,10 +249,7 @@ impl IndexUpdate {
             )));
         }
         if updates.iter().filter(|it| !matches!(it, IndexUpdate::Update { .. })).count() > 1 {
-            return Err(Error::new(
-                Exception::LimitExceeded,
-                "Subscriber limit exceeded: Only 1 online index can be created or deleted simultaneously per table",
-            ));
+            return Err(one_index_at_a_time());
         }
         Ok(updates)
     }
@@ -281,7 +304,7 @@ impl IndexUpdate {
         billing: Capacity,
     ) -> Result<()> {
         let (name, features) = (self.name(), &mut settings.features);
-        let global = features.indexes.iter().position(|it| it.name == name && !it.is_local);
+        let global = features.indexes.iter().position(|it| it.name == name && it.is_global());
         match (self, global) {
             (IndexUpdate::Create(_), _) if features.index(name).is_some() => {
                 return Err(Error::validation(
@@ -289,7 +312,8 @@ impl IndexUpdate {
                 ));
             }
             (IndexUpdate::Create(definition), _) => {
-                if features.indexes.iter().filter(|it| !it.is_local).count() >= GLOBAL_INDEXES_MAX {
+                if features.indexes.iter().filter(|it| it.is_global()).count() >= GLOBAL_INDEXES_MAX
+                {
                     let message = format!(
                         "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit of \
                          {GLOBAL_INDEXES_MAX}"

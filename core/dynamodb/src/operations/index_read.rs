@@ -8,14 +8,18 @@ use forebay_core::changes::Consumer;
 use forebay_core::expression::Projection;
 use forebay_core::item::ItemRef;
 use forebay_core::table::{Derived, Index, KeySchema, Projected, TableRecord};
+use forebay_core::time::Nanos;
 
-use super::Context;
 use super::clauses::Clauses;
 use super::key::{index_key_error, key_attributes, key_mismatch, key_of_part};
 use super::page_request::PageRequest;
 use super::table_description::Table;
-use crate::error::{Error, Result};
+use super::{Context, Next};
+use crate::error::{Error, Exception, Result};
 use crate::native::{NativeRequest, unreadable};
+
+const LOOKUP_POLL_NANOS: u64 = 20 * Nanos::PER_MILLI;
+const LOOKUP_POLLS_MAX: u32 = 100;
 
 /// An index as MemDS describes it. The description may be stale.
 #[derive(Clone, Debug)]
@@ -37,6 +41,15 @@ pub(super) struct IndexRead<'a> {
 impl<'a> IndexRead<'a> {
     /// None if the call names no index, or MemDS knows none of this table.
     pub(super) fn of(context: &'a Context) -> Option<IndexRead<'a>> {
+        IndexRead::of_any(context).filter(|it| !it.index.is_vector())
+    }
+
+    /// The same for a vector index.
+    pub(super) fn of_vectors(context: &'a Context) -> Option<IndexRead<'a>> {
+        IndexRead::of_any(context).filter(|it| it.index.is_vector())
+    }
+
+    fn of_any(context: &'a Context) -> Option<IndexRead<'a>> {
         let (IndexTable { record, derived }, base) = (context.index.as_ref()?, &context.tables[0]);
         let index = derived.index.as_ref().filter(|_| derived.table == base.id.0)?;
         Some(IndexRead { index, table_id: record.id.0, derived, base })
@@ -151,11 +164,28 @@ pub(super) fn check_readable(table: &Table, name: &str) -> Result<()> {
             "The table does not have the specified index: {name}"
         )));
     };
+    if index.is_vector() {
+        return Err(Error::validation(format!(
+            "Operation not supported on this index type; use SearchVectors for {name}"
+        )));
+    }
     let kind = if index.is_local { "local" } else { "global" };
     match table.is_ready(index) {
         true => Ok(()),
         false => Err(Error::validation(format!(
             "Cannot read from backfilling {kind} secondary index: {name}"
         ))),
+    }
+}
+
+/// Has the call look up an index again that is ready, but that MemDS does not know yet.
+pub(super) fn await_route(name: &str, lookups: &mut u32) -> Result<Next> {
+    *lookups += 1;
+    match *lookups < LOOKUP_POLLS_MAX {
+        true => Ok(Next::StartAfter { nanos: LOOKUP_POLL_NANOS }),
+        false => Err(Error::new(
+            Exception::ServiceUnavailable,
+            format!("The router has no route to the index {name} yet"),
+        )),
     }
 }

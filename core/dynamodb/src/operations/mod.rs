@@ -23,6 +23,7 @@ mod page;
 mod page_request;
 mod replicas;
 mod restore;
+mod search_vectors;
 mod statement;
 mod stream_barrier;
 mod stream_describe;
@@ -40,6 +41,7 @@ mod time_to_live;
 mod transaction;
 mod transfers;
 mod update_table;
+mod vector_definition;
 mod write_request;
 
 use std::fmt::Debug;
@@ -207,6 +209,7 @@ pub(crate) fn parse(
             "DeleteItem" => (item::delete, Some(Right::Write)),
             "Query" => (page::query, Some(Right::Read)),
             "Scan" => (page::scan, Some(Right::Read)),
+            "SearchVectors" => (search_vectors::parse, Some(Right::Read)),
             "BatchGetItem" => (batch_get::parse, Some(Right::Read)),
             "BatchWriteItem" => (batch_write::parse, Some(Right::Write)),
             "ExecuteStatement" => (execute_statement::parse, Some(Right::Write)),

@@ -14,12 +14,11 @@ use forebay_core::key::KeyRef;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{PageBudget, PageContent};
 use forebay_core::table::{TableRecord, even_range};
-use forebay_core::time::Nanos;
 use rkyv::rancor::Failure;
 
 use super::capacity::Report;
 use super::clauses::{Clause, Clauses, Source};
-use super::index_read::{IndexRead, check_readable};
+use super::index_read::{IndexRead, await_route, check_readable};
 use super::key::{index_key_error, key_attributes, key_of_key};
 use super::names::{optional_name, table_name};
 use super::page_request::PageRequest;
@@ -31,9 +30,6 @@ use crate::native::{self, NativeReply, unreadable};
 use crate::partiql::Columns;
 
 const SEGMENTS_MAX: i64 = 1_000_000;
-/// How often and how many times a read looks up an index that is ready, but that MemDS does not know yet.
-const LOOKUP_POLL_NANOS: u64 = 20 * Nanos::PER_MILLI;
-const LOOKUP_POLLS_MAX: u32 = 100;
 
 /// What the next reply is about.
 #[derive(Clone, Copy, Debug)]
@@ -256,14 +252,7 @@ impl Page {
         if IndexRead::of(context).is_some_and(|index| index.is_in(&table)) {
             return self.begin(context);
         }
-        self.lookups += 1;
-        match self.lookups < LOOKUP_POLLS_MAX {
-            true => Ok(Next::StartAfter { nanos: LOOKUP_POLL_NANOS }),
-            false => Err(Error::new(
-                Exception::ServiceUnavailable,
-                format!("The router has no route to the index {name} yet"),
-            )),
-        }
+        await_route(name, &mut self.lookups)
     }
 
     fn barrier(&mut self, index: IndexRead<'_>, hash_first: u64, resume: Option<&[u8]>) -> Next {
@@ -288,6 +277,7 @@ impl Page {
         let request = PageRequest {
             table: index.map_or(base.id.0, |index| index.table_id),
             budget: PageBudget { item_bytes_max, content },
+            probe: &[],
             limit: self.limit.map_or(0, |limit| (limit - scanned_count) as u32),
             filter: self.clauses.condition.clone(),
             projection: self.projection.clone(),

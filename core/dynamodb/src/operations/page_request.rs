@@ -11,6 +11,8 @@ use crate::native::NativeRequest;
 pub(super) struct PageRequest<'a> {
     pub(super) table: u64,
     pub(super) budget: PageBudget,
+    /// Encoded; only [`PageContent::Nearest`] has one.
+    pub(super) probe: &'a [u8],
     /// 0 for a full page.
     pub(super) limit: u32,
     pub(super) filter: Option<Condition>,
@@ -50,7 +52,8 @@ impl<'a> PageRequest<'a> {
         sort_key: Option<SortKeyCondition>,
         descending: bool,
     ) -> NativeRequest {
-        let PageRequest { table, budget, limit, filter, projection, resume, is_eventual } = self;
+        let PageRequest { table, budget, probe, limit, filter, projection, resume, is_eventual } =
+            self;
         let query = QueryRequest {
             table,
             epoch: 0,
@@ -63,12 +66,13 @@ impl<'a> PageRequest<'a> {
             resume,
             consistent: !is_eventual,
         };
-        NativeRequest::with_budget(budget, &query)
+        NativeRequest::with_budget(budget, probe, &query)
     }
 
     /// Both hashes are inclusive.
     pub(super) fn scan(self, hash_first: u64, hash_last: u64) -> NativeRequest {
-        let PageRequest { table, budget, limit, filter, projection, resume, is_eventual } = self;
+        let PageRequest { table, budget, probe, limit, filter, projection, resume, is_eventual } =
+            self;
         let read = ScanRequest {
             table,
             epoch: 0,
@@ -80,8 +84,12 @@ impl<'a> PageRequest<'a> {
             resume,
         };
         match is_eventual {
-            true => NativeRequest::with_budget(budget, &Eventual { read, staleness_max_millis: 0 }),
-            false => NativeRequest::with_budget(budget, &read),
+            true => NativeRequest::with_budget(
+                budget,
+                probe,
+                &Eventual { read, staleness_max_millis: 0 },
+            ),
+            false => NativeRequest::with_budget(budget, probe, &read),
         }
     }
 }

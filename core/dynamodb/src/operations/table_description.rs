@@ -18,6 +18,9 @@ use super::{Context, Next};
 use crate::error::{Error, Exception, Result};
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
 
+pub(super) const INDEX_LISTS: [&str; 3] =
+    ["GlobalSecondaryIndexes", "LocalSecondaryIndexes", "VectorIndexes"];
+
 #[derive(Clone, Debug)]
 pub(super) struct Table {
     pub(super) record: TableRecord,
@@ -155,9 +158,12 @@ impl Table {
         let mut description = json!({
             "IndexArn": context.index_arn(&self.record.name, &index.name),
             "IndexName": index.name,
-            "KeySchema": key_schema_json(&index.schema),
             "Projection": projection,
         });
+        match index.schema.vector() {
+            Some(vector) => super::vector_definition::describe(vector, &mut description),
+            None => description["KeySchema"] = key_schema_json(&index.schema),
+        }
         if let Some(totals) = self.index_totals.get(&index.name) {
             description["IndexSizeBytes"] = json!(totals.bytes);
             description["ItemCount"] = json!(totals.items);
@@ -169,8 +175,10 @@ impl Table {
             TableStatus::Active if !self.is_ready(index) => TableStatus::Creating,
             status => status,
         };
-        describe_throughput(&mut description, index.declared_capacity);
-        self.describe_limits(&mut description, Some(&index.name), status.name());
+        if index.is_global() {
+            describe_throughput(&mut description, index.declared_capacity);
+            self.describe_limits(&mut description, Some(&index.name), status.name());
+        }
         description["IndexStatus"] = json!(status.name());
         // DynamoDB shows it only for an index that was added to an existing table.
         if status == TableStatus::Creating && self.status() != status.name() {
@@ -182,10 +190,8 @@ impl Table {
     /// Adds the indexes and the stream to a `TableDescription`.
     fn describe_features(&self, description: &mut Value, context: &Context) {
         let TableSettings { features, feature_state, .. } = &self.settings;
-        for (member, is_local) in
-            [("GlobalSecondaryIndexes", false), ("LocalSecondaryIndexes", true)]
-        {
-            let indexes = features.indexes.iter().filter(|index| index.is_local == is_local);
+        for member in INDEX_LISTS {
+            let indexes = features.indexes.iter().filter(|index| index.list_name() == member);
             let indexes: Vec<Value> =
                 indexes.map(|index| self.index_json(index, context)).collect();
             if !indexes.is_empty() {

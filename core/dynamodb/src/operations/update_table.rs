@@ -12,6 +12,7 @@ use super::index_definition::{self, IndexUpdate};
 use super::names::table_name;
 use super::table_description::{Table, configure_request, describe_request};
 use super::table_reader::{Settling, TableReader};
+use super::vector_definition::{self, VectorUpdate};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
@@ -151,6 +152,7 @@ struct Update {
     /// They matter only to a new index, and tools send them with every update.
     attribute_types: Named,
     indexes: Vec<IndexUpdate>,
+    vector: Option<VectorUpdate>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -160,11 +162,13 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     }
     let attribute_types = read_named(params, "AttributeDefinitions")?.unwrap_or_default();
     let declared = Declared::read(params)?;
+    let vector = VectorUpdate::read(params)?;
     let indexes = IndexUpdate::read_all(params)?;
     declared.stream_view()?;
     if !declared.has_billing()
         && !declared.has_stream()
         && indexes.is_empty()
+        && vector.is_none()
         && declared.limits.is_empty()
         && declared.encryption.is_none()
         && declared.infrequent_access.or(declared.deletion_protection).is_none()
@@ -174,7 +178,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
              OnDemandThroughput, WarmThroughput, SSESpecification, TableClass or DeletionProtectionEnabled is required",
         ));
     }
-    modify(name, Update { declared, attribute_types, indexes })
+    modify(name, Update { declared, attribute_types, indexes, vector })
 }
 
 impl Update {
@@ -184,12 +188,23 @@ impl Update {
         for update in &self.indexes {
             update.apply(settings, schema, &self.attribute_types, billing)?;
         }
+        if let Some(update) = &self.vector {
+            // Attributes that the table has defined need no second definition.
+            let keys = schema
+                .keys()
+                .chain(settings.features.indexes.iter().flat_map(|it| it.schema.keys()));
+            let mut types = self.attribute_types.clone();
+            types.extend(keys.map(|key| (key.name.clone(), key.key_type.name())));
+            update.apply(&mut settings.features.indexes, &types, billing)?;
+        }
         if was_on_demand == (billing == Capacity::OnDemand) {
             return Ok(());
         }
         // Global indexes follow their table's billing mode, and a provisioned one needs its own throughput.
         for index in settings.features.indexes.iter_mut().filter(|index| !index.is_local) {
-            if !was_on_demand
+            if index.is_vector() {
+                vector_definition::check_billing(billing)?;
+            } else if !was_on_demand
                 || !matches!(index.declared_capacity, Some(Capacity::Provisioned { .. }))
             {
                 index.declared_capacity =

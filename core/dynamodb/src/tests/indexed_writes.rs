@@ -33,7 +33,7 @@ fn batch(items: &[Value], more: &Value) -> Value {
 /// One unit of the table, and two of the index.
 fn written(is_local: bool) -> NativeReply {
     let mut written = reply(&WriteReply { attributes: None });
-    let index = IndexUnits { name: "by-age".to_owned(), is_local, halves: 4 };
+    let index = IndexUnits { name: "by-age".to_owned(), is_local, halves: 4, vector_bytes: None };
     written.payload.extend_from_slice(&IndexUnits::trailer(&[index], Units { halves: 2 }));
     NativeReply { version: INDEX_UNITS_VERSION, ..written }
 }

@@ -250,7 +250,12 @@ fn published(settings: &TableSettings) -> Option<Derived> {
     settings.feature_state.derived_tables(1, "things", &settings.features).pop().map(|(_, it)| it)
 }
 
-fn read_with(operation: &str, body: &Value, derived: Option<Derived>, options: Options) -> Script {
+pub(super) fn read_with(
+    operation: &str,
+    body: &Value,
+    derived: Option<Derived>,
+    options: Options,
+) -> Script {
     let body = merged(json!({ "TableName": "things", "IndexName": "by-age" }), body).to_string();
     let mut call = Call::new(Request::unsigned(operation, body.as_bytes()), options).unwrap();
     let (step, tables) = (call.begin(), [Some(table(1)), Some(table(1))]);

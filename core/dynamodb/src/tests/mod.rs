@@ -9,6 +9,7 @@ mod streams;
 mod throughput;
 mod transactions;
 mod validation;
+mod vectors;
 
 use std::sync::Arc;
 

@@ -10,6 +10,7 @@ use forebay_core::table::{
     ExtendedSettings, Features, Index, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected,
     StreamView, TableSettings,
 };
+use forebay_core::vector::{Distance, VectorSchema};
 use serde::{Deserialize, Serialize};
 
 const ON_DEMAND: &str = "PAY_PER_REQUEST";
@@ -60,6 +61,7 @@ objects! {
         provisioned_throughput: Option<Throughput>,
         global_secondary_indexes: Vec<SecondaryIndex>,
         local_secondary_indexes: Vec<SecondaryIndex>,
+        vector_indexes: Vec<SecondaryIndex>,
         stream_specification: Option<Stream>,
         deletion_protection_enabled: bool,
         table_class_summary: Option<Class>,
@@ -69,10 +71,15 @@ objects! {
         index_name: String,
         key_schema: Vec<Element>,
         projection: Projection,
+        vector_attribute: Option<Attribute>,
+        search_schema: Vec<SearchElement>,
+        dimensions: usize,
+        distance_function: String,
         provisioned_throughput: Option<Throughput>,
     }
     Attribute { attribute_name: String, attribute_type: String }
     Element { attribute_name: String, key_type: String }
+    SearchElement { attribute_name: String, search_schema_element_type: String }
     Billing { billing_mode: String }
     Throughput { read_capacity_units: u64, write_capacity_units: u64 }
     Projection { projection_type: String, non_key_attributes: Vec<String> }
@@ -101,7 +108,11 @@ impl Described {
     pub fn definition(self) -> Option<Definition> {
         let Described { table, time_to_live_description: ttl, tags, forebay } = self;
         let (mut features, mut omissions) = (Features::default(), Vec::new());
-        let global = table.global_secondary_indexes.iter().map(|it| (it, false));
+        let global = table
+            .global_secondary_indexes
+            .iter()
+            .chain(&table.vector_indexes)
+            .map(|it| (it, false));
         for (index, is_local) in
             table.local_secondary_indexes.iter().map(|it| (it, true)).chain(global)
         {
@@ -159,8 +170,8 @@ impl Table {
             attribute_name: key.name.clone(),
             attribute_type: key.key_type.name().to_owned(),
         };
-        let of_kind = |is_local| {
-            indexes.iter().filter(|it| it.is_local == is_local).map(SecondaryIndex::new).collect()
+        let of_kind = |is_it: fn(&Index) -> bool| {
+            indexes.iter().filter(|it| is_it(it)).map(SecondaryIndex::new).collect()
         };
         let (mode, units) = match capacity {
             Capacity::Unmetered => (None, None),
@@ -181,8 +192,9 @@ impl Table {
             key_schema: elements(&schema.clone().into()),
             billing_mode_summary: mode.map(|mode| Billing { billing_mode: mode.to_owned() }),
             provisioned_throughput: units,
-            global_secondary_indexes: of_kind(false),
-            local_secondary_indexes: of_kind(true),
+            global_secondary_indexes: of_kind(Index::is_global),
+            local_secondary_indexes: of_kind(|it| it.is_local),
+            vector_indexes: of_kind(Index::is_vector),
             stream_specification: settings.features.stream_view.map(stream),
             deletion_protection_enabled: settings.deletion_protection,
             table_class_summary: settings
@@ -192,15 +204,35 @@ impl Table {
         }
     }
 
+    fn attribute(&self, name: &str) -> Option<KeyAttribute> {
+        let defined = self.attribute_definitions.iter().find(|it| it.attribute_name == name)?;
+        Some(KeyAttribute::new(name, KeyType::from_name(&defined.attribute_type)?))
+    }
+
+    fn vector_schema(&self, index: &SecondaryIndex) -> Option<IndexSchema> {
+        let [hash, filters] = ["HASH", "INLINE_FILTER"].map(|role| {
+            let elements =
+                index.search_schema.iter().filter(|it| it.search_schema_element_type == role);
+            Vec::from_iter(elements.filter_map(|it| self.attribute(&it.attribute_name)))
+        });
+        let schema = VectorSchema {
+            attribute: &index.vector_attribute.as_ref()?.attribute_name,
+            dimensions: index.dimensions,
+            distance: Distance::from_name(&index.distance_function)?,
+            hash: hash.first(),
+            filters: &filters,
+        };
+        (schema.roles().count() == index.search_schema.len()).then(|| schema.to_schema())
+    }
+
     /// None unless each element is defined and has a role, and one is a partition key.
     fn schema(&self, elements: &[Element]) -> Option<IndexSchema> {
-        let attribute = |Element { attribute_name: name, .. }: &Element| {
-            let defined =
-                self.attribute_definitions.iter().find(|it| it.attribute_name == *name)?;
-            Some(KeyAttribute::new(name, KeyType::from_name(&defined.attribute_type)?))
-        };
         let part = |role: &str| {
-            elements.iter().filter(|it| it.key_type == role).filter_map(attribute).collect()
+            elements
+                .iter()
+                .filter(|it| it.key_type == role)
+                .filter_map(|it| self.attribute(&it.attribute_name))
+                .collect()
         };
         let schema = IndexSchema { partition: part("HASH"), sort: part("RANGE") };
         (schema.keys().count() == elements.len() && !schema.partition.is_empty()).then_some(schema)
@@ -213,7 +245,7 @@ impl Table {
         let units = index.provisioned_throughput.as_ref();
         Some(Index {
             name: index.index_name.clone(),
-            schema: self.schema(&index.key_schema)?,
+            schema: self.vector_schema(index).or_else(|| self.schema(&index.key_schema))?,
             projected: kinds.into_iter().find(|it| it.name() == projection_type)?,
             is_local,
             declared_capacity: units.map(|it| it.provisioned().unwrap_or(Capacity::OnDemand)),
@@ -227,14 +259,32 @@ impl SecondaryIndex {
             Projected::Include(names) => names.clone(),
             _ => Vec::new(),
         };
+        let schema = match index.schema.vector() {
+            None => {
+                SecondaryIndex { key_schema: elements(&index.schema), ..SecondaryIndex::default() }
+            }
+            Some(vector) => SecondaryIndex {
+                vector_attribute: Some(Attribute {
+                    attribute_name: vector.attribute.to_owned(),
+                    ..Attribute::default()
+                }),
+                search_schema: Vec::from_iter(vector.roles().map(|(key, role)| SearchElement {
+                    attribute_name: key.name.clone(),
+                    search_schema_element_type: role.to_owned(),
+                })),
+                dimensions: vector.dimensions,
+                distance_function: vector.distance.name().to_owned(),
+                ..SecondaryIndex::default()
+            },
+        };
         SecondaryIndex {
             index_name: index.name.clone(),
-            key_schema: elements(&index.schema),
             projection: Projection {
                 projection_type: index.projected.name().to_owned(),
                 non_key_attributes,
             },
             provisioned_throughput: index.declared_capacity.and_then(Throughput::new),
+            ..schema
         }
     }
 }

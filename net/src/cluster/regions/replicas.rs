@@ -70,13 +70,18 @@ impl SystemState {
         greeting: &Greeting,
         arrived_micros: u64,
     ) -> Result<(), NotStored> {
+        // The definitions differ until this region has finished its upgrade.
+        let is_too_new = sent.features.indexes.iter().any(|it| it.is_vector())
+            && self.context.check_version(ClusterVersion::VECTORS).is_err();
         let table = self.changeable(id)?;
         let (old, mut new) = (&table.settings, table.settings.clone());
         let replicas = old.feature_state.replicas.as_ref();
         if !replicas.is_some_and(|it| it.safeguards.is_some() && it.knows(greeting)) {
             return Ok(());
         }
-        new.adopt_parts(sent, &table.record.schema);
+        if !is_too_new {
+            new.adopt_parts(sent, &table.record.schema);
+        }
         let is_adopted = !new.differing_parts(old).is_empty();
         if is_adopted {
             // A user's concurrent update must not write the old definition back.

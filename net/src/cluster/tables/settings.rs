@@ -51,6 +51,9 @@ impl SystemState {
     }
 
     fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
+        if settings.features.indexes.iter().any(|it| it.is_vector()) {
+            return self.context.check_version(ClusterVersion::VECTORS);
+        }
         if settings.extended.as_ref().is_some_and(|it| it.stream_retention_seconds.is_some()) {
             return self.context.check_version(ClusterVersion::CHANGE_LOG);
         }

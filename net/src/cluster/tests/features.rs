@@ -6,6 +6,7 @@ use forebay_core::table::{
     Derived, FeatureState, Features, Index, IndexProgress, KeyAttribute, Progress, Projected,
     Restore, StreamView, Throughput,
 };
+use forebay_core::vector::{Distance, VectorSchema};
 
 use super::*;
 
@@ -82,6 +83,25 @@ fn features_need_their_cluster_version_and_must_be_valid() {
     assert_eq!(early, Err(NotStored::TooEarly { active, required }));
     let invalid = World::new(required).create_shop(declared("id"));
     assert!(matches!(invalid, Err(NotStored::Invalid(_))), "{invalid:?}");
+}
+
+#[test]
+fn a_vector_index_needs_version_15() {
+    let mut settings = TableSettings { features: features("price"), ..TableSettings::default() };
+    let schema = VectorSchema {
+        attribute: "v",
+        dimensions: 3,
+        distance: Distance::Cosine,
+        hash: None,
+        filters: &[],
+    };
+    settings.features.indexes[0].schema = schema.to_schema();
+    let (active, required) = (ClusterVersion(14), ClusterVersion(15));
+    assert_eq!(
+        World::new(active).create_shop(settings.clone()),
+        Err(NotStored::TooEarly { active, required })
+    );
+    assert!(World::new(required).create_shop(settings).is_ok());
 }
 
 #[test]

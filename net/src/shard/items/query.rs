@@ -34,6 +34,7 @@ use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
 use forebay_core::table::KeyType;
 use forebay_core::time::Nanos;
+use forebay_core::vector::{Probe, Search};
 use forebay_storage::store::{GroupOrdinal, GroupStats, LongReads, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
@@ -66,6 +67,8 @@ pub(in crate::shard) struct PageBuilder {
     budget: PageBudget,
     /// Of the items read, if the reply carries that instead of them.
     digest: Option<Digest>,
+    /// Of [`PageContent::Nearest`].
+    search: Option<Box<Search>>,
     /// The last key taken; empty before the first.
     last: Vec<u8>,
     error: Option<Refusal>,
@@ -96,7 +99,7 @@ impl PageBuilder {
         (self.error, self.budget, self.digest) = (None, PageBudget::default(), None);
         (self.lag, self.read_from) = (Lag::NONE, None);
         (self.tombstones, self.awaited) = (0, None);
-        self.pinned = None;
+        (self.pinned, self.search) = (None, None);
         (self.charged, self.evaluation) = (Units::ZERO, Evaluation::default());
     }
 
@@ -106,7 +109,11 @@ impl PageBuilder {
     }
 
     pub(in crate::shard) fn held_bytes(&self) -> usize {
-        self.items.len() + self.last.len() + self.pinned.as_ref().map_or(0, |it| it.1.len())
+        let nearest_bytes = self.search.as_ref().map_or(0, |it| it.nearest.item_bytes());
+        nearest_bytes
+            + self.items.len()
+            + self.last.len()
+            + self.pinned.as_ref().map_or(0, |it| it.1.len())
     }
 
     /// A checkpoint's totals lack the newest writes, so what was counted may already be more.
@@ -224,6 +231,12 @@ impl PageBuilder {
             *digest += Digest::of(key, item);
         }
         match holds {
+            Ok(true) if let Some(search) = &mut self.search => {
+                if let Err(error) = search.offer(view, projection) {
+                    self.error = Some(error.into());
+                    return Visit::Stop;
+                }
+            }
             Ok(true) if self.budget.content != PageContent::Items => self.count += 1,
             Ok(true) => {
                 let at = self.items.len();
@@ -250,11 +263,11 @@ impl PageBuilder {
     }
 
     fn unless_full(&self, limit: u32) -> Visit {
-        if self.scanned == limit || self.item_bytes >= self.budget.item_bytes_max as usize {
-            Visit::Stop
-        } else {
-            Visit::Continue
-        }
+        let is_full = match &self.search {
+            Some(search) => search.is_full(self.item_bytes),
+            None => self.item_bytes >= self.budget.item_bytes_max as usize,
+        };
+        if self.scanned == limit || is_full { Visit::Stop } else { Visit::Continue }
     }
 }
 
@@ -300,7 +313,12 @@ impl Items {
         payload: &[u8],
     ) -> Result<Box<Progress>, Refusal> {
         let budget = PageBudget::from_payload(payload).ok_or_else(Refusal::malformed)?;
-        let page = PageBuilder { budget, ..self.pages.pop().unwrap_or_default() };
+        let mut page = PageBuilder { budget, ..self.pages.pop().unwrap_or_default() };
+        if budget.content == PageContent::Nearest {
+            let probe =
+                Probe::parse(&payload[budget.preamble().len()..]).ok_or_else(Refusal::malformed)?;
+            page.search = Some(Box::new(Search::new(probe)));
+        }
         Ok(Box::new(Progress::Page(page)))
     }
 
@@ -502,7 +520,8 @@ impl Items {
                     .retry_after(50 * Nanos::PER_MILLI));
             }
         }
-        let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none();
+        let ends_with_row =
+            caller.trailer == Trailer::BytesRead && totals.is_none() && page.search.is_none();
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,
@@ -593,6 +612,9 @@ impl Items {
         let caller = caller.consumed(consumed);
         if let Some(digest) = page.digest {
             page.items.extend_from_slice(&digest.to_bytes());
+        }
+        if let Some(search) = &page.search {
+            search.nearest.write(&mut page.items);
         }
         requests.connections.expect_reply(caller.conn, page.items.len());
         let reply = PageReply {

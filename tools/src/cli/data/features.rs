@@ -170,6 +170,10 @@ fn index_line(index: &IndexDescription) -> String {
     let parts = [&index.key.partition, &index.key.sort].into_iter().filter(|it| !it.is_empty());
     let parts = parts.map(|part| part.iter().map(show).collect::<Vec<_>>().join("+"));
     let key = parts.collect::<Vec<_>>().join(",");
+    let (kind, key) = index.key.vector().map_or((kind, key), |it| {
+        let search: String = index.key.keys().map(|key| format!(",{}", show(key))).collect();
+        ("vector", format!("{}:{}:{}{search}", it.attribute, it.dimensions, it.distance.name()))
+    });
     let attributes = match &index.projected {
         Projected::KeysOnly => "keys".to_owned(),
         Projected::Include(names) => format!("keys,{}", names.join(",")),

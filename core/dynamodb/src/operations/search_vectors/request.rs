@@ -1,0 +1,201 @@
+//! The parameters of SearchVectors, their check against the index, and the response's items.
+
+use std::collections::BTreeSet;
+
+use forebay_core::derived;
+use forebay_core::expression::{ArchivedProjection, Comparison, Condition, Operand, Projection};
+use forebay_core::item::{Item, ItemRef, Value, ValueRef};
+use forebay_core::key::KeyPart;
+use forebay_core::table::{Index, TableRecord};
+use forebay_core::vector::{self, DIMENSIONS_MAX, Nearest, Probe, TOP_K_MAX};
+use rkyv::rancor::Failure;
+
+use crate::error::{Error, Result};
+use crate::expression::{
+    Node, Placeholders, attribute_of, key_bytes, parse_condition, parse_projection,
+};
+use crate::json::{ObjectWriter, Params, decode_value};
+use crate::native::{self, unreadable};
+
+const CONDITION: &str = "SearchConditionExpression";
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug)]
+pub(super) struct Request {
+    /// Packed.
+    vector: Vec<u8>,
+    top_k: u8,
+    /// The parts of the condition that AND joins.
+    terms: Vec<Node>,
+    projection: Option<Projection>,
+    /// The top-level attributes of that.
+    projected: Vec<String>,
+}
+
+/// What each native request of a search has.
+#[derive(Debug)]
+pub(super) struct Bound {
+    pub(super) probe: Probe,
+    /// Of the rows, if the index has a hash attribute.
+    pub(super) partition_key: Option<Vec<u8>>,
+    pub(super) filter: Option<Condition>,
+    /// Whole attributes, because a shard cannot look into a packed vector.
+    pub(super) projection: Option<Projection>,
+}
+
+impl Request {
+    /// Reads the remaining parameters.
+    pub(super) fn read(params: &mut Params<'_>) -> Result<Request> {
+        let elements = params.require("SearchVector").list("SearchVector", 1..=DIMENSIONS_MAX)?;
+        let top_k = params.require("TopK").integer("TopK", 1..=i64::MAX)?.unwrap_or_default();
+        let (names, values) =
+            (params.map("ExpressionAttributeNames")?, params.map("ExpressionAttributeValues")?);
+        let (condition, projection) =
+            (params.text(CONDITION)?, params.text("ProjectionExpression")?);
+        params.finish()?;
+        if top_k > TOP_K_MAX as i64 {
+            return Err(Error::validation(format!(
+                "Provided TopK value '{top_k}' is out of valid range. The value must be between 1 and {TOP_K_MAX} inclusive"
+            )));
+        }
+        let elements: Vec<_> =
+            elements.into_iter().flatten().map(decode_value).collect::<Result<_>>()?;
+        let vector = vector::pack(elements.iter().map(|it| ValueRef::trusted(it))).map_err(|(at, _)| {
+            Error::validation(format!("Search vector contains invalid values. Element {at} is not a 32-bit floating-point number"))
+        })?;
+        let mut placeholders =
+            Placeholders::new(names, values, condition.is_some() || projection.is_some())?;
+        let condition =
+            condition.map(|it| parse_condition(CONDITION, &it, &mut placeholders)).transpose()?;
+        if let Some(name) = placeholders.containers.first() {
+            return Err(Error::validation(format!(
+                "Invalid {CONDITION}: Only top-level attributes are allowed; attribute: {name}"
+            )));
+        }
+        let (mut pending, mut terms, mut projected) =
+            (Vec::from_iter(condition), Vec::new(), Vec::new());
+        while let Some(node) = pending.pop() {
+            match node {
+                Node::And(both) => pending.extend(*both),
+                term => terms.push(term),
+            }
+        }
+        let projection = projection
+            .map(|it| parse_projection(&it, &mut placeholders, &mut projected))
+            .transpose()?;
+        placeholders.finish()?;
+        Ok(Request { vector, top_k: top_k as u8, terms, projection, projected })
+    }
+
+    pub(super) fn bind(&self, table: &TableRecord, index: &Index) -> Result<Bound> {
+        let schema = index.schema.vector().expect("only a vector index is searched");
+        let (given, dimensions) = (self.vector.len() / 4, schema.dimensions);
+        if given != dimensions {
+            return Err(Error::validation(format!(
+                "Input search vector dimension {given} does not match vector index dimension {dimensions}"
+            )));
+        }
+        let (mut terms, mut partition_key, mut tested) = (self.terms.clone(), None, Vec::new());
+        if let Some(hash) = schema.hash {
+            let found = self
+                .terms
+                .iter()
+                .enumerate()
+                .find_map(|(at, it)| Some((at, equated(it, &hash.name)?)));
+            let (at, value) = found.ok_or_else(|| {
+                Error::validation(format!(
+                    "{CONDITION} must be provided when SearchSchema has a HASH key, and must compare {} with =",
+                    hash.name
+                ))
+            })?;
+            let value = key_bytes(hash, KeyPart::Partition, value)?;
+            partition_key =
+                Some(derived::index::partition_key(&table.hash_seed, &value).into_owned());
+            terms.remove(at);
+        }
+        let filter = terms
+            .into_iter()
+            .reduce(Node::and)
+            .map(|it| it.compile(CONDITION, &mut tested))
+            .transpose()?;
+        if let Some(name) =
+            tested.iter().find(|name| index.schema.keys().all(|it| it.name != **name))
+        {
+            return Err(Error::validation(format!(
+                "{CONDITION} must not contain any attribute that is not in SearchSchema. Invalid attribute: {name}"
+            )));
+        }
+        if let Some(name) = self.projected.iter().find(|it| !index.projects(&table.schema, it)) {
+            return Err(Error::invalid_parameter(format_args!(
+                "Vector index {} does not project [{name}]",
+                index.name
+            )));
+        }
+        let whole =
+            |_| Projection::new(BTreeSet::from_iter(self.projected.iter().map(String::as_str)));
+        let projection =
+            self.projection.as_ref().map(whole).transpose().map_err(|_| unreadable())?;
+        let probe = Probe {
+            attribute: schema.attribute.to_owned(),
+            vector: self.vector.clone(),
+            distance: schema.distance,
+            top_k: self.top_k,
+            rank_bound: f64::INFINITY,
+        };
+        Ok(Bound { probe, partition_key, filter, projection })
+    }
+
+    /// Writes `SearchResults`.
+    pub(super) fn write(
+        &self,
+        probe: &Probe,
+        nearest: &Nearest,
+        body: &mut ObjectWriter,
+    ) -> Result<()> {
+        if nearest.item_bytes() > RESPONSE_BYTES_MAX {
+            return Err(Error::validation(
+                "The results exceed 16 MB; use a ProjectionExpression or a lower TopK",
+            ));
+        }
+        let archive = self
+            .projection
+            .as_ref()
+            .map(|it| rkyv::to_bytes::<Failure>(it).expect("memory takes any archive"));
+        let projection =
+            archive.as_ref().map(|it| native::access::<ArchivedProjection>(it)).transpose()?;
+        let mut results = Vec::new();
+        for (rank, row) in nearest.items() {
+            let projected = projection.map(|it| project(row, &probe.attribute, it)).transpose()?;
+            let mut result = ObjectWriter::new();
+            result.item("Item", ItemRef::trusted(projected.as_ref().unwrap_or(row)));
+            result.literal("Score", serde_json::Value::from(probe.distance.score(*rank)));
+            results.push(result.finish());
+        }
+        body.list("SearchResults", results, |mut result, out| out.append(&mut result));
+        Ok(())
+    }
+}
+
+/// The value that a term requires of an attribute.
+fn equated<'n>(term: &'n Node, name: &str) -> Option<&'n Value> {
+    match term {
+        Node::Compare(Operand::Path(path), Comparison::Equal, Operand::Value(value))
+        | Node::Compare(Operand::Value(value), Comparison::Equal, Operand::Path(path)) => {
+            (attribute_of(path) == name).then_some(value)
+        }
+        _ => None,
+    }
+}
+
+/// Projects a row, with its vector as a list again.
+fn project(row: &[u8], attribute: &str, projection: &ArchivedProjection) -> Result<Vec<u8>> {
+    let unpacked;
+    let (mut row, mut out) = (ItemRef::trusted(row), Vec::new());
+    if let Some(ValueRef::B(packed)) = row.get(attribute) {
+        let item = Item::from(row).with(attribute, vector::unpack(packed).ok_or_else(unreadable)?);
+        unpacked = item.to_bytes().map_err(|_| unreadable())?;
+        row = ItemRef::trusted(&unpacked);
+    }
+    projection.apply_into(row, &mut out).map_err(|_| unreadable())?;
+    Ok(out)
+}
