@@ -7,6 +7,7 @@
 //! Large entries fill a single block poorly: one of 2.1 KB leaves half of it empty. They get a *wide leaf* of up to
 //! four blocks. It is as narrow as a good fill allows, because every read and write moves all of it.
 
+use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
 use forebay_core::key::KEY_HEADER_BYTES;
 
@@ -413,7 +414,8 @@ impl Builder {
         let percent = |bytes: usize| 100 * bytes / capacity(blocks_for(bytes));
         let (fit, bytes): (usize, usize) = pages(1).last().unwrap_or_default();
         let enough = if fit < FANOUT_MIN { PAIR_FILL_PERCENT } else { WIDE_FILL_PERCENT };
-        if !entries.get(fit)?.is_large() || percent(bytes) >= enough {
+        let next = entries.get(fit)?;
+        if !next.is_large() || rows::is_reserved(self.key(next)) || percent(bytes) >= enough {
             return None;
         }
         let widest = (blocks_for(entries[fit].size(0)) + 2).min(self.size.large + 1);

@@ -135,7 +135,7 @@ pub enum PageVersion {
     V1 = 1,
     /// Adds short entries and large ones.
     V2 = 2,
-    /// Adds patches.
+    /// Adds patches, and [pairs of reserved rows](is_paired_row).
     V3 = 3,
 }
 
@@ -584,13 +584,19 @@ pub fn goes_to_overflow(key_bytes: usize, item_bytes: usize) -> bool {
 }
 
 /// Whether version 2 keeps an item in the leaf that version 1 would not: one of about 1.3 to 2.6 KB or 4.1 to 5.2 KB.
-/// Reserved rows keep their extents, so that deleting them on a full disk needs no runs.
+/// Reserved rows make no leaf wide, so that deleting them on a full disk needs no runs.
 #[must_use]
 pub fn is_large_entry(key: &[u8], item_bytes: usize) -> bool {
     goes_to_overflow(key.len(), item_bytes)
         && 100 * item_bytes < EXTENT_FILL_PERCENT_MIN * overflow_blocks(item_bytes) * BLOCK_BYTES
         && SLOT_BYTES + key.len() + item_bytes <= LARGE_ENTRY_BYTES_MAX
         && !rows::is_reserved(key)
+}
+
+/// Whether version 3 keeps a reserved row in the leaf, because two of its size share a block.
+#[must_use]
+pub fn is_paired_row(key: &[u8], row_bytes: usize) -> bool {
+    rows::is_reserved(key) && HEADER_BYTES + 2 * (SLOT_BYTES + key.len() + row_bytes) <= BLOCK_BYTES
 }
 
 /// Where a page is to be written, for the builders.

@@ -80,7 +80,9 @@ pub(super) fn store_item<'a>(
     space: &mut SpaceMap,
     allocated: &mut Vec<(u64, u16)>,
 ) -> Result<Value<'a>, Blocked> {
-    if !page::goes_to_overflow(key.len(), item.len()) {
+    if !page::goes_to_overflow(key.len(), item.len())
+        || cache.page_version() >= PageVersion::V3 && page::is_paired_row(key, item.len())
+    {
         return Ok(Value::Inline(item));
     }
     let blocks = page::overflow_blocks(item.len());

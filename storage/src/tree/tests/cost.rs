@@ -1,5 +1,8 @@
 //! Pins the pages that a Put writes and a Get reads, for rows of 1.2 KB with uniform keys.
 
+use forebay_core::changes::rows::queue_key;
+use forebay_core::ids::GroupId;
+
 use super::harness::{Batch, Store};
 use crate::block::BLOCK_BYTES;
 use crate::sim_disk::SimRandom;
@@ -139,4 +142,24 @@ fn a_changed_index_key_rewrites_about_two_and_a_half_leaves() {
     for cost in [leader, follower] {
         assert!(cost.interiors_written < 0.9 && cost.get_reads < 1.05 * swept.get_reads);
     }
+}
+
+#[test]
+fn two_rows_of_a_change_log_share_a_block_and_no_leaf_is_wide() {
+    let [without, with] = [PageVersion::V2, PageVersion::V3].map(|version| {
+        let mut store = Store::create_v1(4 << 20, 1);
+        store.cache.raise_page_version(version);
+        store.merge(&(0..100).map(row).collect());
+        let mut write = |positions: std::ops::Range<u64>, row: Option<Vec<u8>>| {
+            let key = |position| queue_key(GroupId(1), position).to_vec();
+            store.merge(&positions.map(|it| (key(it), row.clone())).collect());
+            store.checkpoint();
+            assert_eq!(store.tree.wide_leaves_max(), 0);
+            store.merge.stats().blocks_written
+        };
+        let blocks = (0..10).map(|it| write(101 * it..101 * (it + 1), Some(vec![1; 1_500]))).sum();
+        assert!((0..5).all(|it| write(it..it + 1, None) <= 5), "a delete moves no other rows");
+        blocks
+    });
+    assert!(without > 1_010_u64 && with < 580, "{without} {with}");
 }
