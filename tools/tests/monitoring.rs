@@ -131,6 +131,8 @@ const CASES: &[(&str, &str, &str)] = &[
         "forebay_shard_puts_refused_since_boottime_nanoseconds{instance=\"a\"}",
         "0x30 9x30",
     ),
+    ("ForebayDiskLow", "forebay_shard_disk_available_bytes{instance=\"a\"}", "0x10 110x19 90x30"),
+    ("ForebayDiskFilling", "forebay_shard_disk_available_bytes{instance=\"a\"}", "400x30 400-1x90"),
     (
         "ForebayDriveFailed",
         "forebay_shard_drive_failed_since_boottime_nanoseconds{instance=\"a\"}",
@@ -257,6 +259,9 @@ fn each_alert_calls_when_it_should_and_not_before() {
             }
             "ForebayFastBurn" | "ForebaySlowBurn" => {
                 "\n      - series: 'forebay_canary_requests_total{zone=\"1\",outcome=\"served\"}'\n        values: '0+1000x120'"
+            }
+            "ForebayDiskLow" | "ForebayDiskFilling" => {
+                "\n      - series: 'forebay_shard_disk_size_bytes{instance=\"a\"}'\n        values: '1000x120'"
             }
             "ForebayRouterOneMemds" => {
                 "\n      - series: 'forebay_router_memds_wanted{instance=\"a\"}'\n        values: '2x60'"

@@ -344,6 +344,7 @@ impl Queue {
             backlog_bytes: consumers.clone().map(|it| it.lag.bytes).max().unwrap_or(0),
             by_consumer: consumers.filter(|it| it.consumer != Consumer::All).collect(),
             tombstones: None,
+            size: None,
             is_disk_full: false,
             checks: None,
             sweep: None,

@@ -32,6 +32,9 @@ pub struct QueueStatus {
     /// Of an index: about how many tombstones wait for a higher floor, if the leader knows any. The shard fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstones: Option<u64>,
+    /// The partition's items and their bytes, as of its last checkpoint. The shard fills this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<(u64, u64)>,
     /// Full disks leave the partition no majority with space. The shard fills this in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_full: bool,

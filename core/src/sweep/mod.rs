@@ -12,6 +12,10 @@
 //! A purge rewrites a leaf. So while an index is [busy](Sweeper::is_busy), its writes purge the tombstones beside them,
 //! and sweeps take only the spans that tombstones crowd, as in a queue. The others wait until the index is idle.
 //!
+//! With random keys and a long TTL, nearly every span is always due. A large partition therefore rests after each
+//! *stint* of a megabyte that deletes little, so that a pass takes a day. The stints sample the keys that have
+//! waited longest, so a wave of expiries is noticed within minutes, and swept without rests.
+//!
 //! **Rule (sweeps).** No row expires before its span is due, whether a slice has read it or a write has added it.
 
 mod due;
@@ -40,6 +44,12 @@ const KEPT_PER_DELETED: u64 = 8;
 /// Passes with a low yield are spaced out until they read no faster than this, on average.
 const RESTING_BYTES_PER_SECOND: u64 = 2 << 20;
 const REST_SECONDS_MAX: u64 = 600;
+/// A partition with a TTL is swept in stints from this size on.
+const LARGE_PARTITION_BYTES: u64 = 256 << 20;
+const STINT_BYTES: u64 = 1 << 20;
+/// A stint needs no rest if it deletes at least one byte for so many that it reads.
+const READ_PER_DELETED: u64 = 30;
+const DAY_MILLIS: u64 = 86_400_000;
 /// The cursor is stored after so many bytes were read.
 const CURSOR_BYTES: u64 = 4 << 20;
 /// If the time goes back by more, a wrong clock may have made valid TTLs look too old.
@@ -76,6 +86,13 @@ impl Span {
         self.due = self.due.min(next.due);
         self.written = (self.written.0.min(next.written.0), self.written.1.max(next.written.1));
     }
+}
+
+/// The slices since a large partition last decided whether to rest.
+#[derive(Debug, Default)]
+struct Stint {
+    read_bytes: u64,
+    deleted_bytes: u64,
 }
 
 /// How much a partition needs a sweep.
@@ -143,6 +160,9 @@ pub struct Sweeper {
     deleted_bytes: u64,
     rest_seconds: u64,
     rests_until: Nanos,
+    stint: Stint,
+    /// The size of the partition's rows, about.
+    pub partition_bytes: u64,
     /// The memory for spans, and as much for tombstones. Less makes sweeps read more.
     pub memory_bytes: usize,
 }
@@ -183,6 +203,8 @@ impl Sweeper {
             deleted_bytes: 0,
             rest_seconds: 0,
             rests_until: now + due::delay_micros(config) * Nanos::PER_MICRO,
+            stint: Stint::default(),
+            partition_bytes: 0,
             memory_bytes,
         })
     }
@@ -372,7 +394,26 @@ impl Sweeper {
             Some(last) => self.cursor = last,
             None => self.end_pass(now),
         }
+        self.count_for_stint(kept_bytes + deleted_bytes, deleted_bytes, now);
         self.fit_into_memory();
+    }
+
+    fn count_for_stint(&mut self, read_bytes: u64, deleted_bytes: u64, now: Nanos) {
+        if self.policy.0.is_none() || self.partition_bytes < LARGE_PARTITION_BYTES {
+            return;
+        }
+        self.stint.read_bytes += read_bytes;
+        self.stint.deleted_bytes += deleted_bytes;
+        if self.stint.read_bytes < STINT_BYTES {
+            return;
+        }
+        let Stint { read_bytes, deleted_bytes } = std::mem::take(&mut self.stint);
+        if read_bytes > READ_PER_DELETED * deleted_bytes {
+            let millis = DAY_MILLIS * read_bytes / self.partition_bytes;
+            self.rests_until = self.rests_until.max(now + millis * Nanos::PER_MILLI);
+            // What the pass has kept so far must not hide the high yield of a later wave.
+            (self.kept_bytes, self.deleted_bytes) = (0, 0);
+        }
     }
 
     /// Makes a span begin after this key, and returns its index.

@@ -221,3 +221,69 @@ fn a_late_offer_does_not_shorten_a_streams_retention() {
     assert_eq!([raised.updated(&short), raised.updated(&default)], [None, None]);
     assert_eq!(short.updated(&default).unwrap().updated(&short), Some(short));
 }
+
+/// A partition with a TTL and random keys, in which every slice of 256 KiB always has an expired item.
+struct Uniform {
+    sweeper: Sweeper,
+    swept_at: Vec<Nanos>,
+    now: Nanos,
+}
+
+impl Uniform {
+    const SLICE_BYTES: u64 = 256 << 10;
+
+    fn new(partition_bytes: u64) -> Uniform {
+        let (policy, sweeper) = ((Some("expires".into()), 0), Partition::new(8 << 10).sweeper);
+        Uniform {
+            sweeper: Sweeper { policy, partition_bytes, is_index: false, ..sweeper },
+            swept_at: vec![Nanos(0); (partition_bytes / Uniform::SLICE_BYTES) as usize],
+            now: Nanos(0),
+        }
+    }
+
+    /// The passes within `minutes`, at 8 MiB/s, if items live for `ttl_hours`.
+    fn passes(&mut self, minutes: u64, ttl_hours: u64) -> f64 {
+        let (end, mut slices) = (self.now + minutes * 60 * Nanos::PER_SECOND, 0.0);
+        loop {
+            self.now = self.now + self.sweeper.idle_nanos(at(1), self.now) + Nanos::PER_SECOND / 32;
+            if self.now >= end {
+                return slices / self.swept_at.len() as f64;
+            }
+            let (after, _) = self.sweeper.next_slice(at(1), self.now).unwrap();
+            let number = after.first_chunk().map_or(0, |it| usize::from_be_bytes(*it));
+            let waited = self.now.since(std::mem::replace(&mut self.swept_at[number], self.now));
+            let expired = Uniform::SLICE_BYTES * (waited / Nanos::PER_SECOND) / (ttl_hours * 3_600);
+            let deleted_bytes = expired.min(Uniform::SLICE_BYTES);
+            let swept = Swept {
+                after,
+                last: (number + 1 < self.swept_at.len()).then(|| key(number as u64 + 1)),
+                due: Due::at(1),
+                kept_bytes: Uniform::SLICE_BYTES - deleted_bytes,
+                deleted_bytes,
+                dead_bytes: 0,
+            };
+            self.sweeper.note_swept(swept, Slot(1), self.now);
+            slices += 1.0;
+        }
+    }
+}
+
+#[test]
+fn a_large_partition_reads_thirty_times_what_it_deletes_or_once_a_day() {
+    for bytes in [256 << 20, 2 << 30] {
+        for (ttl_days, expected) in [(365, 1.0), (30, 1.0), (3, 10.0)] {
+            let mut partition = Uniform::new(bytes);
+            partition.passes(1_440, 24 * ttl_days);
+            let ratio = partition.passes(4 * 1_440, 24 * ttl_days) / 4.0 / expected;
+            assert!((0.8..1.2).contains(&ratio), "{bytes} bytes, {ttl_days} days: {ratio}");
+        }
+    }
+}
+
+#[test]
+fn a_wave_of_expiries_and_a_small_partition_do_not_wait_for_a_day() {
+    let mut large = Uniform::new(2 << 30);
+    large.passes(1_000, 24 * 365);
+    assert!(large.passes(6, 1) >= 1.0);
+    assert!(Uniform::new(64 << 20).passes(10, 24 * 365) >= 15.0);
+}

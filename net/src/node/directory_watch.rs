@@ -72,6 +72,7 @@ fn look(
             let available =
                 directory.available_bytes(metrics.shard()).map_or(0, |bytes| bytes.max(1));
             metrics.disk_available_bytes.set(available);
+            metrics.disk_size_bytes.set(directory.drive_bytes(metrics.shard()).unwrap_or(0));
         }
     }
 }

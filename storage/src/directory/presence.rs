@@ -120,6 +120,12 @@ impl DataDirectory {
         sys::available_bytes(&self.shard_path(shard)).ok()
     }
 
+    /// The size of the shard's file system.
+    #[must_use]
+    pub fn drive_bytes(&self, shard: ShardId) -> Option<u64> {
+        sys::size_bytes(&self.shard_path(shard)).ok()
+    }
+
     /// Where the directory is now, if it was moved.
     fn now_at(&self) -> Option<PathBuf> {
         let Locked::One(lock) = &self.lock else { return None };

@@ -117,6 +117,12 @@ pub fn available_bytes(path: &Path) -> io::Result<u64> {
     Ok(found.f_bavail.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
 }
 
+/// The size of the file system of `path`.
+pub(super) fn size_bytes(path: &Path) -> io::Result<u64> {
+    let found = file_system(path)?;
+    Ok(found.f_blocks.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
+}
+
 fn file_system(path: &Path) -> io::Result<libc::statfs> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     let mut found = MaybeUninit::<libc::statfs>::uninit();

@@ -40,7 +40,7 @@ pub struct CoordinatorOptions {
     pub check_interval: Duration,
     /// How often the floor of an index rises at least while its table changes. Tombstones make it rise sooner.
     pub purge_interval: Duration,
-    /// How often an index is verified. The first time is so long after its backfill.
+    /// How often a small table's index is verified. The first time is so long after its backfill.
     pub verify_interval: Duration,
     /// The pause between two verifications of a global table against a peer.
     pub compare_pause: Duration,

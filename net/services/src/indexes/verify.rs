@@ -20,11 +20,13 @@ use super::rows::index_row;
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Fetched, RETRY_PAUSE, Result, Rows, Walk};
 use crate::runtime::cluster::Partition;
-use crate::runtime::scheduler::bytes_of;
+use crate::runtime::scheduler::{Job, bytes_of};
 use crate::verification::ranges::{Comparer, Range};
 
 /// Looks at a partition's deliveries before a step fails.
 const LOOKS_MAX: u32 = 500;
+/// What a lookup costs besides its row, also if it finds none: one page.
+pub(super) const LOOKUP_BYTES: u64 = 4 << 10;
 
 /// Compares a slice of the table with the index, or one of the index with the table.
 pub(crate) struct WithIndex;
@@ -52,7 +54,7 @@ impl Comparer for WithIndex {
         let is_meant =
             |it: &&IndexTarget| (it.table, it.backfill) == (order.pass.target, order.pass.revision);
         let target = config.indexes.iter().find(is_meant).ok_or(ClusterError::Stale)?;
-        let verifier = Verifier { client, table: order.table, config, target };
+        let verifier = Verifier { client, job: &range.job, table: order.table, config, target };
         range.findings.differences += match is_base {
             true => verifier.count_wrong(&base, &slice.rows, slice.version).await?,
             false => verifier.count_left_over(&slice.rows).await?,
@@ -63,6 +65,7 @@ impl Comparer for WithIndex {
 
 struct Verifier<'a> {
     client: &'a Client,
+    job: &'a Job,
     /// The base table's id.
     table: u64,
     config: &'a BaseConfig,
@@ -130,10 +133,8 @@ impl Verifier<'_> {
                 _ => differences += 1,
             }
         }
-        let items = self
-            .client
-            .fetch(self.table, owners.iter().map(|(_, key)| key.clone()).collect())
-            .await?;
+        let items =
+            self.fetch(self.table, owners.iter().map(|(_, key)| key.clone()).collect()).await?;
         let mut suspects = BTreeMap::new();
         for (key, item_key) in owners {
             let Fetched { value, version, partition } = &items[&item_key];
@@ -147,8 +148,15 @@ impl Verifier<'_> {
         Ok(differences + self.compare(suspects).await?)
     }
 
+    async fn fetch(&self, table: u64, keys: Vec<Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Fetched>> {
+        self.job.charge(LOOKUP_BYTES * keys.len() as u64);
+        let rows = self.client.fetch(table, keys).await?;
+        self.job.charge(rows.values().map(|it| it.value.len() as u64).sum());
+        Ok(rows)
+    }
+
     async fn compare(&self, expected: BTreeMap<Vec<u8>, Expected>) -> Result<u64> {
-        let rows = self.client.fetch(self.target.table, expected.keys().cloned().collect()).await?;
+        let rows = self.fetch(self.target.table, expected.keys().cloned().collect()).await?;
         let differs = |(Expected { payload, version }, Fetched { value, partition, .. }): &(
             &Expected,
             &Fetched,

@@ -13,7 +13,8 @@ use crate::runtime::scheduler::{Job, JobKind, JobSpec};
 
 /// A new leader repeats at most so much work.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
-const DEADLINE: Duration = Duration::from_secs(24 * 3_600);
+/// Only a verification that would take longer gets more than its share of the reads.
+const DEADLINE: Duration = Duration::from_secs(30 * 86_400);
 
 /// Compares a table with an index, or with a region.
 pub(crate) trait Comparer {
@@ -93,7 +94,7 @@ pub(crate) struct Range<'a> {
 }
 
 impl<'a> Range<'a> {
-    pub(super) fn new(client: &'a Client, partition: &'a Partition, order: &Order) -> Range<'a> {
+    pub(crate) fn new(client: &'a Client, partition: &'a Partition, order: &Order) -> Range<'a> {
         let kind = if order.is_region { JobKind::VerifyRegion } else { JobKind::VerifyIndex };
         let side = if partition.table == order.table { "" } else { " (its rows)" };
         let job = client.job(JobSpec {

@@ -314,6 +314,8 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
         status.sweep = partition.sweep_urgency(groups.replica(group), groups.expiry_micros());
         status.checks = super::check::orders(groups, group);
         status.tombstones = groups.watch.tombstones(group, queue.config());
+        let stats = groups.store.groups.stats(group);
+        status.size = Some((stats.items, stats.bytes));
         // A prepared transaction may still commit.
         status.final_position.take_if(|_| partition.locks.count() > 0);
         // This deletes disabled streams, which one full replica must not do while writes go on.

@@ -163,6 +163,7 @@ impl Step<'_> {
             let swept = self.sweep_slice(after, end.as_deref())?;
             self.reply.version += swept.kept_bytes + swept.deleted_bytes;
             self.reply.next.clone_from(&swept.last);
+            self.sweeper().partition_bytes = self.groups.store.groups.stats(group).bytes;
             self.sweeper().note_swept(swept, applied, now);
         }
         if self.groups.replica(group).has_version(ClusterVersion::CHANGE_LOG)

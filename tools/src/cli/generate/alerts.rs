@@ -147,6 +147,19 @@ const ALERTS: &[Alert] = &[
         "rejects new data, because its disk is full. Delete items, or add disk space.",
     ),
     soon(
+        "ForebayDiskLow",
+        "5m",
+        "min without (shard) ((<disk_available_bytes> > 0) / <disk_size_bytes>) < 0.1",
+        "has a drive with less than 10 % free. Delete items, or add disk space or nodes.",
+    ),
+    soon(
+        "ForebayDiskFilling",
+        "15m",
+        "min without (shard) (predict_linear(<disk_available_bytes>[6h], 2 * 86400) \
+         and (<disk_available_bytes> > 0) / <disk_size_bytes> < 0.5) < 0",
+        "has a drive that will be full within two days at this rate. Delete items, or add disk space or nodes.",
+    ),
+    soon(
         "ForebayDriveFailed",
         "1m",
         "<drive_failed_since_boottime_nanoseconds> > 0",

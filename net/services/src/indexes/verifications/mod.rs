@@ -14,7 +14,7 @@ use forebay_core::message::{CatalogRequest, ChangeRequest};
 use forebay_core::table::{IndexState, Progress, to_json};
 use futures_util::future::join;
 
-use super::verify::WithIndex;
+use super::verify::{LOOKUP_BYTES, WithIndex};
 use crate::CoordinatorOptions;
 use crate::runtime::ClusterError;
 use crate::runtime::catalog::Catalog;
@@ -22,6 +22,11 @@ use crate::runtime::client::{Client, Result};
 use crate::runtime::cluster::{Partition, cover_all};
 use crate::runtime::scheduler::JobSet;
 use crate::verification::{STARTS_MAX, run_pass};
+
+/// A verification may read so much for each interval since the last one.
+const BYTES_PER_INTERVAL: u64 = 16 << 30;
+/// With the default interval, 30 days.
+const INTERVALS_MAX: u64 = 120;
 
 /// An index, as of one backfill and one result.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +56,13 @@ fn is_unchanged(partitions: &[Partition], verified_micros: u64) -> bool {
     cover_all(partitions.iter().filter(|it| {
         it.status.as_ref().is_some_and(|it| it.changed_micros + SKEW_MICROS_MAX < verified_micros)
     }))
+}
+
+/// The intervals between two verifications of an index of this table. Each side is read in order, and by lookups.
+fn intervals(partitions: &[Partition]) -> u32 {
+    let sizes = partitions.iter().filter_map(|it| it.status.as_ref()?.size);
+    let read_bytes: u64 = sizes.map(|(items, bytes)| 2 * items * LOOKUP_BYTES + 4 * bytes).sum();
+    read_bytes.div_ceil(BYTES_PER_INTERVAL).clamp(1, INTERVALS_MAX) as u32
 }
 
 struct Verifications<'a> {
@@ -126,10 +138,13 @@ impl Verifications<'_> {
         if age(&state, now_micros) < options.verify_interval {
             return Ok(());
         }
-        if (1..now_micros).contains(&key.verified_micros)
+        let partitions = client.survey(&[table], |it| cover_all(it)).await;
+        let is_idle = (1..now_micros).contains(&key.verified_micros)
             && age(&state, now_micros) < options.idle_verify_interval
-            && is_unchanged(&client.survey(&[table], |it| cover_all(it)).await, key.verified_micros)
-        {
+            && is_unchanged(&partitions, key.verified_micros);
+        // A backfill's result is verified early, whatever its size.
+        let intervals = if key.verified_micros < key.backfill { 1 } else { intervals(&partitions) };
+        if is_idle || age(&state, now_micros) / intervals < options.verify_interval {
             self.rest(key);
             return Ok(());
         }

@@ -7,6 +7,7 @@ use forebay_archive::{LocalBoxFuture, Runtime, timeout};
 use forebay_core::changes::QueueStatus;
 use forebay_core::changes::check::{CheckRequest, Findings};
 use forebay_core::ids::TableId;
+use forebay_core::item::Item;
 use forebay_core::message::{ChangeReply, PartitionQueue, PartitionRequest};
 use forebay_core::table::{Features, TableRecord, TableSettings, TableStatus, from_json};
 
@@ -23,6 +24,7 @@ struct Shard {
     world: Rc<World>,
     catalog: RefCell<Rc<Catalog>>,
     changed_micros: Cell<u64>,
+    items: Cell<u64>,
     orders: RefCell<Vec<Order>>,
     stored: RefCell<Option<Findings>>,
     requests: Cell<u64>,
@@ -48,7 +50,14 @@ impl Shard {
     fn partition(&self, table: u64) -> PartitionQueue {
         let (checks, changed_micros) =
             (Some(self.orders.borrow().clone()), self.changed_micros.get());
-        let status = QueueStatus { checks, changed_micros, ..base(table).status.unwrap() };
+        let size = Some((self.items.get(), 1_000 * self.items.get()));
+        let status = QueueStatus {
+            is_settled: true,
+            size,
+            checks,
+            changed_micros,
+            ..base(table).status.unwrap()
+        };
         PartitionQueue { status: Some(to_json(&status)), ..located(table, table) }
     }
 
@@ -72,6 +81,17 @@ impl Shard {
                     }
                 };
                 reply.records.extend(findings.map(|it| to_json(&it).into_bytes()));
+                reply.partitions.push(self.partition(*group));
+            }
+            ChangeRequest::Partition(group, PartitionRequest::Slice { .. }) => {
+                let item = |id: u8| {
+                    (vec![id; 12], Item::new().with("id", u64::from(id)).to_bytes().unwrap())
+                };
+                reply.rows.extend((1..=100).map(item));
+                reply.partitions.push(self.partition(*group));
+            }
+            ChangeRequest::Partition(group, PartitionRequest::Fetch { keys }) => {
+                reply.rows.extend(keys.iter().map(|key| (key.clone(), Vec::new())));
                 reply.partitions.push(self.partition(*group));
             }
             ChangeRequest::Catalog(CatalogRequest::Report { progress, .. }) => {
@@ -127,7 +147,7 @@ impl Comparer for &Shard {
 }
 
 #[test]
-fn an_unchanged_table_is_verified_once_a_week_and_a_changed_one_within_hours() {
+fn the_period_of_verifications_follows_a_tables_writes_and_size() {
     let (shard, mut settings) = (Rc::<Shard>::default(), TableSettings::default());
     settings.features.indexes.push(base(1).base().unwrap().indexes[0].index.clone());
     let TableSettings { features, feature_state: state, .. } = &mut settings;
@@ -154,6 +174,13 @@ fn an_unchanged_table_is_verified_once_a_week_and_a_changed_one_within_hours() {
     assert_eq!(reports_in(2 * 24), 1);
     shard.changed_micros.set(shard.world.now_micros());
     assert_eq!([reports_in(7), reports_in(24)], [1, 0]);
+    shard.changed_micros.set(u64::MAX / 2);
+    for (items, expected) in [(1_000_000, 240..=244), (100_000_000, 3..=4), (10_000_000_000, 2..=2)]
+    {
+        shard.items.set(items);
+        let reports = reports_in(61 * 24);
+        assert!(expected.contains(&reports), "{items}: {reports}");
+    }
 }
 
 #[test]
@@ -177,4 +204,17 @@ fn a_pump_that_is_killed_again_and_again_completes_a_range_and_counts_nothing_tw
     let stored = shard.stored.take().unwrap();
     assert_eq!((stored.next, stored.differences), (None, 100));
     assert!((101..=115).contains(&shard.slices.get()), "{:?}", shard.slices);
+}
+
+#[test]
+fn each_lookup_of_a_verification_is_charged_as_a_page() {
+    let shard = Rc::<Shard>::default();
+    let client = Client::new(shard.clone(), shard.world.clone());
+    let (table_name, target_name, is_region, up_to_micros) = Default::default();
+    let pass = Pass { target: 1_000, ..Pass::default() };
+    let order = Order { pass, table: 1, table_name, target_name, is_region, up_to_micros };
+    let partition = &Partition::new(SHARD, shard.partition(1));
+    let mut range = Range::new(&client, partition, &order);
+    shard.world.block_on(WithIndex.compare(&mut range, &order, &[])).unwrap();
+    assert_eq!(client.scheduler.statuses(shard.world.elapsed())[0].bytes / LOOKUP_BYTES, 100);
 }
