@@ -45,11 +45,17 @@ pub struct PumpOptions {
     pub ttl_pause: Duration,
     /// The memory in which one shard's backfills sort their rows.
     pub backfill_bytes: u64,
+    /// The size of a run's temporary file. A new leader repeats the run. With 0, backfills start no thread.
+    pub backfill_scratch_bytes: u64,
 }
 
 impl Default for PumpOptions {
     fn default() -> PumpOptions {
-        PumpOptions { ttl_pause: Duration::from_secs(1), backfill_bytes: 64 << 20 }
+        PumpOptions {
+            ttl_pause: Duration::from_secs(1),
+            backfill_bytes: 64 << 20,
+            backfill_scratch_bytes: 2 << 30,
+        }
     }
 }
 
@@ -110,7 +116,7 @@ impl Pump {
         let deliveries = Deliveries::new(client, led, &self.tally);
         let own =
             join4(self.follow_all(&deliveries), deliveries.run(), self.ship_all(), self.forget());
-        let backfills = backfill::run(client, led, self.options.backfill_bytes);
+        let backfills = backfill::run(client, led, self.options);
         let verifications = join(
             verification::ranges::run(client, led, WithIndex),
             verification::ranges::run(client, led, Remotes::default()),

@@ -49,6 +49,11 @@ impl RunSorter {
         RunSorter::new(runtime, 64 << 20, 32 << 30)
     }
 
+    /// Changes the limit of its memory, from the next row on.
+    pub fn set_memory_bytes(&mut self, memory_bytes: usize) {
+        self.sorter.memory_bytes = memory_bytes;
+    }
+
     /// Whether the run should end. Further rows stay in memory, beyond its limit.
     #[must_use]
     pub fn is_full(&self) -> bool {

@@ -26,6 +26,9 @@ pub(super) const DONE_AT: f64 = 0.8;
 const OVERDRAFT_MAX: f64 = 0.25;
 /// Writes are released in groups, which share a log batch: each batch takes whole blocks and a flush.
 const TICK_NANOS: u64 = Nanos::PER_MILLI;
+/// Under a slow merge, a tick lasts for so many entries, or most batches would be padding.
+const TICK_ENTRIES: f64 = 64.0;
+const TICK_NANOS_MAX: u64 = 8 * Nanos::PER_MILLI;
 /// The previous checkpoint's rate weighs as much as this part of the current one.
 const PREVIOUS_WEIGHT: f64 = 0.1;
 /// This part of the merge time is added to the time left, so that a slow flush finds room left.
@@ -99,7 +102,8 @@ impl Pacer {
 
     /// When [`Pacer::tick`] is due.
     pub(super) fn next_tick(&self) -> Nanos {
-        self.ticked_at + TICK_NANOS
+        let nanos = (TICK_ENTRIES * self.previous.nanos_per_entry) as u64;
+        self.ticked_at + nanos.clamp(TICK_NANOS, TICK_NANOS_MAX)
     }
 
     /// Raises the allowance. `progress` is the merged and written part of the entries; None after the last page.

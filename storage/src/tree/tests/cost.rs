@@ -31,6 +31,7 @@ struct Cost {
     leaves_written: f64,
     interiors_written: f64,
     get_reads: f64,
+    rows_per_leaf: f64,
 }
 
 /// A tree with a cache of 1/150 of its size.
@@ -86,12 +87,13 @@ fn measure<const N: usize>(
     let per_put = |bytes: u64| bytes as f64 / (BLOCK_BYTES * MEASURED_PUTS) as f64;
     std::array::from_fn(|at| {
         let replica = &mut replicas[at];
-        let reads = replica.store.disk.stats().reads;
+        let (tree, reads) = (replica.store.tree, replica.store.disk.stats().reads);
         (0..10_000).for_each(|number| replica.get(&key(number)));
         Cost {
             leaves_written: per_put(after[at].leaf_bytes - before[at].leaf_bytes),
             interiors_written: per_put(after[at].interior_bytes - before[at].interior_bytes),
             get_reads: (replica.store.disk.stats().reads - reads) as f64 / 10_000.0,
+            rows_per_leaf: ROWS as f64 / replica.store.verify(&tree).0.leaves as f64,
         }
     })
 }
@@ -141,6 +143,7 @@ fn a_changed_index_key_rewrites_about_two_and_a_half_leaves() {
     assert!(leader.leaves_written < 2.5 && follower.leaves_written < 2.65);
     for cost in [leader, follower] {
         assert!(cost.interiors_written < 0.9 && cost.get_reads < 1.05 * swept.get_reads);
+        assert!(cost.rows_per_leaf > 0.95 * swept.rows_per_leaf);
     }
 }
 
@@ -157,9 +160,10 @@ fn two_rows_of_a_change_log_share_a_block_and_no_leaf_is_wide() {
             assert_eq!(store.tree.wide_leaves_max(), 0);
             store.merge.stats().blocks_written
         };
-        let blocks = (0..10).map(|it| write(101 * it..101 * (it + 1), Some(vec![1; 1_500]))).sum();
+        let blocks: u64 =
+            (0..10).map(|it| write(101 * it..101 * (it + 1), Some(vec![1; 1_500]))).sum();
         assert!((0..5).all(|it| write(it..it + 1, None) <= 5), "a delete moves no other rows");
         blocks
     });
-    assert!(without > 1_010_u64 && with < 580, "{without} {with}");
+    assert!(without > 1_010 && with < 580, "{without} {with}");
 }

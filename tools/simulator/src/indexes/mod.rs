@@ -272,6 +272,7 @@ impl Indexing {
             ttl_pause: Duration::from_millis(50),
             // A backfill stores its progress after each slice.
             backfill_bytes: 1,
+            backfill_scratch_bytes: 0,
         };
         let cluster: Rc<dyn Transport> = match &self.site {
             Some(site) => Rc::new(regions::Regional::new(&host, site)),
