@@ -321,8 +321,10 @@ bugs! {
         RestoreByRecordTime,
         /// A restore of all tables gives each its own latest time.
         RestoreToOwnLatest,
-        /// A restored table opens when its first hash range is complete.
+        /// A restored table opens when its first key range is complete.
         OpenAfterOneRange,
+        /// Retention deletes what a backup or a job has pinned.
+        IgnorePins,
         /// Rule (renewed items): a sweep deletes an expired item although a write in flight renews it.
         ExpireStale,
         /// A write does not make its partition's sweep due.

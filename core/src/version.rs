@@ -66,6 +66,8 @@ impl ClusterVersion {
     pub const REDUCED_IMAGES: ClusterVersion = ClusterVersion(15);
     /// Shards pass on routers' reports of unreachable shards, and canaries have a second internal table.
     pub const REACHABILITY: ClusterVersion = ClusterVersion(15);
+    /// The archive has snapshots in key ranges and pins, and all nodes share the tasks of its jobs.
+    pub const RANGES: ClusterVersion = ClusterVersion(15);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDENTITY;
 

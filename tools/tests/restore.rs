@@ -208,7 +208,7 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     refused_with(run("restore orders --to orders --time now"), 2, &["an unfinished restore"]);
     fs::rename(&aside, &chunk).unwrap();
     let said = stderr(&well(run("restore orders --to orders")));
-    assert!(said.contains("resuming") && !said.contains("after 0 item"), "{said}");
+    assert!(said.contains("resuming") && said.contains("Z after "), "{said}");
     assert!(said.contains("forebay ttl orders 'expires'"), "{said}");
     assert!(stdout(&well(run("export orders -"))) == backed_up);
     assert_eq!(client.table("orders").await.unwrap().ttl().await.unwrap(), None);

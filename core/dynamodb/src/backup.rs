@@ -119,6 +119,9 @@ pub struct BackupInfo {
     pub unix_millis: u64,
     /// Its items and their bytes; None until it is complete.
     pub totals: Option<(u64, u64)>,
+    /// Its estimated size while it is restorable through a pin, but not complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned_bytes: Option<u64>,
     /// Why the last attempt to complete it failed.
     pub error: Option<String>,
     /// Its partitions have logged marks, which prove that it has all earlier writes. Commit 9d1ece1 logs none.

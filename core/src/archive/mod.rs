@@ -3,10 +3,14 @@
 //! The system group stores the archive's location and settings, so that every node uses the same ones. Each node's
 //! archiver polls the group's leader for them, and reports its own state in the same request.
 
+mod board;
 mod claims;
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use board::{Board, BoardCall, BoardReply, Posting, TaskFault};
 pub use claims::{Claim, Claims};
 
 use crate::keyring::KeyId;
@@ -206,6 +210,15 @@ pub enum ArchiveCommand {
         /// The last table of the page before; 0 at first.
         after: u64,
     },
+    /// Only if the cluster [shares tasks](ArchiveState::shares_tasks), like the next. The response has only the reply.
+    Board(BoardCall),
+    /// Changes [`ArchiveState::archived`], unless the cluster has left this folder, and reads it.
+    Remember {
+        /// The folder.
+        cluster_id: [u8; 16],
+        /// By the table's id. None forgets the table.
+        changes: BTreeMap<u64, Option<u64>>,
+    },
 }
 
 /// The response to every [`ArchiveCommand`].
@@ -229,4 +242,13 @@ pub struct ArchiveState {
     /// It does not depend on an archive.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encryption: EncryptionState,
+    /// Cluster version 15 is active: the archive may have snapshots in ranges and pins, and all nodes take tasks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shares_tasks: bool,
+    /// In response to [`ArchiveCommand::Board`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub board: BoardReply,
+    /// In response to [`ArchiveCommand::Remember`]: each table's earliest restorable time, in microseconds since 1970.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub archived: BTreeMap<u64, u64>,
 }

@@ -195,7 +195,8 @@ impl From<Error> for Failure {
             | Error::Corrupt { .. }
             | Error::CutShort { .. }
             | Error::LostRecords { .. }
-            | Error::Conflict { .. } => Exit::Damage,
+            | Error::Conflict { .. }
+            | Error::Task(forebay_core::archive::TaskFault::Corrupt, _) => Exit::Damage,
             Error::Key { .. } => Exit::Usage,
             Error::Newer { .. } => Exit::Newer,
             _ => Exit::Other,

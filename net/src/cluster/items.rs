@@ -10,6 +10,7 @@
 //! | `/maintenance` | | `json`: pairs of a node's id and the end of its maintenance, in Unix milliseconds. Since version 7 |
 //! | `/keys` | | `json`: the [access keys](AccessKeys), with their secrets. Since version 8 |
 //! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
+//! | `/archived` | | `json`: each table's earliest restorable time. Since cluster version 15 |
 //! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
 //! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13, like the next |
 //! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`] |
@@ -41,6 +42,7 @@ use serde::de::DeserializeOwned;
 
 use super::Topology;
 use crate::audit::{Log, Record};
+use crate::cluster::archive::Archived;
 use crate::cluster::archive::protocol::{ClusterArchive, retired_name};
 use crate::cluster::regions::pairings::Pairings;
 use crate::cluster::security::keys::AccessKeys;
@@ -57,6 +59,8 @@ pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
 pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
 /// Key of the archive.
 pub(crate) const ARCHIVE_KEY: &str = "/archive";
+/// Key of the times that the cluster has archived.
+pub(super) const ARCHIVED_KEY: &str = "/archived";
 /// Key of the pairings.
 pub(super) const REGIONS_KEY: &str = "/regions";
 /// Key of the policy.
@@ -144,6 +148,12 @@ pub(crate) fn archive_item(archive: &ClusterArchive) -> Option<Vec<u8>> {
     Item::new().with(NAME, ARCHIVE_KEY).with(JSON, json).to_bytes().ok()
 }
 
+/// The item of the archived times; None if they do not fit.
+pub(super) fn archived_item(archived: &Archived) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(archived).expect("plain data serializes");
+    Item::new().with(NAME, ARCHIVED_KEY).with(JSON, json).to_bytes().ok()
+}
+
 /// The item of the pairings; None if they do not fit.
 pub(super) fn pairings_item(pairings: &Pairings) -> Option<Vec<u8>> {
     let json = serde_json::to_vec(pairings).expect("plain data serializes");
@@ -163,6 +173,8 @@ pub(crate) enum Known {
     AccessKeys(AccessKeys),
     /// The archive.
     Archive(ClusterArchive),
+    /// The times that it should have.
+    Archived(Archived),
     /// The pairings with other regions.
     Pairings(Pairings),
     /// The rights of certificates.
@@ -203,6 +215,9 @@ pub(crate) fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(ARCHIVE_KEY.as_bytes()) {
         return read_json(item).map(Known::Archive);
     }
+    if name == Some(ARCHIVED_KEY.as_bytes()) {
+        return read_json(item).map(Known::Archived);
+    }
     if name == Some(REGIONS_KEY.as_bytes()) {
         return read_json(item).map(Known::Pairings);
     }
@@ -240,6 +255,7 @@ pub(crate) fn read_tables<'a>(
             | Known::Pairings(_)
             | Known::Policy(_)
             | Known::Audit(_)
+            | Known::Archived(_)
             | Known::Archive(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),

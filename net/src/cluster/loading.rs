@@ -90,6 +90,10 @@ impl SystemState {
                 self.archiving.stored = Some(archive);
                 Ok((1, None))
             }
+            Known::Archived(archived) => {
+                self.archiving.archived = archived;
+                Ok((1, None))
+            }
             Known::Policy(policy) => {
                 self.policy = policy.into();
                 Ok((1, None))

@@ -1,6 +1,7 @@
 //! [`Archive`]: the handle through which every other module reads and writes checked objects.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
@@ -10,14 +11,17 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
-use crate::format::{FormatError, Heartbeats, Keys};
+use crate::format::{FormatError, Heartbeats, Keys, json};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::objects::{Entry, ObjectError, Objects};
 use crate::retries::Retries;
 use crate::runtime::Runtime;
+use crate::sort::Sorter;
 
 /// Requests that one task has in flight, to hide the store's latency.
 pub(crate) const REQUESTS_MAX: usize = 8;
+/// The same for deletions, which hold no memory.
+pub(crate) const DELETIONS_MAX: usize = 64;
 /// A request costs about as much as transferring this many bytes.
 pub(crate) const REQUEST_COST_BYTES: u64 = 16 << 10;
 /// Versions that [`Archive::prune`] keeps, so that a corrupt one has a substitute.
@@ -38,6 +42,7 @@ const GUARDED: &[&str] = &[
     "/expired/",
     "/skipped/",
     "/backups/",
+    "/pins/",
 ];
 
 /// What a [guarded](Archive::guarded) archive asks before it writes (**Rule (fork)**).
@@ -60,11 +65,23 @@ pub struct Limits {
     pub sort_bytes: usize,
     /// A snapshot's chunks, and the batches of a replay, end with the item that reaches this size.
     pub chunk_bytes: usize,
+    /// About the most that one task reads of a snapshot, and of the log.
+    pub range_bytes: u64,
+    /// With more ranges than this, the log reaches them in two steps.
+    pub bins_max: usize,
+}
+
+impl Limits {
+    /// A table up to this size is not cut into ranges.
+    #[must_use]
+    pub fn small_bytes(&self) -> u64 {
+        self.range_bytes.div_ceil(16)
+    }
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { sort_bytes: 64 << 20, chunk_bytes: 4 << 20 }
+        Limits { sort_bytes: 64 << 20, chunk_bytes: 4 << 20, range_bytes: 256 << 20, bins_max: 512 }
     }
 }
 
@@ -74,7 +91,8 @@ pub struct Archive {
     objects: Rc<dyn Objects>,
     /// Its clocks and timers.
     pub runtime: Rc<dyn Runtime>,
-    pub(crate) limits: Limits,
+    /// Its limits.
+    pub limits: Limits,
     retries: Retries,
     meter: Option<Rc<dyn Meter>>,
     /// All tables share them, so each is downloaded once.
@@ -82,6 +100,10 @@ pub struct Archive {
     read_bytes: Rc<Cell<u64>>,
     guard: Option<Rc<dyn Guard>>,
     pub(crate) keys: Rc<Keys>,
+    /// Releases before cluster version 15 must reject what it writes.
+    needs_ranges: bool,
+    /// See [`Archive::remembering`].
+    pub(crate) remembered: Rc<BTreeMap<u64, u64>>,
 }
 
 impl Archive {
@@ -98,6 +120,8 @@ impl Archive {
             read_bytes,
             guard: None,
             keys: Rc::default(),
+            needs_ranges: false,
+            remembered: Rc::default(),
         }
     }
 
@@ -113,8 +137,23 @@ impl Archive {
         Archive { limits, ..self }
     }
 
-    /// The same archive, for work on a whole table.
-    pub(crate) fn patient(&self) -> Archive {
+    /// The same archive, whose timelines have a gap if they begin later than their cluster remembers, by the table's id.
+    #[must_use]
+    pub fn remembering(self, earliest_micros: BTreeMap<u64, u64>) -> Archive {
+        Archive { remembered: Rc::new(earliest_micros), ..self }
+    }
+
+    pub(crate) fn needing_ranges(&self, needs_ranges: bool) -> Archive {
+        Archive { needs_ranges, ..self.clone() }
+    }
+
+    pub(crate) fn sorter(&self) -> Sorter {
+        Sorter::new(Rc::clone(&self.runtime), self.limits.sort_bytes, crate::ALL_HASHES)
+    }
+
+    /// The same archive, which repeats a failed request for half a minute.
+    #[must_use]
+    pub fn patient(&self) -> Archive {
         Archive { retries: Retries::PATIENT, ..self.clone() }
     }
 
@@ -183,7 +222,7 @@ impl Archive {
         self.admit(path).await?;
         let object = self
             .keys
-            .seal(path, body)
+            .seal_as(path, body, self.needs_ranges)
             .map_err(|source| Error::Key { path: path.to_owned(), source })?;
         self.request(path, || self.objects.put(path, object.clone())).await?;
         Ok(object.len() as u64)
@@ -204,8 +243,17 @@ impl Archive {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Vec<u8>, Error> {
+        self.open(path, self.download(path).await?).await
+    }
+
+    pub(crate) async fn download(&self, path: &str) -> Result<Vec<u8>, Error> {
         let object = self.request(path, || self.objects.get(path)).await?;
         self.read_bytes.set(self.read_bytes.get() + object.len() as u64);
+        Ok(object)
+    }
+
+    /// The body of a downloaded object.
+    pub(crate) async fn open(&self, path: &str, object: Vec<u8>) -> Result<Vec<u8>, Error> {
         let body = self.keys.unseal(path, &object).map_err(|source| match source {
             FormatError::Version(version) => Error::Newer { path: path.to_owned(), version },
             FormatError::Key(source) => Error::Key { path: path.to_owned(), source },
@@ -217,12 +265,11 @@ impl Archive {
     }
 
     pub(crate) async fn put_json(&self, path: &str, value: &impl Serialize) -> Result<(), Error> {
-        let body = serde_json::to_vec(value).expect("maps have text or numbers as keys");
-        self.put_verified(path, &body).await.map(drop)
+        self.put_verified(path, &json::encode(value)).await.map(drop)
     }
 
     pub(crate) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        serde_json::from_slice(&self.get(path).await?).map_err(|_| Error::malformed(path))
+        json::decode(path, &self.get(path).await?)
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<(), Error> {
@@ -238,6 +285,30 @@ impl Archive {
     pub(crate) async fn clear(&self, folder: &str) -> Result<(), Error> {
         let entries = self.list(folder).await?;
         self.delete_all(entries.iter().map(|it| format!("{folder}/{}", it.name)).collect()).await
+    }
+
+    /// Deletes everything below `folder`, from the top down.
+    pub(crate) async fn clear_tree(&self, folder: &str) -> Result<(), Error> {
+        let mut folders = vec![folder.to_owned()];
+        while !folders.is_empty() {
+            let next = folders.split_off(folders.len().saturating_sub(REQUESTS_MAX));
+            let listed =
+                futures_util::future::try_join_all(next.iter().map(|it| self.list(it))).await?;
+            let mut objects = Vec::new();
+            for (parent, entries) in next.iter().zip(listed) {
+                if entries.is_empty() && parent != folder {
+                    // An object that was cut to nothing looks like a folder.
+                    let _ = self.objects.delete(parent).await;
+                }
+                for Entry { name, bytes } in entries {
+                    if bytes == 0 { &mut folders } else { &mut objects }
+                        .push(format!("{parent}/{name}"));
+                }
+            }
+            let deletions = stream::iter(&objects).map(|path| self.delete(path));
+            deletions.buffer_unordered(DELETIONS_MAX).try_collect::<()>().await?;
+        }
+        Ok(())
     }
 
     /// Sorted by name.
@@ -292,10 +363,20 @@ impl Archive {
         table: TableKey,
         from_micros: u64,
     ) -> Result<LocalBoxStream<'_, Result<(Name, u64), Error>>, Error> {
-        let hours = self.list(&table.folder(Folder::Log)).await?.into_iter();
+        self.hourly(table, Folder::Log, from_micros).await
+    }
+
+    /// The same for segments or outlines.
+    pub(crate) async fn hourly(
+        &self,
+        table: TableKey,
+        folder: Folder,
+        from_micros: u64,
+    ) -> Result<LocalBoxStream<'_, Result<(Name, u64), Error>>, Error> {
+        let hours = self.list(&table.folder(folder)).await?.into_iter();
         let hours = hours.filter_map(|entry| entry.name.parse::<u64>().ok());
         let list = move |hour| async move {
-            let entries = self.list(&table.hour(hour)).await?.into_iter();
+            let entries = self.list(&table.path(folder, format!("{hour:07}"))).await?.into_iter();
             let named = entries.filter_map(|entry| Some((Name::parse(&entry.name)?, entry.bytes)));
             let wanted = named.filter(move |(name, _)| name.micros >= from_micros);
             Ok::<_, Error>(stream::iter(wanted.map(Ok)))

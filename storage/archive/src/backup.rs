@@ -1,4 +1,9 @@
 //! Backups: a table's definition and items at one time, independent of all other objects and kept until deleted.
+//!
+//! ```text
+//!   begun ─┬─ a large table ─► pinned: restorable from the table's snapshot and log ─┬─► complete: has its own items
+//!          └─ a small one ───────────────────────────────────────────────────────────┘
+//! ```
 
 use serde::{Deserialize, Serialize};
 
@@ -6,11 +11,13 @@ use crate::archive::Archive;
 use crate::definition::ArchivedTable;
 use crate::error::Error;
 use crate::layout::ClusterId;
-use crate::replay::{Replay, Source};
-use crate::snapshot::{Snapshot, Totals};
-use crate::timeline::Timeline;
+use crate::rebuild::Rebuild;
+use crate::replay::{Recipe, Replay};
+use crate::snapshot::{Snapshot, Stored, Totals};
+use crate::work::{Owner, Work};
 
 const BEGUN: &str = "begun";
+const PINNED: &str = "pinned";
 const COMPLETE: &str = "complete";
 
 /// A backup, complete or not.
@@ -29,31 +36,51 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub marked_micros: Option<u64>,
     contents: Option<Snapshot>,
+    /// Replaces `contents` if they have ranges, so that earlier releases take the backup for incomplete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ranges: Option<Snapshot>,
+    /// Its estimated size, while it is restorable only through its pin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned_bytes: Option<u64>,
 }
 
 impl Backup {
-    /// Whether it can be restored.
-    #[must_use]
-    pub fn is_complete(&self) -> bool {
-        self.contents.is_some()
+    fn contents(&self) -> Option<&Snapshot> {
+        self.contents.as_ref().or(self.ranges.as_ref())
     }
 
-    /// The time of its items, once it is complete.
+    pub(crate) fn stored(&self) -> Option<Stored> {
+        Some(self.contents()?.stored_in(&self.folder()))
+    }
+
+    fn folder(&self) -> String {
+        chunks_folder(self.table.key.cluster, &self.id)
+    }
+
+    /// Whether it has its own copy of the items.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.contents().is_some()
+    }
+
+    /// The time of its items, once it is restorable.
     #[must_use]
     pub fn time_micros(&self) -> Option<u64> {
-        self.contents.as_ref().map(|snapshot| snapshot.name.micros)
+        self.contents()
+            .map(|snapshot| snapshot.name.micros)
+            .or(self.pinned_bytes.and(self.marked_micros))
     }
 
     /// Of its items, once it is complete.
     #[must_use]
     pub fn totals(&self) -> Option<Totals> {
-        self.contents.as_ref().map(Snapshot::plain_totals)
+        self.contents().map(Snapshot::plain_totals)
     }
 
     /// Its size in the archive, once it is complete.
     #[must_use]
     pub fn stored_bytes(&self) -> Option<u64> {
-        self.contents.as_ref().map(|snapshot| snapshot.stored_bytes)
+        self.contents().map(|snapshot| snapshot.stored_bytes)
     }
 
     fn path(&self, state: &str) -> String {
@@ -87,31 +114,87 @@ impl Archive {
         let created_micros = self.runtime.now_micros().min(marked_micros.unwrap_or(u64::MAX));
         let name = name.to_owned();
         let id = format!("{:014}-{:08x}", created_micros / 1000, self.runtime.random() as u32);
-        let backup = Backup { id, name, table, created_micros, marked_micros, contents: None };
+        let backup = Backup {
+            id,
+            name,
+            table,
+            created_micros,
+            marked_micros,
+            contents: None,
+            ranges: None,
+            pinned_bytes: None,
+        };
         self.put_json(&backup.path(BEGUN), &backup).await?;
         Ok(backup)
     }
 
-    /// Writes the items of a marked time, and then the manifest. After an error, call this again or delete the backup.
+    /// Makes a backup restorable as the state of a marked time (**Rule (pins)**). Since cluster version 15.
+    pub async fn pin_backup(&self, backup: &Backup, recipe: &Recipe) -> Result<Backup, Error> {
+        self.pin(&Owner::Backup(backup.id.clone()), recipe).await?;
+        self.put_json(&format!("{}/recipe-{}", backup.folder(), recipe.time_micros), recipe)
+            .await?;
+        let (marked_micros, pinned_bytes) =
+            (Some(recipe.time_micros), Some(recipe.estimated_bytes()));
+        self.advance_backup(Backup { marked_micros, pinned_bytes, ..backup.clone() }, PINNED).await
+    }
+
+    /// False once a backup is complete or deleted.
+    pub async fn needs_pin(&self, cluster: ClusterId, id: &str) -> Result<bool, Error> {
+        match self.backup(Some(cluster), id).await {
+            Err(Error::UnknownBackup(_)) => Ok(false),
+            backup => Ok(!backup?.is_complete()),
+        }
+    }
+
+    /// What a pinned or complete backup's items are made of.
+    pub async fn backup_recipe(&self, backup: &Backup) -> Result<Recipe, Error> {
+        match (backup.contents(), backup.time_micros()) {
+            (Some(snapshot), _) => {
+                Ok(Recipe::of_snapshot(backup.table.key, snapshot, &backup.folder()))
+            }
+            (None, Some(micros)) => {
+                self.get_json(&format!("{}/recipe-{micros}", backup.folder())).await
+            }
+            (None, None) => Err(Error::IncompleteBackup(backup.id.clone())),
+        }
+    }
+
+    /// Writes the items of a marked time, with `work` by ranges, and then the manifest. After an error, call this again
+    /// or delete the backup.
     pub async fn write_backup(
         &self,
         backup: &Backup,
-        timeline: &Timeline,
-        time_micros: u64,
+        recipe: &Recipe,
+        work: Option<&Work>,
     ) -> Result<Backup, Error> {
-        let (table, id) = (backup.table.key, &backup.id);
-        let source = Source::scan(self, timeline, time_micros).await?;
-        let mut items = source.items(&[]).await?;
-        let snapshot = source.write_chunks(&mut items, &chunks_folder(table.cluster, id)).await?;
-        let contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
-        let complete = Backup { contents, marked_micros: Some(time_micros), ..backup.clone() };
-        self.patient().put_json(&backup.path(COMPLETE), &complete).await?;
-        // A concurrent deletion removes this object first, and may have removed chunks since.
-        if let Err(Error::Missing { .. }) = self.get(&backup.path(BEGUN)).await {
-            self.delete_backup(table.cluster, id).await?;
-            return Err(Error::UnknownBackup(id.clone()));
+        let rebuild = Rebuild::new(self, recipe, work, 0.0..1.0).await?;
+        let (snapshot, _) = rebuild.run(Some(&backup.folder())).await?;
+        let mut contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
+        let (ranges, marked_micros) =
+            (contents.take_if(|it| it.has_ranges), Some(recipe.time_micros));
+        let complete =
+            Backup { contents, ranges, marked_micros, pinned_bytes: None, ..backup.clone() };
+        let complete = self.patient().advance_backup(complete, COMPLETE).await?;
+        if let Some(work) = work {
+            // Maintenance deletes what stays.
+            let _ = work.clear().await;
         }
         Ok(complete)
+    }
+
+    async fn advance_backup(&self, backup: Backup, state: &str) -> Result<Backup, Error> {
+        // A deposed leader must not change a backup that is in use.
+        let stored = self.backup(Some(backup.table.key.cluster), &backup.id).await?;
+        if stored.is_complete() || state == PINNED && stored.pinned_bytes.is_some() {
+            return Ok(stored);
+        }
+        self.put_json(&backup.path(state), &backup).await?;
+        // A concurrent deletion removes this object first, and may have removed chunks since.
+        if let Err(Error::Missing { .. }) = self.get(&backup.path(BEGUN)).await {
+            self.delete_backup(backup.table.key.cluster, &backup.id).await?;
+            return Err(Error::UnknownBackup(backup.id));
+        }
+        Ok(backup)
     }
 
     /// The backups of one cluster or of all, oldest first. A backup without an intact manifest is logged and left out.
@@ -136,7 +219,9 @@ impl Archive {
     /// The ids of a cluster's backups, which sort by the time of creation.
     pub async fn backup_ids(&self, cluster: ClusterId) -> Result<Vec<String>, Error> {
         let entries = self.list(&format!("{cluster}/backups")).await?;
-        let ids = entries.iter().filter_map(|entry| Some(entry.name.split_once('.')?.0.to_owned()));
+        // An earlier release leaves that object when it deletes a backup.
+        let entries = entries.iter().filter(|entry| !entry.name.ends_with(PINNED));
+        let ids = entries.filter_map(|entry| Some(entry.name.split_once('.')?.0.to_owned()));
         let mut ids: Vec<_> = ids.collect();
         ids.dedup();
         Ok(ids)
@@ -146,11 +231,16 @@ impl Archive {
     pub async fn backup(&self, cluster: Option<ClusterId>, id: &str) -> Result<Backup, Error> {
         check_id(id)?;
         for cluster in self.clusters_or(cluster).await? {
-            for state in [COMPLETE, BEGUN] {
-                match self.get_json(&path(cluster, id, state)).await {
-                    Err(Error::Missing { .. }) => {}
-                    found => return found,
-                }
+            let read = async |state| match self.get_json::<Backup>(&path(cluster, id, state)).await
+            {
+                Err(Error::Missing { .. }) => Ok(None),
+                found => found.map(Some),
+            };
+            if let Some(complete) = read(COMPLETE).await? {
+                return Ok(complete);
+            }
+            if let Some(begun) = read(BEGUN).await? {
+                return Ok(read(PINNED).await?.unwrap_or(begun));
             }
         }
         Err(Error::UnknownBackup(id.to_owned()))
@@ -158,16 +248,18 @@ impl Archive {
 
     /// Deletes a backup in any state. It succeeds if there is none, and may be repeated after an error.
     pub async fn delete_backup(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
+        self.forget_backup(cluster, id).await?;
+        self.clear_tree(&chunks_folder(cluster, id)).await
+    }
+
+    /// The quick part of that, which leaves the chunks to [`Archive::delete_orphaned_backups`].
+    pub async fn forget_backup(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
         check_id(id)?;
         self.admit(&path(cluster, id, BEGUN)).await?;
-        for state in [BEGUN, COMPLETE] {
+        for state in [BEGUN, PINNED, COMPLETE] {
             self.delete(&path(cluster, id, state)).await?;
         }
-        let parent = chunks_folder(cluster, id);
-        for name in self.names(&parent).await? {
-            self.clear(&format!("{parent}/{name}")).await?;
-        }
-        Ok(())
+        self.unpin(cluster, &Owner::Backup(id.to_owned())).await
     }
 
     /// Deletes the chunks that an interrupted [`Archive::delete_backup`] has left.
@@ -183,17 +275,15 @@ impl Archive {
         Ok(())
     }
 
-    /// The backup's items. A missing or corrupt chunk fails when the stream reaches it.
+    /// A complete backup's items. A missing or corrupt chunk fails when the stream reaches it.
     pub fn replay_backup(&self, backup: &Backup) -> Result<Replay, Error> {
         let incomplete = || Error::IncompleteBackup(backup.id.clone());
-        let parent = chunks_folder(backup.table.key.cluster, &backup.id);
-        Ok(Replay::of_snapshot(self, backup.contents.as_ref().ok_or_else(incomplete)?, &parent))
+        Ok(Replay::of_snapshot(self, backup.contents().ok_or_else(incomplete)?, &backup.folder()))
     }
 
     /// Reads all of the backup, and compares it with its manifest.
     pub async fn verify_backup(&self, backup: &Backup) -> Result<(), Error> {
-        let mut items = self.replay_backup(backup)?.items(None).await?;
-        while items.next_batch().await?.is_some() {}
-        Ok(())
+        let stored = backup.stored().ok_or_else(|| Error::IncompleteBackup(backup.id.clone()))?;
+        stored.check(&self.patient(), None, 0.0..1.0).await
     }
 }

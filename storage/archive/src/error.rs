@@ -1,5 +1,6 @@
 //! Why an operation on the archive failed.
 
+use forebay_core::archive::TaskFault;
 use forebay_core::calendar::utc;
 use forebay_core::routing::KeyRange;
 
@@ -126,6 +127,14 @@ pub enum Error {
         time(.0.until_micros)
     )]
     Skipped(Window),
+    /// Retention cannot tell what this pin keeps (**Rule (pins)**).
+    #[error(
+        "expiry is suspended, because the pin {0} is unreadable; it goes when its backup or job ends, and if it has none, delete it"
+    )]
+    UnreadablePin(String),
+    /// A task has failed, perhaps on another node.
+    #[error("{1}")]
+    Task(TaskFault, String),
     /// A temporary file failed.
     #[error("cannot sort records in a temporary file; check its directory's free space: {0}")]
     Scratch(#[from] std::io::Error),
@@ -141,8 +150,20 @@ impl Error {
                 | Error::Behind(_)
                 | Error::Unclaimed(_)
                 | Error::Scratch(_)
+                | Error::Task(TaskFault::Unavailable | TaskFault::DiskFull, _)
                 | Error::NotRestorable { cause: GapCause::NotYetArchived, .. }
         )
+    }
+
+    /// Whether an object in this folder is missing or corrupt.
+    pub(crate) fn is_loss_in(&self, folder: &str) -> bool {
+        match self {
+            Error::Missing { path } | Error::Corrupt { path, .. } => path.starts_with(folder),
+            Error::Task(TaskFault::Corrupt, message) => {
+                message.contains(&format!("object {folder}"))
+            }
+            _ => false,
+        }
     }
 
     pub(crate) fn malformed(path: &str) -> Error {

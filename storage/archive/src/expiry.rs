@@ -4,11 +4,12 @@ use std::future::ready;
 
 use futures_util::TryStreamExt;
 
-use crate::archive::{Archive, REQUESTS_MAX};
+use crate::archive::{Archive, DELETIONS_MAX};
 use crate::error::Error;
 use crate::findings::Finding;
 use crate::layout::{Folder, TableKey};
 use crate::timeline::Timeline;
+use crate::work::Work;
 
 impl Timeline {
     /// The latest time of any segment or heartbeat; None if the table has none left.
@@ -33,7 +34,7 @@ impl Timeline {
 }
 
 impl Archive {
-    /// Deletes what is older than this time, and what an interrupted call has left.
+    /// Deletes what is older than this time, and what an interrupted call has left, unless it is pinned.
     pub async fn expire_before(
         &self,
         timeline: &Timeline,
@@ -44,11 +45,16 @@ impl Archive {
         if before_micros > expired_micros && !timeline.index.runs.is_empty() {
             self.put(&key.path(Folder::Expired, self.name_at(before_micros)), &[]).await?;
         }
-        self.delete_before(timeline, before_micros.max(expired_micros)).await
+        // Rule (pins): they are listed after the marker is stored.
+        let pinned_micros = self.pinned_micros(key).await?;
+        self.delete_before(timeline, before_micros.max(expired_micros).min(pinned_micros)).await
     }
 
     /// Deletes the rest of a table that has no segments left.
     pub async fn delete_table(&self, table: TableKey) -> Result<(), Error> {
+        if self.is_pinned(table).await? {
+            return Ok(());
+        }
         self.forget(table).await?;
         self.clear(&table.folder(Folder::Definitions)).await
     }
@@ -76,6 +82,7 @@ impl Archive {
         &self,
         timeline: &Timeline,
         start_micros: u64,
+        work: Option<&Work>,
     ) -> Result<u64, Error> {
         let Timeline { table, index, .. } = timeline;
         let snapshot = index.snapshots.iter().rfind(|it| it.name.micros <= start_micros);
@@ -83,7 +90,7 @@ impl Archive {
             return Ok(0);
         };
         self.get(&table.path(Folder::Snapshots, snapshot.name)).await?;
-        snapshot.chunks_in(&table.folder(Folder::Chunks)).check(self).await?;
+        snapshot.stored_in(&table.folder(Folder::Chunks)).check(self, work, 0.0..1.0).await?;
         Ok(snapshot.name.micros)
     }
 
@@ -96,15 +103,17 @@ impl Archive {
         }
         for name in self.names(&table.folder(Folder::Chunks)).await? {
             if name.micros < before_micros {
-                self.clear(&table.path(Folder::Chunks, name)).await?;
+                self.clear_tree(&table.path(Folder::Chunks, name)).await?;
             }
         }
-        (self.segments(table, 0).await?)
-            .try_take_while(|(name, _)| ready(Ok(name.micros < before_micros)))
-            .map_ok(|(name, _)| async move { self.delete(&table.segment(name)).await })
-            .try_buffered(REQUESTS_MAX)
-            .try_collect::<()>()
-            .await?;
+        for folder in [Folder::Outlines, Folder::Log] {
+            (self.hourly(table, folder, 0).await?)
+                .try_take_while(|(name, _)| ready(Ok(name.micros < before_micros)))
+                .map_ok(|(name, _)| async move { self.delete(&table.hourly(folder, name)).await })
+                .try_buffered(DELETIONS_MAX)
+                .try_collect::<()>()
+                .await?;
+        }
         let has_expired = |finding: &&Finding| match finding {
             // A break just after the oldest snapshot's anchor has a time before that snapshot's.
             Finding::Break { run, at, .. } => {
@@ -115,6 +124,7 @@ impl Archive {
                     && anchor.is_none_or(|anchor| at.after.position < anchor.mark.position)
             }
             Finding::Snapshot { name, .. } => name.micros < before_micros,
+            Finding::Vanished { from_micros } => *from_micros < before_micros,
             Finding::Mismatch(_) => false,
         };
         let expired = timeline.findings.iter().filter(has_expired);

@@ -54,6 +54,10 @@ pub(crate) enum Finding {
         name: Name,
         error: String,
     },
+    /// The table was restorable from this time on, and retention has not deleted that. Since cluster version 15.
+    Vanished {
+        from_micros: u64,
+    },
 }
 
 impl Finding {
@@ -65,6 +69,7 @@ impl Finding {
                 format!("break-{}-{}-{}", run.group, run.incarnation, at.after.position)
             }
             Finding::Snapshot { name, .. } => format!("snapshot-{name}"),
+            Finding::Vanished { from_micros } => format!("vanished-{from_micros}"),
         };
         table.path(Folder::Findings, name)
     }

@@ -1,6 +1,7 @@
 //! A table's index: a summary of its segments, so that readers download only those that arrived after it.
 //!
-//! The index is a cache. Without it, a reader gets the same summary from all the segments.
+//! The index is a cache. Without it, a reader gets the same summary from all the segments. A large segment has an
+//! *outline*, which its pump has made, so that one node need not download the writes of all.
 //!
 //! A segment may appear long after segments with later names, for example if its pump was paused. The index therefore
 //! lists from the time up to which all keys are covered: a segment that adds anything has a later record than that,
@@ -14,12 +15,13 @@ use forebay_core::routing::{KeyRange, Separator};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Archive, REQUESTS_MAX};
+use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::{RunId, Section};
+use crate::format::{RunId, Section, json};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::run::Run;
 use crate::snapshot::Snapshot;
+use crate::transfers::Downloads;
 
 /// A summary of a table's segments and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,8 +38,46 @@ pub struct Index {
     included: BTreeSet<Name>,
     /// The stored size of the segments, by hour.
     pub(crate) log_bytes: BTreeMap<u64, u64>,
+    /// The same before compression. Earlier releases do not count it.
+    #[serde(default)]
+    body_bytes: BTreeMap<u64, u64>,
     /// The errors of corrupt segments and manifests.
     pub(crate) corrupt: Vec<(Name, String)>,
+}
+
+/// What the index needs of one segment.
+#[derive(Serialize, Deserialize)]
+struct Outline {
+    body_bytes: u64,
+    runs: Vec<Run>,
+}
+
+impl Archive {
+    fn deserves_outline(&self, bytes: u64) -> bool {
+        bytes >= self.limits.chunk_bytes as u64 / 16
+    }
+
+    /// Stores a segment's outline, if the segment is large. Since cluster version 15.
+    pub async fn put_outline(&self, table: TableKey, name: Name, body: &[u8]) -> Result<(), Error> {
+        let (body_bytes, mut index) = (body.len() as u64, Index::default());
+        if self.deserves_outline(body_bytes) {
+            index.add_segment(table, name, body)?;
+            let outline = json::encode(&Outline { body_bytes, runs: index.runs });
+            self.put(&table.hourly(Folder::Outlines, name), &outline).await?;
+        }
+        Ok(())
+    }
+
+    /// Every reader of a table begins with its index. So this keeps earlier releases from reading ranges, and from
+    /// deleting what is pinned.
+    pub(crate) async fn put_index(&self, table: TableKey, index: &Index) -> Result<(), Error> {
+        let needs_ranges =
+            index.snapshots.iter().any(|it| it.has_ranges) || self.is_pinned(table).await?;
+        self.needing_ranges(needs_ranges)
+            .put_version(&table.folder(Folder::Indexes), index)
+            .await?;
+        self.prune(&table.folder(Folder::Indexes)).await
+    }
 }
 
 impl Index {
@@ -58,6 +98,20 @@ impl Index {
         self.log_bytes.range(micros / HOUR_MICROS..).map(|(_, bytes)| bytes).sum()
     }
 
+    /// The stored and the uncompressed size of the segments in the hours of these times, and between them.
+    pub(crate) fn log_bytes_between(&self, from_micros: u64, until_micros: u64) -> (u64, u64) {
+        let hours = self.log_bytes.range(from_micros / HOUR_MICROS..);
+        hours.take_while(|it| *it.0 <= until_micros / HOUR_MICROS).fold(
+            (0, 0),
+            |sum, (hour, bytes)| {
+                (
+                    sum.0 + bytes,
+                    sum.1 + self.body_bytes.get(hour).map_or(2 * bytes, |it| *it.max(bytes)),
+                )
+            },
+        )
+    }
+
     /// Catches up with the archive.
     pub(crate) async fn refresh(
         &mut self,
@@ -72,7 +126,11 @@ impl Index {
         Ok(())
     }
 
-    async fn refresh_snapshots(&mut self, archive: &Archive, table: TableKey) -> Result<(), Error> {
+    pub(crate) async fn refresh_snapshots(
+        &mut self,
+        archive: &Archive,
+        table: TableKey,
+    ) -> Result<(), Error> {
         let mut known: BTreeMap<_, _> = self.snapshots.drain(..).map(|it| (it.name, it)).collect();
         for name in archive.names(&table.folder(Folder::Snapshots)).await? {
             let snapshot = match known.remove(&name) {
@@ -90,28 +148,68 @@ impl Index {
     async fn refresh_segments(&mut self, archive: &Archive, table: TableKey) -> Result<(), Error> {
         // Taken before the listing, which may show a segment and miss one that was stored just before it.
         let settled_micros = self.covered_micros().max(self.settled_micros);
-        let included = self.included.clone();
-        let mut segments = (archive.segments(table, self.settled_micros).await?)
-            .try_filter(|(name, _)| ready(!included.contains(name)))
-            .map_ok(|(name, bytes)| async move {
-                Ok((name, bytes, archive.get(&table.segment(name)).await))
-            })
-            .try_buffered(REQUESTS_MAX);
-        while let Some((name, bytes, body)) = segments.try_next().await? {
-            let added = body.and_then(|body| {
-                let malformed = || Error::malformed(&table.segment(name));
-                for section in Section::parse_all(&body).ok_or_else(malformed)? {
-                    self.run_mut(section.run).add(&section, name.micros);
-                }
-                Ok(())
-            });
-            added.or_else(|error| self.tolerate(name, error))?;
-            self.included.insert(name);
-            *self.log_bytes.entry(name.micros / HOUR_MICROS).or_default() += bytes;
+        let listed = archive.segments(table, self.settled_micros).await?;
+        let new = listed.try_filter(|(name, _)| ready(!self.included.contains(name)));
+        let (segments, mut outlined): (Vec<_>, _) = (new.try_collect().await?, BTreeSet::new());
+        if let Some((first, _)) =
+            segments.iter().find(|(_, bytes)| archive.deserves_outline(*bytes))
+        {
+            let outlines = archive.hourly(table, Folder::Outlines, first.micros).await?;
+            outlined = outlines.map_ok(|(name, _)| name).try_collect().await?;
         }
+        self.add_segments(archive, table, &segments, &outlined).await?;
         self.settled_micros = settled_micros;
         self.included.retain(|name| name.micros >= settled_micros);
         Ok(())
+    }
+
+    pub(crate) async fn add_segments(
+        &mut self,
+        archive: &Archive,
+        table: TableKey,
+        segments: &[(Name, u64)],
+        outlined: &BTreeSet<Name>,
+    ) -> Result<(), Error> {
+        let wanted = segments.iter().map(|&(name, bytes)| match outlined.contains(&name) {
+            true => ((name, bytes), table.hourly(Folder::Outlines, name), 0),
+            false => ((name, bytes), table.segment(name), bytes),
+        });
+        let mut objects = Downloads::of(archive, wanted);
+        while let Some(((name, bytes), _, body)) = objects.next().await? {
+            let added = if !outlined.contains(&name) {
+                body.and_then(|it| self.add_segment(table, name, &it))
+            } else if let Some(body_bytes) = body.ok().and_then(|it| self.add_outline(&it)) {
+                Ok(body_bytes)
+            } else {
+                archive
+                    .get(&table.segment(name))
+                    .await
+                    .and_then(|it| self.add_segment(table, name, &it))
+            };
+            let body_bytes = added.or_else(|error| self.tolerate(name, error).map(|()| 0))?;
+            self.included.insert(name);
+            *self.log_bytes.entry(name.micros / HOUR_MICROS).or_default() += bytes;
+            *self.body_bytes.entry(name.micros / HOUR_MICROS).or_default() += body_bytes;
+        }
+        Ok(())
+    }
+
+    /// Returns the body's size.
+    fn add_segment(&mut self, table: TableKey, name: Name, body: &[u8]) -> Result<u64, Error> {
+        for section in
+            Section::parse_all(body).ok_or_else(|| Error::malformed(&table.segment(name)))?
+        {
+            self.run_mut(section.run).add(&section, name.micros);
+        }
+        Ok(body.len() as u64)
+    }
+
+    /// The same; None if the segment repeats records, which only its body lets the index compare.
+    fn add_outline(&mut self, body: &[u8]) -> Option<u64> {
+        let Outline { body_bytes, runs } = serde_json::from_slice(body).ok()?;
+        runs.iter().all(|new| self.run(new.id).is_none_or(|it| it.precedes(new))).then_some(())?;
+        runs.into_iter().for_each(|new| self.run_mut(new.id).merge(new));
+        Some(body_bytes)
     }
 
     /// An unreadable object leaves a gap, unless another has the same records.
@@ -131,6 +229,7 @@ impl Index {
         self.snapshots.retain(|snapshot| snapshot.name.micros >= before_micros);
         self.corrupt.retain(|(name, _)| name.micros >= before_micros);
         self.log_bytes.retain(|hour, _| *hour >= before_micros / HOUR_MICROS);
+        self.body_bytes.retain(|hour, _| *hour >= before_micros / HOUR_MICROS);
         let oldest = self.snapshots.first();
         self.runs.retain(|run| {
             run.end().is_some_and(|end| end.time_micros >= before_micros)

@@ -4,9 +4,11 @@
 //! |---|---|---|
 //! | `tables/TABLE/definitions/NAME` | name, schema, hash seed, settings, deletion; the newest counts | pump, maintenance |
 //! | `tables/TABLE/log/HOUR/NAME` | a segment: records, none later than the time in its name | pump |
+//! | `tables/TABLE/outlines/HOUR/NAME` | what the index needs of a large segment. Since cluster version 15 | pump |
 //! | `tables/TABLE/indexes/NAME` | a summary of the segments so far; the newest counts | maintenance |
 //! | `tables/TABLE/snapshots/NAME` | the manifest of the table at the time in its name | verification |
 //! | `tables/TABLE/chunks/NAME/NUMBER` | that snapshot's items | verification |
+//! | `tables/TABLE/chunks/NAME/ranges`, `…/RANGE/list`, `…/RANGE/NUMBER` | the same for a large table: its key ranges, and each one's chunks. Since cluster version 15 | verification |
 //! | `tables/TABLE/verifications/NAME` | a verification's result; the newest counts | verification |
 //! | `tables/TABLE/findings/KEY` | a mismatch, lost records, or a corrupt snapshot | verification |
 //! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept | retention |
@@ -20,7 +22,10 @@
 //! | `audit/changes/NAME`, `audit/refusals/NAME` | a JSON array of audit records. In place of a time, the name has the last one's sequence number. Since cluster version 13 | the system group's leader |
 //! | `requests/KEY` | asks the pumps for a new base or a temporary run, or a node for a verification | maintenance, verification, backups |
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
-//! | `backup-chunks/ID/NAME/NUMBER` | its items | backups |
+//! | `backup-chunks/ID/NAME/NUMBER` | its items; a large table's are in ranges, as above | backups |
+//! | `backups/ID.pinned`, `backup-chunks/ID/recipe-TIME` | the backup is restorable from the table's own objects; from which. Since cluster version 15, like the next two | backups |
+//! | `pins/TABLE-TIME-OWNER` | empty; the table's objects from that time on must stay | backups, jobs |
+//! | `work/OWNER/…` | a large job's tasks, their results, and the regrouped log, until it ends | jobs |
 //! | `exports/ID.begun`, `exports/ID.ended` | an export's request and outcome; `imports/` likewise. Since cluster version 13 | transfers |
 //! | `export-steps/ID/STEP` | what it need not repeat; `import-steps/` likewise | transfers |
 //!
@@ -48,6 +53,7 @@ pub struct TableKey {
 pub(crate) enum Folder {
     Definitions,
     Log,
+    Outlines,
     Indexes,
     Snapshots,
     Chunks,
@@ -63,6 +69,7 @@ impl TableKey {
         let folder = match folder {
             Folder::Definitions => "definitions",
             Folder::Log => "log",
+            Folder::Outlines => "outlines",
             Folder::Indexes => "indexes",
             Folder::Snapshots => "snapshots",
             Folder::Chunks => "chunks",
@@ -83,9 +90,14 @@ impl TableKey {
         self.path(Folder::Log, format_args!("{hour:07}"))
     }
 
+    /// The path of a segment or an outline.
+    pub(crate) fn hourly(self, folder: Folder, name: Name) -> String {
+        self.path(folder, format_args!("{:07}/{name}", name.micros / HOUR_MICROS))
+    }
+
     /// The path of one of its segments.
     pub fn segment(self, name: Name) -> String {
-        format!("{}/{name}", self.hour(name.micros / HOUR_MICROS))
+        self.hourly(Folder::Log, name)
     }
 }
 

@@ -13,6 +13,7 @@
 //! | archive partitions, make backups, verify and expire | `forebay_services::archiver` |
 //! | find a table and its restorable times | [`Archive::tables`], [`Archive::timeline`], [`Archive::status`] |
 //! | read a table as it was | [`Archive::replay`], [`Archive::replay_backup`] |
+//! | read a large table by key ranges, on all nodes | [`Work::divide`], [`Part::items`] |
 //! | compare a replay with the partitions' digests | [`Archive::reference`] |
 //!
 //! Only [`Bucket`] does I/O. Everything else reaches the world through [`Objects`] and [`Runtime`], and
@@ -27,6 +28,7 @@ mod altered;
 mod archive;
 mod audit;
 mod backup;
+mod chunks;
 mod claims;
 mod definition;
 mod error;
@@ -38,6 +40,8 @@ mod index;
 mod jobs;
 pub mod layout;
 mod objects;
+mod pins;
+mod rebuild;
 mod reference;
 mod replay;
 mod requests;
@@ -52,7 +56,9 @@ mod table_list;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod transfers;
 mod view;
+mod work;
 
 pub use archive::{Archive, Guard, Limits, Meter};
 pub use backup::Backup;
@@ -67,7 +73,7 @@ pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};
 pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, RenewableKey};
 pub use reference::{Reference, Unsnapshotted, Verification};
-pub use replay::{ALL_HASHES, Items, Replay, SnapshotShare};
+pub use replay::{ALL_HASHES, Items, Recipe, Replay};
 pub use requests::Request;
 pub use run::GapCause;
 pub use runtime::{Runtime, Scratch, micros, timeout};
@@ -77,3 +83,4 @@ pub use status::TableStatus;
 pub use table_list::TableList;
 pub use timeline::{Gap, Timeline, Window};
 pub use view::TableView;
+pub use work::{ArchiveTask, Crew, Owner, Part, Stage, Work};

@@ -1,20 +1,25 @@
 //! The reference replica: rebuilds a table from the archive alone, and compares each partition with the digest that
 //! its leader logged. The same pass writes the next snapshot, which is published only if nothing differs.
 
+use std::ops::Range;
 use std::rc::Rc;
 
+use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, REQUEST_COST_BYTES};
 use crate::error::Error;
 use crate::findings::{Finding, Mismatch};
 use crate::format::Heartbeats;
 use crate::index::Index;
-use crate::layout::{Folder, TableKey};
-use crate::replay::Source;
+use crate::layout::{Folder, Name, TableKey};
+use crate::rebuild::Rebuild;
+use crate::replay::Recipe;
 use crate::run::{Break, GapCause, Run};
 use crate::snapshot::Totals;
 use crate::timeline::Timeline;
+use crate::work::tasks::Task;
+use crate::work::{Work, split};
 
 /// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +76,9 @@ pub struct Unsnapshotted {
 /// the [result](Reference::finish).
 pub struct Reference<'a> {
     archive: &'a Archive,
+    work: Option<&'a Work>,
+    /// The part of the job that is left.
+    span: Range<f64>,
     stores_findings: bool,
     shared: Rc<Heartbeats>,
     kept: Heartbeats,
@@ -79,17 +87,27 @@ pub struct Reference<'a> {
 }
 
 impl Archive {
-    /// Reads what the table's folder holds.
-    pub async fn reference(
-        &self,
+    /// Reads what the table's folder holds. With `work`, all nodes share whatever is large.
+    pub async fn reference<'a>(
+        &'a self,
         table: TableKey,
         stores_findings: bool,
-    ) -> Result<Reference<'_>, Error> {
+        work: Option<&'a Work>,
+    ) -> Result<Reference<'a>, Error> {
         let shared = self.heartbeats(table.cluster, 0).await?;
         let kept = self.kept_heartbeats(table).await?;
         let timeline = self.logged_timeline(table, &mut self.stored_index(table).await?).await?;
         let result = Verification::default();
-        Ok(Reference { archive: self, stores_findings, shared, kept, timeline, result })
+        Ok(Reference {
+            archive: self,
+            work,
+            span: 0.0..1.0,
+            stores_findings,
+            shared,
+            kept,
+            timeline,
+            result,
+        })
     }
 
     /// Stores a result, and deletes old ones.
@@ -149,66 +167,69 @@ impl Reference<'_> {
             timeline = timeline.with_heartbeats([&*self.shared, &self.kept]);
         }
         let Some(time_micros) = timeline.latest_micros() else { return Ok(None) };
-        let source = match Source::scan(self.archive, &timeline, time_micros).await {
-            Ok(source) => source,
-            Err(error) => return break_of(error).map(Some),
-        };
-        let writes_snapshot = is_due
-            .is_some_and(|is_due| self.unsnapshotted(&source, time_micros).is_some_and(is_due));
-        let error = match self.compare(&source, time_micros, writes_snapshot).await {
-            Ok(()) => return Ok(None),
-            Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => error,
-            Err(error) => return Err(error),
-        };
-        // The error may instead be about a chunk that this pass has written.
-        let (Error::Missing { path } | Error::Corrupt { path, .. }) = &error else {
-            return Err(error);
-        };
-        match timeline.plan(time_micros)?.snapshot.map(|snapshot| snapshot.name) {
-            Some(name) if path.contains(&name.to_string()) => {
-                Ok(Some(Finding::Snapshot { name, error: error.to_string() }))
+        let mut recipe = timeline.recipe(time_micros)?;
+        let work =
+            self.work.filter(|_| recipe.estimated_bytes() > self.archive.limits.small_bytes());
+        if let Some(work) = work {
+            recipe = work
+                .pinned(&format!("recipe-{}", timeline.findings.len()), async { Ok(recipe) })
+                .await?;
+            if recipe.from_micros < timeline.index.expired_micros {
+                return work.clear().await.and(Err(overtaken()));
             }
-            _ => Err(error),
+        }
+        match (self.compare(&recipe, work, is_due).await, recipe.snapshot) {
+            (Ok(()), _) => Ok(None),
+            (Err(error), Some(snapshot)) if error.is_loss_in(&snapshot.folder) => {
+                Ok(Some(Finding::Snapshot { name: snapshot.name, error: error.to_string() }))
+            }
+            (Err(error), _) => break_of(error).map(Some),
         }
     }
 
     async fn compare(
         &mut self,
-        source: &Source,
-        time_micros: u64,
-        writes_snapshot: bool,
+        recipe: &Recipe,
+        work: Option<&Work>,
+        is_due: Option<&dyn Fn(Unsnapshotted) -> bool>,
     ) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
-        let mut items = source.items(&[]).await?;
-        let snapshot = match writes_snapshot {
-            true => Some(source.write_chunks(&mut items, &table.folder(Folder::Chunks)).await?),
-            false => None,
-        };
-        while items.next_batch().await?.is_some() {}
+        let rebuild = Rebuild::new(archive, recipe, work, self.span.clone()).await?;
+        let pieces = &rebuild.scanned.pieces;
+        let counts =
+            (pieces.len() as u64, pieces.iter().filter(|it| it.live.is_some()).count() as u64);
+        let since = self.unsnapshotted(rebuild.scanned.cost_bytes, recipe.time_micros);
+        let parent =
+            is_due.is_some_and(|it| since.is_some_and(it)).then(|| table.folder(Folder::Chunks));
+        let (snapshot, mismatches) = rebuild.run(parent.as_deref()).await?;
 
-        let comparisons: Vec<_> = items.comparisons().collect();
-        (self.result.time_micros, self.result.totals) = (Some(time_micros), items.plain_totals);
-        self.result.partitions = comparisons.len() as u64;
-        self.result.compared_partitions = comparisons.iter().flatten().count() as u64;
-        for mismatch in comparisons.into_iter().flatten().filter_map(Result::err) {
+        (self.result.time_micros, self.result.totals) =
+            (Some(recipe.time_micros), snapshot.plain_totals());
+        (self.result.partitions, self.result.compared_partitions) = counts;
+        for mismatch in mismatches {
             tracing::error!(table = table.id, %mismatch, "a partition differs from the archive");
             self.record(Finding::Mismatch(mismatch)).await?;
         }
-        match snapshot {
-            Some(snapshot) if self.timeline.mismatches().is_empty() => {
-                archive.put_json(&table.path(Folder::Snapshots, snapshot.name), &snapshot).await
-            }
-            Some(snapshot) => archive.clear(&table.path(Folder::Chunks, snapshot.name)).await,
-            None => Ok(()),
+        if parent.is_none() {
+            return Ok(());
         }
+        if self.timeline.mismatches().is_empty() {
+            let path = table.path(Folder::Snapshots, snapshot.name);
+            return archive.needing_ranges(snapshot.has_ranges).put_json(&path, &snapshot).await;
+        }
+        // No result of a task may outlive its chunks.
+        if let Some(work) = work {
+            work.restart().await?;
+        }
+        archive.clear_tree(&table.path(Folder::Chunks, snapshot.name)).await
     }
 
-    fn unsnapshotted(&self, source: &Source, time_micros: u64) -> Option<Unsnapshotted> {
+    fn unsnapshotted(&self, log_bytes: u64, time_micros: u64) -> Option<Unsnapshotted> {
         let since = self.timeline.unsnapshotted_since_micros()?;
         Some(Unsnapshotted {
             age_micros: time_micros.max(self.archive.runtime.now_micros()).saturating_sub(since),
             snapshot_bytes: self.timeline.index.snapshots.last().map_or(0, |it| it.totals.bytes),
-            log_bytes: source.cost_bytes,
+            log_bytes,
         })
     }
 
@@ -222,7 +243,7 @@ impl Reference<'_> {
         // What another node's retention has deleted meanwhile is not lost.
         let expired = self.archive.names(&table.folder(Folder::Expired)).await?;
         if expired.last().is_some_and(|name| name.micros > index.expired_micros) {
-            return Err(Error::Behind("objects expired during the verification; repeat it".into()));
+            return Err(overtaken());
         }
         if self.stores_findings {
             self.archive.put_json(&path, &finding).await?;
@@ -232,11 +253,49 @@ impl Reference<'_> {
         Ok(true)
     }
 
+    /// The table's index as of the listing of its segments, and an index of what those hold.
+    async fn read_segments(&self, span: Range<f64>) -> Result<(Index, Index), Error> {
+        let (archive, Timeline { table, index, .. }) = (self.archive, &self.timeline);
+        let plan = async {
+            let (mut listed, mut tasks, mut sum) =
+                (archive.segments(*table, 0).await?, Vec::new(), 0);
+            while let Some(segment) = listed.try_next().await? {
+                match tasks.last_mut().filter(|_| sum < archive.limits.range_bytes) {
+                    Some(Task::Index { segments, .. }) => segments.push(segment),
+                    _ => {
+                        tasks.push(Task::Index { table: *table, segments: vec![segment] });
+                        sum = 0;
+                    }
+                }
+                sum += segment.1.max(REQUEST_COST_BYTES.min(archive.limits.range_bytes / 64));
+            }
+            Ok((index.clone(), tasks))
+        };
+        let work = self.work.filter(|_| index.log_bytes_since(0) > archive.limits.small_bytes());
+        let (expected, tasks) = match work {
+            Some(work) => work.remember("segments", plan).await?,
+            None => plan.await?,
+        };
+        let mut actual = Index::default();
+        let take = |(runs, corrupt): (Vec<Run>, Vec<(Name, String)>)| {
+            runs.into_iter().for_each(|run| actual.run_mut(run.id).merge(run));
+            actual.corrupt.extend(corrupt);
+        };
+        Task::perform_all(&tasks, archive, work, span, take).await?;
+        Ok((expected, actual))
+    }
+
     /// Checks that the objects still hold all that the index says.
     pub async fn read_everything(&mut self) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
-        let mut actual = Index::default();
-        actual.refresh(archive, table).await?;
+        let mut backups = archive.backups(Some(table.cluster)).await?;
+        backups.retain(|it| it.table.key == table);
+        let steps = (self.timeline.index.snapshots.len() + backups.len() + 3) as f64;
+        let mut spans = (0_u32..).map(|at| f64::from(at) / steps..f64::from(at + 1) / steps);
+        let mut next_span = || spans.next().expect("it has no end");
+        [_, self.span] = split(&self.span, 1.0 - 2.0 / steps);
+        let (expected, mut actual) = self.read_segments(next_span()).await?;
+        actual.refresh_snapshots(archive, table).await?;
         let Timeline { index, .. } = &self.timeline;
         let mut findings = Vec::new();
         for run in &index.runs {
@@ -245,7 +304,8 @@ impl Reference<'_> {
             let found = actual.run(run.id).unwrap_or(&absent);
             for start in self.timeline.begin_of(run).into_iter().chain(anchors) {
                 let after = found.reach(start);
-                if after.position < run.reach(start).position {
+                let known = expected.run(run.id).unwrap_or(&absent).reach(start);
+                if after.position < run.reach(start).position.min(known.position) {
                     findings.push(break_of(Error::LostRecords {
                         run: run.id,
                         after,
@@ -255,24 +315,27 @@ impl Reference<'_> {
             }
         }
         for snapshot in &index.snapshots {
-            match snapshot.chunks_in(&table.folder(Folder::Chunks)).check(archive).await {
-                Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => {
+            let stored = snapshot.stored_in(&table.folder(Folder::Chunks));
+            match stored.check(archive, self.work, next_span()).await {
+                Err(error) if error.is_loss_in(&stored.folder) => {
                     findings
                         .push(Finding::Snapshot { name: snapshot.name, error: error.to_string() });
                 }
                 result => result?,
             }
         }
-        let unknown = actual.corrupt.into_iter().filter(|it| !index.corrupt.contains(it));
+        let unknown = actual
+            .corrupt
+            .into_iter()
+            .filter(|it| it.0.micros >= index.expired_micros && !index.corrupt.contains(it));
         self.result.problems.extend(unknown.map(|(_, error)| error));
         for finding in findings {
             self.record(finding).await?;
         }
 
-        let backups = archive.backups(Some(table.cluster)).await?;
-        for backup in backups.iter().filter(|it| it.table.key == table && it.is_complete()) {
-            match archive.verify_backup(backup).await {
-                Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => {
+        for (backup, stored) in backups.iter().filter_map(|it| Some((it, it.stored()?))) {
+            match stored.check(&archive.patient(), self.work, next_span()).await {
+                Err(error) if error.is_loss_in(&stored.folder) => {
                     // A backup that was deleted meanwhile is not corrupt.
                     if archive.backup(Some(table.cluster), &backup.id).await.is_ok() {
                         self.result.problems.push(format!("backup {}: {error}", backup.id));
@@ -283,6 +346,10 @@ impl Reference<'_> {
         }
         Ok(())
     }
+}
+
+fn overtaken() -> Error {
+    Error::Behind("objects expired during the verification; repeat it".into())
 }
 
 /// The finding that a scan's error amounts to, if any.

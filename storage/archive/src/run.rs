@@ -148,6 +148,39 @@ impl Run {
             }
         }
         self.spans.push((section.start, section.end));
+        self.join_spans();
+    }
+
+    /// Whether all of `other` follows the known records, so that its records need no comparison with them.
+    pub(crate) fn precedes(&self, other: &Run) -> bool {
+        self.end().zip(other.spans.first()).is_none_or(|(end, (start, _))| {
+            end.position < start.position
+                || (end.position, end.hash) == (start.position, start.hash)
+        })
+    }
+
+    /// Adds what other segments hold of the run.
+    pub(crate) fn merge(&mut self, other: Run) {
+        (self.begin, self.stop) = (other.begin.or(self.begin), other.stop.or(self.stop));
+        self.complete_micros = self.complete_micros.into_iter().chain(other.complete_micros).min();
+        self.segment_micros_max = self.segment_micros_max.max(other.segment_micros_max);
+        self.written_micros = self.written_micros.max(other.written_micros);
+        other.coverage.into_iter().for_each(|it| self.cover(it.range, it.until_micros));
+        other.breaks.into_iter().for_each(|it| self.add_break(it));
+        for &(after, _) in &other.spans {
+            if self
+                .spans
+                .iter()
+                .any(|(_, end)| end.position == after.position && end.hash != after.hash)
+            {
+                self.add_break(Break { after, cause: GapCause::Conflict });
+            }
+        }
+        self.spans.extend(other.spans);
+        self.join_spans();
+    }
+
+    fn join_spans(&mut self) {
         self.spans.sort_by_key(|(start, _)| start.position);
         self.spans.dedup_by(|(start, end), (_, previous_end)| {
             let touches = start.position <= previous_end.position;

@@ -1,16 +1,19 @@
-//! Snapshots: a table's items at one time, in numbered chunks. The manifest is written last, after every chunk was
+//! Snapshots: a table's items at one time, in [chunks](crate::chunks). The manifest is written last, after every chunk was
 //! read back. A backup's contents are a snapshot in another folder.
+
+use std::ops::Range;
 
 use forebay_core::digest::Digest;
 use forebay_core::routing::KeyRange;
-use futures_util::stream::{self, LocalBoxStream};
-use futures_util::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
+use crate::chunks::Chunks;
 use crate::error::Error;
-use crate::format::{Batch, Mark, RunId, json};
+use crate::format::{Mark, RunId, json};
 use crate::layout::Name;
+use crate::work::Work;
+use crate::work::tasks::Task;
 
 /// The size and digest of a set of items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +42,30 @@ impl Totals {
     }
 }
 
+impl std::ops::Add for Totals {
+    type Output = Totals;
+
+    fn add(self, other: Totals) -> Totals {
+        Totals {
+            items: self.items + other.items,
+            bytes: self.bytes + other.bytes,
+            digest: self.digest + other.digest,
+        }
+    }
+}
+
+impl std::ops::Sub for Totals {
+    type Output = Totals;
+
+    fn sub(self, other: Totals) -> Totals {
+        Totals {
+            items: self.items - other.items,
+            bytes: self.bytes - other.bytes,
+            digest: self.digest - other.digest,
+        }
+    }
+}
+
 /// A snapshot's manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
@@ -52,6 +79,9 @@ pub(crate) struct Snapshot {
     pub(crate) plain_totals: Option<Totals>,
     /// By run.
     pub(crate) anchors: Vec<Anchor>,
+    /// Since cluster version 15.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_ranges: bool,
 }
 
 /// A run's last record at or before a snapshot's time. The snapshot also includes later records of transactions that had
@@ -91,108 +121,65 @@ impl Snapshot {
     }
 
     /// `parent` holds a folder of chunks for each snapshot.
-    pub(crate) fn chunks_in(&self, parent: &str) -> Chunks {
-        Chunks {
-            folder: format!("{parent}/{}", self.name),
-            count: self.chunks,
-            totals: self.totals,
-        }
+    pub(crate) fn stored_in(&self, parent: &str) -> Stored {
+        let Snapshot { name, chunks, totals, has_ranges, .. } = *self;
+        Stored { folder: format!("{parent}/{name}"), name, chunks, totals, has_ranges }
     }
-}
-
-pub(crate) fn chunk_path(folder: &str, number: u64) -> String {
-    format!("{folder}/{number:08}")
 }
 
 /// Where a snapshot's items are, and what they must add up to.
-#[derive(Clone, Debug)]
-pub(crate) struct Chunks {
-    folder: String,
-    count: u64,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) folder: String,
+    pub(crate) name: Name,
+    chunks: u64,
     pub(crate) totals: Totals,
+    pub(crate) has_ranges: bool,
 }
 
-impl Chunks {
-    async fn get(&self, archive: &Archive, number: u64) -> Result<Batch, Error> {
-        let path = chunk_path(&self.folder, number);
-        Batch::parse(archive.get(&path).await?).ok_or_else(|| Error::malformed(&path))
+impl Stored {
+    /// In key order.
+    pub(crate) async fn ranges(&self, archive: &Archive) -> Result<Vec<Chunks>, Error> {
+        let (folder, bytes) = (self.folder.clone(), self.totals.bytes);
+        if !self.has_ranges {
+            return Ok(vec![Chunks {
+                folder,
+                numbers: 0..self.chunks,
+                keys: KeyRange::ALL,
+                bytes,
+                has_list: false,
+            }]);
+        }
+        let path = format!("{folder}/ranges");
+        let ranges: Vec<Chunks> = archive.get_json(&path).await?;
+        let is_complete = ranges.iter().map(|it| it.bytes).sum::<u64>() == bytes;
+        if is_complete { Ok(ranges) } else { Err(Error::malformed(&path)) }
     }
 
-    /// Reads the items whose keys are above `after`, or all if it is empty.
-    pub(crate) async fn read(&self, archive: &Archive, after: &[u8]) -> Result<Reader, Error> {
-        let (mut first, mut end) = (0, self.count);
-        while !after.is_empty() && first + 1 < end {
-            let middle = first.midpoint(end);
-            let chunk = self.get(archive, middle).await?;
-            let starts_above = chunk.iter().next().is_some_and(|(key, _)| key > after);
-            *(if starts_above { &mut end } else { &mut first }) = middle;
-        }
-        let (chunks, archive) = (self.clone(), archive.clone());
-        let get = move |number| {
-            let (chunks, archive) = (chunks.clone(), archive.clone());
-            async move { chunks.get(&archive, number).await }
-        };
-        let mut reader = Reader {
-            rest: stream::iter(first..self.count).map(get).buffered(4).boxed_local(),
-            expected: (first == 0).then(|| (self.clone(), Totals::default())),
-            ..Reader::empty()
-        };
-        while reader.fill().await? && reader.peek().is_some_and(|(key, _)| key <= after) {
-            reader.advance();
-        }
-        Ok(reader)
+    /// Its chunks, in portions for one task each.
+    pub(crate) async fn slices(&self, archive: &Archive) -> Result<Vec<Chunks>, Error> {
+        let ranges = self.ranges(archive).await?;
+        let Some(all) = ranges.first().filter(|_| !self.has_ranges) else { return Ok(ranges) };
+        let step = (self.chunks / (1 + all.bytes / archive.limits.range_bytes)).max(1);
+        let slice = |first| Chunks { numbers: first..self.chunks.min(first + step), ..all.clone() };
+        Ok((0..self.chunks).step_by(step as usize).map(slice).collect())
+    }
+
+    pub(crate) fn check_totals(&self, read: Totals) -> Result<(), Error> {
+        if read == self.totals { Ok(()) } else { Err(Error::malformed(&self.folder)) }
     }
 
     /// Reads every chunk, and compares the totals with the manifest's.
-    pub(crate) async fn check(&self, archive: &Archive) -> Result<(), Error> {
-        let mut reader = self.read(archive, &[]).await?;
-        while reader.fill().await? {
-            reader.advance();
-        }
-        Ok(())
-    }
-}
-
-/// A cursor over a snapshot's items.
-pub(crate) struct Reader {
-    rest: LocalBoxStream<'static, Result<Batch, Error>>,
-    chunk: Batch,
-    offset: usize,
-    /// The manifest, and the totals so far, if the reader began with the first chunk.
-    expected: Option<(Chunks, Totals)>,
-}
-
-impl Reader {
-    pub(crate) fn empty() -> Reader {
-        let rest = stream::empty().boxed_local();
-        Reader { rest, chunk: Batch::default(), offset: 0, expected: None }
-    }
-
-    /// Loads the next chunk if this one is used up. False at the end.
-    pub(crate) async fn fill(&mut self) -> Result<bool, Error> {
-        if self.offset < self.chunk.bytes().len() {
-            return Ok(true);
-        }
-        let Some(chunk) = self.rest.try_next().await? else {
-            return match &self.expected {
-                Some((chunks, read)) if chunks.totals != *read => {
-                    Err(Error::malformed(&chunks.folder))
-                }
-                _ => Ok(false),
-            };
-        };
-        if let Some((_, read)) = &mut self.expected {
-            chunk.iter().for_each(|(key, item)| _ = read.add(key, item));
-        }
-        (self.chunk, self.offset) = (chunk, 0);
-        Ok(true)
-    }
-
-    pub(crate) fn peek(&self) -> Option<(&[u8], &[u8])> {
-        self.chunk.next_at(&mut { self.offset })
-    }
-
-    pub(crate) fn advance(&mut self) {
-        self.chunk.next_at(&mut self.offset);
+    pub(crate) async fn check(
+        &self,
+        archive: &Archive,
+        work: Option<&Work>,
+        span: Range<f64>,
+    ) -> Result<(), Error> {
+        let tasks = Vec::from_iter(self.slices(archive).await?.into_iter().map(Task::Check));
+        let work = work.filter(|_| self.totals.bytes > archive.limits.small_bytes());
+        let mut read = Totals::default();
+        Task::perform_all(&tasks, archive, work, span, |it: Totals| read = read + it).await?;
+        self.check_totals(read)
     }
 }

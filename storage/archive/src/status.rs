@@ -1,5 +1,6 @@
 //! A table's state in the archive, for `forebay archive status` and metrics.
 
+use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
@@ -8,6 +9,7 @@ use crate::error::Error;
 use crate::findings::Mismatch;
 use crate::layout::TableKey;
 use crate::reference::Verification;
+use crate::run::GapCause;
 use crate::timeline::{Gap, Timeline, Window};
 
 /// A summary of what the archive holds of one table.
@@ -39,6 +41,33 @@ pub struct TableStatus {
     pub problems: Vec<String>,
     /// The last stored verification.
     pub verification: Option<Verification>,
+}
+
+impl TableStatus {
+    /// Of a table that was restorable from this time on, and whose definition has vanished too.
+    #[must_use]
+    pub fn vanished(key: TableKey, from_micros: u64) -> TableStatus {
+        TableStatus {
+            key,
+            name: format!("{:016x}", key.id),
+            deleted_micros: None,
+            archive_disabled: false,
+            windows: Vec::new(),
+            gaps: vec![Gap {
+                from_micros,
+                until_micros: None,
+                range: KeyRange::ALL,
+                cause: GapCause::Lost,
+            }],
+            lag_micros: None,
+            log_bytes: 0,
+            snapshot_bytes: 0,
+            snapshots: 0,
+            mismatches: Vec::new(),
+            problems: vec![Error::UnknownTable(key.id).to_string()],
+            verification: None,
+        }
+    }
 }
 
 impl Archive {

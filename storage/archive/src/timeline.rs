@@ -65,7 +65,6 @@ pub(crate) struct Route {
 /// How to get the table's items at one time.
 #[derive(Debug)]
 pub(crate) struct Plan<'a> {
-    pub(crate) time_micros: u64,
     pub(crate) snapshot: Option<&'a Snapshot>,
     /// In key order.
     pub(crate) pieces: Vec<(KeyRange, Route)>,
@@ -123,7 +122,18 @@ impl Archive {
             index.refresh(self, table).await?;
         }
         let (findings, unreadable) = self.findings(table).await?;
-        Ok(Timeline::new(table, index.clone(), findings, unreadable))
+        let mut timeline = Timeline::new(table, index.clone(), findings, unreadable);
+        let vanished = self.vanished(&timeline).filter(|it| !timeline.findings.contains(it));
+        timeline.findings.extend(vanished);
+        Ok(timeline)
+    }
+
+    /// Compares the times that records prove with what the cluster [remembers](Archive::remembering).
+    pub(crate) fn vanished(&self, logged: &Timeline) -> Option<Finding> {
+        let from_micros = *self.remembered.get(&logged.table.id)?;
+        let is_gone = logged.first_from(from_micros) != Some(from_micros);
+        (is_gone && logged.index.expired_micros <= from_micros)
+            .then_some(Finding::Vanished { from_micros })
     }
 }
 
@@ -138,7 +148,7 @@ impl Timeline {
             match finding {
                 Finding::Break { run, at, .. } => index.run_mut(*run).add_break(*at),
                 Finding::Snapshot { name, .. } => index.snapshots.retain(|it| it.name != *name),
-                Finding::Mismatch(_) => {}
+                Finding::Mismatch(_) | Finding::Vanished { .. } => {}
             }
         }
         let mut timeline = Timeline {
@@ -224,13 +234,6 @@ impl Timeline {
         self.index.runs.iter().filter_map(|run| Some(run.end()?.time_micros)).max()
     }
 
-    /// A rough size of the table: that of its newest snapshot, or else of its stored segments.
-    #[must_use]
-    pub fn estimated_bytes(&self) -> u64 {
-        let snapshot = self.index.snapshots.last();
-        snapshot.map_or_else(|| self.index.log_bytes.values().sum(), |it| it.totals.bytes)
-    }
-
     /// Fails with [`Error::NotRestorable`] unless the time is restorable.
     pub fn check(&self, time_micros: u64) -> Result<(), Error> {
         self.plan(time_micros).map(drop)
@@ -248,7 +251,26 @@ impl Timeline {
             let is_gap = until_micros.is_some() || cause != GapCause::NotYetArchived;
             is_gap.then_some(Gap { from_micros, until_micros, range, cause })
         };
-        self.windows.iter().enumerate().filter_map(gap).collect()
+        let earliest_micros = self.earliest_micros();
+        let vanished =
+            self.vanished_micros().filter(|from| earliest_micros.is_none_or(|it| it > *from));
+        let vanished = vanished.map(|from_micros| Gap {
+            from_micros,
+            until_micros: earliest_micros.map(|it| it - 1),
+            range: KeyRange::ALL,
+            cause: GapCause::Lost,
+        });
+        vanished.into_iter().chain(self.windows.iter().enumerate().filter_map(gap)).collect()
+    }
+
+    /// The earliest time that has vanished from the store.
+    #[must_use]
+    pub fn vanished_micros(&self) -> Option<u64> {
+        let from = |finding: &Finding| match finding {
+            Finding::Vanished { from_micros } => Some(*from_micros),
+            _ => None,
+        };
+        self.findings.iter().filter_map(from).min()
     }
 
     /// The mismatches that no operator has cleared.
@@ -266,6 +288,12 @@ impl Timeline {
     pub fn problems(&self) -> Vec<String> {
         let mut problems = self.unreadable_findings.clone();
         problems.extend(self.index.corrupt.iter().map(|(_, error)| error.clone()));
+        problems.extend(self.vanished_micros().map(|micros| {
+            format!(
+                "the table was restorable from {} on, but objects have vanished from the store",
+                time(micros)
+            )
+        }));
         for finding in &self.findings {
             if let Finding::Break { error, .. } | Finding::Snapshot { error, .. } = finding {
                 problems.push(error.clone());
@@ -413,7 +441,7 @@ impl Timeline {
         }
         let is_careless = planted::has(Bug::IgnoreUncovered) && !pieces.is_empty();
         match uncovered.into_iter().max_by_key(|(cause, _)| *cause).filter(|_| !is_careless) {
-            None => Ok(Plan { time_micros, snapshot, pieces }),
+            None => Ok(Plan { snapshot, pieces }),
             Some((cause, range)) => {
                 let nearest = self
                     .windows
@@ -429,6 +457,11 @@ impl Timeline {
     fn explain(&self, range: &KeyRange, time_micros: u64) -> GapCause {
         if time_micros < self.index.expired_micros {
             return GapCause::Expired;
+        }
+        if self.vanished_micros().is_some_and(|it| it <= time_micros)
+            && self.earliest_micros() > Some(time_micros)
+        {
+            return GapCause::Lost;
         }
         let key = range.first().as_bytes();
         let covered_micros = |run: &Run| {

@@ -94,13 +94,15 @@ impl Archive {
         Ok(TableView { logged, kept, verification, new_index: (index != stored).then_some(index) })
     }
 
-    /// Stores the view's index, if it is new.
+    /// Stores the view's index, if it is new, and any finding that its history has vanished.
     pub async fn update_index(&self, view: &TableView) -> Result<(), Error> {
         let key = view.logged.table;
+        if let Some(finding) = self.vanished(&view.logged) {
+            self.put_json(&finding.path(key), &finding).await?;
+        }
         if let Some(index) = &view.new_index {
             self.prune(&key.folder(Folder::Definitions)).await?;
-            self.put_version(&key.folder(Folder::Indexes), index).await?;
-            self.prune(&key.folder(Folder::Indexes)).await?;
+            self.put_index(key, index).await?;
         }
         Ok(())
     }

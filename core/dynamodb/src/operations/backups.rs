@@ -80,12 +80,13 @@ impl Operation for OneBackup {
 fn to_json(backup: &BackupInfo, context: &Context) -> Result<(Value, Value)> {
     let table = Table::from_item(&backup.table)?;
     let described = table.to_json(context);
-    let (items, bytes) = backup.totals.unwrap_or_default();
+    let totals = backup.totals.or(backup.pinned_bytes.map(|bytes| (0, bytes)));
+    let (items, bytes) = totals.unwrap_or_default();
     let details = json!({
         "BackupArn": context.backup_arn(&table.record.name, &backup.id),
         "BackupName": backup.name,
         "BackupSizeBytes": bytes,
-        "BackupStatus": if backup.totals.is_some() { "AVAILABLE" } else { "CREATING" },
+        "BackupStatus": if totals.is_some() { "AVAILABLE" } else { "CREATING" },
         "BackupType": "USER",
         "BackupCreationDateTime": backup.unix_millis as f64 / 1e3,
     });

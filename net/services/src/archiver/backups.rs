@@ -1,8 +1,10 @@
-//! Makes a backup: marks a time, waits until the archive has reached it, and writes the items of that time.
+//! Makes a backup: marks a time, waits until the archive has reached it, pins that time, and writes its items.
 
 use std::time::Duration;
 
-use forebay_archive::{Archive, ArchivedTable, Backup, Error, Request, Timeline, micros, timeout};
+use forebay_archive::{
+    Archive, ArchivedTable, Backup, Error, Recipe, Request, Timeline, Work, micros, timeout,
+};
 use forebay_core::ids::TableId;
 
 use super::time::{ClusterTime, REQUEST_TIMEOUT};
@@ -33,14 +35,67 @@ pub async fn begin_backup(
     archive.begin_backup(table, name, marked_micros).await
 }
 
-/// Waits up to `patience` for the archive to reach a marked time, then writes the items. If the table has opted out,
-/// the pumps archive it meanwhile. After an error, call this again or delete the backup.
+/// [`secure_backup`] and [`copy_backup`], without other nodes.
 pub async fn finish_backup(
     archive: &Archive,
     cluster: &Shards,
     backup: &Backup,
     patience: Duration,
 ) -> Result<Backup, Error> {
+    let (backup, recipe) = secure_backup(archive, cluster, backup, patience).await?;
+    copy_backup(archive, &backup, &recipe, None).await
+}
+
+/// Completes a backup that [`secure_backup`] has returned. After an error, call both again or delete the backup.
+pub async fn copy_backup(
+    archive: &Archive,
+    backup: &Backup,
+    recipe: &Recipe,
+    work: Option<&Work>,
+) -> Result<Backup, Error> {
+    if backup.is_complete() {
+        return Ok(backup.clone());
+    }
+    let copied = archive.write_backup(backup, recipe, work).await;
+    // If verification has ruled out a corrupt snapshot, an older one may give the same items.
+    if copied.as_ref().is_err_and(|it| !it.is_transient() && !matches!(it, Error::UnknownBackup(_)))
+        && backup.pinned_bytes.is_some()
+        && let Ok(timeline) = archive.timeline(backup.table.key).await
+        && let Ok(other) = timeline.recipe(recipe.time_micros())
+        && other.start_micros() != recipe.start_micros()
+    {
+        archive.pin_backup(backup, &other).await?;
+    }
+    copied
+}
+
+/// Waits up to `patience` for the archive to reach a marked time. If the table has opted out, the pumps archive it
+/// meanwhile. A large table's backup is then pinned, and so restorable.
+pub async fn secure_backup(
+    archive: &Archive,
+    cluster: &Shards,
+    backup: &Backup,
+    patience: Duration,
+) -> Result<(Backup, Recipe), Error> {
+    let mut backup = backup.clone();
+    if backup.time_micros().is_none() {
+        let recipe = reach(archive, cluster, &backup, patience).await?;
+        if recipe.estimated_bytes() <= archive.limits.small_bytes()
+            || !cluster.shares_tasks().await?
+        {
+            return Ok((backup, recipe));
+        }
+        backup = archive.patient().pin_backup(&backup, &recipe).await?;
+    }
+    archive.backup_recipe(&backup).await.map(|recipe| (backup, recipe))
+}
+
+async fn reach(
+    archive: &Archive,
+    cluster: &Shards,
+    backup: &Backup,
+    patience: Duration,
+) -> Result<Recipe, Error> {
     let (mut archive, table) = (archive.clone(), backup.table.key);
     ClusterTime::install(&mut archive).synchronize(cluster).await?;
     let until_micros = archive.runtime.now_micros().saturating_add(micros(patience));
@@ -51,7 +106,7 @@ pub async fn finish_backup(
     // If this fails, the request expires.
     let _ = archive.delete_request(table.cluster, request).await;
     let (timeline, time_micros) = restorable?;
-    archive.write_backup(backup, &timeline, time_micros).await
+    timeline.recipe(time_micros)
 }
 
 /// **Rule (completeness).** Waits until a marked time is restorable. The first one never is if it precedes a base

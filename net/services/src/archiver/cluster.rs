@@ -1,21 +1,24 @@
 //! The requests of the pump and of maintenance.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{ClusterId, Definition, Runtime};
+use forebay_archive::{ClusterId, Definition, Error, Runtime};
 use forebay_client::availability::is_internal_table;
-use forebay_core::archive::{ArchiveCommand, ArchiveState, Generation, retired_name};
+use forebay_core::archive::{
+    ArchiveCommand, ArchiveState, BoardCall, BoardReply, Generation, retired_name,
+};
 use forebay_core::ids::TableId;
 use forebay_core::message::{ErrorCode, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::table::FeatureState;
+use forebay_dynamodb::restore::{RestoreCommand, RestoreState};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::client::Client;
 use crate::runtime::cluster::{Transport, cover_all};
-use crate::runtime::scheduler::{Job, JobSpec};
+use crate::runtime::scheduler::{Job, JobSpec, SchedulerOptions};
 use crate::runtime::{CallError, Class, ClusterError, Reply, Request};
 
 const FEED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,6 +109,43 @@ impl Shards {
         let unexpected =
             || CallError::new(ErrorCode::MalformedMessage, "a node sent an unexpected response");
         state.map(|Admin::Archive(state)| state).ok_or_else(unexpected)
+    }
+
+    /// See [`ArchiveState::shares_tasks`].
+    pub async fn shares_tasks(&self) -> Result<bool, Error> {
+        let state = self.ask(ArchiveCommand::Describe).await;
+        Ok(state.map_err(|it| Error::Behind(it.message))?.shares_tasks)
+    }
+
+    /// See [`ArchiveCommand::Remember`].
+    pub async fn remember(
+        &self,
+        changes: BTreeMap<u64, Option<u64>>,
+    ) -> Result<BTreeMap<u64, u64>, Error> {
+        let state = self.ask(ArchiveCommand::Remember { cluster_id: self.id.0, changes }).await;
+        Ok(state.map_err(|it| Error::Behind(it.message))?.archived)
+    }
+
+    /// None if the system group's leader does not respond, as in the next.
+    pub(super) async fn board(&self, call: BoardCall) -> Option<BoardReply> {
+        Some(self.ask(ArchiveCommand::Board(call)).await.ok()?.board)
+    }
+
+    /// The ids of the tables that are being restored.
+    pub(super) async fn closed_tables(&self) -> Option<Vec<u64>> {
+        let command = serde_json::json!({ "restore": RestoreCommand::List }).to_string();
+        let reply = self.lookups.call_system(Request::Admin(command.as_bytes())).await;
+        let Ok(Reply::Admin(json)) = reply else { return None };
+        let mut state: BTreeMap<String, RestoreState> = serde_json::from_slice(&json).ok()?;
+        Some(state.remove("restore")?.jobs.iter().map(|it| it.table).collect())
+    }
+
+    pub(super) fn runtime(&self) -> &dyn Runtime {
+        &*self.feeds.runtime
+    }
+
+    pub(super) fn scheduler_options(&self) -> SchedulerOptions {
+        self.feeds.scheduler.options()
     }
 
     /// Adds a job to the node's scheduler.

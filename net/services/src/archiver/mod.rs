@@ -10,6 +10,7 @@
 //! | `maintenance` | on the system leader's node: indexes, verification, snapshots and retention; all nodes share the large verifications |
 //! | `verification`, `retention` | those steps for one table |
 //! | `backups`, `wait` | makes a backup; waits until a time is restorable |
+//! | `crew` | spreads the tasks of a large table's jobs over all nodes |
 //! | `marks` | proves that a time is after all acknowledged writes, for backups |
 //! | `time`, `ahead` | the cluster's time; tables whose timestamps are ahead of it |
 //!
@@ -19,6 +20,7 @@ mod ahead;
 mod backups;
 mod claims;
 mod cluster;
+mod crew;
 mod deleted;
 mod maintenance;
 mod marks;
@@ -31,13 +33,15 @@ mod time;
 mod verification;
 mod wait;
 
-pub use backups::{begin_backup, finish_backup};
+pub use backups::{begin_backup, copy_backup, finish_backup, secure_backup};
 pub use claims::claiming;
 pub(crate) use cluster::Admin;
 pub use cluster::Shards;
+pub use crew::Coordinator;
+pub(crate) use crew::take_tasks;
 pub use deleted::flush_deleted;
 pub use maintenance::{Maintenance, MaintenanceOptions, VerificationTask, Verifier};
 pub use marks::{backlog, describe_backlog, mark};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};
-pub use verification::{SnapshotPolicy, VerifyOptions, verify};
+pub use verification::{SnapshotPolicy, VerifyOptions, verify, verify_with};
 pub use wait::{wait_marked, wait_restorable};

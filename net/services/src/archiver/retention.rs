@@ -3,11 +3,11 @@
 //! **Rule (retention).** Objects are deleted only if they are older than a snapshot that is itself no newer than the
 //! period's start, and that was just read in full. A snapshot has all keys, so it replaces them for every descendant. A
 //! table that is no longer archived expires entirely once its last segment and heartbeat have left the period. A
-//! mismatch suspends both.
+//! mismatch suspends both, and a pin moves the period's start back (**Rule (pins)**).
 
 use std::time::Duration;
 
-use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Timeline, micros};
+use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Owner, Timeline, Work, micros};
 use forebay_core::planted::{self, Bug};
 
 /// Whether the table is no longer archived, and has no time from `start_micros` on.
@@ -29,18 +29,23 @@ pub(super) async fn expire(
     archive: &Archive,
     table: &ArchivedTable,
     retention: Duration,
+    work: Option<&Work>,
 ) -> Result<(), Error> {
     let timeline = archive.timeline(table.key).await?;
     if timeline.may_mismatch() {
         return Ok(());
     }
     let start_micros = archive.runtime.now_micros().saturating_sub(micros(retention));
+    let start_micros = start_micros.min(archive.pinned_micros(table.key).await?);
     let has_ended = has_ended(table, &timeline, start_micros);
     let before_micros = if has_ended || planted::has(Bug::ExpireNeeded) {
         start_micros
     } else {
-        archive.replaced_micros(&timeline, start_micros).await?
+        archive.replaced_micros(&timeline, start_micros, work).await?
     };
+    if let Some(work) = work {
+        work.clear().await?;
+    }
     archive.expire_before(&timeline, before_micros).await?;
     if has_ended && table.deleted_micros.is_some_and(|deleted| deleted < start_micros) {
         archive.delete_table(table.key).await?;
@@ -48,7 +53,7 @@ pub(super) async fn expire(
     Ok(())
 }
 
-/// Deletes the tables of a folder that no cluster has claimed within `retention`. Its backups stay.
+/// Deletes the tables of a folder that no cluster has claimed within `retention`. Its backups stay, with their pins.
 pub(super) async fn expire_folder(
     archive: &Archive,
     cluster: ClusterId,
@@ -62,6 +67,16 @@ pub(super) async fn expire_folder(
     if is_claimed().await? {
         return Ok(());
     }
+    for owner in archive.owners(cluster).await? {
+        let is_needed = match &owner {
+            Owner::Backup(id) => archive.needs_pin(cluster, id).await?,
+            _ => false,
+        };
+        if !is_needed {
+            archive.end_work(cluster, &owner).await?;
+        }
+    }
+    archive.delete_orphaned_backups(cluster).await?;
     let tables = archive.tables(Some(cluster)).await?;
     if tables.is_empty() {
         archive.clear_heartbeats(cluster).await?;
@@ -70,7 +85,8 @@ pub(super) async fn expire_folder(
         if is_claimed().await? {
             break;
         }
-        expire(archive, &ArchivedTable { deleted_micros: Some(0), ..table }, retention).await?;
+        expire(archive, &ArchivedTable { deleted_micros: Some(0), ..table }, retention, None)
+            .await?;
     }
     Ok(())
 }

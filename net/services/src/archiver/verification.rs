@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, Error, Request, TableKey, Timeline, Unsnapshotted, Verification, micros,
+    Archive, Error, Request, TableKey, Timeline, Unsnapshotted, Verification, Work, micros,
 };
 
 /// When a verification also writes a snapshot.
@@ -46,7 +46,17 @@ pub async fn verify(
     table: TableKey,
     options: VerifyOptions,
 ) -> Result<Verification, Error> {
-    let mut reference = archive.reference(table, options.stores_result).await?;
+    verify_with(archive, table, options, None).await
+}
+
+/// The same. With `work`, all nodes share a large table, and a call after an error continues where that one ended.
+pub async fn verify_with(
+    archive: &Archive,
+    table: TableKey,
+    options: VerifyOptions,
+    work: Option<&Work>,
+) -> Result<Verification, Error> {
+    let mut reference = archive.reference(table, options.stores_result, work).await?;
     if options.reads_everything {
         reference.read_everything().await?;
     }
@@ -62,6 +72,10 @@ pub async fn verify(
     if options.stores_result {
         request_bases(archive, &timeline).await?;
         archive.put_verification(table, &result).await?;
+    }
+    if let Some(work) = work {
+        // Maintenance deletes what stays.
+        let _ = work.clear().await;
     }
     Ok(result)
 }

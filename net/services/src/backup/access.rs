@@ -8,6 +8,7 @@ use forebay_dynamodb::backup::{BackupError, BackupFault};
 use tokio::sync::oneshot;
 
 use super::Result;
+use super::detached::Detached;
 use crate::host::{block_on, runtime};
 use crate::scheduler::Job;
 
@@ -76,7 +77,7 @@ where
     let _ = std::thread::Builder::new().name("archive-job".to_owned()).spawn(move || {
         block_on(async {
             tokio::select! {
-                result = async { work(access.open()?).await } => drop(sender.send(result)),
+                result = async { work(open_detached(&access)?).await } => drop(sender.send(result)),
                 () = sender.closed() => {}
             }
         })
@@ -88,6 +89,14 @@ where
         ))
     };
     async move { receiver.await.unwrap_or_else(failed) }
+}
+
+fn open_detached(access: &Access) -> Result<Archive> {
+    let unavailable = |error: String| BackupError::new(BackupFault::Unavailable, error);
+    let bucket = access.bucket().map_err(|it| unavailable(it.to_string()))?;
+    let objects = Detached::start(bucket)
+        .map_err(|it| unavailable(format!("cannot start a thread: {it}")))?;
+    Ok(Archive::new(Rc::new(objects), runtime()).with_keys(access.keys.clone()))
 }
 
 /// Where the archive with these settings is.

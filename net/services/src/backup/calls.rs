@@ -40,8 +40,7 @@ impl Catalog {
             BackupAction::Delete(backup) => {
                 let backup = self.backup(&table, &backup).await?;
                 self.check_deletable(&backup).await?;
-                let deleted = self.archive.delete_backup(backup.table.key.cluster, &backup.id);
-                deleted.await.map_err(of_archive)?;
+                self.delete(&backup).await?;
                 vec![backup]
             }
             BackupAction::List { prefix, after, created, limit } => {
@@ -146,6 +145,7 @@ fn info(backup: &Backup, has_features: bool) -> BackupInfo {
         name: backup.name.clone(),
         unix_millis: backup.created_micros / 1000,
         totals: backup.totals().map(|totals| (totals.items, totals.bytes)),
+        pinned_bytes: backup.pinned_bytes,
         error: None,
         is_marked: backup.marked_micros.is_some(),
         table: settings.add_to(definition.record.to_item()).to_bytes().expect("it was stored"),

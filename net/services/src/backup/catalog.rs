@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use forebay_archive::{
-    ALL_HASHES, Archive, ArchivedTable, Backup, ClusterId, Error, Replay, TableKey, Timeline,
+    Archive, ArchivedTable, Backup, ClusterId, Error, Recipe, Replay, TableKey, Timeline, Work,
     timeout,
 };
 use forebay_core::calendar::utc;
@@ -15,6 +15,8 @@ use super::lineage::is_own;
 use super::{Result, SystemClient, of_archive};
 
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a call waits for the deletion of a backup's chunks.
+const DELETE_WAIT: Duration = Duration::from_secs(3);
 /// Manifests that are read at a time.
 const READS_MAX: usize = 16;
 /// An error names the newest windows only.
@@ -43,27 +45,33 @@ impl Source {
         table.map_err(of_archive)
     }
 
-    /// Reads everything that the items need, except a backup's chunks. `show` gets the downloaded bytes meanwhile.
-    pub async fn replay(&self, archive: &Archive, show: impl FnMut(u64)) -> Result<Replay> {
-        self.replay_range(archive, ALL_HASHES, show).await
+    async fn find_backup(&self, archive: &Archive) -> std::result::Result<Option<Backup>, Error> {
+        let Some(id) = &self.backup else { return Ok(None) };
+        let backup = archive.backup(Some(self.key.cluster), id).await?;
+        let is_same = backup.time_micros() == Some(self.time_micros);
+        if is_same { Ok(Some(backup)) } else { Err(Error::IncompleteBackup(backup.id)) }
     }
 
-    pub(super) async fn replay_range(
-        &self,
-        archive: &Archive,
-        hashes: (u64, u64),
-        mut show: impl FnMut(u64),
-    ) -> Result<Replay> {
+    /// What the items are made of.
+    pub async fn recipe(&self, archive: &Archive) -> std::result::Result<Recipe, Error> {
+        match self.find_backup(archive).await? {
+            Some(backup) => archive.backup_recipe(&backup).await,
+            None => archive.timeline(self.key).await?.recipe(self.time_micros),
+        }
+    }
+
+    /// The same in every run of a job. See [`Work::pinned`].
+    pub async fn pinned(&self, work: &Work) -> Result<Recipe> {
+        let name = format!("recipe-{}", self.time_micros);
+        work.pinned(&name, self.recipe(&work.archive)).await.map_err(of_archive)
+    }
+
+    /// Reads everything that the items need, except a backup's chunks. `show` gets the downloaded bytes meanwhile.
+    pub async fn replay(&self, archive: &Archive, mut show: impl FnMut(u64)) -> Result<Replay> {
         let mut replay = std::pin::pin!(async {
-            match &self.backup {
-                Some(id) => {
-                    let backup = archive.backup(Some(self.key.cluster), id).await?;
-                    archive.replay_backup(&backup)?.narrow(hashes).await
-                }
-                None => {
-                    let timeline = archive.timeline(self.key).await?;
-                    archive.replay_range(&timeline, self.time_micros, hashes).await
-                }
+            match self.find_backup(archive).await?.filter(Backup::is_complete) {
+                Some(backup) => archive.replay_backup(&backup),
+                None => archive.replay_recipe(&self.recipe(archive).await?).await,
             }
         });
         loop {
@@ -96,7 +104,7 @@ pub struct Found {
     pub source: Source,
     /// Its definition.
     pub table: ArchivedTable,
-    /// Of the items; exact only for a backup.
+    /// Of the items; exact only for a complete backup.
     pub estimated_bytes: u64,
 }
 
@@ -145,7 +153,11 @@ impl Catalog {
         self.archive.check_unaltered(&timeline, time_micros).await.map_err(of_archive)?;
         let time_micros = restorable(&table, &timeline, time_micros)?;
         let source = Source { name: name.to_owned(), key: table.key, time_micros, backup: None };
-        Ok(Found { source, table, estimated_bytes: timeline.estimated_bytes() })
+        Ok(Found {
+            source,
+            table,
+            estimated_bytes: timeline.recipe(time_micros).map_err(of_archive)?.estimated_bytes(),
+        })
     }
 
     async fn table(
@@ -225,6 +237,19 @@ impl Catalog {
         Ok(backups.try_filter(move |backup| std::future::ready(is_own(&ancestors, backup))))
     }
 
+    /// In a cluster, maintenance deletes the rest of a large backup's chunks.
+    pub(super) async fn delete(&self, backup: &Backup) -> Result<()> {
+        let (archive, cluster) = (&self.archive, backup.table.key.cluster);
+        let all = archive.delete_backup(cluster, &backup.id);
+        if self.own.is_none() {
+            return all.await.map_err(of_archive);
+        }
+        match timeout(&*archive.runtime, DELETE_WAIT, all).await {
+            Some(deleted) => deleted.map_err(of_archive),
+            None => archive.forget_backup(cluster, &backup.id).await.map_err(of_archive),
+        }
+    }
+
     /// The table's backup that has this id, or else this name.
     pub async fn backup(&self, table: &str, wanted: &str) -> Result<Backup> {
         let mut corrupt = None;
@@ -277,13 +302,14 @@ impl Catalog {
 }
 
 fn of_backup(backup: Backup) -> Result<Found> {
-    let Some((time_micros, totals)) = backup.time_micros().zip(backup.totals()) else {
+    let bytes = backup.totals().map(|it| it.bytes).or(backup.pinned_bytes);
+    let Some((time_micros, estimated_bytes)) = backup.time_micros().zip(bytes) else {
         return Err(of_archive(Error::IncompleteBackup(backup.name)));
     };
     let Backup { id, table, .. } = backup;
     let source =
         Source { name: table.name().to_owned(), key: table.key, time_micros, backup: Some(id) };
-    Ok(Found { source, table, estimated_bytes: totals.bytes })
+    Ok(Found { source, table, estimated_bytes })
 }
 
 fn created_micros(table: &ArchivedTable) -> u64 {

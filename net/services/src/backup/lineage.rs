@@ -100,8 +100,9 @@ impl Catalog {
     }
 }
 
-/// Whether the cluster has this backup: of an ancestor, only a complete one from before the fork.
+/// Whether the cluster has this backup: of an ancestor, only a restorable one from before the fork.
 pub(super) fn is_own(ancestors: &[Ancestor], backup: &Backup) -> bool {
     let ancestor = ancestors.iter().find(|it| it.cluster_id == backup.table.key.cluster.0);
-    ancestor.is_none_or(|it| backup.is_complete() && backup.created_micros < it.forked_micros)
+    ancestor
+        .is_none_or(|it| backup.time_micros().is_some() && backup.created_micros < it.forked_micros)
 }

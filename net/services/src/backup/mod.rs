@@ -6,29 +6,33 @@
 //! | `calls` | serves one [`BackupCall`](forebay_dynamodb::backup::BackupCall) |
 //! | [`restore`] | every step of a restore |
 //! | `transfer` | the API's exports and imports |
+//! | [`tasks`] | on every node: performs the tasks of large jobs |
 //! | `catalog` | finds a table's past state or a backup in the archive |
 //! | `present` | finds the state with all acknowledged writes |
 //! | `lineage` | finds states and backups from before a fork |
-//! | `system`, `access` | requests to the system group's leader; real archives and threads |
+//! | `system`, `access`, `detached` | requests to the system group's leader; real archives and threads |
 
 mod access;
 mod calls;
 mod catalog;
+mod detached;
 mod lineage;
 mod present;
 pub mod restore;
 mod system;
+pub mod tasks;
 mod transfer;
 mod worker;
 
 use forebay_archive::{Error, GapCause};
+use forebay_core::archive::TaskFault;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 
 pub use access::{Access, location, on_thread};
 pub use catalog::{Catalog, Found, Source, time};
 pub use present::UNMARKED;
 pub use system::SystemClient;
-pub use worker::serve_calls;
+pub use worker::{Connect, serve_calls};
 
 /// The result of any step.
 pub type Result<T> = std::result::Result<T, BackupError>;
@@ -44,7 +48,10 @@ pub fn of_archive(error: Error) -> BackupError {
         Error::UnknownTable(_) => BackupFault::NoTable,
         Error::UnknownBackup(_) => BackupFault::NoBackup,
         Error::IncompleteBackup(_) => BackupFault::BackupInUse,
-        Error::Newer { .. } | Error::Key { .. } => BackupFault::Invalid,
+        Error::Newer { .. } | Error::Key { .. } | Error::Task(TaskFault::Invalid, _) => {
+            BackupFault::Invalid
+        }
+        Error::Task(TaskFault::DiskFull, _) => BackupFault::DiskFull,
         Error::Store { .. } => BackupFault::Unavailable,
         error if error.is_transient() => BackupFault::Unavailable,
         _ => BackupFault::Corrupt,

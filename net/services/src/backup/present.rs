@@ -34,7 +34,11 @@ impl Catalog {
         let source =
             Source { name: table.name().to_owned(), key: table.key, time_micros, backup: None };
         self.check_current(&source, false).await?;
-        Ok(Found { source, table, estimated_bytes: timeline.estimated_bytes() })
+        Ok(Found {
+            source,
+            table,
+            estimated_bytes: timeline.recipe(time_micros).map_err(of_archive)?.estimated_bytes(),
+        })
     }
 
     /// Says what a table's latest restorable state lacks.

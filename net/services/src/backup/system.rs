@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use forebay_archive::{ClusterId, Definition, Runtime};
 use forebay_core::archive::{ArchiveCommand, ArchiveState};
-use forebay_core::ids::ShardId;
 use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{TableDescription, from_json, to_json};
@@ -13,9 +12,8 @@ use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{RestoreCommand, RestoreState};
 use serde::{Deserialize, Serialize};
 
-use super::Result;
-use super::restore::job::RANGES_MAX;
-use crate::archiver::{self, Shards};
+use super::{Access, Result};
+use crate::archiver::{self, Coordinator, Shards};
 use crate::runtime::client::Client;
 use crate::runtime::cluster::Transport;
 use crate::runtime::scheduler::{Budget, Job, JobKind, JobSpec};
@@ -27,6 +25,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A job that would take longer gets a larger budget.
 const JOB_DEADLINE: Duration = Duration::from_secs(3_600);
+/// The jobs of one kind that a node coordinates at once.
+const COORDINATED_MAX: usize = 8;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -100,17 +100,31 @@ impl SystemClient {
         JobSpec { deadline: Some(JOB_DEADLINE), ..spec }
     }
 
-    /// The ranges of one restore that this node runs at once. They leave turns for another restore.
-    pub(super) fn ranges_per_node(&self) -> usize {
-        self.0.scheduler.options().node_steps_max.div_ceil(2)
+    /// Adds a job whose tasks all nodes share.
+    #[must_use]
+    pub fn coordinator(&self, kind: JobKind, table: &str, target: &str) -> Coordinator {
+        let budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: COORDINATED_MAX };
+        let spec = JobSpec { target: target.to_owned(), budget, ..self.job_spec(kind, table) };
+        // The board does not depend on the cluster's folder.
+        Coordinator::new(Rc::new(self.shards(ClusterId([0; 16]))), spec)
     }
 
-    /// For a restore of this size. Each range downloads all segments since the snapshot, so there are only as many as can
-    /// run at once.
-    pub(super) fn range_count(&self, bytes: u64) -> usize {
-        let workers = self.0.cluster.shards_numbered(ShardId(0)).len() * self.ranges_per_node();
-        let for_size = bytes.div_ceil(self.0.scheduler.options().restore_range_bytes);
-        for_size.min(workers.min(RANGES_MAX) as u64) as usize
+    pub(super) async fn restores_by_ranges(&self, bytes: u64) -> Result<bool> {
+        Ok(bytes > self.0.scheduler.options().restore_range_bytes
+            && self.archive_state().await?.shares_tasks)
+    }
+
+    /// Whether the nodes take tasks, and read the same archive with the same keys.
+    pub async fn reaches(&self, access: &Access) -> Result<bool> {
+        let (state, ours, keys) =
+            (self.archive_state().await?, &access.settings, access.keys.keyring.ids());
+        let theirs =
+            state.archive.filter(|it| it.is_on && state.shares_tasks).map(|it| it.settings);
+        let is_same = theirs.is_some_and(|it| {
+            it.url == ours.url && (ours.endpoint.is_none() || it.endpoint == ours.endpoint)
+        });
+        let mut working = state.reports.iter().filter(|it| it.verifies);
+        Ok(is_same && working.any(|it| keys.iter().all(|key| it.encryption.keys.contains(key))))
     }
 
     pub(super) fn runtime(&self) -> &dyn Runtime {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, ClusterId};
+use forebay_archive::{Archive, Backup, ClusterId, Owner, Recipe};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupFault};
 use forebay_dynamodb::restore::RestoreCommand;
 use futures_util::TryStreamExt as _;
@@ -17,18 +17,20 @@ use tokio::time::sleep;
 use super::access::on_job_thread;
 use super::transfer::Runner;
 use super::{Access, Catalog, Result, SystemClient, of_archive};
-use crate::archiver::{claiming, finish_backup};
-use crate::scheduler::{Job, JobKind, JobSet};
+use crate::archiver::{claiming, copy_backup, secure_backup};
+use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
 
 /// How long a backup first waits for the archive to reach its time. For a table that has opted out, that includes
 /// copying all its items, so it doubles with each attempt.
 const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
 const DOUBLINGS_MAX: u32 = 8;
+/// The backups that wait for the archive at once. No copy delays them.
+const WAITING: Budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: 16 };
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const CLUSTER_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Makes a client of the cluster for the calling thread.
-type Connect = Arc<dyn Fn() -> SystemClient + Send + Sync>;
+pub type Connect = Arc<dyn Fn() -> SystemClient + Send + Sync>;
 
 struct Worker {
     access: Access,
@@ -80,6 +82,7 @@ impl Worker {
 
     async fn serve(self: Rc<Worker>, id: u64, call: BackupCall) {
         let (creates, table) = (matches!(call.action, BackupAction::Create(_)), call.table.clone());
+        let deletes = matches!(call.action, BackupAction::Delete(_));
         let mut result = match call.action {
             BackupAction::Transfer(direction, action) => {
                 self.transfers.serve(call.table, direction, action).await
@@ -92,6 +95,9 @@ impl Worker {
                 backup.error = self.errors.borrow().get(&backup.id).cloned();
                 if creates {
                     self.backups.start((table.clone(), backup.id.clone()));
+                } else if deletes {
+                    self.backups.cancel(&(table.clone(), backup.id.clone()));
+                    self.errors.borrow_mut().remove(&backup.id);
                 }
             }
         }
@@ -121,42 +127,81 @@ impl Worker {
 
     /// Tries until the backup is complete or deleted.
     async fn finish_backup(&self, table: String, id: String) {
-        let job = self.cluster.job(JobKind::Backup, &table, &id);
-        for attempt in 0.. {
-            let patience = BACKUP_PATIENCE * (1 << attempt.min(DOUBLINGS_MAX));
-            let error = match job.step(self.attempt_backup(&id, patience, &job)).await {
-                Err(error) if error.fault != BackupFault::NoBackup => error.message,
-                _ => break,
+        if let Some(backup) = self.try_to_finish(&table, &id).await {
+            tracing::info!("backup {} of table {table} is complete", backup.name);
+        }
+        self.errors.borrow_mut().remove(&id);
+    }
+
+    async fn try_to_finish(&self, table: &str, id: &str) -> Option<Backup> {
+        let spec =
+            JobSpec { target: id.to_owned(), ..JobSpec::new(JobKind::Backup, table, WAITING) };
+        let secured =
+            self.repeat(id, self.cluster.0.job(spec), async |it| self.secure(id, it).await).await?;
+        if secured.0.pinned_bytes.is_none() {
+            let job = self.cluster.job(JobKind::Backup, table, id);
+            let copy = async |attempt| match attempt {
+                0 => self.copy_here(secured.clone(), &job).await,
+                _ => self.copy_here(self.secure(id, attempt).await?, &job).await,
             };
-            if self.errors.borrow_mut().insert(id.clone(), error.clone()).as_ref() != Some(&error) {
+            return self.repeat(id, job.clone(), copy).await;
+        }
+        let coordinator = self.cluster.coordinator(JobKind::Backup, table, id);
+        let copy = async |attempt| {
+            let (archive, (backup, recipe)) =
+                (self.catalog()?.archive, self.secure(id, attempt).await?);
+            let work = coordinator.work(&archive, self.id, Owner::Backup(id.to_owned()));
+            copy_backup(&archive, &backup, &recipe, Some(&work)).await.map_err(of_archive)
+        };
+        self.repeat(id, coordinator.job.clone(), copy).await
+    }
+
+    /// None if the backup was deleted.
+    async fn repeat<T>(
+        &self,
+        id: &str,
+        job: Job,
+        step: impl AsyncFn(u32) -> Result<T>,
+    ) -> Option<T> {
+        for attempt in 0.. {
+            let error = match job.step(step(attempt)).await {
+                Err(error) if error.fault != BackupFault::NoBackup => error.message,
+                ended => return ended.ok().inspect(|_| drop(self.errors.borrow_mut().remove(id))),
+            };
+            if self.errors.borrow_mut().insert(id.to_owned(), error.clone()).as_ref()
+                != Some(&error)
+            {
                 tracing::warn!(
                     "backup {id} failed, and will be retried until it is deleted: {error}"
                 );
             }
         }
-        self.errors.borrow_mut().remove(&id);
+        None
     }
 
-    async fn attempt_backup(&self, id: &str, patience: Duration, job: &Job) -> Result<()> {
+    async fn secure(&self, id: &str, attempt: u32) -> Result<(Backup, Recipe)> {
         let catalog = self.catalog()?;
         let backup = catalog.archive.backup(Some(self.id), id).await.map_err(of_archive)?;
-        if backup.is_complete() {
-            return Ok(());
-        }
         // The archive gets nothing more of a deleted table, and other backups need the place.
         let live = catalog.live(backup.table.name()).await?;
         let patience = match live.is_some_and(|live| live.key == backup.table.key) {
-            true => patience + 2 * Duration::from_millis(self.access.settings.interval_millis),
+            true => {
+                BACKUP_PATIENCE * (1 << attempt.min(DOUBLINGS_MAX))
+                    + 2 * Duration::from_millis(self.access.settings.interval_millis)
+            }
             false => Duration::ZERO,
         };
-        let (connect, cluster_id) = (Arc::clone(&self.connect), self.id);
-        let finish = async move |archive: Archive, _: Job| {
-            let cluster = Rc::new(connect().shards(cluster_id));
-            let archive = claiming(archive, Rc::clone(&cluster));
-            finish_backup(&archive, &cluster, &backup, patience).await.map_err(of_archive)
+        secure_backup(&catalog.archive, &self.cluster.shards(self.id), &backup, patience)
+            .await
+            .map_err(of_archive)
+    }
+
+    async fn copy_here(&self, (backup, recipe): (Backup, Recipe), job: &Job) -> Result<Backup> {
+        let (connect, id) = (Arc::clone(&self.connect), self.id);
+        let copy = async move |archive: Archive, _: Job| {
+            let archive = claiming(archive, Rc::new(connect().shards(id)));
+            copy_backup(&archive, &backup, &recipe, None).await.map_err(of_archive)
         };
-        let backup = on_job_thread(&self.access, job, finish).await?;
-        tracing::info!("backup {} of table {} is complete", backup.name, backup.table.name());
-        Ok(())
+        on_job_thread(&self.access, job, copy).await
     }
 }

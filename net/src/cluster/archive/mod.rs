@@ -11,12 +11,13 @@ use forebay_core::key::KeyBuf;
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::archive::protocol::{
-    ArchiveSettings, ArchiveState, ArchiverReport, Claim, ClusterArchive, DefinitionsPage,
+    ArchiveSettings, ArchiveState, ArchiverReport, Board, Claim, ClusterArchive, DefinitionsPage,
     Generation,
 };
-use crate::cluster::items::{ARCHIVE_KEY, archive_item};
+use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
 use crate::cluster::{Context, SystemState, system_key};
 
 /// A page of definitions ends at this size, in which an unchanged table counts as the next.
@@ -29,11 +30,24 @@ const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
 /// Nodes whose directory ids are stored. Every claim logs them again.
 const DIRECTORIES_MAX: usize = 16;
+/// Tables whose archived times fit one item.
+const ARCHIVED_MAX: usize = 10_000;
+
+/// What the cluster has seen in its archive, so that it notices if that vanishes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Archived {
+    /// The archive's URL, and the folder.
+    place: (String, [u8; 16]),
+    /// See [`ArchiveState::archived`].
+    tables: BTreeMap<u64, u64>,
+}
 
 /// The archive's settings, and what each node's archiver has reported.
 #[derive(Debug, Default)]
 pub(crate) struct Archiving {
     pub(super) stored: Option<ClusterArchive>,
+    pub(super) archived: Archived,
+    pub(crate) board: Board,
     /// By node id, with the time of arrival.
     pub(super) reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
     /// In this term, a node has shown that the cluster's files are no copy.
@@ -167,6 +181,33 @@ impl Archiving {
         self.store(context, ClusterArchive { is_on: true, settings, ..archive })
     }
 
+    /// Applies the changes to the archived times, and returns all.
+    pub(crate) fn remember(
+        &mut self,
+        context: &mut Context,
+        cluster_id: [u8; 16],
+        changes: BTreeMap<u64, Option<u64>>,
+    ) -> BTreeMap<u64, u64> {
+        let is_active = context.check_version(ClusterVersion::RANGES).is_ok();
+        let Some(archive) = self.archive().filter(|it| is_active && it.cluster_id == cluster_id)
+        else {
+            return BTreeMap::new();
+        };
+        let place = (archive.settings.url.clone(), cluster_id);
+        let mut tables = self.archived.tables.clone();
+        tables.retain(|id, _| self.archived.place == place && !changes.contains_key(id));
+        let free = ARCHIVED_MAX.saturating_sub(tables.len());
+        tables.extend(changes.into_iter().filter_map(|(id, it)| Some((id, it?))).take(free));
+        let archived = Archived { place, tables };
+        if archived.tables != self.archived.tables
+            && let Some(item) = archived_item(&archived)
+        {
+            context.store(ARCHIVED_KEY, item);
+            self.archived = archived.clone();
+        }
+        archived.tables
+    }
+
     pub(crate) fn stop(&mut self, context: &mut Context) -> Result<(), String> {
         let stored = self.archive().cloned().ok_or("this cluster has no archive")?;
         self.store(context, ClusterArchive { is_on: false, ..stored })
@@ -245,8 +286,9 @@ impl SystemState {
             claims: claims
                 .filter(|_| self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()),
             generation: Some((self.archiving.token, self.archiving.changes)),
-            definitions: Vec::new(),
             encryption: self.credentials.encryption_state(),
+            shares_tasks: self.context.check_version(ClusterVersion::RANGES).is_ok(),
+            ..ArchiveState::default()
         }
     }
 

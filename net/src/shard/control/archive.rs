@@ -53,6 +53,7 @@ impl Control {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
+        let mut archived = Default::default();
         match command {
             ArchiveCommand::Describe => lead.settle_encryption(now),
             ArchiveCommand::Report(report) => {
@@ -66,6 +67,14 @@ impl Control {
                     requests.answer_admin(earlier, &AdminAnswer::Archive(Box::default()));
                 }
                 return Ok(Outcome::Done);
+            }
+            ArchiveCommand::Board(call) => {
+                let board = lead.archiving.board.call(call, now);
+                let state = Box::new(ArchiveState { board, ..ArchiveState::default() });
+                return Ok(requests.answer_admin(caller, &AdminAnswer::Archive(state)));
+            }
+            ArchiveCommand::Remember { cluster_id, changes } => {
+                archived = lead.archiving.remember(&mut lead.context, cluster_id, changes)
             }
             ArchiveCommand::Adopt { cluster_id } => {
                 begun = lead.archiving.adopt_folder(&mut lead.context, cluster_id)
@@ -122,6 +131,7 @@ impl Control {
             (_, Err(reason)) => AdminAnswer::Refused(reason),
             ((lead, _), Ok(())) => AdminAnswer::Archive(Box::new(ArchiveState {
                 definitions,
+                archived,
                 ..lead.archive_state(now)
             })),
         };

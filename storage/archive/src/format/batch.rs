@@ -37,6 +37,10 @@ impl Batch {
         &self.0
     }
 
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.0
+    }
+
     /// Each encoded key with its encoded item.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut offset = 0;

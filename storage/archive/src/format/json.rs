@@ -1,8 +1,20 @@
 //! How JSON bodies write the types of `forebay_core`, for `#[serde(with)]`.
 
 pub(crate) use forebay_core::keyring::{from_hex, to_hex};
-use serde::de::Error;
+use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("maps have text or numbers as keys")
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T, crate::Error> {
+    serde_json::from_slice(body).map_err(|_| crate::Error::malformed(path))
+}
+
+/// A key range in a list.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Keys(#[serde(with = "range")] pub(crate) forebay_core::routing::KeyRange);
 
 /// The first key and the end, in hexadecimal; the end is null if the range has none.
 pub(crate) mod range {

@@ -7,109 +7,61 @@
 //! ```
 //!
 //! Memory is bounded by [`Limits`](crate::archive::Limits). Temporary files hold the writes since the snapshot. This
-//! code shares nothing with the storage engine, so it can serve as the reference replica.
+//! code shares nothing with the storage engine, so it can serve as the reference replica. [`Work`](crate::Work)
+//! spreads the same steps over key ranges and nodes.
 
+mod recipe;
 mod scan;
+mod trace;
 
-use crate::sort::{Merger, Sorted};
 use forebay_core::digest::Digest;
 use forebay_core::global::item_of;
-use forebay_core::key::hash_hint;
-use forebay_core::routing::KeyRange;
-use scan::Piece;
-use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
+use crate::chunks::Reader;
 use crate::error::Error;
-use crate::findings::Mismatch;
 use crate::format::Batch;
-use crate::layout::Folder;
-use crate::snapshot::{Anchor, Chunks, LiveDigest, Reader, Snapshot, Totals, chunk_path};
+use crate::snapshot::{Snapshot, Stored, Totals};
+use crate::sort::{Merger, Sorted};
 use crate::timeline::Timeline;
+pub use recipe::Recipe;
+pub(crate) use scan::{Piece, Scan, Scanned, Seen, sort_base};
 
 /// The first and the last hash of a whole table's keys.
 pub const ALL_HASHES: (u64, u64) = (0, u64::MAX);
 
-/// What the replay of a hash range has read of its snapshot. It cannot compare that with the manifest by itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotShare {
-    /// The snapshot's items in the range.
-    pub read: Totals,
-    /// All its items, according to the manifest.
-    pub of: Totals,
-}
-
-impl SnapshotShare {
-    /// Whether the shares of all ranges contradict the manifest. Shares of different snapshots prove nothing.
-    #[must_use]
-    pub fn contradict(shares: &[SnapshotShare]) -> bool {
-        let read: Digest = shares.iter().map(|it| it.read.digest).sum();
-        shares.iter().all(|it| it.of == shares[0].of && it.of.digest != read)
-    }
-}
-
-/// A table, or a hash range of it, at one time, ready to be read any number of times.
+/// A table at one time, ready to be read any number of times.
 pub struct Replay {
     source: Source,
     totals: Totals,
-    share: SnapshotShare,
 }
 
 impl Archive {
     /// Prepares the table's items at a time. This reads every object that they need, so missing data fails here.
     pub async fn replay(&self, timeline: &Timeline, time_micros: u64) -> Result<Replay, Error> {
-        self.replay_range(timeline, time_micros, ALL_HASHES).await
+        self.replay_recipe(&timeline.recipe(time_micros)?).await
     }
 
-    /// The same for a hash range. It reads all segments since the snapshot, but only the range's chunks.
-    pub async fn replay_range(
-        &self,
-        timeline: &Timeline,
-        time_micros: u64,
-        hashes: (u64, u64),
-    ) -> Result<Replay, Error> {
-        Replay::measure(Source::scan_range(self, timeline, time_micros, hashes).await?).await
+    /// The same for a recipe.
+    pub async fn replay_recipe(&self, recipe: &Recipe) -> Result<Replay, Error> {
+        let (source, _) = Source::scan(self, recipe).await?;
+        let mut items = source.items(&[]).await?;
+        while items.next_batch().await?.is_some() {}
+        Ok(Replay { totals: items.plain_totals, source })
     }
 }
 
 impl Replay {
-    async fn measure(source: Source) -> Result<Replay, Error> {
-        let mut items = source.items(&[]).await?;
-        items.snapshot_totals = (source.hashes != ALL_HASHES).then(Totals::default);
-        while items.next_batch().await?.is_some() {}
-        let of = source.snapshot.as_ref().map(|it| it.totals).unwrap_or_default();
-        let share = SnapshotShare { read: items.snapshot_totals.unwrap_or(of), of };
-        Ok(Replay { totals: items.plain_totals, share, source })
-    }
-
-    /// Keeps only a range within its own. It reads that range for the totals.
-    pub async fn narrow(self, hashes: (u64, u64)) -> Result<Replay, Error> {
-        if hashes == self.source.hashes {
-            return Ok(self);
-        }
-        Replay::measure(Source { hashes, ..self.source }).await
-    }
-
-    /// See [`SnapshotShare`].
-    #[must_use]
-    pub fn snapshot_share(&self) -> SnapshotShare {
-        self.share
-    }
-
     pub(crate) fn of_snapshot(archive: &Archive, snapshot: &Snapshot, parent: &str) -> Replay {
-        let range = KeyRange::ALL;
+        let range = forebay_core::routing::KeyRange::ALL;
         let source = Source {
             archive: archive.patient(),
             time_micros: snapshot.name.micros,
-            hashes: ALL_HASHES,
-            snapshot: Some(snapshot.chunks_in(parent)),
+            snapshot: Some(snapshot.stored_in(parent)),
             pieces: vec![Piece { range, starts_at_snapshot: true, live: None }],
             writes: Vec::new(),
-            anchors: Vec::new(),
-            cost_bytes: 0,
         };
-        let share = SnapshotShare { read: snapshot.totals, of: snapshot.totals };
-        Replay { source, totals: snapshot.plain_totals(), share }
+        Replay { source, totals: snapshot.plain_totals() }
     }
 
     /// The time of the items.
@@ -127,7 +79,7 @@ impl Replay {
     /// The items in key order: all, or those after an encoded key. A global table's have no versions, and there are no
     /// tombstones.
     pub async fn items(&self, after: Option<&[u8]>) -> Result<Items, Error> {
-        Ok(Items { is_plain: true, ..self.source.items(after.unwrap_or_default()).await? })
+        Ok(self.source.items(after.unwrap_or_default()).await?.plain())
     }
 }
 
@@ -135,88 +87,37 @@ impl Replay {
 pub(crate) struct Source {
     archive: Archive,
     time_micros: u64,
-    hashes: (u64, u64),
-    snapshot: Option<Chunks>,
+    snapshot: Option<Stored>,
     pieces: Vec<Piece>,
     writes: Vec<Sorted>,
-    anchors: Vec<Anchor>,
-    /// What reading the segments since the snapshot cost, in bytes.
-    pub(crate) cost_bytes: u64,
 }
 
 impl Source {
     pub(crate) async fn scan(
         archive: &Archive,
-        timeline: &Timeline,
-        time_micros: u64,
-    ) -> Result<Source, Error> {
-        Source::scan_range(archive, timeline, time_micros, ALL_HASHES).await
-    }
-
-    async fn scan_range(
-        archive: &Archive,
-        timeline: &Timeline,
-        time_micros: u64,
-        hashes: (u64, u64),
-    ) -> Result<Source, Error> {
-        let (plan, archive) = (timeline.plan(time_micros)?, archive.patient());
-        let scan::Scanned { pieces, writes, anchors, cost_bytes } =
-            scan::scan(&archive, timeline, &plan, hashes).await?;
-        let snapshot = plan.snapshot.filter(|_| pieces.iter().any(|it| it.starts_at_snapshot));
-        let snapshot = snapshot.map(|it| it.chunks_in(&timeline.table.folder(Folder::Chunks)));
-        Ok(Source { archive, time_micros, hashes, snapshot, pieces, writes, anchors, cost_bytes })
+        recipe: &Recipe,
+    ) -> Result<(Source, Scanned), Error> {
+        let (archive, mut sorter) = (archive.patient(), archive.sorter());
+        let scanned = Scan::new(recipe.clone()).run(&archive, &mut sorter).await?;
+        let (time_micros, snapshot) = (recipe.time_micros, recipe.snapshot.clone());
+        let (pieces, writes) = (scanned.pieces.clone(), sorter.finish()?);
+        Ok((Source { archive, time_micros, snapshot, pieces, writes }, scanned))
     }
 
     pub(crate) async fn items(&self, after: &[u8]) -> Result<Items, Error> {
-        // Every key is longer than its hash, and sorts after it.
-        let start = self.hashes.0.to_be_bytes();
-        let after = if self.hashes.0 == 0 { after } else { after.max(&start[..]) };
-        let snapshot = match &self.snapshot {
-            Some(chunks) => chunks.read(&self.archive, after).await?,
-            None => Reader::empty(),
+        let ranges = match &self.snapshot {
+            Some(snapshot) => snapshot.ranges(&self.archive).await?,
+            None => Vec::new(),
         };
+        let from = if after.is_empty() { Vec::new() } else { [after, &[0]].concat() };
+        let mut reader = Reader::of(&self.archive, ranges, &from, None);
+        reader.expected =
+            self.snapshot.clone().filter(|_| after.is_empty()).map(|it| (it.totals, it.folder));
         let mut writes = Merger::new(&self.writes)?;
         while writes.peek().is_some_and(|write| write.key <= after) {
             writes.advance()?;
         }
-        Ok(Items {
-            snapshot,
-            writes,
-            pieces: self.pieces.iter().map(|piece| (piece.clone(), Digest::EMPTY)).collect(),
-            piece: 0,
-            hash_last: self.hashes.1,
-            snapshot_totals: None,
-            batch_bytes: self.archive.limits.chunk_bytes.max(1),
-            is_plain: false,
-            totals: Totals::default(),
-            plain_totals: Totals::default(),
-        })
-    }
-
-    /// Writes all of `items` as chunks in a new folder in `parent`, and returns the manifest for the caller to store.
-    pub(crate) async fn write_chunks(
-        &self,
-        items: &mut Items,
-        parent: &str,
-    ) -> Result<Snapshot, Error> {
-        let name = self.archive.name_at(self.time_micros);
-        let (folder, mut chunks, mut stored_bytes) = (format!("{parent}/{name}"), 0, 0);
-        let written = async {
-            while let Some(batch) = items.next_batch().await? {
-                let path = chunk_path(&folder, chunks);
-                stored_bytes += self.archive.put_verified(&path, batch.bytes()).await?;
-                chunks += 1;
-            }
-            Ok(())
-        };
-        if let Err(error) = written.await {
-            // Retention, or the backup's deletion, removes what stays.
-            let _ = self.archive.clear(&folder).await;
-            return Err(error);
-        }
-        let (totals, anchors) = (items.totals, self.anchors.clone());
-        let plain_totals = Some(items.plain_totals).filter(|plain| *plain != totals);
-        Ok(Snapshot { name, chunks, stored_bytes, totals, plain_totals, anchors })
+        Ok(Items::new(reader, writes, &self.pieces, self.archive.limits.chunk_bytes))
     }
 }
 
@@ -227,9 +128,6 @@ pub struct Items {
     /// Each with the digest of its items so far, as of the slot of its live digest.
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
-    hash_last: u64,
-    /// Of the snapshot's items so far, if they are counted.
-    snapshot_totals: Option<Totals>,
     batch_bytes: usize,
     /// It yields what clients read, instead of the stored values.
     is_plain: bool,
@@ -239,14 +137,35 @@ pub struct Items {
 }
 
 impl Items {
+    pub(crate) fn new(
+        snapshot: Reader,
+        writes: Merger,
+        pieces: &[Piece],
+        batch_bytes: usize,
+    ) -> Items {
+        Items {
+            snapshot,
+            writes,
+            pieces: pieces.iter().map(|piece| (piece.clone(), Digest::EMPTY)).collect(),
+            piece: 0,
+            batch_bytes: batch_bytes.max(1),
+            is_plain: false,
+            totals: Totals::default(),
+            plain_totals: Totals::default(),
+        }
+    }
+
+    pub(crate) fn plain(self) -> Items {
+        Items { is_plain: true, ..self }
+    }
+
     /// The next one or more items; None at the end.
     pub async fn next_batch(&mut self) -> Result<Option<Batch>, Error> {
         let (mut batch, mut key, mut item) = (Batch::default(), Vec::new(), Vec::new());
         while batch.bytes().len() < self.batch_bytes {
             self.snapshot.fill().await?;
             let next = [self.snapshot.peek().map(|it| it.0), self.writes.peek().map(|it| it.key)];
-            let least = next.into_iter().flatten().min();
-            let Some(least) = least.filter(|it| hash_hint(it) <= self.hash_last) else { break };
+            let Some(least) = next.into_iter().flatten().min() else { break };
             least.clone_into(&mut key);
             self.merge_key(&key, &mut item)?;
             let value = if self.is_plain { item_of(&item) } else { Some(&item[..]) };
@@ -275,9 +194,6 @@ impl Items {
             if piece.starts_at_snapshot {
                 item.extend_from_slice(stored);
             }
-            if let Some(totals) = &mut self.snapshot_totals {
-                totals.add(key, stored);
-            }
             self.snapshot.advance();
         }
         let mut at_live_slot = None;
@@ -300,13 +216,8 @@ impl Items {
         Ok(())
     }
 
-    /// For each partition, once all items are read: None if it has no live digest to compare with.
-    pub(crate) fn comparisons(&self) -> impl Iterator<Item = Option<Result<(), Mismatch>>> {
-        self.pieces.iter().map(|(piece, archived)| {
-            let (group, LiveDigest { slot, digest: live }) = piece.live?;
-            let mismatch =
-                Mismatch { group, range: piece.range.clone(), slot, live, archived: *archived };
-            Some(if live == *archived { Ok(()) } else { Err(mismatch) })
-        })
+    /// For each piece, once all items are read: what its live digest should be.
+    pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
+        self.pieces.iter().map(|(_, digest)| *digest)
     }
 }

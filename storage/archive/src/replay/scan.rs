@@ -1,323 +1,343 @@
-//! The first half of a replay: follows each run of a plan through the segments, and sorts the writes.
+//! The first half of a replay: takes a recipe's writes from segments, and proves that they are all.
 //!
-//! The scan does not trust the index. It takes a record only if it continues the hash chain, and a run is done only
-//! when the closed time of its records reaches the plan's time. Until then, a record after that time can still belong to
-//! a transaction that committed before it (**Rule (closed time)**).
+//! The scan does not trust the index. The records of each run must form one hash chain, whose closed time reaches the
+//! recipe's time. Until then, a record after that time can still belong to a transaction that committed before it
+//! (**Rule (closed time)**).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 
-use forebay_core::changes::feed::{ArchiveRecord, Base, Event};
+use forebay_core::changes::feed::ArchiveRecord;
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
+use serde::{Deserialize, Serialize};
 
+use super::recipe::{Recipe, Start};
+use super::trace::{Trace, combine, comparable_of};
 use crate::archive::{Archive, REQUEST_COST_BYTES, REQUESTS_MAX};
 use crate::error::Error;
-use crate::format::{Mark, RunId, Section};
-use crate::layout::{Name, TableKey};
-use crate::snapshot::{Anchor, Comparable, LiveDigest, Snapshot};
-use crate::sort::{Change, Sorted, Sorter};
-use crate::timeline::{Plan, Timeline};
+use crate::format::{Batch, Mark, RunId, Section, json};
+use crate::layout::Name;
+use crate::snapshot::{Anchor, LiveDigest};
+use crate::sort::{Change, Sorter};
+use crate::transfers::Downloads;
 
-/// Hashes of the latest records, with which repeated records are compared. An older repetition is skipped unseen.
-const HASHES_MAX: usize = 1 << 20;
+/// Sections that a scan of all segments remembers. A repetition of older ones is skipped unseen.
+const VISITS_MAX: usize = 1 << 16;
+/// Unreadable segments that an error names.
+const CORRUPT_MAX: usize = 10;
 
-/// A key range with one route.
-#[derive(Clone, Debug)]
-pub(super) struct Piece {
-    pub(super) range: KeyRange,
-    pub(super) starts_at_snapshot: bool,
+/// A key range with one lineage.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Piece {
+    #[serde(with = "json::range")]
+    pub(crate) range: KeyRange,
+    pub(crate) starts_at_snapshot: bool,
     /// Its group, and the newest digest that the replay can reproduce.
-    pub(super) live: Option<(u64, LiveDigest)>,
+    pub(crate) live: Option<(u64, LiveDigest)>,
 }
 
-pub(super) struct Scanned {
-    pub(super) pieces: Vec<Piece>,
-    pub(super) writes: Vec<Sorted>,
-    pub(super) anchors: Vec<Anchor>,
+/// The result of a complete scan.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Scanned {
+    pub(crate) pieces: Vec<Piece>,
+    pub(crate) anchors: Vec<Anchor>,
     /// What reading the segments cost, in bytes.
-    pub(super) cost_bytes: u64,
+    pub(crate) cost_bytes: u64,
 }
 
-/// How far the scan has followed a run.
-struct Progress {
-    start: Mark,
-    /// The last record taken.
-    mark: Mark,
-    /// The last one at or before the plan's time.
-    anchor: Mark,
-    /// The last record that any route needs, if all need the run as an ancestor only.
-    end_position: u64,
-    has_reached_time: bool,
-    /// No segment with a later name can continue the run.
-    segment_micros_max: u64,
-    /// Segments that came before their turn, by the position that they continue.
-    early: BTreeSet<(u64, Name)>,
-    comparable: Option<Comparable>,
-    written_slot: u64,
+/// A section that a scan has taken: its run's number in the recipe, the positions of its start and end, the end's hash,
+/// and its segment.
+pub(crate) type Visit = (usize, u64, u64, u64, Name);
+
+/// What a scan has seen in some segments.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Seen {
+    /// By the run's number in the recipe.
+    traces: BTreeMap<usize, Trace>,
+    pub(crate) visits: Vec<Visit>,
+    /// The errors of unreadable segments, which matter only if no other segment has their records.
+    corrupt: Vec<String>,
+    conflict: Option<(RunId, Mark, Name)>,
+    cost_bytes: u64,
 }
 
-impl Progress {
-    /// Whether a segment named at this time or later may continue the run. After a wrong clock, a segment may be named
-    /// days after those that follow it.
-    fn awaits(&self, micros: u64) -> bool {
-        !self.is_done() && micros <= self.segment_micros_max
+pub(crate) struct Scan {
+    pub(crate) recipe: Recipe,
+    pub(crate) seen: Seen,
+    /// Of a key's writes before this time, the caller may keep only the last.
+    pub(crate) settled_micros: u64,
+}
+
+/// Adds a part of a base to the writes. It precedes them all, because a copy after a write only repeats that write.
+pub(crate) fn sort_base(base: &Batch, sorter: &mut Sorter) -> Result<(), Error> {
+    let push = |(key, item)| sorter.push(Change { key, item: Some(item), time_micros: 0, slot: 0 });
+    Ok(base.iter().try_for_each(push)?)
+}
+
+impl Scan {
+    pub(crate) fn new(recipe: Recipe) -> Scan {
+        Scan { recipe, seen: Seen::default(), settled_micros: 0 }
     }
 
-    fn is_done(&self) -> bool {
-        self.has_reached_time || self.mark.position >= self.end_position
+    /// Reads all segments that the recipe needs.
+    pub(super) async fn run(
+        mut self,
+        archive: &Archive,
+        sorter: &mut Sorter,
+    ) -> Result<Scanned, Error> {
+        let (table, mut reached_micros) = (self.recipe.table, 0);
+        let listed = archive.segments(table, self.recipe.from_micros).await?;
+        let mut segments = Downloads::new(
+            archive,
+            listed.map_ok(|(name, bytes)| (name, table.segment(name), bytes)),
+        );
+        segments.count_max = REQUESTS_MAX;
+        while self.awaits(reached_micros)
+            && let Some((name, _, body)) = segments.next().await?
+        {
+            reached_micros = name.micros;
+            for (_, base) in self.take_segment(name, body, sorter)? {
+                sort_base(&base, sorter)?;
+            }
+            if self.seen.visits.len() >= VISITS_MAX {
+                self.check_loose_ends(archive, &self.seen.visits).await?;
+                self.forget_checked();
+            }
+        }
+        self.check_loose_ends(archive, &self.seen.visits).await?;
+        self.finish()
     }
 
-    /// Takes the next record. Returns whether its writes belong to the plan's time.
-    fn take(&mut self, record: ArchiveRecord<'_>, plan: &Plan<'_>) -> bool {
-        let time_micros = record.time_micros();
+    /// Moves each run's start up to its first hole.
+    fn forget_checked(&mut self) {
+        for (number, trace) in &mut self.seen.traces {
+            let start = &mut self.recipe.starts[*number];
+            trace.anchor.get_or_insert(start.mark);
+            start.mark = trace.reach(start);
+            trace.spans.retain(|(first, _)| first.position > start.mark.position);
+        }
+        self.seen.visits.retain(|it| it.1 > self.recipe.starts[it.0].mark.position);
+    }
+
+    fn unfinished(&self) -> impl Iterator<Item = (&Start, Mark)> {
+        self.recipe.starts.iter().enumerate().filter_map(|(number, start)| {
+            let unseen = Trace::default();
+            let trace = self.seen.traces.get(&number).unwrap_or(&unseen);
+            (!trace.is_complete(start)).then(|| (start, trace.reach(start)))
+        })
+    }
+
+    /// Whether a segment named at this time or later may be needed. After a wrong clock, a segment may be named days
+    /// after those that follow it.
+    pub(crate) fn awaits(&self, micros: u64) -> bool {
+        self.unfinished().any(|(start, _)| micros <= start.segment_micros_max)
+    }
+
+    /// Adds what another scan has seen, without its visits.
+    pub(crate) fn add(&mut self, other: Seen) {
+        let seen = &mut self.seen;
+        for (number, trace) in other.traces {
+            seen.traces.entry(number).or_default().add(trace);
+        }
+        seen.corrupt.extend(other.corrupt);
+        seen.corrupt.truncate(CORRUPT_MAX);
+        seen.conflict = seen.conflict.or(other.conflict);
+        seen.cost_bytes += other.cost_bytes;
+    }
+
+    /// Sorts a segment's writes. Returns its parts of bases, which are in key order, each with its position in its run.
+    pub(crate) fn take_segment(
+        &mut self,
+        name: Name,
+        body: Result<Vec<u8>, Error>,
+        sorter: &mut Sorter,
+    ) -> Result<Vec<(u64, Batch)>, Error> {
+        let error = match body {
+            Ok(body) => match Section::parse_all(&body) {
+                Some(sections) => {
+                    self.seen.cost_bytes += REQUEST_COST_BYTES.max(body.len() as u64);
+                    let take = |it: &Section<'_>| {
+                        Ok((it.start.position, self.take_section(name, it, sorter)?))
+                    };
+                    return sections.iter().map(take).collect();
+                }
+                None => Error::malformed(&self.recipe.table.segment(name)),
+            },
+            Err(error @ (Error::Corrupt { .. } | Error::Missing { .. })) => error,
+            Err(error) => return Err(error),
+        };
+        self.add(Seen { corrupt: vec![error.to_string()], ..Seen::default() });
+        Ok(Vec::new())
+    }
+
+    fn take_section(
+        &mut self,
+        name: Name,
+        section: &Section<'_>,
+        sorter: &mut Sorter,
+    ) -> Result<Batch, Error> {
+        let (starts, mut base) = (&self.recipe.starts, Batch::default());
+        let Ok(number) = starts.binary_search_by_key(&section.run, |it| it.run) else {
+            return Ok(base);
+        };
+        let Start { run, mark, end_position, .. } = starts[number];
+        let first = std::cmp::max_by_key(section.start, mark, |it| it.position);
+        if first.position >= end_position.min(section.end.position) {
+            return Ok(base);
+        }
+        if section.contradicts(mark) {
+            self.seen.conflict.get_or_insert((run, mark, name));
+            return Ok(base);
+        }
+        let (mut trace, mut end) = (Trace::default(), first);
+        for record in section.records().skip_while(|it| it.position() <= first.position) {
+            if self.take_record(record, &mut trace, &mut end) {
+                self.take_writes(run, record, sorter, &mut base)?;
+            }
+            if trace.closed.is_some() || end.position >= end_position {
+                break;
+            }
+        }
+        trace.spans.push((first, end));
+        self.seen.traces.entry(number).or_default().add(trace);
+        self.seen.visits.push((number, first.position, end.position, end.hash, name));
+        Ok(base)
+    }
+
+    /// Takes the record after `end`. Returns whether its writes belong to the recipe's time.
+    fn take_record(&self, record: ArchiveRecord<'_>, trace: &mut Trace, end: &mut Mark) -> bool {
+        let (time_micros, wanted_micros) = (record.time_micros(), self.recipe.time_micros);
         let (effective_micros, closed_micros) = match planted::has(Bug::RestoreByRecordTime) {
             true => (time_micros, time_micros),
             false => (record.effective_micros(), record.closed_micros()),
         };
-        let is_effective = effective_micros <= plan.time_micros;
-        self.has_reached_time = closed_micros >= plan.time_micros;
-        // A later digest may include writes that the replay leaves out.
-        if self.mark == self.anchor {
-            self.note_control(record);
+        let (is_effective, is_closed) =
+            (effective_micros <= wanted_micros, closed_micros >= wanted_micros);
+        if is_effective || !is_closed {
+            *end = Mark::after(record);
         }
-        if is_effective || !self.has_reached_time {
-            self.mark = Mark::after(record);
+        trace.closed = is_closed.then_some(*end);
+        if time_micros <= wanted_micros {
+            trace.anchor = Some(*end);
+            trace.comparable = combine(trace.comparable.take(), comparable_of(record));
+        } else {
+            trace.next.get_or_insert_with(|| (record.position(), comparable_of(record)));
         }
-        if time_micros <= plan.time_micros {
-            self.anchor = self.mark;
+        if is_effective {
+            trace.effective_position = record.position();
         }
         if is_effective && record.changes_items() {
-            self.written_slot = record.slot().0;
-            // The snapshot has this write already, and no digest from before it does.
-            let is_early =
-                |it: &Snapshot| (effective_micros..time_micros).contains(&it.name.micros);
-            if plan.snapshot.is_some_and(is_early) {
-                self.compare_from_last_write();
+            trace.written_slot = record.slot().0;
+            // The snapshot has an early write already, and no digest from before it does.
+            let snapshot = self.recipe.snapshot.as_ref();
+            let is_early = snapshot
+                .is_some_and(|it| (effective_micros..time_micros).contains(&it.name.micros));
+            if is_early || time_micros < self.settled_micros {
+                trace.floor_slot = trace.written_slot;
             }
         }
         is_effective
     }
 
-    /// Gives up the digests from before the last write.
-    fn compare_from_last_write(&mut self) {
-        if let Some(known) = &mut self.comparable {
-            known.from_slot = known.from_slot.max(self.written_slot);
-            known.live = known.live.filter(|it| it.slot >= known.from_slot);
-        }
-    }
-
-    /// A digest is of the range at its slot, which is known only from a control record at or before that slot.
-    fn note_control(&mut self, record: ArchiveRecord<'_>) {
-        let Some(control) = record.control() else { return };
-        let range = control.range;
-        if control.state.base != Base::Complete {
-            return;
-        }
-        match (&mut self.comparable, control.event) {
-            (Some(known), Event::Tick(Some((slot, digest))))
-                if known.range == range && slot.0 >= known.from_slot =>
-            {
-                known.live = Some(LiveDigest { slot: slot.0, digest });
-            }
-            (Some(known), _) if known.range == range => {}
-            _ => {
-                self.comparable = Some(Comparable { range, from_slot: record.slot().0, live: None })
+    /// Passes on the record's writes to keys whose lineage includes its run.
+    fn take_writes(
+        &self,
+        run: RunId,
+        record: ArchiveRecord<'_>,
+        sorter: &mut Sorter,
+        base: &mut Batch,
+    ) -> Result<(), Error> {
+        for write in record.writes() {
+            let Some(lineage) = self.recipe.lineage_of(write.key) else { continue };
+            let Some(at) = lineage.runs.iter().position(|it| *it == run) else { continue };
+            if record.changes_items() {
+                // An ancestor's writes precede every slot of the lineage's own group.
+                let slot = if at + 1 == lineage.runs.len() { record.slot().0 } else { 0 };
+                let (key, item, time_micros) = (write.key, write.item, record.time_micros());
+                sorter.push(Change { key, item, time_micros, slot })?;
+            } else if at == 0 && !lineage.starts_at_snapshot {
+                // Other copies repeat what the lineage has, unless the live replica is wrong, which they would conceal.
+                base.push(write.key, write.item.unwrap_or_default());
             }
         }
+        Ok(())
     }
-}
 
-struct Scan<'a> {
-    table: TableKey,
-    plan: &'a Plan<'a>,
-    runs: BTreeMap<RunId, Progress>,
-    sorter: Sorter,
-    /// For each recent section: its run, its first position, and the hashes from there on.
-    hashes: VecDeque<(RunId, u64, Vec<u64>)>,
-    hash_count: usize,
-    corrupt: Vec<String>,
-    cost_bytes: u64,
-}
+    pub(crate) fn has_loose_ends(&self) -> bool {
+        let mut traces = self.seen.traces.iter();
+        traces.any(|(number, it)| it.loose_ends(&self.recipe.starts[*number]).next().is_some())
+    }
 
-pub(super) async fn scan(
-    archive: &Archive,
-    timeline: &Timeline,
-    plan: &Plan<'_>,
-    key_hashes: (u64, u64),
-) -> Result<Scanned, Error> {
-    let (table, (runs, from_micros)) = (timeline.table, starts(timeline, plan));
-    let sorter = Sorter::new(archive.runtime.clone(), archive.limits.sort_bytes, key_hashes);
-    let (hashes, corrupt) = Default::default();
-    let mut scan =
-        Scan { table, plan, runs, sorter, hashes, hash_count: 0, corrupt, cost_bytes: 0 };
-    let mut segments = (archive.segments(table, from_micros).await?)
-        .map_ok(|(name, _)| async move { Ok((name, archive.get(&table.segment(name)).await)) })
-        .try_buffered(REQUESTS_MAX);
-    let mut reached_micros = 0;
-    while scan.runs.values().any(|run| run.awaits(reached_micros)) {
-        let Some((name, body)) = segments.try_next().await? else { break };
-        reached_micros = name.micros;
-        scan.take_segment(name, body)?;
-        while let Some(name) = scan.next_early() {
-            scan.take_segment(name, archive.get(&table.segment(name)).await)?;
+    /// Reads again those of the sections in which repeated records end, and compares them.
+    pub(crate) async fn check_loose_ends(
+        &self,
+        archive: &Archive,
+        visits: &[Visit],
+    ) -> Result<(), Error> {
+        let mut doubts = BTreeMap::<Name, Vec<(&Start, Mark)>>::new();
+        for &(number, first, last, hash, name) in visits {
+            let start = &self.recipe.starts[number];
+            let ends =
+                self.seen.traces.get(&number).into_iter().flat_map(|it| it.loose_ends(start));
+            for end in ends.filter(|it| (first..=last).contains(&it.position) && it.hash != hash) {
+                doubts.entry(name).or_default().push((start, end));
+            }
         }
-    }
-    scan.finish()
-}
-
-/// Where each run starts, and the time of the first segment that may be needed.
-fn starts(timeline: &Timeline, plan: &Plan<'_>) -> (BTreeMap<RunId, Progress>, u64) {
-    let (mut runs, mut from_micros) = (BTreeMap::new(), u64::MAX);
-    for leg in plan.pieces.iter().flat_map(|(_, route)| &route.legs) {
-        let anchored = plan.snapshot.and_then(|it| Some((it.name.micros, it.anchor(leg.run)?)));
-        let start_micros = anchored.map_or(leg.start.closed_micros(), |(micros, _)| micros);
-        from_micros = from_micros.min(start_micros);
-        let progress = runs.entry(leg.run).or_insert_with(|| Progress {
-            start: leg.start,
-            mark: leg.start,
-            anchor: leg.start,
-            end_position: 0,
-            has_reached_time: start_micros >= plan.time_micros,
-            segment_micros_max: timeline.index.run(leg.run).map_or(0, |it| it.segment_micros_max),
-            early: BTreeSet::new(),
-            comparable: anchored.and_then(|(_, anchor)| anchor.comparable.clone()),
-            written_slot: 0,
-        });
-        progress.end_position = progress.end_position.max(leg.end_position.unwrap_or(u64::MAX));
-    }
-    (runs, from_micros)
-}
-
-impl Scan<'_> {
-    /// A segment whose turn has come.
-    fn next_early(&mut self) -> Option<Name> {
-        let is_due = |run: &&mut Progress| {
-            !run.is_done()
-                && run.early.first().is_some_and(|(start, _)| *start <= run.mark.position)
-        };
-        Some(self.runs.values_mut().find(is_due)?.early.pop_first()?.1)
-    }
-
-    fn take_segment(&mut self, name: Name, body: Result<Vec<u8>, Error>) -> Result<(), Error> {
-        let error = match body {
-            Ok(body) => match Section::parse_all(&body) {
-                Some(sections) => {
-                    self.cost_bytes += REQUEST_COST_BYTES.max(body.len() as u64);
-                    return sections.iter().try_for_each(|it| self.take_section(name, it));
+        for (name, ends) in doubts {
+            let path = self.recipe.table.segment(name);
+            let body = archive.get(&path).await?;
+            for section in Section::parse_all(&body).ok_or_else(|| Error::malformed(&path))? {
+                let mut ends = ends.iter().filter(|(start, _)| start.run == section.run);
+                if let Some((start, _)) = ends.find(|(_, end)| section.contradicts(*end)) {
+                    // A break before the lineage's start would not end the lineage.
+                    let after = std::cmp::max_by_key(section.start, start.mark, |it| it.position);
+                    return Err(Error::Conflict { run: section.run, after, path });
                 }
-                None => Error::malformed(&self.table.segment(name)),
-            },
-            Err(error @ (Error::Corrupt { .. } | Error::Missing { .. })) => error,
-            Err(error) => return Err(error),
-        };
-        // It matters only if no other segment has its records.
-        if self.corrupt.len() < 10 {
-            self.corrupt.push(error.to_string());
+            }
         }
         Ok(())
     }
 
-    fn take_section(&mut self, name: Name, section: &Section<'_>) -> Result<(), Error> {
-        let Some(run) = self.runs.get_mut(&section.run) else { return Ok(()) };
-        // A break before the route's start would not end the route.
-        let after = std::cmp::max_by_key(section.start, run.start, |mark| mark.position);
-        let conflict =
-            || Error::Conflict { run: section.run, after, path: self.table.segment(name) };
-        if section.end.position < run.mark.position {
-            let known = self.hashes.iter().rev().find_map(|(id, first, hashes)| {
-                let at = section.end.position.checked_sub(*first).filter(|_| *id == section.run)?;
-                hashes.get(at as usize)
-            });
-            return if known.is_some_and(|it| *it != section.end.hash) {
-                Err(conflict())
-            } else {
-                Ok(())
-            };
+    /// Call [`Scan::check_loose_ends`] with all visits first.
+    pub(crate) fn finish(self) -> Result<Scanned, Error> {
+        let Scan { recipe, seen, .. } = &self;
+        if let Some((run, after, name)) = seen.conflict {
+            return Err(Error::Conflict { run, after, path: recipe.table.segment(name) });
         }
-        if section.contradicts(run.mark) {
-            return Err(conflict());
-        }
-        if run.is_done() {
-            return Ok(());
-        }
-        if section.start.position > run.mark.position {
-            run.early.insert((section.start.position, name));
-            return Ok(());
-        }
-
-        let (first, mut hashes) = (run.mark.position + 1, Vec::new());
-        for record in section.records().skip_while(|record| record.position() < first) {
-            if !run.mark.precedes(record) {
-                return Err(conflict());
-            }
-            if run.take(record, self.plan) {
-                sort_writes(self.plan, section.run, record, &mut self.sorter)?;
-            }
-            if run.mark.position == record.position() {
-                hashes.push(run.mark.hash);
-            }
-            if run.is_done() {
-                break;
-            }
-        }
-        self.hash_count += hashes.len() + 8;
-        self.hashes.push_back((section.run, first, hashes));
-        while self.hash_count > HASHES_MAX
-            && let Some((_, _, oldest)) = self.hashes.pop_front()
-        {
-            self.hash_count -= oldest.len() + 8;
-        }
-        Ok(())
-    }
-
-    fn finish(self) -> Result<Scanned, Error> {
-        if let Some((run, progress)) = self.runs.iter().find(|(_, progress)| !progress.is_done()) {
+        if let Some((start, after)) = self.unfinished().next() {
             return Err(Error::LostRecords {
-                run: *run,
-                after: progress.mark,
-                corrupt: self.corrupt,
+                run: start.run,
+                after,
+                corrupt: seen.corrupt.clone(),
             });
         }
-        let pieces = self.plan.pieces.iter().map(|(range, route)| {
-            let live = route.legs.last().and_then(|leg| {
+        let (mut anchors, mut comparables, unseen) =
+            (Vec::new(), BTreeMap::new(), Trace::default());
+        for (number, start) in recipe.starts.iter().enumerate() {
+            let (run, trace) = (start.run, seen.traces.get(&number).unwrap_or(&unseen));
+            if let Some(after) = trace.closed.filter(|it| it.position < trace.effective_position) {
+                let path = recipe.table.folder(crate::layout::Folder::Log);
+                return Err(Error::Conflict { run, after, path });
+            }
+            comparables.insert(run, trace.comparable_from(start, trace.floor_slot));
+            let mark = trace.anchor.unwrap_or(start.mark);
+            let comparable = trace.comparable_from(start, trace.written_slot);
+            // A child that begins after the recipe's time has no record in the snapshot, and continues from its parent.
+            anchors.extend((mark.position > 0).then_some(Anchor { run, mark, comparable }));
+        }
+        let pieces = recipe.lineages.iter().map(|lineage| {
+            let live = lineage.runs.last().and_then(|run| {
                 let known =
-                    self.runs[&leg.run].comparable.as_ref().filter(|it| it.range == *range)?;
-                Some((leg.run.group, known.live?))
+                    comparables.get(run)?.as_ref().filter(|it| it.range == lineage.range)?;
+                Some((run.group, known.live?))
             });
-            Piece { range: range.clone(), starts_at_snapshot: route.starts_at_snapshot, live }
+            Piece {
+                range: lineage.range.clone(),
+                starts_at_snapshot: lineage.starts_at_snapshot,
+                live,
+            }
         });
-        let pieces = pieces.collect();
-        // A child that begins after the plan's time has no record in the snapshot, and continues from its parent.
-        let has_begun = |(_, run): &(RunId, Progress)| run.anchor.position > 0;
-        let anchors = self.runs.into_iter().filter(has_begun).map(|(run, mut progress)| {
-            progress.compare_from_last_write();
-            Anchor { run, mark: progress.anchor, comparable: progress.comparable }
-        });
-        let (anchors, cost_bytes) = (anchors.collect(), self.cost_bytes);
-        Ok(Scanned { pieces, writes: self.sorter.finish()?, anchors, cost_bytes })
+        Ok(Scanned { pieces: pieces.collect(), anchors, cost_bytes: seen.cost_bytes })
     }
-}
-
-/// Passes on the record's writes to keys whose route includes its run.
-fn sort_writes(
-    plan: &Plan<'_>,
-    run: RunId,
-    record: ArchiveRecord<'_>,
-    sorter: &mut Sorter,
-) -> Result<(), Error> {
-    for write in record.writes() {
-        let after = plan.pieces.partition_point(|(range, _)| range.first().as_bytes() <= write.key);
-        let piece = plan.pieces[..after].last().filter(|(range, _)| range.contains(write.key));
-        let Some((_, route)) = piece else { continue };
-        let Some(leg) = route.legs.iter().position(|leg| leg.run == run) else { continue };
-        // Other copies repeat what the route has, unless the live replica is wrong, which they would then conceal.
-        if record.changes_items() || leg == 0 && !route.starts_at_snapshot {
-            // An ancestor's writes precede every slot of the route's own group.
-            let slot = if leg + 1 == route.legs.len() { record.slot().0 } else { 0 };
-            let (key, item, time_micros) = (write.key, write.item, record.time_micros());
-            sorter.push(Change { key, item, time_micros, slot })?;
-        }
-    }
-    Ok(())
 }

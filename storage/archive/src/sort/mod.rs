@@ -32,7 +32,11 @@ pub(super) struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    fn encode(&self, to: &mut impl io::Write) -> io::Result<()> {
+    pub(super) fn encoded_bytes(&self) -> usize {
+        HEADER_BYTES + self.key.len() + self.item.map_or(0, <[u8]>::len)
+    }
+
+    pub(super) fn encode(&self, to: &mut impl io::Write) -> io::Result<()> {
         let item = self.item.unwrap_or_default();
         to.write_all(&(self.key.len() as u16).to_le_bytes())?;
         to.write_all(&(item.len() as u32).to_le_bytes())?;
@@ -43,7 +47,7 @@ impl<'a> Change<'a> {
     }
 
     /// None if `bytes` end within it.
-    fn decode(mut bytes: &'a [u8]) -> Option<Change<'a>> {
+    pub(super) fn decode(mut bytes: &'a [u8]) -> Option<Change<'a>> {
         let key_bytes = usize::from(u16::from_le_bytes(take(&mut bytes)?));
         let item_bytes = u32::from_le_bytes(take(&mut bytes)?) as usize;
         let time_micros = u64::from_le_bytes(take(&mut bytes)?);
@@ -235,8 +239,7 @@ impl Merger {
 
     pub(super) fn advance(&mut self) -> io::Result<()> {
         let Some(mut reader) = self.0.peek_mut() else { return Ok(()) };
-        let Change { key, item, .. } = reader.current();
-        reader.offset += HEADER_BYTES + key.len() + item.map_or(0, <[u8]>::len);
+        reader.offset += reader.current().encoded_bytes();
         let filled = reader.fill();
         if !matches!(filled, Ok(true)) {
             PeekMut::pop(reader);

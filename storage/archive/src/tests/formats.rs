@@ -20,10 +20,10 @@ fn the_envelope_has_its_golden_bytes_and_detects_every_flip_and_cut() {
         assert_eq!(unseal("a/b", &object[..at]), Err(FormatError::Checksum));
     }
     let mut newer = object;
-    newer[12] = 3;
+    newer[12] = 5;
     let checksum = xxhash_rust::xxh3::xxh3_64(&newer[12..]);
     newer[4..12].copy_from_slice(&checksum.to_le_bytes());
-    assert_eq!(unseal("a/b", &newer), Err(FormatError::Version(3)));
+    assert_eq!(unseal("a/b", &newer), Err(FormatError::Version(5)));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn an_archive_of_version_1_opens() {
         assert_eq!(*table, ArchivedTable::new(TABLE.cluster, definition));
         assert_eq!(archive.stored_index(TABLE).await.unwrap().runs.len(), 3);
         let stored = archive.status(table).await.unwrap().verification.unwrap();
-        let mut reference = archive.reference(TABLE, true).await.unwrap();
+        let mut reference = archive.reference(TABLE, true, None).await.unwrap();
         reference.read_everything().await.unwrap();
         reference.rebuild(None).await.unwrap();
         let (verification, _) = reference.finish();

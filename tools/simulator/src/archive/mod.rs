@@ -39,6 +39,8 @@ use forebay_services::archiver::{
     Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, SnapshotPolicy, VerifyOptions,
     verify,
 };
+use forebay_services::backup::SystemClient;
+use forebay_services::backup::tasks::run_tasks;
 use forebay_services::scheduler::{Scheduler, SchedulerOptions};
 use forebay_services::{CallError, Reply, Request, Transport};
 use forebay_storage::sim_disk::SimRandom;
@@ -64,7 +66,8 @@ const CHECK_NANOS: u64 = 4 * SECOND;
 const RESTORES: (usize, usize) = (2, 8);
 /// No write is chosen later than this after the clients have stopped.
 const QUIET_NANOS: u64 = 3 * SECOND;
-const LIMITS: Limits = Limits { sort_bytes: 96 << 10, chunk_bytes: 64 << 10 };
+const LIMITS: Limits =
+    Limits { sort_bytes: 96 << 10, chunk_bytes: 64 << 10, range_bytes: 1 << 20, bins_max: 6 };
 
 /// What the world and the pumps' processes tell each other.
 #[derive(Debug, Default)]
@@ -241,6 +244,9 @@ impl Archiving {
         let pump = Pump::new(archive.clone(), Rc::clone(&cluster), options);
         let mut tasks: Vec<LocalBoxFuture<'static, ()>> =
             vec![Box::pin(async move { pump.run().await })];
+        let (own, system, shared) =
+            (Rc::clone(&cluster), SystemClient::new(host.clone(), host.clone()), archive.clone());
+        tasks.push(Box::pin(async move { run_tasks(&own, &system, &shared).await }));
         tasks.extend(self.restoring.iter().flat_map(|it| restores::tasks(&host, &archive, it)));
         if let Some(clocks) = &self.clocks {
             host.clock_errors.replace(clocks.errors_of(node));

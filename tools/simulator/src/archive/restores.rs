@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, LocalBoxFuture, Runtime, Totals, timeout};
+use forebay_archive::{Archive, LocalBoxFuture, Owner, Runtime, Totals, timeout};
 use forebay_core::ids::GroupId;
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
@@ -20,10 +20,10 @@ use forebay_core::message::ScanRequest;
 use forebay_core::table::TableDescription;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, RestorePoint};
 use forebay_net::frame;
-use forebay_services::archiver::finish_backup;
+use forebay_services::archiver::{copy_backup, secure_backup};
 use forebay_services::backup::restore::{Occupant, Reader, Selection, When, run_restores};
 use forebay_services::backup::{Catalog, Result, Source, SystemClient, of_archive};
-use forebay_services::scheduler::Job;
+use forebay_services::scheduler::{Job, JobKind};
 use forebay_services::{Reply, Transport};
 use forebay_storage::store::Store;
 
@@ -166,15 +166,21 @@ impl Operator {
         };
         let backup = self.archive.backup(Some(CLUSTER), &id).await.map_err(of_archive)?;
         let Some(time_micros) = backup.time_micros() else {
-            return finish_backup(
-                &self.archive,
-                &self.cluster.shards(CLUSTER),
-                &backup,
-                BACKUP_PATIENCE,
-            )
-            .await
-            .map(drop)
-            .map_err(of_archive);
+            let cluster = self.cluster.shards(CLUSTER);
+            let secured = secure_backup(&self.archive, &cluster, &backup, BACKUP_PATIENCE).await;
+            let (backup, recipe) = secured.map_err(of_archive)?;
+            // Half of the pinned backups are restored through their pins.
+            if backup.pinned_bytes.is_some() && self.host.random().is_multiple_of(2) {
+                return Ok(());
+            }
+            let coordinator = self.cluster.coordinator(JobKind::Backup, TABLE, &id);
+            let work = backup
+                .pinned_bytes
+                .map(|_| coordinator.work(&self.archive, CLUSTER, Owner::Backup(id)));
+            return copy_backup(&self.archive, &backup, &recipe, work.as_ref())
+                .await
+                .map(drop)
+                .map_err(of_archive);
         };
         let restore = BackupAction::Restore {
             on_demand_max: [None; 2],
@@ -202,13 +208,8 @@ impl Operator {
         let report = |_: &str, _: &Source, result: &Result<()>| {
             result.clone().unwrap_or_else(|error| self.note(Goal::Backup, error));
         };
-        let read = async |source: &Source, hashes: (u64, u64), _: &Job| {
-            // The last range ends well after the others.
-            self.host.sleep(PAUSE * 6 * u32::from(hashes.0 > 0 && hashes.1 == u64::MAX)).await;
-            let (archive, source) = (self.archive.clone(), source.clone());
-            Reader::prepare(|feeder| feeder.within(hashes).run(archive, source, |_| {})).await
-        };
-        run_restores(&self.cluster, read, report).await;
+        let read = async |source: &Source, _: &Job| self.read(source).await;
+        run_restores(&self.cluster, (&self.archive, CLUSTER), read, report).await;
     }
 
     fn note(&self, goal: Goal, BackupError { fault, message }: BackupError) {

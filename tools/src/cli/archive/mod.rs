@@ -3,8 +3,10 @@
 mod status;
 mod verify;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Keys, TableKey};
@@ -133,6 +135,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 async fn acknowledge(source: Source, table: &str) -> Result<(), Failure> {
     let archive = source.open()?;
     for (key, _) in source.tables(&archive, Some(table)).await? {
+        if let Some(live) = source.live.as_ref().filter(|it| it.archived.contains_key(&key.id)) {
+            live.ask(ArchiveCommand::Remember {
+                cluster_id: key.cluster.0,
+                changes: [(key.id, None)].into(),
+            })?;
+        }
         archive.clear_findings(key).await?;
     }
     console::print(&format!(
@@ -196,7 +204,11 @@ struct Live {
     address: SocketAddr,
     node: NodeDescription,
     archive: ClusterArchive,
-    shards: Shards,
+    shards: Rc<Shards>,
+    /// Some node takes tasks.
+    has_workers: bool,
+    /// The earliest times that it has seen in the archive, by table.
+    archived: BTreeMap<u64, u64>,
     active_key: Option<KeyId>,
 }
 
@@ -211,6 +223,9 @@ impl Live {
         });
         let state = state.transpose()?;
         let active_key = state.as_ref().and_then(|state| state.encryption.key);
+        let shares_tasks = state.as_ref().is_some_and(|it| it.shares_tasks);
+        let has_workers =
+            shares_tasks && state.iter().flat_map(|it| &it.reports).any(|it| it.verifies);
         let archive = state.and_then(|state| state.archive).ok_or_else(|| {
             let message = format!(
                 "the cluster of {address} has no archive; add an [archive] section to its nodes, or start `forebay dev` \
@@ -219,7 +234,14 @@ impl Live {
             Failure::new(Exit::Usage, message)
         })?;
         let shards = archived_cluster(ClusterId(archive.cluster_id), all_shards(address, &node));
-        Ok(Live { address, node, archive, shards, active_key })
+        let (shards, cluster_id, archived) = (Rc::new(shards), archive.cluster_id, BTreeMap::new());
+        let mut live = Live { address, node, archive, shards, has_workers, archived, active_key };
+        if shares_tasks {
+            live.archived = live
+                .ask(ArchiveCommand::Remember { cluster_id, changes: BTreeMap::new() })?
+                .archived;
+        }
+        Ok(live)
     }
 
     fn ask(&self, command: ArchiveCommand) -> Result<ArchiveState, Failure> {
@@ -255,7 +277,10 @@ impl Source {
                 Ok(Source { settings, live: None, keys: named.keys()? })
             }
             settings => {
-                let live = Live::connect(args)?;
+                let mut live = Live::connect(args)?;
+                if settings.as_ref().is_some_and(|it| it.url != live.archive.settings.url) {
+                    (live.has_workers, live.archived) = Default::default();
+                }
                 Ok(Source {
                     keys: named.keys_of_cluster(live.active_key, args.certificates.as_deref())?,
                     settings: settings.unwrap_or_else(|| live.archive.settings.clone()),
@@ -266,7 +291,10 @@ impl Source {
     }
 
     fn open(&self) -> Result<Archive, Failure> {
-        Ok(open(bucket(&self.settings, None, false)?).with_keys(self.keys.clone()))
+        let archived = self.live.as_ref().map(|it| it.archived.clone()).unwrap_or_default();
+        Ok(open(bucket(&self.settings, None, false)?)
+            .with_keys(self.keys.clone())
+            .remembering(archived))
     }
 
     /// The archived tables, each with its definition or the reason why that is lost. An unknown name is an error.
@@ -291,14 +319,32 @@ impl Source {
         archive: &Archive,
         name: Option<&str>,
     ) -> Result<Vec<FoundTable>, Failure> {
+        // A table whose definition is lost has its name only in the cluster.
+        let mut ids = Vec::new();
+        if let Some((live, name)) = self.live.as_ref().zip(name) {
+            ids.extend(
+                live.partitions()
+                    .await
+                    .iter()
+                    .filter(|it| it.table_name == name)
+                    .map(|it| it.table),
+            );
+        }
         let clusters = match &self.live {
             Some(live) => vec![live.shards.id()],
             None => archive.clusters().await?,
         };
         let mut tables = Vec::new();
         for cluster in clusters {
-            for key in archive.table_keys(cluster).await? {
-                let Some(table) = archive.table_unless_empty(key).await.transpose() else {
+            let mut keys = BTreeMap::from_iter(
+                archive.table_keys(cluster).await?.into_iter().map(|it| (it, false)),
+            );
+            let remembered = self.live.iter().flat_map(|it| it.archived.keys());
+            keys.extend(remembered.map(|&id| (TableKey { cluster, id }, true)));
+            for (key, is_remembered) in keys {
+                let vanished = is_remembered.then_some(Err(Error::UnknownTable(key.id)));
+                let Some(table) = archive.table_unless_empty(key).await.transpose().or(vanished)
+                else {
                     continue;
                 };
                 match table {
@@ -308,7 +354,10 @@ impl Source {
                         return Err(error.into());
                     }
                     Ok(table) if name.is_some_and(|name| name != table.name()) => {}
-                    Err(_) if name.is_some() => {}
+                    Err(_)
+                        if name.is_some_and(|name| {
+                            !ids.contains(&key.id) && name != format!("{:016x}", key.id)
+                        }) => {}
                     table => tables.push((key, table)),
                 }
             }

@@ -1,13 +1,16 @@
-//! `archive verify`: verifies tables now, on this machine.
+//! `archive verify`: verifies tables now: on this machine, or a large one on the nodes.
 
 use std::time::Duration;
 
-use forebay_archive::{Archive, Verification};
+use forebay_archive::{Archive, Owner, Verification};
 use forebay_core::calendar::utc;
 use forebay_core::size::ByteSize;
 use forebay_server::console;
 use forebay_server::exit::Failure;
-use forebay_services::archiver::{VerifyOptions, backlog, describe_backlog, verify};
+use forebay_services::archiver::{
+    Coordinator, VerifyOptions, backlog, describe_backlog, verify_with,
+};
+use forebay_services::scheduler::{Budget, JobKind, JobSpec};
 use serde::Serialize;
 
 use super::{Reading, Source, name_of, print_json, verdict};
@@ -70,9 +73,27 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             Some(live) => Some(backlog(&live.shards, &*archive.runtime, key.id).await),
             None => None,
         };
+        let mut coordinator = None;
+        if let Some(live) = source.live.as_ref().filter(|it| it.has_workers)
+            && archive.view(key).await?.verification_bytes(true) > archive.limits.range_bytes
+        {
+            let spec = JobSpec::new(
+                JobKind::VerifyArchive,
+                &name,
+                Budget::Node { bytes_per_second: u64::MAX },
+            );
+            // An operator waits, so the tasks get the highest rate.
+            coordinator = Some(Coordinator::new(
+                live.shards.clone(),
+                JobSpec { deadline: Some(Duration::ZERO), ..spec },
+            ));
+        }
+        let work = coordinator
+            .as_ref()
+            .map(|it| it.work(&archive, key.cluster, Owner::Command(archive.runtime.random())));
         let mut verification = tokio::select! {
-            verification = verify(&archive, key, options) => verification?,
-            () = show_progress(&archive, &name) => unreachable!("it never ends"),
+            verification = verify_with(&archive, key, options, work.as_ref()) => verification?,
+            () = show_progress(&archive, &name, coordinator.as_ref()) => unreachable!("it never ends"),
         };
         verification.problems.extend(definition.err().map(|error| error.to_string()));
         failed += usize::from(!verification.is_ok());
@@ -97,14 +118,14 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     verdict(failed)
 }
 
-async fn show_progress(archive: &Archive, name: &str) {
+async fn show_progress(archive: &Archive, name: &str, coordinator: Option<&Coordinator>) {
     let before = archive.read_bytes();
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
-        console::note(&format!(
-            "verifying {name}: {} read",
-            ByteSize(archive.read_bytes() - before)
-        ));
+        console::note(&match coordinator {
+            Some(it) => format!("verifying {name} on the nodes: {:.0} %", it.share_done() * 100.0),
+            None => format!("verifying {name}: {} read", ByteSize(archive.read_bytes() - before)),
+        });
     }
 }
 

@@ -1,7 +1,8 @@
 //! `backup` and `restore`.
 //!
 //! `backup` sends the same calls as the DynamoDB API, so the nodes do the work and the command needs no access to the
-//! archive. With `--archive` it serves the calls itself. `restore` always reads the archive itself.
+//! archive. With `--archive` it serves the calls itself. `restore` finds its source in the archive, and leaves a
+//! large one to the nodes.
 
 mod access_keys;
 mod compat;
@@ -55,6 +56,9 @@ enum Command {
         /// The backup's name: 3 to 255 letters, digits, underscores, hyphens and periods
         #[arg(value_parser = backup_name)]
         name: String,
+        /// End as soon as the backup is restorable; the nodes then copy its items
+        #[arg(long)]
+        no_wait: bool,
     },
     /// List backups, oldest first
     List {
@@ -153,8 +157,8 @@ fn unexpected() -> Failure {
 pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
     block_on(async {
         match command {
-            Command::Create { table, name } => {
-                create(&Server::new(connection, None).await?, table, name).await
+            Command::Create { table, name, no_wait } => {
+                create(&Server::new(connection, None).await?, table, name, !no_wait).await
             }
             Command::List { table, archive } => {
                 let server = Server::new(connection, Some(archive)).await?;
@@ -180,8 +184,13 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
     })
 }
 
-/// Begins a backup, or finds the one that a killed command has begun, and waits until it is complete.
-async fn create(server: &Server, table: &str, name: &str) -> Result<(), Failure> {
+/// Begins a backup, or finds the one that a killed command has begun, and waits until it is restorable or complete.
+async fn create(
+    server: &Server,
+    table: &str,
+    name: &str,
+    awaits_copy: bool,
+) -> Result<(), Failure> {
     let backups = match server.list(table).await {
         // Without an archive, the next call makes `dev` start one, or fails likewise.
         Err(failure) if failure.exit == Exit::Usage => Vec::new(),
@@ -203,9 +212,17 @@ async fn create(server: &Server, table: &str, name: &str) -> Result<(), Failure>
         "backing up {table} at {moment}; the nodes continue if this command ends"
     ));
     let (started, mut next_line) = (Instant::now(), WAITING_LINE_INTERVAL);
+    let mut is_pinned = false;
     let (items, bytes) = loop {
         if let Some(totals) = backup.totals {
             break totals;
+        }
+        if backup.pinned_bytes.is_some() && !std::mem::replace(&mut is_pinned, true) {
+            console::note(&format!("backup {name} is restorable; the nodes now copy its items"));
+            if !awaits_copy {
+                console::print(&format!("{}\n", backup.id));
+                return Ok(());
+            }
         }
         if let Some(error) = &backup.error {
             let message = format!(
@@ -239,6 +256,7 @@ fn print(backups: &[BackupInfo]) -> Result<(), Failure> {
             .and_then(|item| TableRecord::from_item(item).ok());
         let (items, size) = match backup.totals {
             Some((items, bytes)) => (items.to_string(), ByteSize(bytes).to_string()),
+            None if backup.pinned_bytes.is_some() => ("-".to_owned(), "pinned".to_owned()),
             None => ("-".to_owned(), "incomplete".to_owned()),
         };
         let created = time(backup.unix_millis / 1000 * 1_000_000);

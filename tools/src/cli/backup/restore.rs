@@ -4,11 +4,13 @@ use std::cell::RefCell;
 
 use forebay_archive::Definition;
 use forebay_core::table::validate_table_name;
-use forebay_dynamodb::backup::BackupFault;
+use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_server::archive::block_on;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
-use forebay_services::backup::restore::{Job, Occupant, Reader, Step, complete, create_closed};
+use forebay_services::backup::restore::{
+    Delegated, Job, Occupant, Reader, Step, complete, create_closed, delegate,
+};
 use forebay_services::backup::{SystemClient, time};
 
 use super::compat;
@@ -78,9 +80,11 @@ async fn restore(
                 return Err(Failure::new(Exit::Usage, message));
             }
             let failure = failure.map(|why| format!("; it had failed: {why}")).unwrap_or_default();
+            let after =
+                Some(loaded.items).filter(|it| *it > 0).map(|it| format!(" after {it} item(s)"));
             console::note(&format!(
-                "resuming the restore of {source} after {} item(s){failure}",
-                loaded.items
+                "resuming the restore of {source}{}{failure}",
+                after.unwrap_or_default()
             ));
             compat::ensure_opens_without_ttl(&cluster, to).await?;
             // The archive's definition may be older than the live one.
@@ -96,19 +100,44 @@ async fn restore(
         None => {
             let found = moment.find(&access, &catalog, table).await?;
             console::note(&format!("restoring {} to {to}", found.source));
+            note_ttl(&found.table.definition, to);
             (found.source.clone(), Some(found))
         }
     };
-    // A replay that lacks an object fails here, before a table exists.
-    let reader = Reader::open(&access, source.clone(), reading_progress()).await?;
-    let totals = reader.totals;
     let verdict = match source.is_unmarked(&catalog.archive).await? {
         true => "; they equal the backup, which is not proved complete",
         false => " and verified",
     };
+    let advise = |mut error: BackupError| {
+        // The process that has taken over may have completed it.
+        if error.fault == BackupFault::TableInUse {
+            return error;
+        }
+        error.message += &format!(
+            "; the restore of {to} is not complete. Repeat the command to resume it, or run `forebay tables delete \
+             {to} --yes`"
+        );
+        error
+    };
+    let mut progress = None;
+    let show = move |permille| {
+        let new = || {
+            console::note("the nodes restore the table, and continue if this command ends");
+            Progress::new("restoring", 1000)
+        };
+        progress.get_or_insert_with(new).update(permille, 0);
+    };
+    let delegated = delegate(&cluster, &access, to, (&source, found.as_ref()), show).await;
+    if let Delegated::Restored(items) = delegated.map_err(advise)? {
+        let items = items.map_or("all".to_owned(), |it| it.to_string());
+        console::note(&format!("{items} item(s) of {source} restored to {to}{verdict}"));
+        return Ok(());
+    }
+    // A replay that lacks an object fails here, before a table exists.
+    let reader = Reader::open(&access, source.clone(), reading_progress()).await?;
+    let totals = reader.totals;
     if let Some(mut found) = found {
         found.estimated_bytes = totals.bytes;
-        note_ttl(&found.table.definition, to);
         create_closed(&cluster, found, to, false).await?;
     }
     let progress = RefCell::new((Step::Loading, Progress::new("loading", totals.items)));
@@ -121,17 +150,7 @@ async fn restore(
     };
     let completed = complete(&cluster, to, &source, async { Ok(reader) }, show).await;
     drop(progress);
-    completed.map_err(|mut error| {
-        // The process that has taken over may have completed it.
-        if error.fault == BackupFault::TableInUse {
-            return error;
-        }
-        error.message += &format!(
-            "; the restore of {to} is not complete. Repeat the command to resume it, or run `forebay tables delete \
-             {to} --yes`"
-        );
-        error
-    })?;
+    completed.map_err(advise)?;
     console::note(&format!("{} item(s) of {source} restored to {to}{verdict}", totals.items));
     Ok(())
 }

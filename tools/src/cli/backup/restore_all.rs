@@ -6,7 +6,9 @@ use forebay_archive::{Archive, ClusterId};
 use forebay_dynamodb::backup::BackupFault;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
-use forebay_services::backup::restore::{Plan, Planned, Reader, Selection, Step};
+use forebay_services::backup::restore::{
+    Delegated, Plan, Planned, Reader, Selection, Step, delegate,
+};
 use forebay_services::backup::{Access, Catalog, SystemClient, time};
 use futures_util::{StreamExt as _, stream};
 
@@ -192,7 +194,15 @@ async fn restore(plan: &Plan, access: &Access, target: &SystemClient) -> Result<
             progress.borrow_mut().update(done.get(), loaded.get());
         };
         let reader = Reader::open(access, table.found.source.clone(), reading_progress());
-        (table.name.clone(), table.restore(target, reader, show).await)
+        let source = (&table.found.source, Some(&table.found));
+        let result =
+            match delegate(target, access, &table.name, source, |_| show(Step::Verifying, 0)).await
+            {
+                Ok(Delegated::Declined) => table.restore(target, reader, show).await,
+                Ok(Delegated::Restored(items)) => Ok(items),
+                Err(error) => Err(error),
+            };
+        (table.name.clone(), result)
     };
     let mut results = stream::iter(&plan.tables).map(restore_one).buffer_unordered(TABLES_AT_ONCE);
     let mut failure = None;

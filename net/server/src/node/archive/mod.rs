@@ -9,7 +9,7 @@
 //! | module | job |
 //! |---|---|
 //! | `follow` | follows the archive that the cluster stores, whatever the node's own configuration says |
-//! | `workers` | starts those threads, "archive-restore" on every node, and "archive-jobs" for backups, exports and imports on the leader's |
+//! | `workers` | starts those threads, "archive-restore" and "archive-check" on every node, and "archive-jobs" for backups, exports and imports on the leader's |
 //! | `access_keys` | archives the access keys, on the thread of maintenance |
 //! | `definitions` | keeps a copy of the tables' definitions, with or without an archive |
 //! | `audit` | uploads the audit log, on "archive-jobs" |

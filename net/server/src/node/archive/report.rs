@@ -154,7 +154,7 @@ impl RoleSource for Report {
         let recent_gaps = |table: &TableStatus| {
             let unwanted = table.gaps.iter().filter(|gap| gap.cause != GapCause::TurnedOff);
             // A table that is no longer archived has an open gap for ever.
-            let is_open = table.lag_micros.is_some();
+            let is_open = table.deleted_micros.is_none() && !table.archive_disabled;
             unwanted
                 .filter(|gap| {
                     gap.until_micros.map_or(is_open, |it| age_seconds(it) < RECENT_GAP_SECONDS)

@@ -15,6 +15,7 @@ use forebay_services::archiver::{
     claiming, flush_deleted,
 };
 use forebay_services::backup::restore::serve_restores;
+use forebay_services::backup::tasks::serve_tasks;
 use forebay_services::backup::{Access, SystemClient, of_archive, on_thread, serve_calls};
 use forebay_services::scheduler::Job;
 use futures_util::future::select;
@@ -59,8 +60,8 @@ pub(super) struct Workers {
     report: Arc<Report>,
     orders: mpsc::UnboundedSender<Order>,
     pump_ended: Receiver<()>,
-    /// Dropping it ends the restores.
-    _restores: oneshot::Sender<()>,
+    /// Dropping them ends the restores, tasks and verifications.
+    _jobs: [oneshot::Sender<()>; 2],
     /// Dropping them ends maintenance and jobs.
     maintenance: Option<[oneshot::Sender<()>; 2]>,
     /// Deleted tables whose flush was ordered. Dropping a sender ends it.
@@ -74,19 +75,30 @@ impl Workers {
         let pump_ended = spawn("archive-pump", &report, move || {
             block_on(pump(Arc::clone(&shared.0), &shared.1, &mut ordered))
         });
-        let (shared, (_restores, mut stopped)) = (Arc::clone(&target), oneshot::channel());
+        let (shared, (restores, mut stopped)) = (Arc::clone(&target), oneshot::channel());
         spawn("archive-restore", &report, move || {
             block_on(async {
-                select(pin!(serve_restores(&shared.connect(), &shared.access)), &mut stopped).await;
+                let (cluster, archive, own) = (shared.connect(), shared.open(), shared.own_node());
+                let target = Arc::clone(&shared);
+                tokio::select! {
+                    () = serve_restores(&cluster, (&archive, shared.id()), &shared.access) => {}
+                    () = serve_tasks(&own, Arc::new(move || target.connect()), &shared.access) => {}
+                    _ = &mut stopped => {}
+                }
                 Ok(())
             })
+        });
+        let (shared, (verifications, mut stopped)) =
+            ((Arc::clone(&target), Arc::clone(&report)), oneshot::channel());
+        spawn("archive-check", &report, move || {
+            block_on(verify(&shared.0, &shared.1, &mut stopped))
         });
         Workers {
             target,
             report,
             orders,
             pump_ended,
-            _restores,
+            _jobs: [restores, verifications],
             maintenance: None,
             flushing: BTreeMap::new(),
         }
@@ -210,20 +222,6 @@ async fn pump(
     // Flushes share its claims: a new claimant would first read the entire catalog.
     let archive = target.open();
     let pump = Pump::new(archive.clone(), target.own_node(), target.pump_options());
-    let verifier = Verifier::new(
-        target.open(),
-        target.own_node(),
-        target.maintenance_options(),
-        target.node_id,
-    );
-    let verify = async |task: VerificationTask, job: Job| {
-        let job = job.for_thread();
-        let work = on_thread(&target.access, async move |archive: Archive| {
-            let job = job(&archive.runtime);
-            task.run(archive, job).await.map_err(of_archive)
-        });
-        work.await.map_err(|error| error.message)
-    };
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));
     let obey = async {
         while let Some(order) = orders.recv().await {
@@ -243,12 +241,37 @@ async fn pump(
     tokio::select! {
         () = pump.run() => {}
         () = every_interval(|| report.set_pump(pump.stats())) => {}
-        () = verifier.run(verify) => {}
-        () = every_interval(|| report.set_problem("verification", verifier.last_error())) => {}
         () = obey => {}
     }
-    report.set_problem("verification", None);
     report.set_pump(Default::default());
+    Ok(())
+}
+
+async fn verify(
+    target: &Target,
+    report: &Report,
+    stop: &mut oneshot::Receiver<()>,
+) -> Result<(), Failure> {
+    let verifier = Verifier::new(
+        target.open(),
+        target.own_node(),
+        target.maintenance_options(),
+        target.node_id,
+    );
+    let verify = async |task: VerificationTask, job: Job| {
+        let job = job.for_thread();
+        let work = on_thread(&target.access, async move |archive: Archive| {
+            let job = job(&archive.runtime);
+            task.run(archive, job).await.map_err(of_archive)
+        });
+        work.await.map_err(|error| error.message)
+    };
+    tokio::select! {
+        () = verifier.run(verify) => {}
+        () = every_interval(|| report.set_problem("verification", verifier.last_error())) => {}
+        _ = stop => {}
+    }
+    report.set_problem("verification", None);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use forebay_archive::{TableView, micros};
+use forebay_archive::{ArchivedTable, TableView, micros};
 
 use super::MaintenanceOptions;
 use crate::archiver::{SnapshotPolicy, VerifyOptions};
@@ -13,8 +13,14 @@ use crate::runtime::scheduler::{Budget, JobKind, JobSpec};
 const READ_FACTOR: u64 = 16;
 /// A verification speeds up if it would take longer.
 const DEADLINE: Duration = Duration::from_secs(12 * 3600);
+/// The verifications that one node coordinates at once.
+const COORDINATED_MAX: usize = 2;
 
 impl MaintenanceOptions {
+    pub(super) fn retention_of(&self, _table: &ArchivedTable) -> Duration {
+        self.retention
+    }
+
     fn snapshot_age_max(&self) -> Duration {
         self.snapshots.age_max.min(self.retention / 2)
     }
@@ -50,8 +56,12 @@ impl MaintenanceOptions {
         }
     }
 
-    pub(super) fn job(&self, table: &str) -> JobSpec {
-        let budget = Budget::Node { bytes_per_second: self.bytes_per_second };
+    pub(super) fn job(&self, table: &str, shares_tasks: bool) -> JobSpec {
+        let bytes_per_second = self.bytes_per_second;
+        let budget = match shares_tasks {
+            true => Budget::Light { bytes_per_second, steps_max: COORDINATED_MAX },
+            false => Budget::Node { bytes_per_second },
+        };
         JobSpec { deadline: Some(DEADLINE), ..JobSpec::new(JobKind::VerifyArchive, table, budget) }
     }
 }

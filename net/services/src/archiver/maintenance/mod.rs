@@ -12,10 +12,14 @@
 //! |---|---|
 //! | `round` | follows the tables that change, and hands out work |
 //! | `due` | decides when a table is verified |
+//! | `memory` | notices history that has vanished |
+//! | `leftovers` | cleans up after jobs that have ended |
 //! | `verifier` | on every node: does the verifications that are requested of it |
 //! | this one | the loops |
 
 mod due;
+mod leftovers;
+mod memory;
 mod round;
 mod verifier;
 
@@ -24,19 +28,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, TableStatus, TableView};
+use forebay_archive::{
+    Archive, ArchivedTable, ClusterId, Error, Owner, TableKey, TableStatus, TableView,
+};
 use forebay_core::archive::Generation;
-use futures_util::future::join4;
+use futures_util::future::join5;
 use tokio::sync::Notify;
 
 use super::ahead::AheadWatch;
 use super::retention::{expire, expire_folder};
 use super::time::ClusterTime;
-use crate::archiver::{Shards, SnapshotPolicy};
+use crate::archiver::{Coordinator, Shards, SnapshotPolicy};
 use verifier::metered;
 pub use verifier::{VerificationTask, Verifier};
 
-/// Searches for timestamps in the future in each index interval: by default, one for each segment.
+/// Searches for new tables and for timestamps in the future in each index interval: by default, one for each segment.
 const AHEAD_ROUNDS: u32 = 6;
 
 /// The pace of [`Maintenance`].
@@ -110,6 +116,10 @@ pub struct Maintenance {
     round_error: RefCell<Option<String>>,
     unverified: Queue,
     unexpired: Queue,
+    abandoned: Queue,
+    shares_tasks: Cell<bool>,
+    /// The remembered tables that have no definition in the archive, with their earliest times.
+    vanished: RefCell<BTreeMap<u64, u64>>,
 }
 
 /// Logs the first of a series of failures.
@@ -145,6 +155,9 @@ impl Maintenance {
             round_error,
             unverified,
             unexpired,
+            abandoned: Queue::default(),
+            shares_tasks: Cell::default(),
+            vanished: RefCell::default(),
         }
     }
 
@@ -160,7 +173,12 @@ impl Maintenance {
         let rounds = async {
             loop {
                 note(&self.round_error, self.round().await);
-                runtime.sleep(interval).await;
+                for _ in 1..AHEAD_ROUNDS {
+                    runtime.sleep(interval / AHEAD_ROUNDS).await;
+                    // The next round reports what fails.
+                    let _ = self.read_new_tables().await;
+                }
+                runtime.sleep(interval / AHEAD_ROUNDS).await;
             }
         };
         let verifications = async {
@@ -189,13 +207,25 @@ impl Maintenance {
                 runtime.sleep(interval / AHEAD_ROUNDS).await;
             }
         };
-        let _: ((), (), (), ()) = join4(rounds, verifications, retention, watch).await;
+        let leftovers = async {
+            let mut silent = BTreeMap::new();
+            loop {
+                self.abandoned.filled.notified().await;
+                note(&self.abandoned.error, self.delete_leftovers(&mut silent).await);
+            }
+        };
+        let _: ((), (), (), (), ()) =
+            join5(rounds, verifications, retention, watch, leftovers).await;
     }
 
     /// Each table's status at the last round.
     #[must_use]
     pub fn statuses(&self) -> Vec<TableStatus> {
-        self.known.borrow().values().map(|it| it.status.clone()).collect()
+        let (cluster, vanished) = (self.cluster.id(), self.vanished.borrow());
+        let vanished = vanished
+            .iter()
+            .map(|(&id, from)| TableStatus::vanished(TableKey { cluster, id }, *from));
+        self.known.borrow().values().map(|it| it.status.clone()).chain(vanished).collect()
     }
 
     /// The longest time for which a table's verification or snapshot has been due.
@@ -208,7 +238,12 @@ impl Maintenance {
     /// Why the last round failed for some table.
     #[must_use]
     pub fn last_error(&self) -> Option<String> {
-        let errors = [&self.round_error, &self.unverified.error, &self.unexpired.error];
+        let errors = [
+            &self.round_error,
+            &self.unverified.error,
+            &self.unexpired.error,
+            &self.abandoned.error,
+        ];
         errors.iter().find_map(|error| error.borrow().clone())
     }
 
@@ -230,18 +265,37 @@ impl Maintenance {
         result
     }
 
+    fn coordinator(&self, table: &ArchivedTable) -> Coordinator {
+        Coordinator::new(
+            Rc::clone(&self.cluster),
+            self.options.job(table.name(), self.shares_tasks.get()),
+        )
+    }
+
     async fn verify(&self, table: ArchivedTable, view: Rc<TableView>) -> Result<(), Error> {
         let task = VerificationTask::new(table.key, &view, &self.options, &*self.time);
-        let job = self.cluster.job(self.options.job(table.name()));
-        let verified = task.run(self.archive.clone(), job).await;
+        let coordinator = self.coordinator(&table);
+        let verified = match self.shares_tasks.get() {
+            true => task.coordinate(&self.archive, &coordinator).await,
+            false => task.run(self.archive.clone(), coordinator.job).await,
+        };
         self.verified.borrow_mut().insert(table.key.id);
         verified
     }
 
     async fn expire(&self, table: ArchivedTable, view: Rc<TableView>) -> Result<(), Error> {
-        let job = self.cluster.job(self.options.job(table.name()));
-        let archive = metered(self.archive.clone(), job, view.verification_bytes(false));
-        let expired = expire(&archive, &table, self.options.retention).await;
+        let (coordinator, TableKey { cluster, id }) = (self.coordinator(&table), table.key);
+        if self.is_leaving(&table) && self.cluster.shares_tasks().await? {
+            self.cluster.remember([(id, None)].into()).await?;
+        }
+        let work = self
+            .shares_tasks
+            .get()
+            .then(|| coordinator.work(&self.archive, cluster, Owner::Expiry(id)));
+        let archive =
+            metered(self.archive.clone(), coordinator.job, view.verification_bytes(false));
+        let expired =
+            expire(&archive, &table, self.options.retention_of(&table), work.as_ref()).await;
         self.outdated.borrow_mut().insert(table.key.id);
         expired
     }

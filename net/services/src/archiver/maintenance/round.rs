@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{
-    ArchivedTable, Error, Heartbeats, Request, Runtime, TableKey, micros, timeout,
+    Archive, ArchivedTable, Error, Heartbeats, Request, Runtime, TableKey, micros, timeout,
 };
 use forebay_core::archive::{ArchiveCommand, ArchiverReport};
 use forebay_core::ids::TableId;
@@ -21,8 +21,6 @@ use crate::archiver::time::REQUEST_TIMEOUT;
 use crate::archiver::verification::request_bases;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Tables that are read at once. Each has several segments in memory.
-const READS_MAX: usize = 4;
 /// An index lists all segments since the last record of its table's quietest partition: so many rounds at most.
 const UNSETTLED_ROUNDS: u32 = 10;
 
@@ -40,9 +38,7 @@ impl Maintenance {
         self.round_micros.set(now_micros);
 
         let due = self.tables_to_read(&keys, &requests, &heartbeats);
-        let reads = stream::iter(due).map(|id| self.read(TableKey { cluster, id }, &heartbeats));
-        let results: Vec<_> = reads.buffer_unordered(READS_MAX).collect().await;
-        let mut result: Result<(), Error> = results.into_iter().collect();
+        let mut result = self.read_tables(due, &heartbeats).await;
         // A new leader of the system group has few reports yet.
         let nodes = nodes.filter(|_| last_micros > 0).unwrap_or_default();
         result = result.and(self.hand_out(&requests, &nodes).await);
@@ -59,12 +55,14 @@ impl Maintenance {
         for key in keys.into_iter().filter(|it| !self.known.borrow().contains_key(&it.id)) {
             archive.delete_leftovers(key).await?;
         }
-        result.and(archive.delete_orphaned_backups(cluster).await)
+        self.abandoned.filled.notify_one();
+        result
     }
 
     /// Marks the tables whose definitions have changed, and returns the nodes' reports.
     async fn follow_catalog(&self) -> Option<Vec<ArchiverReport>> {
         let state = self.cluster.ask(ArchiveCommand::Describe).await.ok()?;
+        self.shares_tasks.set(state.shares_tasks);
         let unchanged = self.cluster.unchanged_tables(self.generation.get(), state.generation);
         if let Some(unchanged) = unchanged.await.ok()? {
             let known = self.known.borrow();
@@ -115,7 +113,7 @@ impl Maintenance {
             if has_expired(
                 table,
                 &timeline,
-                self.time.now_micros().saturating_sub(micros(self.options.retention)),
+                self.time.now_micros().saturating_sub(micros(self.options.retention_of(table))),
             ) {
                 due.insert(*id);
             }
@@ -123,24 +121,24 @@ impl Maintenance {
         due
     }
 
-    async fn read(&self, key: TableKey, heartbeats: &Heartbeats) -> Result<(), Error> {
-        self.index(key, heartbeats)
-            .await
-            .inspect_err(|_| _ = self.outdated.borrow_mut().insert(key.id))
-    }
-
-    async fn index(&self, key: TableKey, heartbeats: &Heartbeats) -> Result<(), Error> {
+    pub(super) async fn index(
+        &self,
+        archive: &Archive,
+        key: TableKey,
+        heartbeats: &Heartbeats,
+    ) -> Result<(), Error> {
         let Some(table) = self.define(key).await? else {
             self.known.borrow_mut().remove(&key.id);
             return Ok(());
         };
-        let view = Rc::new(self.archive.view(key).await?);
+        let view = Rc::new(archive.view(key).await?);
         let timeline = view.timeline(heartbeats);
         let status = self.archive.status_of(&table, &timeline, view.verification.clone());
         let before = self.known.borrow_mut().remove(&key.id);
         let is_verified =
             before.as_ref().is_some_and(|it| it.view.verification != view.verification);
-        let start_micros = self.time.now_micros().saturating_sub(micros(self.options.retention));
+        let start_micros =
+            self.time.now_micros().saturating_sub(micros(self.options.retention_of(&table)));
         // A deletion that was interrupted continues after the next verification.
         if has_expired(&table, &timeline, start_micros) || is_verified && view.has_deletions() {
             self.unexpired.tables.borrow_mut().insert(key.id);
@@ -150,7 +148,7 @@ impl Maintenance {
         // The status is current even if the store accepts no writes.
         let known = Known { table, view: Rc::clone(&view), status, read_at, due_micros };
         self.known.borrow_mut().insert(key.id, known);
-        self.archive.update_index(&view).await?;
+        archive.update_index(&view).await?;
         request_bases(&self.archive, &timeline).await
     }
 

@@ -1,19 +1,20 @@
 //! Does the verifications, and with them the snapshots, that maintenance requests of one node.
 //!
 //! A request stays in the archive until its work is done, so a new leader of the system group interrupts nothing.
+//! The node only coordinates, once the cluster shares tasks.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use forebay_archive::{
-    Archive, Error, LocalBoxFuture, Meter, Request, Runtime, TableKey, TableView,
+    Archive, Error, LocalBoxFuture, Meter, Owner, Request, Runtime, TableKey, TableView,
 };
 use futures_util::future::join;
 
 use super::MaintenanceOptions;
 use crate::archiver::time::ClusterTime;
-use crate::archiver::{Shards, VerifyOptions, verify};
+use crate::archiver::{Coordinator, Shards, VerifyOptions, verify, verify_with};
 use crate::runtime::scheduler::{Job, JobSet};
 
 /// One verification, which any thread can run.
@@ -48,6 +49,18 @@ impl VerificationTask {
     pub async fn run(self, mut archive: Archive, job: Job) -> Result<(), Error> {
         ClusterTime::install(&mut archive).set(self.now_micros);
         verify(&metered(archive, job, self.bytes), self.table, self.options).await.map(drop)
+    }
+
+    /// The same, with all nodes for whatever is large.
+    pub(super) async fn coordinate(
+        self,
+        archive: &Archive,
+        coordinator: &Coordinator,
+    ) -> Result<(), Error> {
+        let work =
+            coordinator.work(archive, self.table.cluster, Owner::Verification(self.table.id));
+        let archive = metered(archive.clone(), coordinator.job.clone(), self.bytes);
+        verify_with(&archive, self.table, self.options, Some(&work)).await.map(drop)
     }
 }
 
@@ -136,14 +149,21 @@ impl Verifier {
     ) -> Result<(), String> {
         let (key, text) = (TableKey { cluster: self.cluster.id(), id }, |it: Error| it.to_string());
         let table = self.archive.table(key).await.map_err(text)?;
-        let job = self.cluster.job(self.options.job(table.name()));
-        let step = job.step(async {
+        let shares_tasks = self.cluster.shares_tasks().await.map_err(text)?;
+        let coordinator = Coordinator::new(
+            Rc::clone(&self.cluster),
+            self.options.job(table.name(), shares_tasks),
+        );
+        let step = coordinator.job.step(async {
             self.time.synchronize(&self.cluster).await.map_err(text)?;
             let view = self.archive.view(key).await.map_err(text)?;
             // Another node may have done it meanwhile.
             if self.options.due_micros(&view, self.time.now_micros()).is_some() {
-                work(VerificationTask::new(key, &view, &self.options, &*self.time), job.clone())
-                    .await?;
+                let task = VerificationTask::new(key, &view, &self.options, &*self.time);
+                match shares_tasks {
+                    true => task.coordinate(&self.archive, &coordinator).await.map_err(text)?,
+                    false => work(task, coordinator.job.clone()).await?,
+                }
             }
             let request = Request::Verify { table: id, node: self.node };
             self.archive.delete_request(key.cluster, request).await.map_err(text)

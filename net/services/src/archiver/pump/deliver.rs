@@ -10,6 +10,7 @@ use forebay_core::changes::feed::{ArchiveRecord, Event, Records, push_record};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{FeedCommand, FeedRequest};
 use forebay_core::planted::{self, Bug};
+use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, stream};
 
 use super::state::{Checked, Partition};
@@ -126,8 +127,29 @@ impl Pump {
     /// A partition that fails is left out, and does not hold up the others.
     pub(super) async fn deliver(&self, table: u64) -> Result<(), Failure> {
         let ticked = self.tick(table, self.vouched_micros(table).await?).await;
+        let mut readings = self.readings(table)?;
+        // Each partition stays in one lane, so its records reach the store in order.
+        let waiting_bytes: u64 = self
+            .with_table(table, |it| it.partitions.values().map(Partition::waiting_bytes).sum())?;
+        let wanted =
+            (waiting_bytes as usize / self.options.segment_bytes.max(1)).min(readings.len());
+        let permits = Vec::from_iter((1..wanted).map_while(|_| self.lanes.try_acquire().ok()));
+        let mut lanes = Vec::from_iter((0..=permits.len()).map(|_| Vec::new()));
+        if !permits.is_empty() {
+            // The lanes end at different partitions, so chance keeps any from starving.
+            let first = self.archive.runtime.random() as usize % readings.len();
+            readings.rotate_left(first);
+        }
+        for (at, reading) in readings.into_iter().enumerate() {
+            lanes[at % (permits.len() + 1)].push(reading);
+        }
+        let results = join_all(lanes.into_iter().map(|it| self.deliver_lane(table, it))).await;
+        results.into_iter().chain([ticked]).filter_map(Result::err).max().map_or(Ok(()), Err)
+    }
+
+    async fn deliver_lane(&self, table: u64, readings: Vec<Reading>) -> Result<(), Failure> {
         let space_bytes = Cell::new(self.options.segment_bytes.max(1));
-        let readings = stream::iter(self.readings(table)?).map(|it| self.read(it, &space_bytes));
+        let readings = stream::iter(readings).map(|it| self.read(it, &space_bytes));
         let mut readings: Vec<_> = readings.buffered(READS_MAX).collect().await;
         // A gap and a new base are better than a feed that stalls until its budget is used.
         for Reading { run, .. } in readings.iter().filter(|it| it.is_poisoned && it.count == 0) {
@@ -135,7 +157,7 @@ impl Pump {
             let _ = self.command((table, run.group), Some(run.incarnation), stop).await;
         }
         let failures = readings.iter_mut().filter_map(|reading| reading.failure.take());
-        let failure = failures.chain(ticked.err()).max();
+        let failure = failures.max();
         readings.retain(|reading| reading.count > 0);
         if readings.is_empty() {
             return Err(failure.unwrap_or(Failure::Stale));
@@ -223,14 +245,18 @@ impl Pump {
             table.segment_micros = micros.max(table.segment_micros + 1);
             table.segment_micros
         })?;
-        let path =
-            TableKey { cluster: self.cluster.id(), id }.segment(self.archive.name_at(micros));
+        let (key, name) =
+            (TableKey { cluster: self.cluster.id(), id }, self.archive.name_at(micros));
+        let writes_outline = self.state.borrow().writes_outlines;
+        // Without it, the index reads the segment.
+        let outline =
+            async { writes_outline && self.archive.put_outline(key, name, &body).await.is_ok() };
         let stored = async {
             self.store_definition(id, self.options.interval * DEFINITION_INTERVALS).await?;
             if let Some(changed_micros) = readings.iter().filter_map(|it| it.changed_micros).min() {
                 self.note_fallen_clock(id, changed_micros, &body).await?;
             }
-            Ok(self.archive.put_verified(&path, &body).await?)
+            Ok(join(self.archive.put_verified(&key.segment(name), &body), outline).await.0?)
         };
         let stored: Result<u64, Failure> = stored.await;
         self.with_table(id, |table| {

@@ -103,7 +103,9 @@ impl Pump {
     async fn compare_catalog(&self) -> Result<(), Failure> {
         let known = self.state.borrow().generation;
         let described = self.cluster.ask(ArchiveCommand::Describe).await;
-        let current = described.map_err(|_| Failure::Stale)?.generation;
+        let described = described.map_err(|_| Failure::Stale)?;
+        self.state.borrow_mut().writes_outlines = described.shares_tasks;
+        let current = described.generation;
         let unchanged = self.cluster.unchanged_tables(known, current).await;
         let Some(unchanged) = unchanged.map_err(|_| Failure::Stale)? else { return Ok(()) };
         let state = &mut *self.state.borrow_mut();

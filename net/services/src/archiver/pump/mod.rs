@@ -30,6 +30,7 @@ use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use state::{Job, Partition, PartitionId, State, Table};
+use tokio::sync::Semaphore;
 
 use super::time::ClusterTime;
 use crate::archiver::Shards;
@@ -152,6 +153,8 @@ pub struct Pump {
     options: PumpOptions,
     started_at: Duration,
     state: RefCell<State>,
+    /// The segments in flight beyond one for each table.
+    lanes: Semaphore,
 }
 
 impl Pump {
@@ -159,7 +162,10 @@ impl Pump {
     pub fn new(mut archive: Archive, cluster: Rc<Shards>, options: PumpOptions) -> Pump {
         let time = ClusterTime::install(&mut archive);
         let started_at = archive.runtime.elapsed();
-        Pump { archive, time, cluster, options, started_at, state: RefCell::default() }
+        let lanes = Semaphore::new(
+            (archive.limits.sort_bytes / options.segment_bytes.max(1)).saturating_sub(1),
+        );
+        Pump { archive, time, cluster, options, started_at, lanes, state: RefCell::default() }
     }
 
     /// Never returns. The future may be dropped at any time.

@@ -36,7 +36,7 @@ pub(super) enum Job {
     Heartbeat,
     /// Looks up a table's definition.
     Describe(u64),
-    /// Ticks a table's partitions, and uploads one segment.
+    /// Ticks a table's partitions, and uploads one segment, or several at once.
     Deliver(u64),
     Begin(PartitionId),
     Stop(PartitionId),
@@ -148,7 +148,7 @@ impl Partition {
         }
     }
 
-    fn waiting_bytes(&self) -> u64 {
+    pub(super) fn waiting_bytes(&self) -> u64 {
         let Some(feed) = self.feed.as_ref().filter(|_| self.is_running()) else { return 0 };
         let uploaded = self.delivery.uploaded.as_ref().map_or(0, |it| it.offset_bytes);
         // Until they are trimmed, the bytes behind the cursor are unknown.
@@ -249,6 +249,8 @@ pub(super) struct State {
     pub(super) awake: BTreeSet<u64>,
     /// The catalog's, when it was last compared.
     pub(super) generation: Option<Generation>,
+    /// Cluster version 15 is active.
+    pub(super) writes_outlines: bool,
     pub(super) pulse: Pulse,
     /// A logical clock, which orders ticks, flushes, listings and replies.
     pub(super) round: u64,

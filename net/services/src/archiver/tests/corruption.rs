@@ -90,12 +90,12 @@ fn a_corrupt_snapshot_is_reported_replaced_by_the_log_and_deletes_nothing() {
             let (chunk, time) = (setup.paths("/chunks/").swap_remove(1), setup.settle().await);
             corrupt(&setup, &chunk);
             assert!(setup.restore(time).await.unwrap_err().to_string().contains(&chunk));
-            expire(&setup.archive, &setup.table().await, Duration::ZERO).await.unwrap_err();
+            expire(&setup.archive, &setup.table().await, Duration::ZERO, None).await.unwrap_err();
 
             let verification = verify(&setup.archive, TABLE, STORE).await.unwrap();
             assert!(verification.problems[0].contains(&chunk));
             assert_eq!(verification.compared_partitions, 2);
-            expire(&setup.archive, &setup.table().await, Duration::ZERO).await.unwrap();
+            expire(&setup.archive, &setup.table().await, Duration::ZERO, None).await.unwrap();
             setup.restore(time).await.unwrap();
         });
     }
@@ -212,12 +212,12 @@ fn an_item_that_all_replicas_lose_is_a_mismatch_which_suspends_deletion() {
         setup.settle().await;
         assert!(!verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
         let (table, oldest) = (setup.table().await, setup.paths("/log/").swap_remove(0));
-        expire(&setup.archive, &table, Duration::ZERO).await.unwrap();
+        expire(&setup.archive, &table, Duration::ZERO, None).await.unwrap();
         assert_eq!(setup.paths(&oldest).len(), 1);
 
         setup.archive.clear_findings(TABLE).await.unwrap();
         assert!(verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
-        expire(&setup.archive, &table, Duration::ZERO).await.unwrap();
+        expire(&setup.archive, &table, Duration::ZERO, None).await.unwrap();
         assert_eq!(setup.paths(&oldest).len(), 0);
     });
 }

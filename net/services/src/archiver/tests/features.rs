@@ -198,30 +198,3 @@ fn a_table_that_has_opted_out_is_archived_only_for_a_backup() {
         assert_eq!(setup.gap_causes().await, [GapCause::TurnedOff; 2]);
     });
 }
-
-#[test]
-fn the_replays_of_hash_ranges_add_up_to_the_table_and_to_its_snapshot() {
-    let setup = Setup::new(57);
-    setup.run(async |_| {
-        setup.write_for(2_000).await;
-        setup.settle().await;
-        verify(&setup.archive, TABLE, SNAPSHOT).await.unwrap();
-        setup.write_for(1_000).await;
-        let time_micros = setup.settle().await;
-        let timeline = setup.archive.timeline(TABLE).await.unwrap();
-        let expected = Vec::from_iter(setup.model.contents_at(time_micros));
-        // The middle range begins and ends at the hash of an item.
-        let [first, last] = [10, 20].map(|at| forebay_core::key::hash_hint(&expected[at].0));
-        let (mut items, mut shares) = (Vec::new(), Vec::new());
-        for hashes in [(0, first - 1), (first, last), (last + 1, u64::MAX)] {
-            let replay = setup.archive.replay_range(&timeline, time_micros, hashes).await.unwrap();
-            let own = read(&replay, None).await.unwrap();
-            assert_eq!(replay.totals().items, own.len() as u64);
-            assert_eq!(read(&replay, Some(&own[0].0)).await.unwrap(), own[1..]);
-            items.extend(own);
-            shares.push(replay.snapshot_share());
-        }
-        assert_eq!(items, expected);
-        assert!(!SnapshotShare::contradict(&shares) && SnapshotShare::contradict(&shares[1..]));
-    });
-}

@@ -48,7 +48,7 @@ impl Setup {
         let world = Rc::new(World::new(seed));
         let model = Rc::new(Model::new(world.clone()));
         (0..2 * KEYS).for_each(|_| model.write(KEYS));
-        let limits = Limits { sort_bytes: 300, chunk_bytes: 400 };
+        let limits = Limits { sort_bytes: 300, chunk_bytes: 400, range_bytes: 8000, bins_max: 8 };
         let archive = Archive::new(world.clone(), world.clone()).with_limits(limits);
         let pump_options = PumpOptions {
             interval: INTERVAL,

@@ -10,7 +10,7 @@ fn a_backup_keeps_its_chunks_through_an_outage_of_seconds() {
     setup.run(async |_| {
         let (time_micros, archive) = (setup.settle().await, &setup.archive);
         let begun = archive.begin_backup(setup.table().await, "monday", None).await.unwrap();
-        let timeline = archive.timeline(TABLE).await.unwrap();
+        let recipe = archive.timeline(TABLE).await.unwrap().recipe(time_micros).unwrap();
         let outage = async {
             while setup.paths("/backup-chunks/").len() < 2 {
                 setup.world.pause(1).await;
@@ -19,7 +19,7 @@ fn a_backup_keeps_its_chunks_through_an_outage_of_seconds() {
             setup.world.pause(10_000).await;
             setup.world.is_store_down.set(false);
         };
-        let (backup, ()) = join(archive.write_backup(&begun, &timeline, time_micros), outage).await;
+        let (backup, ()) = join(archive.write_backup(&begun, &recipe, None), outage).await;
         setup.compare(&archive.replay_backup(&backup.unwrap()).unwrap()).await.unwrap();
     });
 }

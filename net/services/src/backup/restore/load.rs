@@ -1,6 +1,7 @@
 //! Loads items into a closed table with pipelined batches, and reads the digest of what it then holds.
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::rc::Rc;
 
 use forebay_core::digest::Digest;
@@ -10,7 +11,7 @@ use forebay_core::message::{
 };
 use forebay_core::table::{TableDescription, split_evenly};
 use forebay_dynamodb::restore::{LOAD_ITEMS_MAX, RestoreCommand};
-use futures_util::future::try_join_all;
+use futures_util::future::{Either, select, try_join_all};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
 use super::job::{Lease, Prefix};
@@ -22,8 +23,8 @@ use crate::runtime::{CallError, Reply, Request};
 const BATCH_BYTES: usize = 128 * 1024;
 /// With items of the largest size they are half of what a shard may hold for waiting requests.
 const BATCHES_IN_FLIGHT: usize = 32;
-/// The ranges of a restore share that limit, because they may load the same shard. Each keeps at least so many.
-const RANGE_BATCHES_MIN: usize = 4;
+/// The same for each of a job's tasks, several of which may load one shard.
+const TASK_BATCHES_IN_FLIGHT: usize = 8;
 /// Hash ranges whose digests are read at the same time.
 const DIGEST_SEGMENTS: u64 = 16;
 
@@ -58,6 +59,21 @@ impl Batch {
     }
 }
 
+/// Runs a task's loads into the closed table with this name and id, whose runner [shares](Lease::share) its lease.
+pub(crate) async fn under_shared_lease<T>(
+    cluster: &SystemClient,
+    name: &str,
+    table: u64,
+    work: impl AsyncFnOnce(&Loader<'_>) -> Result<T>,
+) -> Result<T> {
+    let lease = Lease::borrow(cluster, name, table).await?;
+    let loader = Loader::new(cluster, &lease).await?;
+    match select(pin!(work(&loader)), pin!(lease.follow(name))).await {
+        Either::Left((result, _)) => result,
+        Either::Right((error, _)) => Err(error),
+    }
+}
+
 /// A closed table.
 pub(crate) struct Loader<'a> {
     cluster: &'a SystemClient,
@@ -77,9 +93,10 @@ impl<'a> Loader<'a> {
         batches: impl Stream<Item = Result<Batch>>,
         show: impl Fn(u64),
     ) -> Result<()> {
-        let in_flight = (BATCHES_IN_FLIGHT / self.lease.range_count()).max(RANGE_BATCHES_MIN);
+        let in_flight =
+            if self.lease.is_borrowed { TASK_BATCHES_IN_FLIGHT } else { BATCHES_IN_FLIGHT };
         let stored = batches.map(async |batch| self.store(batch?).await).buffered(in_flight);
-        let mut stored = std::pin::pin!(stored);
+        let mut stored = pin!(stored);
         while let Some(prefix) = stored.try_next().await? {
             show(prefix.items);
             self.lease.job.borrow_mut().loaded = prefix;
@@ -99,7 +116,7 @@ impl<'a> Loader<'a> {
             };
             let operations = items[..count].iter().map(put).collect();
             let batch = BatchWriteRequest { table: self.lease.table, epoch: 0, operations };
-            let deadline_unix_millis = self.lease.until_unix_millis();
+            let deadline_unix_millis = self.lease.deadline_unix_millis().await;
             let request = RestoreRequest::Load { deadline_unix_millis, batch };
             let note = |error: &CallError| {
                 if error.is_outcome_unknown() {
@@ -153,15 +170,18 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Has the leaders read every item of the lease's range, and returns their count and digest.
-    pub(crate) async fn read_digest(&self, show: impl Fn(u64)) -> Result<(u64, Digest)> {
+    /// Has the leaders read every item with these hashes, and returns their count and digest.
+    pub(crate) async fn read_digest(
+        &self,
+        (first, last): (u64, u64),
+        show: impl Fn(u64),
+    ) -> Result<(u64, Digest)> {
         let read = RefCell::new((0, Digest::EMPTY));
         let add = |items: u64, digest: Digest| {
             let mut read = read.borrow_mut();
             *read = (read.0 + items, read.1 + digest);
             show(read.0);
         };
-        let (first, last) = self.lease.hashes();
         let segments = split_evenly(DIGEST_SEGMENTS).into_iter();
         let segments =
             segments.map(|it| (it.0.max(first), it.1.min(last))).filter(|it| it.0 <= it.1);

@@ -7,7 +7,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `runner` | on every node: takes the restores that the DynamoDB API has begun |
+//! | `runner` | on every node: takes the restores that are left to the nodes |
+//! | `ranges` | a large restore, which all nodes share |
 //! | `job`, `load` | a restore's stored progress and lease; its requests to the new table |
 //! | `all`, `common_time` | restores all tables of a cluster; chooses their time |
 
@@ -15,12 +16,14 @@ mod all;
 mod common_time;
 pub(super) mod job;
 pub(super) mod load;
+pub(super) mod ranges;
 mod runner;
 
 use std::pin::pin;
 use std::task::Poll;
 
-use forebay_archive::{ALL_HASHES, Archive, Definition, SnapshotShare, Totals};
+use forebay_archive::{ALL_HASHES, Archive, Definition, Totals};
+use forebay_core::digest::Digest;
 use forebay_core::key::KeyRef;
 use forebay_core::table::{Restore, TableRecord, TableSettings};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
@@ -35,6 +38,7 @@ use load::{Batch, Loader};
 
 pub use all::{Plan, Planned, Selection, When};
 pub use job::{Job, Occupant, Prefix};
+pub use ranges::{Delegated, delegate};
 pub use runner::{run_restores, serve_restores};
 
 /// Batches that wait for the loader.
@@ -61,12 +65,12 @@ pub async fn create_closed(
     let Definition { record, mut settings } = table.definition;
     settings.features.ttl_attribute = None;
     settings.history.deleted_unix_millis = None;
-    let ranges = if is_for_nodes { cluster.range_count(bytes) } else { 1 };
+    let by_ranges = is_for_nodes && cluster.restores_by_ranges(bytes).await?;
     let restore = Restore {
         source_table: source.name.clone(),
         backup: source.backup.clone(),
         unix_millis: source.time_micros / 1000,
-        job: Some(Job::new(source.clone(), is_for_nodes, ranges).to_json()),
+        job: Some(Job::new(source.clone(), is_for_nodes, by_ranges).to_json()),
     };
     let settings = TableSettings { revision: 0, restore: Some(restore), ..settings };
     let table = settings.add_to(TableRecord { name: name.to_owned(), ..record }.to_item());
@@ -87,7 +91,6 @@ pub async fn create_closed(
 pub struct Reader {
     /// Of all items.
     pub totals: Totals,
-    share: SnapshotShare,
     /// Tells the feeder which items to skip.
     start: oneshot::Sender<Prefix>,
     batches: mpsc::Receiver<Batch>,
@@ -97,23 +100,16 @@ pub struct Reader {
 /// The end of a [`Reader`] that replays the archive. It sorts for a long time without yielding, so a node or a command
 /// runs it on another thread than the restore's lease.
 pub struct Feeder {
-    hashes: (u64, u64),
-    prepared: oneshot::Sender<(Totals, SnapshotShare)>,
+    prepared: oneshot::Sender<Totals>,
     started: oneshot::Receiver<Prefix>,
     batches: mpsc::Sender<Batch>,
 }
 
 impl Feeder {
-    /// The same feeder for one hash range.
-    #[must_use]
-    pub fn within(self, hashes: (u64, u64)) -> Feeder {
-        Feeder { hashes, ..self }
-    }
-
     /// Sends the source's items to the reader. For `show`, see [`Source::replay`].
     pub async fn run(self, archive: Archive, source: Source, show: impl FnMut(u64)) -> Result<()> {
-        let replay = source.replay_range(&archive, self.hashes, show).await?;
-        let _ = self.prepared.send((replay.totals(), replay.snapshot_share()));
+        let replay = source.replay(&archive, show).await?;
+        let _ = self.prepared.send(replay.totals());
         let Ok(loaded) = self.started.await else { return Ok(()) };
         let mut items = replay.items(Some(&loaded.last_key)).await.map_err(of_archive)?;
         let mut batch = Batch::after(loaded);
@@ -149,12 +145,10 @@ impl Reader {
     ) -> Result<Reader> {
         let ((prepared, totals), (start, started)) = (oneshot::channel(), oneshot::channel());
         let (sender, batches) = mpsc::channel(QUEUED_BATCHES);
-        let feeder = Feeder { hashes: ALL_HASHES, prepared, started, batches: sender };
+        let feeder = Feeder { prepared, started, batches: sender };
         let feeding = run(feeder).boxed_local().shared();
         match select(totals, feeding.clone()).await {
-            Either::Left((Ok((totals, share)), _)) => {
-                Ok(Reader { totals, share, start, batches, feeding })
-            }
+            Either::Left((Ok(totals), _)) => Ok(Reader { totals, start, batches, feeding }),
             _ => Err(feeding.await.expect_err("only an error ends it before the totals")),
         }
     }
@@ -182,49 +176,61 @@ pub async fn complete(
     reader: impl Future<Output = Result<Reader>>,
     show: impl Fn(Step, u64),
 ) -> Result<()> {
-    complete_under(Lease::take(cluster, name, source).await?, cluster, reader, show).await.map(drop)
+    complete_under(Lease::take(cluster, name, source).await?, cluster, reader, show).await
 }
 
-/// Returns whether the table is open, or awaits other ranges.
 async fn complete_under(
     lease: Lease<'_>,
     cluster: &SystemClient,
     reader: impl Future<Output = Result<Reader>>,
     show: impl Fn(Step, u64),
-) -> Result<bool> {
+) -> Result<()> {
     let work = async {
         let reader = reader.await?;
-        let (totals, share, loaded) =
-            (reader.totals, reader.share, lease.job.borrow().loaded.clone());
+        let (totals, loaded) = (reader.totals, lease.job.borrow().loaded.clone());
         let loader = Loader::new(cluster, &lease).await?;
         loader.load(reader.into_batches(loaded), |items| show(Step::Loading, items)).await?;
-        let (items, digest) = loader.read_digest(|items| show(Step::Verifying, items)).await?;
-        if (items, digest) != (totals.items, totals.digest) {
-            // The next run loads every item again.
-            lease.job.borrow_mut().loaded = Prefix::default();
-            let message = format!(
-                "the new table has {items} item(s) with digest {digest}, but the archive has {} with digest {}",
-                totals.items, totals.digest
-            );
-            return Err(BackupError::new(BackupFault::Corrupt, message));
-        }
-        lease.outlast_doubts().await;
-        Ok(share)
+        let read = loader.read_digest(ALL_HASHES, |items| show(Step::Verifying, items)).await?;
+        // After a difference, the next run loads every item again.
+        compare(read, totals).inspect_err(|_| lease.job.borrow_mut().loaded = Prefix::default())
     };
-    let result = match select(pin!(work), pin!(lease.keep())).await {
-        Either::Left((result, _)) => result,
+    conclude(&lease, work).await?;
+    lease.open().await
+}
+
+fn compare((items, digest): (u64, Digest), archived: Totals) -> Result<()> {
+    if (items, digest) == (archived.items, archived.digest) {
+        return Ok(());
+    }
+    let message = format!(
+        "the new table has {items} item(s) with digest {digest}, but the archive has {} with digest {}",
+        archived.items, archived.digest
+    );
+    Err(BackupError::new(BackupFault::Corrupt, message))
+}
+
+/// Keeps the lease while `work` loads and verifies, and until the table may open. It records a failure in the job.
+async fn conclude(lease: &Lease<'_>, work: impl Future<Output = Result<()>>) -> Result<()> {
+    let work = async {
+        work.await?;
+        lease.outlast_doubts().await;
+        Result::Ok(())
+    };
+    let error = match select(pin!(work), pin!(lease.keep())).await {
+        Either::Left((Ok(()), _)) => return Ok(()),
+        Either::Left((Err(error), _)) => error,
         Either::Right((error, _)) => return Err(error),
     };
-    match result {
-        Ok(share) => lease.complete(share).await,
-        Err(error) if matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull) => {
-            Err(error)
-        }
-        Err(error) => {
-            lease.job.borrow_mut().failure = Some(error.message.chars().take(1000).collect());
-            // Without the record, the next run fails in the same way.
-            let _ = lease.renew().await;
-            Err(error)
-        }
+    let (mut job, message) =
+        (lease.job.borrow().clone(), String::from_iter(error.message.chars().take(1000)));
+    if let Some(ranges) = &mut job.by_ranges {
+        ranges.error = Some(BackupError::new(error.fault, &message));
     }
+    let may_pass = matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull);
+    job.failure = (!may_pass).then_some(message);
+    if lease.job.replace(job.clone()) != job {
+        // Without the record, the next run fails in the same way.
+        let _ = lease.renew().await;
+    }
+    Err(error)
 }

@@ -1,25 +1,26 @@
-//! Runs the restores that the DynamoDB API has begun. Every node looks for them, and leases decide which one
-//! loads which range.
+//! Runs the restores that are left to the nodes. Every node looks for them, and leases decide which one runs which.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::time::Duration;
 
-use forebay_core::table::even_range;
+use forebay_archive::{Archive, ClusterId, Owner};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{RestoreCommand, RestoreState};
 use futures_util::future::{join, select};
 
 use super::job::Lease;
+use super::ranges::coordinate;
 use super::{Job, Reader, Step, complete_under};
+use crate::archiver::Coordinator;
 use crate::backup::access::on_job_thread;
 use crate::backup::{Access, Result, Source, SystemClient, UNMARKED};
-use crate::runtime::scheduler::{self, JobKind, JobSet, JobSpec};
+use crate::runtime::scheduler::{self, JobKind, JobSet};
 
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
 /// A leader of an older release rejects every list.
 const REJECTED_PAUSE: Duration = Duration::from_secs(10);
-/// A node waits so long for each range that it has already, so that the least busy node takes the next one.
+/// A node waits so long for each restore that it has already, so that the least busy node takes the next one.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
 /// Lists for which a node keeps a job that has failed, while a lease is on it. The job's stall would never show if
 /// failing nodes passed it round.
@@ -28,15 +29,12 @@ const LEASED_LISTS_MAX: u32 = 30;
 const LOAD_WEIGHT: u64 = 9;
 
 /// Runs a node's restores from a real archive, each replay on a thread of its own. Never returns.
-pub async fn serve_restores(cluster: &SystemClient, access: &Access) {
-    let read = async |source: &Source, hashes: (u64, u64), job: &scheduler::Job| {
+pub async fn serve_restores(cluster: &SystemClient, own: (&Archive, ClusterId), access: &Access) {
+    let read = async |source: &Source, job: &scheduler::Job| {
         let source = source.clone();
-        if source.is_unmarked(&access.open()?).await.unwrap_or(false) {
-            tracing::warn!("restoring {source}: {UNMARKED}");
-        }
         Reader::prepare(|feeder| {
             on_job_thread(access, job, async move |archive, _| {
-                feeder.within(hashes).run(archive, source, |_| {}).await
+                feeder.run(archive, source, |_| {}).await
             })
         })
         .await
@@ -50,14 +48,15 @@ pub async fn serve_restores(cluster: &SystemClient, access: &Access) {
             source.name
         ),
     };
-    run_restores(cluster, read, report).await;
+    run_restores(cluster, own, read, report).await;
 }
 
-/// Never returns. `read` replays a source's hash range for a job. `report` gets the new table's name when it opens, and
+/// Never returns. `read` replays a small source for a job. `report` gets the new table's name when it opens, and
 /// each failure.
 pub async fn run_restores(
     cluster: &SystemClient,
-    read: impl AsyncFn(&Source, (u64, u64), &scheduler::Job) -> Result<Reader>,
+    (archive, id): (&Archive, ClusterId),
+    read: impl AsyncFn(&Source, &scheduler::Job) -> Result<Reader>,
     report: impl Fn(&str, &Source, &Result<()>),
 ) {
     let (set, listed) = (JobSet::default(), RefCell::new(RestoreState::default()));
@@ -66,11 +65,11 @@ pub async fn run_restores(
         loop {
             if let Ok(state) = cluster.ask(RestoreCommand::List).await {
                 for stored in &state.jobs {
-                    let job = Job::of(stored).filter(|it| needs_worker(it, state.unix_millis));
-                    let workers =
-                        job.map_or(0, |it| it.range_count().min(cluster.ranges_per_node()));
-                    (0..workers)
-                        .for_each(|worker| set.start((stored.table, stored.name.clone(), worker)));
+                    if let Some(job) =
+                        Job::of(stored).filter(|it| needs_worker(it, state.unix_millis))
+                    {
+                        set.start((stored.table, stored.name.clone(), job.by_ranges.is_some()));
+                    }
                 }
                 listed.replace(state);
             } else {
@@ -84,28 +83,37 @@ pub async fn run_restores(
     let is_leased =
         |job: Job| job.failure.is_none() && !job.waits_for_a_node(listed.borrow().unix_millis);
     let taken = Cell::new(0);
-    let attempt = async |name: &str, job: &scheduler::Job| {
+    let attempt = async |name: &str, job: &scheduler::Job, coordinator: Option<&Coordinator>| {
         let Some(lease) = Lease::take_free(cluster, name).await? else {
             return Ok(());
         };
-        let (source, hashes) = (lease.job.borrow().source.clone(), lease.hashes());
-        let result = load(lease, cluster, read(&source, hashes, job), job).await;
-        if result != Ok(false) {
-            report(name, &source, &result.clone().map(drop));
+        let source = lease.job.borrow().source.clone();
+        let result = match coordinator {
+            // Maintenance deletes its folder.
+            Some(coordinator) => {
+                let work = coordinator.work(archive, id, Owner::Restore(lease.table));
+                coordinate(lease, name, coordinator, &work).await
+            }
+            None => load(lease, cluster, read(&source, job), job).await,
+        };
+        report(name, &source, &result);
+        if result.is_ok() && source.is_unmarked(archive).await.unwrap_or(false) {
+            tracing::warn!("restoring {source}: {UNMARKED}");
         }
-        result.map(drop)
+        result
     };
-    let restore = async |(table, name, _): (u64, String, usize)| {
+    let restore = async |(table, name, by_ranges): (u64, String, bool)| {
         runtime.sleep(BUSY_PAUSE * taken.replace(taken.get() + 1)).await;
-        // Only the range's width matters for the progress.
-        let hashes = even_range(0, stored(table).map_or(1, |it| it.range_count() as u64));
-        let job = cluster.0.job(JobSpec { hashes, ..cluster.job_spec(JobKind::Restore, &name) });
+        let coordinator = by_ranges.then(|| cluster.coordinator(JobKind::Restore, &name, ""));
+        let job = coordinator
+            .as_ref()
+            .map_or_else(|| cluster.job(JobKind::Restore, &name, ""), |it| it.job.clone());
         let (is_stepping, has_failed) = (Cell::new(false), Cell::new(false));
         let step = async || {
             is_stepping.set(true);
             match stored(table).and_then(|it| it.failure) {
                 Some(failure) => Err(BackupError::new(BackupFault::Corrupt, failure)),
-                None => attempt(&name, &job).await,
+                None => attempt(&name, &job, coordinator.as_ref()).await,
             }
         };
         let work = async {
@@ -143,7 +151,7 @@ async fn load(
     cluster: &SystemClient,
     reader: impl Future<Output = Result<Reader>>,
     job: &scheduler::Job,
-) -> Result<bool> {
+) -> Result<()> {
     let total = Cell::new(0);
     let reader = async { reader.await.inspect(|reader| total.set(reader.totals.items)) };
     let show = |step, items: u64| {

@@ -134,7 +134,10 @@ impl Transfers {
                 try_join(async { Ok(reading.await) }, loader.load(batches, |_| {})).await?;
             read?;
             lease.outlast_doubts().await;
-            let outcome = Outcome { items: loader.read_digest(|_| {}).await?.0, ..cursor.outcome };
+            let outcome = Outcome {
+                items: loader.read_digest((0, u64::MAX), |_| {}).await?.0,
+                ..cursor.outcome
+            };
             let loaded = Transfer { record: record_of(table), outcome, ..import };
             self.records.add_step(&loaded.id, "loaded", &loaded).await.map_err(of_archive)?;
             Ok::<_, BackupError>(loaded)

@@ -190,7 +190,10 @@ impl Schedule {
 
     /// Queues the job, and begins its step if its turn has come.
     pub(super) fn request(&mut self, id: JobId, now: Duration) -> Turn {
-        let node_steps_max = self.options.node_steps_max;
+        let node_steps_max = match self.jobs[&id].spec.budget {
+            Budget::Light { steps_max, .. } => steps_max,
+            _ => self.options.node_steps_max,
+        };
         let (job, pool) = self.entry(id);
         if now < job.retry_at {
             return Turn::After(job.retry_at - now);
@@ -234,7 +237,10 @@ impl Schedule {
         };
         let mut steps = BTreeMap::<_, usize>::new();
         pool.stepping.keys().for_each(|id| *steps.entry(target(id)).or_default() += 1);
-        let may_step = |id: &&JobId| steps.get(&target(id)).is_none_or(|it| *it < TARGET_STEPS_MAX);
+        let may_step = |id: &&JobId| {
+            !self.jobs[id].is_on_shard()
+                || steps.get(&target(id)).is_none_or(|it| *it < TARGET_STEPS_MAX)
+        };
         let mut best = None;
         for share in pool.tables.values() {
             if best.is_none_or(|(ready_at, _)| share.ready_at < ready_at) {
@@ -255,7 +261,9 @@ impl Schedule {
         job.review_boost(now);
         let rate = match job.spec.budget {
             Budget::Shard(_) => shard_rate,
-            Budget::Node { bytes_per_second } => bytes_per_second,
+            Budget::Node { bytes_per_second } | Budget::Light { bytes_per_second, .. } => {
+                bytes_per_second
+            }
         };
         let rate = rate.max(1).saturating_mul(job.boost.0);
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);

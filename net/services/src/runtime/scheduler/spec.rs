@@ -19,7 +19,7 @@ pub struct SchedulerOptions {
     pub node_steps_max: usize,
     /// The rate of a node's backups, restores, exports or imports, for each of its shards.
     pub transfer_bytes_per_second: u64,
-    /// A larger restore is split into hash ranges.
+    /// A larger restore is shared by all nodes.
     pub restore_range_bytes: u64,
 }
 
@@ -104,6 +104,13 @@ pub enum Budget {
     Node {
         /// While no job is behind; `u64::MAX` for no limit.
         bytes_per_second: u64,
+    },
+    /// The same for jobs that mostly wait, for the archive or for their tasks. They hold no replay's memory.
+    Light {
+        /// As above.
+        bytes_per_second: u64,
+        /// How many run at once.
+        steps_max: usize,
     },
 }
 

@@ -329,7 +329,12 @@ impl Names<'_> {
             ArchiveCommand::Flushed { table } => {
                 always("DiscardUnarchived", self.table(table), "").filter(|_| !self.is_from_node)
             }
+            ArchiveCommand::Remember { changes, .. } => {
+                let table = self.table(*changes.keys().next()?);
+                always("ForgetArchived", table, "").filter(|_| !self.is_from_node)
+            }
             ArchiveCommand::Describe
+            | ArchiveCommand::Board(_)
             | ArchiveCommand::AwaitDeletion { .. }
             | ArchiveCommand::Claim { .. }
             | ArchiveCommand::Definitions { .. } => None,

@@ -5,9 +5,8 @@
 //! so no load can overwrite a client's write. A lease that a wrong clock has put far into the future is not awaited: an
 //! open table rejects its loads as too early.
 //!
-//! The nodes split a large restore into equal hash ranges, each with its own lease and progress. A range is complete when
-//! it is verified and its own loads cannot be in flight, and the last one opens the table. The job's lease outlasts those
-//! of its ranges. So a command or an older node can take the whole job over: it drops the ranges, and loads all items.
+//! A runner may *share* its lease with the tasks of a large job. They read its end from the stored job, so the same
+//! wait covers their loads (**Rule (restore ranges)**).
 
 #[cfg(test)]
 mod tests;
@@ -15,9 +14,8 @@ mod tests;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use forebay_archive::{ALL_HASHES, Definition, SnapshotShare};
-use forebay_core::planted::{self, Bug};
-use forebay_core::table::{Restore, even_range};
+use forebay_archive::Definition;
+use forebay_core::table::Restore;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, RestoreCommand, StoredJob};
 use serde::{Deserialize, Serialize};
@@ -31,10 +29,8 @@ const CLOCK_MARGIN_MILLIS: u64 = 1_000;
 /// How long a name may be taken by a table that is being created or deleted.
 const NAME_PATIENCE: Duration = Duration::from_secs(10);
 const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Each range stores the whole job at every renewal.
-pub(crate) const RANGES_MAX: usize = 32;
-/// A range stores so much of its last key. After a shorter key, the next runner loads some items again.
-const RANGE_KEY_BYTES_MAX: usize = 64;
+/// How long a job may be without a runner before a command doubts the nodes.
+const NEGLECT_MILLIS: u64 = 30_000;
 
 /// Items in key order, from the first one on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,54 +55,44 @@ pub struct Job {
     /// A random number for each run.
     runner: u64,
     lease_until_unix_millis: u64,
-    /// Empty if one runner loads all items.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    ranges: Vec<Range>,
+    /// Tasks may load under the lease. Since cluster version 15, like the next.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_shared: bool,
+    /// All nodes restore it. A command of an earlier release drops this, and loads all items itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) by_ranges: Option<Box<Ranges>>,
 }
 
-/// One hash range of a [`Job`], whose fields these mirror.
+/// What a restore by ranges shows to the command that waits for it. Its progress is in the archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Range {
-    loaded: Prefix,
-    runner: u64,
-    lease_until_unix_millis: u64,
-    complete: Option<SnapshotShare>,
+pub(super) struct Ranges {
+    pub(super) permille: u64,
+    /// Once all are loaded.
+    pub(super) items: Option<u64>,
+    /// Names their verification.
+    pub(super) check: Option<u64>,
+    /// Why the last run ended.
+    pub(super) error: Option<BackupError>,
 }
 
 impl Job {
-    pub(crate) fn new(source: Source, is_for_nodes: bool, ranges: usize) -> Job {
-        let (loaded, failure) = Default::default();
-        let ranges = vec![Range::default(); if ranges > 1 { ranges } else { 0 }];
-        Job { source, is_for_nodes, loaded, failure, runner: 0, lease_until_unix_millis: 0, ranges }
-    }
-
-    /// How many runners can work on it at once.
-    pub(crate) fn range_count(&self) -> usize {
-        self.ranges.len().max(1)
-    }
-
-    /// The first range that needs a runner.
-    fn free_range(&self, unix_millis: u64) -> Option<usize> {
-        let is_free = |it: &Range| has_ended(it.lease_until_unix_millis, unix_millis);
-        self.ranges.iter().position(|it| it.complete.is_none() && is_free(it))
-    }
-
-    /// The job with one range replaced; None if that opens the table (**Rule (restore ranges)**).
-    fn with_range(mut self, at: usize, range: Range, unix_millis: u64) -> Option<Job> {
-        self.lease_until_unix_millis = awaited_end(self.lease_until_unix_millis, unix_millis)
-            .max(range.lease_until_unix_millis);
-        if planted::has(Bug::OpenAfterOneRange) && range.complete.is_some() {
-            return None;
+    pub(crate) fn new(source: Source, is_for_nodes: bool, by_ranges: bool) -> Job {
+        let (loaded, failure, runner, lease_until_unix_millis, is_shared) = Default::default();
+        let by_ranges = by_ranges.then(Box::default);
+        Job {
+            source,
+            is_for_nodes,
+            loaded,
+            failure,
+            runner,
+            lease_until_unix_millis,
+            is_shared,
+            by_ranges,
         }
-        self.ranges[at] = range;
-        match self.ranges.iter().map(|it| it.complete).collect::<Option<Vec<_>>>() {
-            Some(shares) if SnapshotShare::contradict(&shares) => {
-                let failure = Some("the snapshot's chunks differ from its manifest".to_owned());
-                Some(Job { failure, ..self })
-            }
-            Some(_) => None,
-            None => Some(self),
-        }
+    }
+
+    pub(super) fn is_neglected(&self, unix_millis: u64) -> bool {
+        self.lease_until_unix_millis + NEGLECT_MILLIS < unix_millis
     }
 
     /// None if the table is open, or the job is of a later release.
@@ -120,10 +106,7 @@ impl Job {
 
     /// Whether a node should take it, by the system leader's clock.
     pub fn waits_for_a_node(&self, unix_millis: u64) -> bool {
-        let is_free = match self.ranges.is_empty() {
-            true => has_ended(self.lease_until_unix_millis, unix_millis),
-            false => self.free_range(unix_millis).is_some(),
-        };
+        let is_free = has_ended(self.lease_until_unix_millis, unix_millis);
         self.is_for_nodes && self.failure.is_none() && is_free
     }
 }
@@ -180,15 +163,15 @@ impl SystemClient {
     }
 }
 
-/// A job, or one range of it, that this process runs.
+/// A job that this process runs, or does a task for.
 pub(crate) struct Lease<'a> {
     cluster: &'a SystemClient,
     pub(crate) table: u64,
     revision: Cell<u64>,
-    /// What the next renewal stores. For a range, it has that range's progress, runner and lease.
+    /// What the next renewal stores.
     pub(crate) job: RefCell<Job>,
-    /// The range's number, and the whole job as of `revision`.
-    range: Option<(usize, RefCell<Job>)>,
+    /// It is a task's view of another process's lease.
+    pub(super) is_borrowed: bool,
     /// The end of the stored lease.
     until_unix_millis: Cell<u64>,
     /// Until then, a load without a known outcome may take effect.
@@ -204,49 +187,31 @@ impl<'a> Lease<'a> {
         name: &str,
         source: &Source,
     ) -> Result<Lease<'a>> {
-        Lease::take_if(cluster, name, |job, _| (job.source == *source).then_some(None))
-            .await?
-            .ok_or_else(lost)
+        Lease::take_if(cluster, name, |job, _| job.source == *source).await?.ok_or_else(lost)
     }
 
-    /// Takes the job, or one of its ranges, if it waits for a node.
+    /// Takes the job if it waits for a node.
     pub(crate) async fn take_free(
         cluster: &'a SystemClient,
         name: &str,
     ) -> Result<Option<Lease<'a>>> {
-        Lease::take_if(cluster, name, |job, now| {
-            job.waits_for_a_node(now).then(|| job.free_range(now))
-        })
-        .await
+        Lease::take_if(cluster, name, Job::waits_for_a_node).await
     }
 
-    /// `choose` gets the system leader's time. If it wants the job, it returns a range's number, or None for all keys.
+    /// `is_wanted` gets the system leader's time.
     async fn take_if(
         cluster: &'a SystemClient,
         name: &str,
-        choose: impl Fn(&Job, u64) -> Option<Option<usize>>,
+        is_wanted: impl Fn(&Job, u64) -> bool,
     ) -> Result<Option<Lease<'a>>> {
         let runner = cluster.runtime().random();
         loop {
-            let state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
-            let Some(stored) = state.jobs.first() else { return Ok(None) };
-            let Some(mut job) = Job::of(stored) else { return Ok(None) };
-            let Some(at) = choose(&job, state.unix_millis) else { return Ok(None) };
-            let range = at.map(|at| (at, RefCell::new(job.clone())));
-            if let Some(own) = at.map(|at| job.ranges[at].clone()) {
-                (job.loaded, job.lease_until_unix_millis) =
-                    (own.loaded, own.lease_until_unix_millis);
+            let Some(mut lease) = Lease::read(cluster, name).await? else { return Ok(None) };
+            let job = lease.job.get_mut();
+            if !is_wanted(job, lease.clock.get().0) {
+                return Ok(None);
             }
-            let lease = Lease {
-                cluster,
-                table: stored.table,
-                revision: stored.revision.into(),
-                until_unix_millis: 0.into(),
-                in_doubt_until_unix_millis: job.lease_until_unix_millis.into(),
-                job: Job { runner, failure: None, ranges: Vec::new(), ..job }.into(),
-                range,
-                clock: (state.unix_millis, cluster.runtime().elapsed()).into(),
-            };
+            (job.runner, job.failure, job.is_shared) = (runner, None, false);
             match lease.renew().await {
                 // The previous runner has just renewed its lease.
                 Err(error) if error == lost() => {}
@@ -255,14 +220,64 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// The first and the last hash of its keys.
-    pub(crate) fn hashes(&self) -> (u64, u64) {
-        let Some((at, whole)) = &self.range else { return ALL_HASHES };
-        even_range(*at as u64, whole.borrow().ranges.len() as u64)
+    /// The stored job, without the right to load.
+    async fn read(cluster: &'a SystemClient, name: &str) -> Result<Option<Lease<'a>>> {
+        let state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
+        let Some(stored) = state.jobs.first() else { return Ok(None) };
+        Ok(Job::of(stored).map(|job| Lease {
+            cluster,
+            table: stored.table,
+            revision: stored.revision.into(),
+            until_unix_millis: 0.into(),
+            in_doubt_until_unix_millis: job.lease_until_unix_millis.into(),
+            job: job.into(),
+            is_borrowed: false,
+            clock: (state.unix_millis, cluster.runtime().elapsed()).into(),
+        }))
     }
 
-    pub(crate) fn range_count(&self) -> usize {
-        self.range.as_ref().map_or(1, |(_, whole)| whole.borrow().range_count())
+    /// A task's view of the lease on the table with this name and id.
+    pub(crate) async fn borrow(
+        cluster: &'a SystemClient,
+        name: &str,
+        table: u64,
+    ) -> Result<Lease<'a>> {
+        let mut lease =
+            Lease::read(cluster, name).await?.filter(|it| it.table == table).ok_or_else(lost)?;
+        let job = lease.job.get_mut();
+        if job.is_shared {
+            lease
+                .until_unix_millis
+                .set(job.lease_until_unix_millis.min(lease.clock.get().0 + LEASE_MILLIS));
+        }
+        Ok(Lease { is_borrowed: true, ..lease })
+    }
+
+    /// Keeps a borrowed lease current, also through a change of its runner, until the job is gone.
+    pub(super) async fn follow(&self, name: &str) -> BackupError {
+        loop {
+            self.cluster.runtime().sleep(RENEW_INTERVAL).await;
+            match Lease::borrow(self.cluster, name, self.table).await {
+                Ok(current) => {
+                    self.until_unix_millis.swap(&current.until_unix_millis);
+                    self.clock.swap(&current.clock);
+                }
+                Err(error) => return error,
+            }
+        }
+    }
+
+    /// Lets tasks load under the lease. Call it before [`Lease::keep`].
+    pub(crate) async fn share(&self) -> Result<()> {
+        self.job.borrow_mut().is_shared = true;
+        self.renew().await
+    }
+
+    /// Ends that with the next renewal. Any task may have a duplicate that still loads.
+    pub(crate) fn unshare(&self) {
+        let job = &mut *self.job.borrow_mut();
+        job.is_shared = false;
+        self.doubt(job.lease_until_unix_millis);
     }
 
     fn now_unix_millis(&self) -> u64 {
@@ -270,7 +285,13 @@ impl<'a> Lease<'a> {
         unix_millis + (self.cluster.runtime().elapsed() - at).as_millis() as u64
     }
 
-    pub(crate) fn until_unix_millis(&self) -> u64 {
+    /// The deadline for a load. A task waits while its job has no runner, instead of repeating its range.
+    pub(super) async fn deadline_unix_millis(&self) -> u64 {
+        while self.is_borrowed
+            && self.until_unix_millis.get() < self.now_unix_millis() + CLOCK_MARGIN_MILLIS
+        {
+            self.cluster.runtime().sleep(NAME_POLL_INTERVAL).await;
+        }
         self.until_unix_millis.get()
     }
 
@@ -293,12 +314,8 @@ impl<'a> Lease<'a> {
         let (stored, now) = (self.job.borrow().lease_until_unix_millis, self.now_unix_millis());
         let until = now + LEASE_MILLIS;
         self.job.borrow_mut().lease_until_unix_millis = awaited_end(stored, now).max(until);
-        if let Some((at, whole)) = &self.range {
-            self.store_range(*at, whole, None).await?;
-        } else {
-            let json = self.job.borrow().to_json();
-            self.store(Some(json)).await?;
-        }
+        let json = self.job.borrow().to_json();
+        self.store(Some(json)).await?;
         self.until_unix_millis.set(until);
         Ok(())
     }
@@ -316,44 +333,6 @@ impl<'a> Lease<'a> {
     /// Ends the job, which opens the table.
     pub(crate) async fn open(self) -> Result<()> {
         self.store(None).await
-    }
-
-    /// Records that its keys are loaded and verified. Returns whether the table is open.
-    pub(crate) async fn complete(self, share: SnapshotShare) -> Result<bool> {
-        match &self.range {
-            Some((at, whole)) => self.store_range(*at, whole, Some(share)).await,
-            None => self.open().await.map(|()| true),
-        }
-    }
-
-    /// Repeats the change while other ranges' changes come first. Returns whether the table is open.
-    async fn store_range(
-        &self,
-        at: usize,
-        whole: &RefCell<Job>,
-        complete: Option<SnapshotShare>,
-    ) -> Result<bool> {
-        let Job { mut loaded, failure, runner, lease_until_unix_millis, .. } =
-            self.job.borrow().clone();
-        loaded.last_key.truncate(RANGE_KEY_BYTES_MAX);
-        let range = Range { loaded, runner, lease_until_unix_millis, complete };
-        loop {
-            let mut job = whole.borrow().clone();
-            job.failure = job.failure.or_else(|| failure.clone());
-            let job = job.with_range(at, range.clone(), self.now_unix_millis());
-            let stored = self.offer(job.as_ref().map(Job::to_json)).await?;
-            if stored.job.is_none() && complete.is_some() {
-                return Ok(true);
-            }
-            let is_own = |job: &Job| job.ranges.get(at).is_some_and(|it| it.runner == runner);
-            let job = Job::of(&stored).filter(is_own).ok_or_else(lost)?;
-            let is_stored = job.ranges[at] == range && (failure.is_none() || job.failure.is_some());
-            self.revision.set(stored.revision);
-            whole.replace(job);
-            if is_stored {
-                return Ok(false);
-            }
-        }
     }
 
     /// Stores the job if the revision is still current. Returns what is stored then.
@@ -379,7 +358,7 @@ impl<'a> Lease<'a> {
     }
 }
 
-fn lost() -> BackupError {
+pub(super) fn lost() -> BackupError {
     let words = "the new table was deleted, or another process has taken over its restore";
     BackupError::new(BackupFault::TableInUse, words)
 }

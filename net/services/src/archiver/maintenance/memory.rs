@@ -1,0 +1,94 @@
+//! Has the system group remember each table's earliest restorable time.
+//!
+//! Later records and heartbeats reveal any hole in a table's history. Only the loss of its beginning, or of everything,
+//! leaves no trace in the archive itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_archive::{ArchivedTable, Error, Heartbeats, Runtime, TableKey, TableStatus, micros};
+use forebay_core::archive::ArchiveCommand;
+use futures_util::{StreamExt, stream};
+
+use super::Maintenance;
+
+/// Tables that are read at once. Each has several segments in memory.
+const READS_MAX: usize = 4;
+
+impl Maintenance {
+    /// Reads the tables' folders, and compares them with what the cluster remembers.
+    pub(super) async fn read_tables(
+        &self,
+        ids: BTreeSet<u64>,
+        heartbeats: &Heartbeats,
+    ) -> Result<(), Error> {
+        let remembered = match self.shares_tasks.get() {
+            true => self.cluster.remember(BTreeMap::new()).await.ok(),
+            false => None,
+        };
+        let archive = self.archive.clone().remembering(remembered.clone().unwrap_or_default());
+        let read = async |id| {
+            (
+                id,
+                self.index(&archive, TableKey { cluster: self.cluster.id(), id }, heartbeats).await,
+            )
+        };
+        let results: Vec<_> =
+            stream::iter(ids).map(read).buffer_unordered(READS_MAX).collect().await;
+        let (mut result, mut changes) = (Ok(()), BTreeMap::new());
+        for (id, indexed) in results {
+            match self.known.borrow().get(&id) {
+                _ if indexed.is_err() => _ = self.outdated.borrow_mut().insert(id),
+                Some(it) if self.is_leaving(&it.table) => _ = changes.insert(id, None),
+                // Any loss is a finding in the archive by now.
+                Some(it) => changes
+                    .extend(it.view.logged.earliest_micros().map(|micros| (id, Some(micros)))),
+                None => {}
+            }
+            result = result.and(indexed);
+        }
+        let Some(mut remembered) = remembered else { return result };
+        changes.retain(|id, micros| remembered.get(id) != micros.as_ref());
+        if !changes.is_empty() {
+            match self.cluster.remember(changes.clone()).await {
+                Ok(changed) => remembered = changed,
+                Err(_) => self.outdated.borrow_mut().extend(changes.keys()),
+            }
+        }
+        remembered.retain(|id, _| {
+            !self.known.borrow().contains_key(id) && !self.outdated.borrow().contains(id)
+        });
+        self.vanished.replace(remembered);
+        result
+    }
+
+    /// Between two rounds, so that a new table is remembered soon.
+    pub(super) async fn read_new_tables(&self) -> Result<(), Error> {
+        if !self.shares_tasks.get()
+            || !self
+                .cluster
+                .ask(ArchiveCommand::Describe)
+                .await
+                .is_ok_and(|it| it.generation != self.generation.get())
+        {
+            return Ok(());
+        }
+        let keys = self.archive.table_keys(self.cluster.id()).await?;
+        let is_copying = |it: &TableStatus| {
+            it.windows.is_empty() && !it.archive_disabled && it.deleted_micros.is_none()
+        };
+        let is_new = |id: &u64| self.known.borrow().get(id).is_none_or(|it| is_copying(&it.status));
+        let ids = BTreeSet::from_iter(keys.iter().map(|it| it.id).filter(is_new));
+        if ids.is_empty() {
+            return Ok(());
+        }
+        self.read_tables(ids, &*self.archive.heartbeats(self.cluster.id(), 0).await?).await
+    }
+
+    /// Whether retention will soon delete the table's entire folder. The cluster must forget it first.
+    pub(super) fn is_leaving(&self, table: &ArchivedTable) -> bool {
+        let kept_micros = micros(self.options.retention_of(table)) / 8 * 7;
+        table
+            .deleted_micros
+            .is_some_and(|it| it.saturating_add(kept_micros) <= self.time.now_micros())
+    }
+}

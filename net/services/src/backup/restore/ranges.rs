@@ -1,0 +1,204 @@
+//! The restore of a large table: one node holds the lease and coordinates, and all nodes load.
+//!
+//! ```text
+//!   pin ─► regroup the log ─► a task loads each key range ─► tasks read the digests back ─► compared ─► opened
+//! ```
+
+use std::pin::pin;
+use std::time::Duration;
+
+use forebay_archive::{Archive, Part, Totals, Work};
+use forebay_core::key::KeyRef;
+use forebay_core::planted::{self, Bug};
+use forebay_core::table::split_evenly;
+use forebay_dynamodb::backup::BackupFault;
+use forebay_dynamodb::restore::RestoreCommand;
+use futures_util::future::{Either, select, try_join};
+use futures_util::stream;
+use tokio::sync::mpsc;
+
+use super::job::{Lease, Ranges, lost};
+use super::load::{Batch, Loader, under_shared_lease};
+use super::{Job, Occupant, compare, conclude, create_closed};
+use crate::backup::tasks::{Coordinator, Task};
+use crate::backup::{Access, Found, Result, Source, SystemClient, of_archive};
+
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Has the nodes load and verify the closed table `name`, and opens it.
+pub(super) async fn coordinate(
+    lease: Lease<'_>,
+    name: &str,
+    coordinator: &Coordinator,
+    work: &Work,
+) -> Result<()> {
+    let (table, source) = ((name.to_owned(), lease.table), lease.job.borrow().source.clone());
+    let update = |change: &dyn Fn(&mut Ranges)| {
+        let job = &mut *lease.job.borrow_mut();
+        change(job.by_ranges.get_or_insert_default());
+    };
+    let sum = async |tasks: Vec<Task>, span| {
+        let all = work.map::<Totals>(&tasks, span).await.map_err(of_archive)?;
+        Result::Ok(all.into_iter().fold(Totals::default(), |sum, it| sum + it))
+    };
+    update(&|it| it.error = None);
+    lease.share().await?;
+    let restore = async {
+        let recipe = source.pinned(work).await?;
+        let mut parts = work.divide(&[recipe], 0.0..0.1).await.map_err(of_archive)?.remove(0);
+        if planted::has(Bug::OpenAfterOneRange) {
+            parts.truncate(1);
+        }
+        let hashes = split_evenly(parts.len() as u64).into_iter();
+        let loads = parts.into_iter().map(|part| Task::Load { table: table.clone(), part });
+        let loaded = sum(loads.collect(), 0.1..0.9).await?;
+        lease.unshare();
+        // A copy of the cluster from before this moment must not accept the digests of the original.
+        let known = lease.job.borrow().by_ranges.as_ref().and_then(|it| it.check);
+        let check = known.unwrap_or_else(|| work.archive.runtime.random());
+        update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
+        let digests = hashes.map(|hashes| Task::Digest { table: table.clone(), hashes, check });
+        let read = sum(digests.collect(), 0.9..1.0).await?;
+        if let Err(error) = compare((read.items, read.digest), loaded) {
+            return work.restart().await.map_err(of_archive).and(Err(error));
+        }
+        Ok(())
+    };
+    let show = async {
+        loop {
+            update(&|it| it.permille = it.permille.max((coordinator.share_done() * 1e3) as u64));
+            work.archive.runtime.sleep(WATCH_INTERVAL).await;
+        }
+    };
+    let both = async {
+        let (Either::Left((result, _)) | Either::Right((result, _))) =
+            select(pin!(restore), pin!(show)).await;
+        result
+    };
+    conclude(&lease, both).await?;
+    lease.open().await
+}
+
+/// Returns the totals of the range's items in the archive.
+pub(crate) async fn load(
+    archive: &Archive,
+    cluster: &SystemClient,
+    (name, id): &(String, u64),
+    part: &Part,
+) -> Result<Totals> {
+    let mut items = part.items(archive).await.map_err(of_archive)?;
+    let (sender, mut receiver) = mpsc::channel(1);
+    let feed = async move {
+        let mut batch = Batch::default();
+        while let Some(chunk) = items.next_batch().await.map_err(of_archive)? {
+            for (key, item) in chunk.iter() {
+                if let Some(full) = batch.add(KeyRef::trusted(key), item) {
+                    let _ = sender.send(Ok(full)).await;
+                }
+            }
+        }
+        let _ = sender.send(Ok(batch)).await;
+        Ok(items.totals())
+    };
+    let batches = stream::poll_fn(|context| receiver.poll_recv(context));
+    let store =
+        under_shared_lease(cluster, name, *id, async |loader| loader.load(batches, |_| {}).await);
+    Ok(try_join(feed, store).await?.0)
+}
+
+/// The count and digest of the closed table's items with these hashes.
+pub(crate) async fn digest(
+    cluster: &SystemClient,
+    (name, id): &(String, u64),
+    hashes: (u64, u64),
+) -> Result<Totals> {
+    let lease = Lease::borrow(cluster, name, *id).await?;
+    let (items, digest) = Loader::new(cluster, &lease).await?.read_digest(hashes, |_| {}).await?;
+    Ok(Totals { items, digest, bytes: 0 })
+}
+
+/// What [`delegate`] has achieved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delegated {
+    /// The table is small, or the nodes cannot read its archive. The caller must restore it.
+    Declined,
+    /// The table is open. Its number of items is unknown if the caller has missed the last seconds.
+    Restored(Option<u64>),
+}
+
+/// Has the nodes restore a large source to the table `name`, or resume that, and waits. Only a new table needs `found`.
+/// `show` gets the thousandths that are done.
+pub async fn delegate(
+    cluster: &SystemClient,
+    access: &Access,
+    name: &str,
+    (source, found): (&Source, Option<&Found>),
+    mut show: impl FnMut(u64),
+) -> Result<Delegated> {
+    if !cluster.reaches(access).await? {
+        return Ok(Delegated::Declined);
+    }
+    match (cluster.occupant(name).await?, found) {
+        (Occupant::Unfinished(job), _) if job.source == *source && job.by_ranges.is_some() => {}
+        (Occupant::None, Some(found)) => {
+            let estimated_bytes =
+                source.recipe(&access.open()?).await.map_err(of_archive)?.estimated_bytes();
+            if !cluster.restores_by_ranges(estimated_bytes).await? {
+                return Ok(Delegated::Declined);
+            }
+            match create_closed(cluster, Found { estimated_bytes, ..found.clone() }, name, true)
+                .await
+            {
+                // The request may have been sent again after a lost response.
+                Err(error) if error.fault == BackupFault::TableExists => {}
+                created => created?,
+            }
+        }
+        _ => return Ok(Delegated::Declined),
+    }
+    let is_own = cluster
+        .archive_state()
+        .await?
+        .archive
+        .is_some_and(|it| it.cluster_id == source.key.cluster.0);
+    let (mut watched, mut items) = (None, None);
+    loop {
+        let mut state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
+        let stored = state
+            .jobs
+            .pop()
+            .filter(|it| watched.is_none_or(|table| table == it.table))
+            .ok_or_else(lost)?;
+        if stored.job.is_none() && watched.is_some() {
+            return Ok(Delegated::Restored(items));
+        }
+        let mut job = Job::of(&stored).filter(|it| it.source == *source).ok_or_else(lost)?;
+        let ranges = job.by_ranges.as_mut().ok_or_else(lost)?;
+        items = ranges.items;
+        show(ranges.permille);
+        match ranges.error.take() {
+            // The operator may have removed the cause of an earlier failure.
+            Some(_) if watched.is_none() => {
+                let job = Some(Job { failure: None, ..job }.to_json());
+                cluster
+                    .ask(RestoreCommand::Store {
+                        table: stored.table,
+                        revision: stored.revision,
+                        job,
+                    })
+                    .await?;
+            }
+            Some(error) if matches!(error.fault, BackupFault::Corrupt | BackupFault::DiskFull) => {
+                return Err(error);
+            }
+            Some(error) if is_own && error.fault == BackupFault::Unavailable => return Err(error),
+            // The nodes may lack the rights or the keys that this process has.
+            Some(_) => return Ok(Delegated::Declined),
+            None if job.is_neglected(state.unix_millis) && !cluster.reaches(access).await? => {
+                return Ok(Delegated::Declined);
+            }
+            None => watched = Some(stored.table),
+        }
+        cluster.runtime().sleep(WATCH_INTERVAL).await;
+    }
+}

@@ -1,0 +1,81 @@
+//! Performs the tasks of large jobs, on every node. [`forebay_archive::Work`] explains how jobs make them.
+
+use std::sync::Arc;
+
+use forebay_archive::{Archive, ArchiveTask, Part};
+use forebay_core::archive::TaskFault;
+use forebay_dynamodb::backup::{BackupError, BackupFault};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::access::on_job_thread;
+use super::restore::ranges;
+use super::worker::Connect;
+use super::{Access, Result, SystemClient, of_archive};
+pub use crate::archiver::Coordinator;
+use crate::archiver::{Shards, take_tasks};
+use crate::scheduler::Job;
+
+/// The stored form. Later releases must read it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Task {
+    /// Loads a range into the closed table with this name and id.
+    Load { table: (String, u64), part: Part },
+    /// Reads the count and digest of that table's items. `check` tells one verification from another.
+    Digest { table: (String, u64), hashes: (u64, u64), check: u64 },
+    #[serde(untagged)]
+    Archive(ArchiveTask),
+}
+
+/// Runs a node's tasks on a real archive, each on a thread of its own. Never returns.
+pub async fn serve_tasks(own: &Shards, connect: Connect, access: &Access) {
+    let run = async |folder: String, number: u32, job: Job| {
+        let connect = Arc::clone(&connect);
+        let work = async move |archive: Archive, _: Job| {
+            perform(&archive, &connect(), &folder, number).await
+        };
+        on_job_thread(access, &job, work).await.map_err(failure)
+    };
+    take_tasks(own, access.settings.verify_bytes_per_second, run).await;
+}
+
+/// The same on this thread, for tests and the simulator.
+pub async fn run_tasks(own: &Shards, cluster: &SystemClient, archive: &Archive) {
+    let run = async |folder: String, number: u32, _: Job| {
+        perform(archive, cluster, &folder, number).await.map_err(failure)
+    };
+    take_tasks(own, u64::MAX, run).await;
+}
+
+/// Performs a task and stores its result, unless it has one.
+pub(crate) async fn perform(
+    archive: &Archive,
+    cluster: &SystemClient,
+    folder: &str,
+    number: u32,
+) -> Result<()> {
+    let archive = &archive.patient();
+    let result = match archive.task(folder, number).await.map_err(of_archive)? {
+        None => return Ok(()),
+        Some(Task::Archive(task)) => task.perform(archive).await.map_err(of_archive)?,
+        Some(Task::Load { table, part }) => {
+            json!(ranges::load(archive, cluster, &table, &part).await?)
+        }
+        Some(Task::Digest { table, hashes, .. }) => {
+            json!(ranges::digest(cluster, &table, hashes).await?)
+        }
+    };
+    archive.put_result(folder, number, &result).await.map_err(of_archive)
+}
+
+/// [`of_archive`] gives the fault back to the coordinator.
+pub(crate) fn failure(BackupError { fault, message }: BackupError) -> (TaskFault, String) {
+    let fault = match fault {
+        BackupFault::Unavailable | BackupFault::TableInUse => TaskFault::Unavailable,
+        BackupFault::DiskFull => TaskFault::DiskFull,
+        BackupFault::Corrupt => TaskFault::Corrupt,
+        _ => TaskFault::Invalid,
+    };
+    (fault, message)
+}

@@ -1,0 +1,90 @@
+//! Pins keep a table's snapshots and segments from a time on, for a backup or a job (**Rule (pins)**).
+//!
+//! ```text
+//!   pinning:    store the pin ────► list the markers of expiry ─► fail if one is later
+//!   retention:  store its marker ─► list the pins ──────────────► delete only what precedes them all
+//! ```
+//!
+//! Both store before they list, so at least one sees the other, however long a deposed leader has paused. Pins are
+//! outside the table's folder, and so outlive the table.
+
+use forebay_core::planted::{self, Bug};
+
+use crate::archive::Archive;
+use crate::error::Error;
+use crate::layout::{ClusterId, Folder, TableKey};
+use crate::replay::Recipe;
+use crate::work::Owner;
+
+/// An object's name is the entire pin.
+pub(crate) struct Pin {
+    table: u64,
+    from_micros: u64,
+    pub(crate) owner: Owner,
+}
+
+impl Pin {
+    fn parse(name: &str) -> Option<Pin> {
+        let (table, rest) = name.split_once('-')?;
+        let (micros, owner) = rest.split_once('-')?;
+        let table = u64::from_str_radix(table, 16).ok()?;
+        Some(Pin { table, from_micros: micros.parse().ok()?, owner: Owner::parse(owner)? })
+    }
+}
+
+impl Archive {
+    /// After this, nothing that the recipe needs expires.
+    pub(crate) async fn pin(&self, owner: &Owner, recipe: &Recipe) -> Result<(), Error> {
+        let Recipe { table, from_micros, .. } = *recipe;
+        let path = format!("{}/pins/{:016x}-{from_micros}-{owner}", table.cluster, table.id);
+        // A failed `put_verified` would delete a pin on which an earlier attempt relies.
+        self.put(&path, &[]).await?;
+        self.get(&path).await?;
+        let expired = self.names(&table.folder(Folder::Expired)).await?;
+        // The markers go with the rest of a table.
+        let is_gone = self.list(&table.folder(Folder::Log)).await?.is_empty()
+            && self.list(&table.folder(Folder::Snapshots)).await?.is_empty();
+        if is_gone || expired.last().is_some_and(|it| it.micros > from_micros) {
+            return Err(Error::Behind("objects have expired before they were pinned".into()));
+        }
+        self.put_index(table, &self.stored_index(table).await?).await
+    }
+
+    /// Each path, with its pin unless the name is unknown.
+    pub(crate) async fn pins(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<Vec<(String, Option<Pin>)>, Error> {
+        let entries = self.list(&format!("{cluster}/pins")).await?.into_iter();
+        Ok(entries
+            .map(|it| (format!("{cluster}/pins/{}", it.name), Pin::parse(&it.name)))
+            .collect())
+    }
+
+    pub(crate) async fn is_pinned(&self, table: TableKey) -> Result<bool, Error> {
+        let mut pins = self.pins(table.cluster).await?.into_iter().filter_map(|it| it.1);
+        Ok(pins.any(|it| it.table == table.id))
+    }
+
+    /// The time from which the table's objects must stay; `u64::MAX` without a pin. It fails if a pin is unreadable.
+    pub async fn pinned_micros(&self, table: TableKey) -> Result<u64, Error> {
+        let mut micros = u64::MAX;
+        for (path, pin) in self.pins(table.cluster).await? {
+            let pin = pin.ok_or_else(|| Error::UnreadablePin(path.clone()))?;
+            if pin.table == table.id && !planted::has(Bug::IgnorePins) {
+                match self.get(&path).await {
+                    Ok(_) | Err(Error::Missing { .. }) => micros = micros.min(pin.from_micros),
+                    Err(error @ Error::Store { .. }) => return Err(error),
+                    Err(_) => return Err(Error::UnreadablePin(path)),
+                }
+            }
+        }
+        Ok(micros)
+    }
+
+    pub(crate) async fn unpin(&self, cluster: ClusterId, owner: &Owner) -> Result<(), Error> {
+        let pins = self.pins(cluster).await?.into_iter();
+        let own = pins.filter(|(_, pin)| pin.as_ref().is_some_and(|it| it.owner == *owner));
+        self.delete_all(own.map(|(path, _)| path).collect()).await
+    }
+}

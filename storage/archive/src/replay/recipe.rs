@@ -1,0 +1,128 @@
+//! A *recipe* names what one state of a table is made of. It needs no timeline, so jobs and backups store it.
+
+use std::collections::BTreeMap;
+
+use forebay_core::routing::KeyRange;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::format::{Mark, RunId, json};
+use crate::layout::{Folder, TableKey};
+use crate::snapshot::{Comparable, Snapshot, Stored};
+use crate::timeline::Timeline;
+
+/// The snapshot and the records that give a table's items at one time. Later releases must read it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Recipe {
+    pub(crate) table: TableKey,
+    pub(crate) time_micros: u64,
+    pub(crate) snapshot: Option<Stored>,
+    /// In key order.
+    pub(crate) lineages: Vec<Lineage>,
+    /// By run. A complete backup has none.
+    pub(crate) starts: Vec<Start>,
+    /// It needs no segment or snapshot with an earlier name.
+    pub(crate) from_micros: u64,
+    /// About the size of its segments, as stored and uncompressed.
+    pub(crate) log_bytes: (u64, u64),
+}
+
+/// The runs that have written a key range.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    #[serde(with = "json::range")]
+    pub(crate) range: KeyRange,
+    /// Otherwise it starts with the base of its first run.
+    pub(crate) starts_at_snapshot: bool,
+    /// Ancestors first.
+    pub(crate) runs: Vec<RunId>,
+}
+
+/// The part of a run that a recipe may need.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Start {
+    pub(crate) run: RunId,
+    pub(crate) mark: Mark,
+    /// The last record that any lineage needs, if that is known.
+    pub(crate) end_position: u64,
+    /// No segment with a later name can continue the run.
+    pub(crate) segment_micros_max: u64,
+    pub(crate) comparable: Option<Comparable>,
+}
+
+impl Timeline {
+    /// Fails with [`Error::NotRestorable`] unless the time is restorable.
+    pub fn recipe(&self, time_micros: u64) -> Result<Recipe, Error> {
+        let plan = self.plan(time_micros)?;
+        let (mut starts, mut from_micros) = (BTreeMap::new(), time_micros);
+        for leg in plan.pieces.iter().flat_map(|(_, route)| &route.legs) {
+            let anchored = plan.snapshot.and_then(|it| Some((it.name.micros, it.anchor(leg.run)?)));
+            let start_micros = anchored.map_or(leg.start.closed_micros(), |(micros, _)| micros);
+            from_micros = from_micros.min(start_micros);
+            let start = starts.entry(leg.run).or_insert_with(|| Start {
+                run: leg.run,
+                mark: leg.start,
+                end_position: leg.start.position,
+                segment_micros_max: self.index.run(leg.run).map_or(0, |it| it.segment_micros_max),
+                comparable: anchored.and_then(|(_, anchor)| anchor.comparable.clone()),
+            });
+            if start_micros < time_micros {
+                start.end_position = start.end_position.max(leg.end_position.unwrap_or(u64::MAX));
+            }
+        }
+        let lineages = Vec::from_iter(plan.pieces.into_iter().map(|(range, route)| Lineage {
+            range,
+            starts_at_snapshot: route.starts_at_snapshot,
+            runs: route.legs.iter().map(|leg| leg.run).collect(),
+        }));
+        let snapshot = plan.snapshot.filter(|_| lineages.iter().any(|it| it.starts_at_snapshot));
+        let from_micros = from_micros.max(self.index.expired_micros);
+        Ok(Recipe {
+            table: self.table,
+            time_micros,
+            snapshot: snapshot.map(|it| it.stored_in(&self.table.folder(Folder::Chunks))),
+            lineages,
+            starts: starts.into_values().collect(),
+            from_micros,
+            log_bytes: self.index.log_bytes_between(from_micros, time_micros),
+        })
+    }
+}
+
+impl Recipe {
+    pub(crate) fn of_snapshot(table: TableKey, snapshot: &Snapshot, parent: &str) -> Recipe {
+        let all = Lineage { range: KeyRange::ALL, starts_at_snapshot: true, runs: Vec::new() };
+        Recipe {
+            table,
+            time_micros: snapshot.name.micros,
+            snapshot: Some(snapshot.stored_in(parent)),
+            lineages: vec![all],
+            starts: Vec::new(),
+            from_micros: u64::MAX,
+            log_bytes: (0, 0),
+        }
+    }
+
+    /// The time of the items.
+    #[must_use]
+    pub fn time_micros(&self) -> u64 {
+        self.time_micros
+    }
+
+    /// The time of the oldest object that it needs.
+    #[must_use]
+    pub fn start_micros(&self) -> u64 {
+        self.from_micros
+    }
+
+    /// The size of the snapshot's items or of the later records, whichever is larger.
+    #[must_use]
+    pub fn estimated_bytes(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, |it| it.totals.bytes).max(self.log_bytes.1)
+    }
+
+    pub(crate) fn lineage_of(&self, key: &[u8]) -> Option<&Lineage> {
+        let after = self.lineages.partition_point(|it| it.range.first().as_bytes() <= key);
+        self.lineages[..after].last().filter(|it| it.range.contains(key))
+    }
+}

@@ -1,0 +1,306 @@
+//! Large jobs, which all nodes share.
+//!
+//! ```text
+//!   coordinator ─► a stage of tasks ─► Crew: any node runs any task ─► results ─► the next stage ─► …
+//! ```
+//!
+//! A coordinator is ordinary code that keeps nothing but a folder in the archive. A stage's name is the hash of its
+//! tasks, so a coordinator that starts again, on any node, finds the results and repeats only the unfinished tasks. Two
+//! coordinators may run at once, and so may two attempts at a task.
+//!
+//! | module | job |
+//! |---|---|
+//! | `divide` | chooses a table's key ranges, and coordinates the regrouping of its log |
+//! | `regroup` | the tasks that move each write to its range, and [`Part`], which reads one range |
+//! | `tasks` | all tasks that need only the archive |
+
+mod divide;
+mod regroup;
+pub(crate) mod tasks;
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Range;
+use std::rc::Rc;
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::{self, LocalBoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::archive::Archive;
+use crate::error::Error;
+use crate::format::json;
+use crate::layout::ClusterId;
+use crate::replay::Recipe;
+use crate::transfers::{Downloads, Uploads};
+pub use regroup::Part;
+pub use tasks::ArchiveTask;
+
+/// Tasks in one object.
+const PAGE_TASKS: usize = 8;
+
+/// The job that a work folder or a pin belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Owner {
+    /// The verification of the table with this id.
+    Verification(u64),
+    /// The check before that table's objects expire.
+    Expiry(u64),
+    /// A command, with a random number.
+    Command(u64),
+    /// The restore into the table with this id.
+    Restore(u64),
+    /// The backup with this id.
+    Backup(String),
+    /// The export with this id.
+    Export(String),
+    /// The import with this id.
+    Import(String),
+}
+
+impl Owner {
+    pub(crate) fn parse(name: &str) -> Option<Owner> {
+        Some(match name.split_once('-')? {
+            ("verification", id) => Owner::Verification(id.parse().ok()?),
+            ("expiry", id) => Owner::Expiry(id.parse().ok()?),
+            ("command", id) => Owner::Command(id.parse().ok()?),
+            ("restore", id) => Owner::Restore(id.parse().ok()?),
+            ("backup", id) => Owner::Backup(id.to_owned()),
+            ("export", id) => Owner::Export(id.to_owned()),
+            ("import", id) => Owner::Import(id.to_owned()),
+            _ => return None,
+        })
+    }
+
+    /// Its work folder.
+    #[must_use]
+    pub fn folder(&self, cluster: ClusterId) -> String {
+        format!("{cluster}/work/{self}")
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Owner::Verification(id) => write!(f, "verification-{id}"),
+            Owner::Expiry(id) => write!(f, "expiry-{id}"),
+            Owner::Command(id) => write!(f, "command-{id}"),
+            Owner::Restore(id) => write!(f, "restore-{id}"),
+            Owner::Backup(id) => write!(f, "backup-{id}"),
+            Owner::Export(id) => write!(f, "export-{id}"),
+            Owner::Import(id) => write!(f, "import-{id}"),
+        }
+    }
+}
+
+/// Numbered tasks in the archive.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Stage {
+    /// Where they are.
+    pub folder: String,
+    /// How many.
+    pub count: u32,
+}
+
+/// The nodes that run tasks.
+pub trait Crew {
+    /// Ends when the `wanted` tasks have results. The stage is the part `span` of its job, which goes from 0 to 1.
+    fn run<'a>(
+        &'a self,
+        stage: &'a Stage,
+        wanted: Vec<u32>,
+        span: Range<f64>,
+    ) -> LocalBoxFuture<'a, Result<(), Error>>;
+}
+
+/// Cuts a span of progress in two.
+pub(crate) fn split(span: &Range<f64>, share: f64) -> [Range<f64>; 2] {
+    let middle = span.start + (span.end - span.start) * share;
+    [span.start..middle, middle..span.end]
+}
+
+/// A coordinator's access to its folder and its crew.
+pub struct Work {
+    /// It repeats failed requests for half a minute.
+    pub archive: Archive,
+    cluster: ClusterId,
+    owner: Owner,
+    folder: String,
+    crew: Rc<dyn Crew>,
+    is_used: Cell<bool>,
+}
+
+impl Work {
+    /// It sends no request yet. `cluster` is the crew's.
+    pub fn new(archive: &Archive, cluster: ClusterId, owner: Owner, crew: Rc<dyn Crew>) -> Work {
+        let (archive, folder) = (archive.patient(), owner.folder(cluster));
+        Work { archive, cluster, owner, folder, crew, is_used: Cell::new(false) }
+    }
+
+    /// The value that an earlier run has stored under this name, or else a new one.
+    pub async fn remember<T: Serialize + DeserializeOwned>(
+        &self,
+        name: &str,
+        compute: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let path = format!("{}/{name}.json", self.folder);
+        self.is_used.set(true);
+        match self.archive.get_json(&path).await {
+            Err(Error::Missing { .. }) => {}
+            known => return self.checked(known).await,
+        }
+        let value = compute.await?;
+        self.archive.put(&path, &json::encode(&value)).await.map(|_| value)
+    }
+
+    /// Remembers a recipe. In the cluster's own folder, its objects do not expire until [`Work::clear`].
+    pub async fn pinned(
+        &self,
+        name: &str,
+        find: impl Future<Output = Result<Recipe, Error>>,
+    ) -> Result<Recipe, Error> {
+        let pin = async {
+            let recipe = find.await?;
+            if recipe.table.cluster == self.cluster && !recipe.starts.is_empty() {
+                self.archive.pin(&self.owner, &recipe).await?;
+            }
+            Ok(recipe)
+        };
+        self.remember(name, pin).await
+    }
+
+    /// Stores the tasks, unless an earlier run has.
+    pub async fn stage(&self, tasks: &[impl Serialize]) -> Result<Stage, Error> {
+        let mut hash = Box::new(Xxh3::new());
+        tasks.iter().for_each(|task| hash.update(&json::encode(task)));
+        let folder = format!("{}/{:032x}", self.folder, hash.digest128());
+        self.is_used.set(true);
+        let stored = self.numbers(&format!("{folder}/tasks")).await?;
+        let mut uploads = Uploads::new(&self.archive, false);
+        for (number, page) in
+            (0..).zip(tasks.chunks(PAGE_TASKS)).filter(|it| !stored.contains(&it.0))
+        {
+            uploads.put(format!("{folder}/tasks/{number}"), json::encode(&page)).await?;
+        }
+        uploads.finish().await.map(|_| Stage { folder, count: tasks.len() as u32 })
+    }
+
+    async fn numbers(&self, folder: &str) -> Result<BTreeSet<u32>, Error> {
+        Ok(self.archive.list(folder).await?.iter().filter_map(|it| it.name.parse().ok()).collect())
+    }
+
+    /// Has the crew run the tasks that have no results. For `span`, see [`Crew::run`].
+    pub async fn run(&self, stage: &Stage, span: Range<f64>) -> Result<(), Error> {
+        self.archive.admit_work(self.cluster).await?;
+        let done = self.numbers(&format!("{}/results", stage.folder)).await?;
+        let mut wanted = Vec::from_iter((0..stage.count).filter(|it| !done.contains(it)));
+        // Tasks that run at once are far apart, so that they load different partitions.
+        wanted.sort_unstable_by_key(|it| it.reverse_bits());
+        self.checked(self.crew.run(stage, wanted, span).await).await
+    }
+
+    /// The results of a stage that has run, in order.
+    pub fn results<'a, R: DeserializeOwned + 'a>(
+        &'a self,
+        stage: &'a Stage,
+    ) -> LocalBoxStream<'a, Result<R, Error>> {
+        let paths = (0..stage.count).map(|number| ((), result_path(&stage.folder, number), 0));
+        let next = move |mut rest: Downloads<'a, ()>| async move {
+            let Some(((), path, body)) = rest.next().await? else { return Ok(None) };
+            let result = body.and_then(|it| json::decode(&path, &it));
+            Ok(Some((self.checked(result).await?, rest)))
+        };
+        stream::try_unfold(Downloads::of(&self.archive, paths), next).boxed_local()
+    }
+
+    /// Stores the tasks, has them run, and returns their results in order.
+    pub async fn map<R: DeserializeOwned>(
+        &self,
+        tasks: &[impl Serialize],
+        span: Range<f64>,
+    ) -> Result<Vec<R>, Error> {
+        if tasks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let stage = self.stage(tasks).await?;
+        self.run(&stage, span).await?;
+        self.results(&stage).try_collect().await
+    }
+
+    /// The loss of a temporary object is no corruption of the archive: the job begins again.
+    async fn checked<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        match result {
+            Err(error) if error.is_loss_in(&self.folder) => {
+                self.archive.clear_tree(&self.folder).await?;
+                Err(Error::Behind(format!("the job begins again, because {error}")))
+            }
+            result => result,
+        }
+    }
+
+    /// Releases the pins and deletes the folder, if this run has used it. Maintenance deletes what is left.
+    pub async fn clear(&self) -> Result<(), Error> {
+        match self.is_used.take() {
+            true => self.archive.end_work(self.cluster, &self.owner).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Forgets all progress, but keeps the pins.
+    pub async fn restart(&self) -> Result<(), Error> {
+        self.archive.clear_tree(&self.folder).await
+    }
+}
+
+fn result_path(folder: &str, number: u32) -> String {
+    format!("{folder}/results/{number}")
+}
+
+impl Archive {
+    /// Reads a task of the stage in `folder`; None if it has a result.
+    pub async fn task<T: DeserializeOwned>(
+        &self,
+        folder: &str,
+        number: u32,
+    ) -> Result<Option<T>, Error> {
+        let (page, at) = (number as usize / PAGE_TASKS, number as usize % PAGE_TASKS);
+        let (path, result) = (format!("{folder}/tasks/{page}"), result_path(folder, number));
+        match futures_util::future::join(self.get(&result), self.get_json::<Vec<T>>(&path)).await {
+            (Ok(_), _) => Ok(None),
+            (_, page) => page?.into_iter().nth(at).map(Some).ok_or_else(|| Error::malformed(&path)),
+        }
+    }
+
+    /// Stores that task's result.
+    pub async fn put_result(
+        &self,
+        folder: &str,
+        number: u32,
+        result: &serde_json::Value,
+    ) -> Result<(), Error> {
+        self.put(&result_path(folder, number), &json::encode(result)).await.map(drop)
+    }
+
+    /// The jobs that have a work folder or a pin.
+    pub async fn owners(&self, cluster: ClusterId) -> Result<BTreeSet<Owner>, Error> {
+        let folders = self.list(&format!("{cluster}/work")).await?;
+        let pins = self.pins(cluster).await?.into_iter().filter_map(|(_, pin)| Some(pin?.owner));
+        Ok(folders.iter().filter_map(|it| Owner::parse(&it.name)).chain(pins).collect())
+    }
+
+    /// A copy of the cluster must neither join nor end its original's jobs (**Rule (fork)**).
+    async fn admit_work(&self, cluster: ClusterId) -> Result<(), Error> {
+        self.admit(&format!("{cluster}/pins/")).await
+    }
+
+    /// Deletes a job's work folder, and then its pins.
+    pub async fn end_work(&self, cluster: ClusterId, owner: &Owner) -> Result<(), Error> {
+        self.admit_work(cluster).await?;
+        self.clear_tree(&owner.folder(cluster)).await?;
+        self.unpin(cluster, owner).await
+    }
+}
