@@ -474,6 +474,8 @@ pub struct Stats {
     pub idle_periods: u64,
     /// Tables that were restored into the cluster, and read back.
     pub restored_tables: u64,
+    /// Restores of backups whose objects only a pin has kept from expiring.
+    pub pinned_restores: u64,
     /// The most gaps that the archive had at one time.
     pub archive_gaps: u64,
     /// Partitions that the last verification compared with their reference replicas.

@@ -41,6 +41,7 @@ forebay_core::catches! {
     Bug::DialAsClone => by_seed(identities, 16, "a clone has cost"),
     Bug::MergeLosesItem => by_seed(archive, 0, "the reference replica differs"),
     Bug::IgnoreForeignClaim => by_seed(forks, 1, "another history"),
+    Bug::IgnorePins => by_seed(forks, 0, "backup"),
     Bug::ClaimOnce => by_seed(forks, 0, "another history"),
     Bug::KeepRunAfterFork => by_seed(forks, 0, "without its base"),
     Bug::IgnoreCopiedFiles => by_seed(forks, 0, "lost its folder"),

@@ -27,6 +27,7 @@ fn no_restore_mixes_the_histories_of_a_cluster_and_its_copies() {
     for (seed, nodes, shards) in [(0, 1, 1), (1, 1, 1), (2, 3, 1), (3, 4, 2)] {
         let stats = clean(&Options { nodes, shards, ..runs::forks(seed) });
         assert!(stats.put_back == 3 && stats.restores > 50, "{stats:?}");
+        assert!(stats.pinned_restores > 0 && stats.splits > 0, "{stats:?}");
     }
 }
 

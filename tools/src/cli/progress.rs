@@ -29,10 +29,10 @@ impl Progress {
         self.bar.set_prefix(step);
     }
 
-    /// `done` is in the unit of the total.
+    /// `done` is in the unit of the total. `items` is 0 if they are not counted.
     pub(super) fn update(&mut self, done: u64, items: u64) {
         if !self.bar.is_hidden() {
-            self.bar.set_message(format!("{items} items"));
+            self.bar.set_message(if items > 0 { format!("{items} items") } else { String::new() });
             self.bar.set_position(done);
         } else if let Some(line) = self.line_due(done, items, Instant::now()) {
             console::note(&line);
@@ -47,7 +47,8 @@ impl Progress {
     fn line_due(&mut self, done: u64, items: u64, now: Instant) -> Option<String> {
         (now >= self.next_line_at).then(|| {
             self.next_line_at = now + LINE_INTERVAL;
-            format!("{}: {} %, {items} items", self.step, done * 100 / self.total.max(1))
+            let items = if items > 0 { format!(", {items} items") } else { String::new() };
+            format!("{}: {} %{items}", self.step, done * 100 / self.total.max(1))
         })
     }
 }

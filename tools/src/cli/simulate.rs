@@ -240,6 +240,7 @@ impl Totals {
         sum.long_rebuilds += stats.long_rebuilds;
         sum.restores += stats.restores;
         sum.idle_periods += stats.idle_periods;
+        sum.pinned_restores += stats.pinned_restores;
         sum.restored_tables += stats.restored_tables;
         sum.archive_gaps += stats.archive_gaps;
         sum.references_compared += stats.references_compared;

@@ -145,6 +145,9 @@ fn two_different_records_at_one_position_fail_the_restore() {
 
             let error = setup.restore(after).await.unwrap_err();
             assert!(error.to_string().contains("conflicting records"), "{error}");
+            let error =
+                beside(setup.take_tasks(), setup.restore_by_ranges(after)).await.unwrap_err();
+            assert!(error.to_string().contains("conflicting records"), "{error}");
             assert!(!verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
             setup.restore(before).await.unwrap();
             setup.restore(setup.settle().await).await.unwrap();

@@ -2,7 +2,7 @@
 
 use forebay_archive::{micros, timeout};
 use forebay_core::changes::feed::StopReason;
-use futures_util::future::{join, join3};
+use futures_util::future::{join, join4};
 
 use super::world::START_MICROS;
 use super::*;
@@ -10,7 +10,7 @@ use super::*;
 const RETENTION: Duration = Duration::from_secs(8);
 
 /// Odd seeds also stop runs, which leaves gaps. Every other pair of seeds has transactions, and every other four
-/// have idle periods. Returns the objects at the end.
+/// have idle periods. Two seeds of five also use ranges. Returns the objects at the end.
 fn history(seed: u64) -> Vec<String> {
     let (mut setup, has_stops) = (Setup::new(seed), seed % 2 == 1);
     println!("seed {seed}");
@@ -40,7 +40,13 @@ fn history(seed: u64) -> Vec<String> {
             world.pause(world.below(nodes.len() as u64 * 700)).await;
         }
     });
-    let background = join3(join_all(pumps), maintain(), maintain());
+    let has_ranges = [1, 2].contains(&(seed % 5));
+    let ranges = async {
+        if has_ranges {
+            join(setup.take_tasks(), check_ranges(&setup)).await;
+        }
+    };
+    let background = join4(join_all(pumps), maintain(), maintain(), ranges);
     world.block_on(beside(background, async {
         world.fault_percent.set(seed % 3 * 2);
         let writes = async {
@@ -68,7 +74,11 @@ fn history(seed: u64) -> Vec<String> {
                 status.gaps.is_empty() && status.windows[0].from_micros < start_micros,
                 "{status:?}"
             );
-            assert!(status.windows[0].from_micros > START_MICROS + 5_000_000, "nothing expired");
+            // The faults make a job with many tasks outlast the history.
+            assert!(
+                has_ranges || status.windows[0].from_micros > START_MICROS + 5_000_000,
+                "nothing expired"
+            );
         }
         let verification = verify(archive, TABLE, VerifyOptions::default()).await.unwrap();
         assert!(verification.is_ok(), "{verification:?}");
@@ -107,6 +117,20 @@ async fn disturb(Setup { world, model, .. }: &Setup, has_stops: bool) {
             23 if has_stops => model.set_archive_disabled(true),
             24..32 => model.set_archive_disabled(false),
             _ => model.partitions.borrow_mut()[index].checkpoint(),
+        }
+    }
+}
+
+async fn check_ranges(setup: &Setup) {
+    loop {
+        setup.world.pause(500).await;
+        let time = setup.world.now_micros() - setup.world.below(3_000_000);
+        match setup.restore_by_ranges(time).await {
+            Ok(()) | Err(Error::NotRestorable { .. }) => {}
+            Err(error) => assert!(
+                error.is_transient() || time < setup.world.now_micros() - micros(RETENTION),
+                "{error}"
+            ),
         }
     }
 }

@@ -6,9 +6,11 @@ mod corruption;
 mod features;
 mod histories;
 mod idle;
+mod large;
 mod maintenance;
 mod model;
 mod outages;
+mod ranges;
 mod transactions;
 pub(crate) mod world;
 

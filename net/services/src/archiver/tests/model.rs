@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use forebay_archive::{ClusterId, Definition, LocalBoxFuture, Runtime, TableKey};
-use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport};
+use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport, Board};
 use forebay_core::changes::feed::{
     ArchiveRecord, Base, Feed, Head, RunUpdate, Stamp, StopReason, Times, push_record,
 };
@@ -20,6 +20,7 @@ use forebay_core::message::{
 };
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableSettings, TableStatus};
+use forebay_core::time::Nanos;
 
 use super::world::World;
 use crate::archiver::Admin;
@@ -233,6 +234,10 @@ pub(super) struct Model {
     pub(super) skew_micros: Cell<[i64; NODES as usize]>,
     /// The leaders report standings, as from cluster version 14 on.
     pub(super) vouches: Cell<bool>,
+    /// As from cluster version 15 on.
+    pub(super) shares_tasks: Cell<bool>,
+    board: RefCell<Board>,
+    archived: RefCell<BTreeMap<u64, Option<u64>>>,
     toggles: Cell<u64>,
     pub(super) reports: RefCell<Vec<ArchiverReport>>,
     /// The requests to shards, and the partitions in the replies to polls for changes.
@@ -254,6 +259,9 @@ impl Model {
             lying_node: Cell::default(),
             skew_micros: Cell::default(),
             vouches: Cell::default(),
+            shares_tasks: Cell::default(),
+            board: RefCell::default(),
+            archived: RefCell::default(),
             toggles: Cell::default(),
             reports: RefCell::default(),
             work: Cell::default(),
@@ -386,14 +394,29 @@ impl Model {
     }
 
     /// Any change of the main table counts as a new leader, which has all tables looked up.
-    fn archive_state(&self) -> ArchiveState {
+    fn archive_state(&self, command: ArchiveCommand) -> ArchiveState {
+        let mut state =
+            ArchiveState { shares_tasks: self.shares_tasks.get(), ..ArchiveState::default() };
+        match command {
+            ArchiveCommand::Describe | ArchiveCommand::Flushed { .. } => {}
+            ArchiveCommand::Board(call) if state.shares_tasks => {
+                state.board = self
+                    .board
+                    .borrow_mut()
+                    .call(call, Nanos(self.world.elapsed().as_nanos() as u64));
+                return state;
+            }
+            ArchiveCommand::Remember { changes, .. } if state.shares_tasks => {
+                self.archived.borrow_mut().extend(changes);
+                state.archived.extend(
+                    self.archived.borrow().iter().filter_map(|(id, it)| Some((*id, (*it)?))),
+                );
+            }
+            other => panic!("the archiver has sent {other:?}"),
+        }
         let bytes = self.definition.borrow().as_ref().map(Definition::to_bytes).unwrap_or_default();
         let generation = Some((Digest::of(&bytes, &self.toggles.get().to_le_bytes()).0 as u64, 0));
-        ArchiveState {
-            generation,
-            reports: self.reports.borrow().clone(),
-            ..ArchiveState::default()
-        }
+        ArchiveState { generation, reports: self.reports.borrow().clone(), ..state }
     }
 
     fn serve(&self, node: u16, request: FeedRequest) -> Option<FeedReply> {
@@ -472,12 +495,9 @@ impl Transport for Client {
                     .ok_or(ErrorCode::NotLeader),
                 Request::Admin(json) => {
                     let Admin::Archive(command) = serde_json::from_slice(json).unwrap();
-                    assert!(matches!(
-                        command,
-                        ArchiveCommand::Describe | ArchiveCommand::Flushed { .. }
-                    ));
                     Ok(Reply::Admin(
-                        serde_json::to_vec(&Admin::Archive(self.model.archive_state())).unwrap(),
+                        serde_json::to_vec(&Admin::Archive(self.model.archive_state(command)))
+                            .unwrap(),
                     ))
                 }
                 Request::Settings(name) if name.parse::<u64>().is_ok() => {

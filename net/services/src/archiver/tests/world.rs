@@ -27,6 +27,8 @@ pub(crate) struct World {
     pub(super) is_store_down: Cell<bool>,
     /// Of requests to the store and the shards: lost before or after their effect, or much delayed.
     pub(super) fault_percent: Cell<u64>,
+    /// Added to each request to the store.
+    pub(super) store_millis: Cell<u64>,
     pub(super) store_requests: Cell<u64>,
     pub(super) segment_gets: Cell<u64>,
     pub(super) scratch_files: Cell<u64>,
@@ -70,6 +72,11 @@ impl World {
         self.now_micros()
     }
 
+    /// Lets time pass in which nothing runs.
+    pub(super) fn skip(&self, duration: Duration) {
+        self.elapsed_micros.update(|it| it + micros(duration));
+    }
+
     pub(super) fn below(&self, end: u64) -> u64 {
         self.random() % end
     }
@@ -97,6 +104,7 @@ impl World {
         self.store_requests.set(self.store_requests.get() + 1);
         Box::pin(async move {
             let began = self.elapsed();
+            self.pause(self.store_millis.get()).await;
             let reply = if self.is_store_down.get() { None } else { self.request(perform).await };
             let is_late = self.elapsed() - began > Duration::from_secs(60);
             self.timeouts.set(self.timeouts.get() + u64::from(is_late));

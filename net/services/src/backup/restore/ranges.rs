@@ -179,7 +179,8 @@ pub async fn delegate(
         match ranges.error.take() {
             // The operator may have removed the cause of an earlier failure.
             Some(_) if watched.is_none() => {
-                let job = Some(Job { failure: None, ..job }.to_json());
+                job.failure = None;
+                let job = Some(job.to_json());
                 cluster
                     .ask(RestoreCommand::Store {
                         table: stored.table,

@@ -8,24 +8,33 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Batch, ClusterId, Error, GapCause, LocalBoxFuture, Runtime};
+use forebay_archive::{
+    Archive, Batch, ClusterId, Error, GapCause, LocalBoxFuture, Runtime, timeout,
+};
 use forebay_core::archive::{
     ArchiveCommand, ArchiveSettings, ArchiveState, ArchiverReport, ClusterArchive,
 };
-use forebay_core::item::Item;
+use forebay_core::item::{Item, ItemRef};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{CreateTableRequest, DeleteTableRequest, PutRequest, ReturnValues};
+use forebay_core::table::TableDescription;
 use forebay_dynamodb::backup::RestorePoint;
+use forebay_net::replication::{AdminCommand, RestoreCommand};
 use forebay_services::archiver::{
     Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, claiming, flush_deleted,
 };
+use forebay_services::backup::tasks::run_tasks;
 use forebay_services::backup::{Catalog, SystemClient};
-use futures_util::future::{join, select};
+use forebay_services::{Reply, Request, Transport};
+use futures_util::future::{join, join3, select};
 
+use super::backups;
 use crate::archive::batches;
 use crate::process::{Direct, Host, START_MICROS};
 
-const TABLE: &str = "forked";
+pub(super) const TABLE: &str = "forked";
+pub(super) const RETENTION: Duration = Duration::from_secs(5);
+const SPLIT_PAUSE: Duration = Duration::from_secs(7);
 const WRITE_PAUSE: Duration = Duration::from_millis(40);
 const POLL_PAUSE: Duration = Duration::from_millis(300);
 /// No node's wall clock is further from the client's.
@@ -40,6 +49,8 @@ pub(super) enum Task {
     CheckUnforked,
     /// Deletes the table, and creates another of its name. Writes and restores go on with the old id.
     Delete,
+    /// Lets all earlier folders expire.
+    Adopt,
 }
 
 /// What a history's client knows. It outlives the client's process.
@@ -51,7 +62,7 @@ pub(super) struct History {
     pub(super) node_ids: Vec<[u8; 16]>,
     /// Differs from the original's if the files were copied, and not the disks.
     pub(super) directory_id: u64,
-    table: Option<u64>,
+    pub(super) table: Option<u64>,
     /// By key: when the write was sent, and acknowledged.
     writes: BTreeMap<String, (u64, Option<u64>)>,
     /// Once the name has a new table: when DeleteTable was first sent.
@@ -61,6 +72,9 @@ pub(super) struct History {
     pub(super) obstacle: String,
     pub(super) violation: Option<String>,
     pub(super) restores: u64,
+    pub(super) pinned_restores: u64,
+    /// The restorable ones: their folders, ids, and when they were requested.
+    pub(super) backups: Vec<(ClusterId, String, u64)>,
 }
 
 impl History {
@@ -69,18 +83,19 @@ impl History {
         History {
             table: self.table,
             writes: self.writes.clone(),
+            backups: self.backups.clone(),
             directory_id: self.directory_id,
             ..History::default()
         }
     }
 
     /// A write that was acknowledged before this time, and is not among `keys`.
-    fn lacking(&self, keys: &BTreeSet<String>, micros: u64) -> Option<&String> {
+    pub(super) fn lacking(&self, keys: &BTreeSet<String>, micros: u64) -> Option<&String> {
         let due = self.writes.iter().filter(|(_, (_, done))| done.is_some_and(|it| it < micros));
         due.map(|(key, _)| key).find(|key| !keys.contains(*key))
     }
 
-    fn judge(&mut self, keys: &BTreeSet<String>, time_micros: u64) {
+    pub(super) fn judge(&mut self, keys: &BTreeSet<String>, time_micros: u64) {
         let at = format!("a restore to {} µs", time_micros - START_MICROS);
         let is_early = |key: &&String| self.writes[*key].0 > time_micros + SKEW_MICROS;
         if let Some(key) = keys.iter().find(|key| !self.writes.contains_key(*key)) {
@@ -111,6 +126,8 @@ pub(super) fn tasks(
     let mut tasks: Vec<LocalBoxFuture<'static, ()>> = vec![Box::pin(client().archive(faulty))];
     if host.node == 0 {
         tasks.push(Box::pin(client().write()));
+        tasks.push(Box::pin(client().split()));
+        tasks.push(Box::pin(backups::check(Rc::clone(host), reader.clone())));
         tasks.push(Box::pin(client().check(reader)));
     }
     tasks
@@ -160,13 +177,20 @@ impl Client {
                 has_forked: !stored.ancestors.is_empty(),
                 ..PumpOptions::default()
             };
-            let pump = Pump::new(archive.clone(), own, options);
+            let pump = Pump::new(archive.clone(), Rc::clone(&own), options);
             let pace = MaintenanceOptions {
+                retention: RETENTION,
                 index_interval: 2 * interval,
                 verify_interval: 4 * interval,
                 ..MaintenanceOptions::default()
             };
-            let maintenance = Maintenance::new(archive.clone(), Rc::clone(&all), pace);
+            let adopted = stored
+                .ancestors
+                .iter()
+                .filter(|it| it.is_adopted)
+                .map(|it| ClusterId(it.cluster_id));
+            let maintenance = Maintenance::new(archive.clone(), Rc::clone(&all), pace)
+                .adopting(adopted.collect());
             let follow = async {
                 while let (current, deleting) = self.state().await
                     && current == stored
@@ -179,10 +203,15 @@ impl Client {
             };
             let maintain = async {
                 if is_first {
-                    maintenance.run().await;
+                    join(maintenance.run(), backups::take(&self.host, &self.system, &archive, id))
+                        .await;
                 }
             };
-            select(pin!(follow), pin!(join(pump.run(), maintain))).await;
+            select(
+                pin!(follow),
+                pin!(join3(pump.run(), maintain, run_tasks(&own, &self.system, &archive))),
+            )
+            .await;
         }
     }
 
@@ -205,6 +234,40 @@ impl Client {
                 Err(_) => {}
             }
             self.host.sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Offers commands to every shard, of which only the right one acts.
+    async fn split(self) {
+        let send = async |shard, command: AdminCommand| {
+            timeout(
+                &*self.host,
+                POLL_PAUSE,
+                self.host.request(shard, Request::Admin(&command.to_json())),
+            )
+            .await
+        };
+        loop {
+            self.host.sleep(SPLIT_PAUSE).await;
+            let Some(table) = self.host.shared.borrow().table else { continue };
+            for shard in self.host.all_shards() {
+                let describe = AdminCommand::Restore(Box::new(RestoreCommand::Describe { table }));
+                let Some(Ok(Reply::Table(item))) = send(shard, describe).await else { continue };
+                let table =
+                    TableDescription::from_item(ItemRef::trusted(&item)).expect("it is valid");
+                let partition = table.partition_of(self.host.random());
+                for shard in self.host.all_shards() {
+                    send(
+                        shard,
+                        AdminCommand::Split {
+                            group: partition.group.0,
+                            epoch: partition.epoch,
+                            cut: None,
+                        },
+                    )
+                    .await;
+                }
+            }
         }
     }
 
@@ -251,9 +314,23 @@ impl Client {
                 continue;
             }
             let (stored, _) = self.state().await;
+            if task == Some(Task::Adopt) {
+                match stored.ancestors.iter().find(|it| !it.is_adopted) {
+                    Some(it) => {
+                        _ = self
+                            .system
+                            .shards(ClusterId(stored.cluster_id))
+                            .ask(ArchiveCommand::Adopt { cluster_id: it.cluster_id })
+                            .await
+                    }
+                    None => host.shared.borrow_mut().task = None,
+                }
+                continue;
+            }
             let own = Some((self.system.clone(), ClusterId(stored.cluster_id)));
             let catalog = Catalog { archive: archive.clone(), own, only: None };
-            let micros = START_MICROS + host.random() % (now_micros - START_MICROS);
+            let micros = now_micros
+                - host.random() % (now_micros - START_MICROS).min(3 * RETENTION.as_micros() as u64);
             self.restore(&catalog, RestorePoint::UnixMillis(micros / 1000)).await;
             let latest = self.restore(&catalog, RestorePoint::Latest).await;
             let (Some(keys), Some(task)) = (latest, task) else { continue };
@@ -286,17 +363,28 @@ impl Client {
             Ok::<_, Error>((items, timeline.check(START_MICROS)))
         };
         let failed = |error| {
-            history.borrow_mut().violation = Some(format!("the restore of {source} fails: {error}"))
+            // It may have expired since it was found.
+            if source.time_micros + RETENTION.as_micros() as u64
+                > self.host.now_micros() + SKEW_MICROS
+                || !matches!(error, Error::NotRestorable { .. })
+            {
+                history.borrow_mut().violation =
+                    Some(format!("the restore of {source} fails: {error}"));
+            }
         };
         let (items, before) = read.await.map_err(failed).ok()?;
         if let Err(error @ Error::NotRestorable { cause: GapCause::Lost, .. }) = before {
             history.borrow_mut().violation =
                 Some(format!("the folder has a run without its base: {error}"));
         }
-        let keys =
-            items.iter().flat_map(Batch::iter).map(|(key, _)| KeyRef::trusted(key).partition_key());
-        let keys = keys.map(|key| String::from_utf8_lossy(key).into_owned()).collect();
+        let keys = keys_of(&items);
         history.borrow_mut().judge(&keys, source.time_micros);
         Some(keys)
     }
+}
+
+pub(super) fn keys_of(items: &[Batch]) -> BTreeSet<String> {
+    let keys =
+        items.iter().flat_map(Batch::iter).map(|(key, _)| KeyRef::trusted(key).partition_key());
+    keys.map(|key| String::from_utf8_lossy(key).into_owned()).collect()
 }

@@ -7,14 +7,16 @@
 //! ```
 //!
 //! Every restore must equal what the history's own [`client`] has written. Nodes lose power in between. The run has
-//! no plan of faults, and none of the other runs' clients.
+//! no plan of faults, and none of the other runs' clients. Partitions split, objects expire within seconds, and
+//! [`backups`] stay pinned for longer. The last history adopts its earlier folders.
 
+mod backups;
 mod client;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use forebay_archive::{Archive, MemoryObjects};
+use forebay_archive::{Archive, Limits, MemoryObjects};
 use forebay_storage::sim_disk::SimRandom;
 
 use super::store::FaultyObjects;
@@ -31,6 +33,8 @@ const STEP_MILLIS: u64 = 5;
 const FORK_NANOS: u64 = 15_000 * MILLI;
 /// A client's task ends within this time.
 const TASK_MILLIS_MAX: u64 = 60_000;
+const LIMITS: Limits =
+    Limits { sort_bytes: 4 << 10, chunk_bytes: 32 << 10, range_bytes: 64 << 10, bins_max: 6 };
 
 /// The script of a run. Its steps return None after a failure.
 struct Forks<'a> {
@@ -57,6 +61,7 @@ pub(crate) fn run(options: &Options, worlds: &mut Vec<World>) {
     let stats = &mut forks.worlds[0].stats;
     stats.simulated_nanos = forks.now;
     stats.put_back = forks.histories.len() as u64 - 1;
+    stats.pinned_restores = forks.histories.iter().map(|it| it.borrow().pinned_restores).sum();
     stats.restores = forks.histories.iter().map(|it| it.borrow().restores).sum();
 }
 
@@ -106,7 +111,9 @@ impl Forks<'_> {
         self.perform(self.running[0], Task::Delete)?;
         self.cut_power(self.running[0])?;
         self.store.borrow_mut().is_store_down = false;
-        self.perform(self.running[0], Task::CheckLatest)
+        self.perform(self.running[0], Task::CheckLatest)?;
+        self.perform(self.running[0], Task::Adopt)?;
+        self.pass(8_000, 9_000)
     }
 
     fn pick(&mut self) -> usize {
@@ -181,7 +188,7 @@ impl Forks<'_> {
             Rc::new(FaultyObjects { objects, host: host.clone(), shared }),
             host.clone(),
         );
-        let tasks = client::tasks(&host, faulty, reader);
+        let tasks = client::tasks(&host, faulty.with_limits(LIMITS), reader);
         role.machine = Some(Box::new(Process::new(host, tasks)));
         role.shell.runs = true;
         world.turn_soon(world.nodes.len() + pump);
