@@ -611,6 +611,12 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             stats.restores, stats.archive_gaps, stats.references_compared
         ));
     }
+    if stats.pinned_restores > 0 {
+        console::print(&format!(
+            "backups   {} restores through pins, after the retention period\n",
+            stats.pinned_restores
+        ));
+    }
     if stats.restored_tables > 0 {
         console::print(&format!(
             "restores  {} tables restored and read back\n",
