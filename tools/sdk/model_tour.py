@@ -2,6 +2,7 @@
 
 from support import definition, eventually
 from test_indexes import attributes, index
+from test_vectors import numbers, vector_index
 
 TABLE = {"TableName": "tour"}
 KEY = {"pk": {"S": "a"}, "sk": {"N": "1"}}
@@ -26,6 +27,7 @@ def tables(call):
         "AttributeDefinitions": attributes("pk", "sk", "color"),
         "GlobalSecondaryIndexes": [index("global", ["color"], "INCLUDE", NonKeyAttributes=["n"]) | maxima],
         "LocalSecondaryIndexes": [index("local", ["pk", "color"])],
+        "VectorIndexes": [vector_index("COSINE", 1, color="INLINE_FILTER")],
         "SSESpecification": {"Enabled": True},
         "TableClass": "STANDARD",
         "Tags": [{"Key": "a", "Value": "b"}],
@@ -37,7 +39,7 @@ def tables(call):
     call("UpdateTable", TableName="other", **units(2, 1))
     call("UpdateTimeToLive", **TABLE, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
     eventually(lambda: all(call("DescribeTable", TableName=it)["Table"]["TableStatus"] == "ACTIVE" for it in ["tour", "other"]))
-    eventually(lambda: "ItemCount" in call("DescribeTable", **TABLE)["Table"]["GlobalSecondaryIndexes"][0])
+    eventually(lambda: "ItemCount" in call("DescribeTable", **TABLE)["Table"]["VectorIndexes"][0])
     table = call("DescribeTable", **TABLE)["Table"]
     call("DescribeTimeToLive", **TABLE)
     call("ListTagsOfResource", ResourceArn=table["TableArn"])
@@ -48,7 +50,7 @@ def tables(call):
 
 
 def items(call):
-    item = lambda color: KEY | {"color": {"S": color}}
+    item = lambda color: KEY | {"color": {"S": color}, "v": {"L": numbers([1])}}
     write = TABLE | METRICS | {"ReturnValues": "ALL_OLD"}
     call("BatchWriteItem", RequestItems={"tour": [{"PutRequest": {"Item": item("red")}}]}, **METRICS)
     call("PutItem", Item=item("blue"), **write)
@@ -59,6 +61,7 @@ def items(call):
     call("GetItem", Key=KEY, **TABLE, **CAPACITY)
     call("BatchGetItem", RequestItems={"tour": {"Keys": [KEY]}}, **CAPACITY)
     call("Query", KeyConditionExpression="pk = :a", ExpressionAttributeValues={":a": KEY["pk"]}, Limit=1, **TABLE, **CAPACITY)
+    call("SearchVectors", IndexName="COSINE", SearchVector=numbers([1]), TopK=1, **TABLE, **CAPACITY)
     call("Scan", Limit=1, **TABLE, **CAPACITY)
 
 
@@ -107,6 +110,8 @@ def transfers(call, arn, bucket):
         ("on-demand", {"OnDemandThroughput": {"MaxReadRequestUnits": 9}}),
     ]:
         table = definition(name, GlobalSecondaryIndexes=[index("global", ["pk"]) | capacity | warm], SSESpecification=encryption, **capacity)
+        if name == "on-demand":
+            table["VectorIndexes"] = [vector_index("COSINE", pk="HASH")]
         begun = call("ImportTable", S3BucketSource=place | {"S3KeyPrefix": "tour"}, TableCreationParameters=table, ClientToken=name, **csv)
         eventually(lambda: "EndTime" in str(call("DescribeImport", ImportArn=begun["ImportTableDescription"]["ImportArn"])))
     call("ListImports", PageSize=1)

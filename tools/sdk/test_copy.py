@@ -127,7 +127,7 @@ class Copies(Case):
 
         with mock.patch.object(self.other, "call", empty_pages):
             self.assertIn("is missing in the target", copy.run("--finish", code=17))
-        self.assertIn("safe to switch", copy.run("--finish"))
+        self.assertIn("safe to switch", copy.run("--finish", "--repair"))
         self.assertEqual(list(contents(self.client, "hidden").values()), [item(1)])
 
     def test_a_trimmed_or_disabled_stream_is_an_error(self):

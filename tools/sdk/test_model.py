@@ -20,7 +20,7 @@ TABLE_ARN = "arn:aws:dynamodb:us-east-1:000000000000:table/absent"
 ARNS = {"BackupArn": "/backup/01700000000000-0123abcd", "StreamArn": "/stream/2026-01-01T00:00:00.000"}
 # Response fields that need a split, a second region or a fault, by the test that provokes them.
 TESTED_ELSEWHERE = {
-    "core/dynamodb/src/tests/indexes.rs": "GlobalSecondaryIndexDescription.Backfilling",
+    "core/dynamodb/src/tests/indexes.rs": "GlobalSecondaryIndexDescription.Backfilling VectorIndexDescription.Backfilling",
     "core/dynamodb/src/tests/streams.rs": "Shard.ParentShardId SequenceNumberRange.EndingSequenceNumber",
     "core/dynamodb/src/tests/replies.rs": "ReplicaDescription.ReplicaStatusDescription",
     "tools/sdk/clients/test_migration.py": "ExportDescription.S3SseAlgorithm",

@@ -24,6 +24,7 @@ use forebay_server::{console, identity, logging};
 use cli::{
     admin, archive, audit, availability, backup, canary, certs, check, copy, data, generate,
     inspect, jobs, node, probe_disk, recover, replace_drive, simulate, status, top, transfer,
+    trigger,
 };
 
 /// A durable, distributed key-value and document store with DynamoDB's data model.
@@ -63,6 +64,7 @@ enum Command {
     Export(transfer::ExportArgs),
     Import(transfer::ImportArgs),
     Copy(Box<copy::Args>),
+    Trigger(Box<trigger::Args>),
     Archive(archive::Args),
     Backup(backup::Args),
     Restore(backup::restore::Args),
@@ -129,6 +131,7 @@ fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
             Command::Dev(_)
             | Command::Node(_)
             | Command::Copy(_)
+            | Command::Trigger(_)
             | Command::Status(_)
             | Command::Recover(_),
             Some(_),
@@ -163,6 +166,7 @@ fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
         Command::Export(args) => transfer::export(&args),
         Command::Import(args) => transfer::import(&args),
         Command::Copy(args) => copy::run(&args),
+        Command::Trigger(args) => trigger::run(*args),
         Command::Archive(args) => archive::run(&args),
         Command::Backup(args) => backup::run(&args),
         Command::Restore(args) => backup::restore::run(&args),

@@ -1,7 +1,8 @@
-//! The commands. Each module is named after its command, except for the helpers `nodes` and `progress`, [`data`]
+//! The commands. Each module is named after its command, except for the helpers `api`, `nodes` and `progress`, [`data`]
 //! (`get`, `put`, `delete`, `query`, `scan`, `tables`) and [`transfer`] (`export`, `import`).
 
 pub(crate) mod admin;
+mod api;
 pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod availability;
@@ -24,3 +25,4 @@ pub(crate) mod simulate;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod transfer;
+pub(crate) mod trigger;

@@ -5,12 +5,21 @@ use std::time::Instant;
 use forebay_server::console;
 use serde_json::{Value, json};
 
-use super::endpoint::Endpoint;
-use super::table::{Table, elements};
-use super::{Args, Result, scan, usage};
+use super::table::Table;
+use super::{Args, Result, elements, scan, usage};
+use crate::cli::api::endpoint::Endpoint;
 
 const PROTECTION: &str = "DeletionProtectionEnabled";
-const INDEX_LISTS: [&str; 2] = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"];
+const INDEX_LISTS: [&str; 3] = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes", "VectorIndexes"];
+const INDEX_MEMBERS: [&str; 7] = [
+    "IndexName",
+    "KeySchema",
+    "Projection",
+    "VectorAttribute",
+    "SearchSchema",
+    "Dimensions",
+    "DistanceFunction",
+];
 /// What a new on-demand table of DynamoDB serves.
 const ON_DEMAND_READ_UNITS: f64 = 12_000.0;
 
@@ -25,13 +34,21 @@ pub(super) async fn create<'a>(
     if !tags.is_empty() {
         request["Tags"] = json!(tags);
     }
-    match to.ask("CreateTable", &request).await {
+    let mut created = to.ask("CreateTable", &request).await;
+    if let Err(error) = &created
+        && error.message.contains("does not support the parameter VectorIndexes")
+    {
+        console::note("not copied: the source's VectorIndexes");
+        request["VectorIndexes"] = Value::Null;
+        created = to.ask("CreateTable", &request).await;
+    }
+    match created {
         // The request may have been repeated after a lost response.
         Err(error) if error.kind == "ResourceInUse" => {}
         created => drop(created?),
     }
     console::note(&format!("created table {name} at {}", to.url));
-    for member in ["SSEDescription", "Replicas", "VectorIndexes"] {
+    for member in ["SSEDescription", "Replicas"] {
         if source.description.get(member).is_some_and(|it| *it != json!([])) {
             console::note(&format!("not copied: the source's {member}"));
         }
@@ -57,7 +74,7 @@ fn is_provisioned(table: &Value) -> bool {
 }
 
 /// CreateTable's parameters for a table's description.
-fn creation(table: &Value) -> Value {
+pub(super) fn creation(table: &Value) -> Value {
     let with_capacity = |of: &Value, members: &[&str]| {
         let mut request = pick(of, members);
         let (member, names) = match is_provisioned(table) {
@@ -73,7 +90,7 @@ fn creation(table: &Value) -> Value {
     request["BillingMode"] =
         json!(if is_provisioned(table) { "PROVISIONED" } else { "PAY_PER_REQUEST" });
     for list in INDEX_LISTS.into_iter().filter(|list| !table[list][0].is_null()) {
-        let index = |index| with_capacity(index, &["IndexName", "KeySchema", "Projection"]);
+        let index = |index| with_capacity(index, &INDEX_MEMBERS);
         request[list] = elements(&table[list]).map(index).collect();
     }
     if let Some(class) = table["TableClassSummary"].get("TableClass") {
@@ -82,13 +99,16 @@ fn creation(table: &Value) -> Value {
     request
 }
 
-async fn tags(table: &Table<'_>) -> Result<Vec<Value>> {
+pub(super) async fn tags(table: &Table<'_>) -> Result<Vec<Value>> {
     let (mut tags, mut request) =
         (Vec::new(), json!({ "ResourceArn": table.description["TableArn"] }));
     loop {
         let page = match table.endpoint.ask("ListTagsOfResource", &request).await {
             Err(error) if matches!(&*error.kind, "AccessDenied" | "UnknownOperation") => {
-                console::note(&format!("not copied: the tags ({})", error.message));
+                console::note(&format!(
+                    "neither copied nor compared: the tags ({})",
+                    error.message
+                ));
                 return Ok(tags);
             }
             page => page?,
@@ -114,19 +134,31 @@ pub(super) async fn check_target(
         "has another key than the source: delete it, or name another with --to-table"
     } else if !args.overwrite && !target.first_items(json!({ "Limit": 1 })).await?.is_empty() {
         "has items: check the order of --from and --to; then name another with --to-table, or add --overwrite to replace and delete them"
-    } else if to[PROTECTION] == true
-        && !args.delete_protected
-        && scan::prunes_most(source, target).await?
-    {
-        "has deletion protection, and the source lacks most of its items: check the order of --from and --to, or add \
-         --delete-protected to delete them"
     } else if ttl_attribute(target).await?.is_some() {
         "has TTL enabled, which would delete items during the copy: disable it first"
     } else {
         note_missing_indexes(from, to);
-        return Ok(());
+        return check_protection(source, target, args).await;
     };
     Err(usage(format!("{target} {problem}")))
+}
+
+/// Fails if making the tables equal would delete most of a protected target.
+pub(super) async fn check_protection(
+    source: &Table<'_>,
+    target: &Table<'_>,
+    args: &Args,
+) -> Result<()> {
+    if target.description[PROTECTION] == true
+        && !args.delete_protected
+        && scan::prunes_most(source, target).await?
+    {
+        return Err(usage(format!(
+            "{target} has deletion protection, and the source lacks most of its items: check the order of --from and \
+             --to, or add --delete-protected to delete them"
+        )));
+    }
+    Ok(())
 }
 
 fn note_missing_indexes(from: &Value, to: &Value) {
@@ -166,8 +198,17 @@ pub(super) fn stream_view(table: &Value) -> Option<String> {
     stream["StreamViewType"].as_str().filter(|_| stream["StreamEnabled"] == true).map(str::to_owned)
 }
 
+/// Enables the stream if necessary.
+pub(super) async fn stream_arn(table: &Table<'_>) -> Result<String> {
+    let now = match stream_view(&table.description) {
+        Some(_) => table.description.clone(),
+        None => enable_stream(table, "NEW_IMAGE").await?,
+    };
+    Ok(now["LatestStreamArn"].as_str().unwrap_or_default().to_owned())
+}
+
 /// Returns the table's description.
-pub(super) async fn enable_stream(table: &Table<'_>, view: &str) -> Result<Value> {
+async fn enable_stream(table: &Table<'_>, view: &str) -> Result<Value> {
     let stream = json!({ "StreamEnabled": true, "StreamViewType": view });
     table.ask("UpdateTable", json!({ "StreamSpecification": stream })).await?;
     console::note(&format!("enabled a stream of {view} on {table}"));
@@ -177,7 +218,7 @@ pub(super) async fn enable_stream(table: &Table<'_>, view: &str) -> Result<Value
 async fn await_active(table: &Table<'_>, is_done: fn(&Value) -> bool) -> Result<Value> {
     let began = Instant::now();
     loop {
-        let now = table.ask("DescribeTable", json!({})).await?["Table"].clone();
+        let now = table.describe_again().await?;
         if now["TableStatus"] == "ACTIVE" && is_done(&now) {
             return Ok(now);
         }
@@ -200,10 +241,14 @@ pub(super) async fn finish(
     target: &Table<'_>,
     view: Option<&str>,
 ) -> Result<()> {
-    let has_indexes =
-        |it: &Value| elements(&it[INDEX_LISTS[0]]).all(|index| index["IndexStatus"] != "CREATING");
+    let has_indexes = |it: &Value| {
+        INDEX_LISTS
+            .iter()
+            .flat_map(|list| elements(&it[list]))
+            .all(|index| index["IndexStatus"] != "CREATING")
+    };
     let now = await_active(target, has_indexes).await?;
-    note_missing_indexes(&source.description, &now);
+    let is_protected = source.describe_again().await?[PROTECTION] == true;
     if let Some(view) = view.filter(|_| stream_view(&now).is_none()) {
         enable_stream(target, view).await?;
     }
@@ -212,7 +257,7 @@ pub(super) async fn finish(
         target.ask("UpdateTimeToLive", json!({ "TimeToLiveSpecification": ttl })).await?;
         console::note(&format!("enabled TTL by {name} on {target}"));
     }
-    if source.description[PROTECTION] == true && now[PROTECTION] != true {
+    if is_protected && now[PROTECTION] != true {
         target.ask("UpdateTable", json!({ PROTECTION: true })).await?;
         console::note(&format!("enabled deletion protection on {target}"));
     }

@@ -10,16 +10,16 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `credentials`, `endpoint` | keys and regions; signed requests with retries |
 //! | `table`, `definition` | a table's items; its indexes and settings |
 //! | `shards`, `stream` | which stream shards to read, and from where; reading them |
+//! | `apply`, `differences` | writing records to the target; naming what differs |
 //! | `scan` | the passes over a table, and their pace |
 //! | `state` | what a killed copy resumes from |
 //! | `rounds` | the loop above, and what it tells the user |
 
-mod credentials;
+mod apply;
 mod definition;
-mod endpoint;
+mod differences;
 mod rounds;
 mod scan;
 mod shards;
@@ -31,12 +31,13 @@ use std::path::PathBuf;
 
 use forebay_server::archive::block_on;
 use forebay_server::console;
-use forebay_server::exit::{Exit, Failure};
 use reqwest::Url;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::api::endpoint::{self, Endpoint};
+use super::api::stream::Stream;
+use super::api::{Result, elements, usage};
 use crate::common::parse_seconds;
-use endpoint::Endpoint;
 use state::{State, StateDirectory};
 use table::Table;
 
@@ -44,7 +45,8 @@ const EXAMPLES: &str = "To move a table that is in use:
   1. forebay copy orders --from https://dynamodb.eu-west-1.amazonaws.com --from-profile aws \\
          --to https://forebay.example.com:8000 --to-profile forebay --follow --verify
   2. When it prints 'in sync', stop the application's writes, and press Ctrl-C.
-  3. Repeat the command with --finish. When it prints 'safe to switch', start the application on the target.
+  3. Repeat the command with --finish in place of --verify. When it prints 'safe to switch', start the application on
+     the target.
 
 To resume a killed copy, repeat the command. Each end takes its credentials from its profile, or else from
 AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. With the prefix FROM_ or TO_, these variables,
@@ -52,7 +54,7 @@ AWS_PROFILE, AWS_REGION and AWS_CA_BUNDLE apply to one end only.";
 
 /// Copy a table from or to DynamoDB, or between clusters, while it is in use
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("deletes").multiple(true))]
 pub(crate) struct Args {
     /// The table
     table: String,
@@ -75,10 +77,13 @@ pub(crate) struct Args {
     #[arg(long)]
     finish: bool,
     /// Accept a target that has items: replace them, and delete those that the source lacks
-    #[arg(long)]
+    #[arg(long, group = "deletes")]
     overwrite: bool,
-    /// Let --overwrite delete most items of a target that has deletion protection
-    #[arg(long, requires = "overwrite")]
+    /// Make the target's items that differ equal to the source's, instead of naming them
+    #[arg(long, requires = "verify", group = "deletes")]
+    repair: bool,
+    /// Let --overwrite or --repair delete most items of a target that has deletion protection
+    #[arg(long, requires = "deletes")]
     delete_protected: bool,
     /// The share of the source's read capacity to use
     #[arg(long, value_name = "PERCENT", default_value_t = 25)]
@@ -110,12 +115,6 @@ pub(crate) struct Args {
     state: Option<PathBuf>,
 }
 
-type Result<T> = std::result::Result<T, Failure>;
-
-fn usage(message: impl Into<String>) -> Failure {
-    Failure::new(Exit::Usage, message)
-}
-
 pub(crate) fn run(args: &Args) -> Result<()> {
     block_on(async {
         let mut from = Endpoint::new(&args.from, "FROM", args.from_profile.as_deref())?;
@@ -143,13 +142,17 @@ pub(crate) fn run(args: &Args) -> Result<()> {
                 let mut state = State::new(&source, &target, args.overwrite);
                 state.stream_view = definition::stream_view(&source.description);
                 if args.follow {
-                    state.shards = Some(stream::begin(&source).await?);
+                    let arn = &definition::stream_arn(&source).await?;
+                    state.shards = Some(stream::begin(Stream { endpoint: &from, arn }).await?);
                 }
                 directory.save(&state)?;
                 console::note(&format!("the progress is kept in {directory}"));
                 (target, state)
             }
         };
+        if args.repair {
+            definition::check_protection(&source, &target, args).await?;
+        }
         rounds::run(args, [&source, &target], state, &directory).await
     })
 }

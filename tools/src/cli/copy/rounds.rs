@@ -1,38 +1,40 @@
 //! The copy's main loop: it alternates between the stream and the scan, judges differences, and reports.
+//!
+//! *Invariant*: a switch is called safe only after a comparison that began when the writes had ended, or if the stream is
+//! unbroken since before the scan or a comparison. In that case, the keys that changed last are compared too.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use forebay_core::item::{Item, ItemRef};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
+use super::apply::Pair;
 use super::scan::{Pace, Pass};
 use super::state::{State, StateDirectory};
-use super::stream::{CURRENT_LAG_SECONDS, Follower, Polled};
+use super::stream::{self, CURRENT_LAG_SECONDS, EMPTY_PAGES, Follower, Polled, Reach};
 use super::table::Table;
-use super::{Args, Result, definition};
+use super::{Args, Result, definition, differences};
+use crate::cli::api::stream::{POLL_INTERVAL, Stream};
 
-/// DynamoDB throttles a shard that is polled much more often.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// With so many, a verification waits for their verdict.
 const SUSPECTS_MAX: usize = 10_000;
 const DIFFERENCES_SHOWN: u64 = 100;
+/// Bounds the pause at the switch, and the state's size, however long the copy has followed.
+const RECHECKED_MAX: usize = 2_000;
 
 struct Rounds<'a> {
     args: &'a Args,
-    tables: [&'a Table<'a>; 2],
+    pair: &'a Pair<'a>,
     state: State,
     follower: Follower<'a>,
     pace: Pace,
-    /// The source's.
-    ttl_attribute: Option<String>,
     polled: Polled,
     poll_at: Instant,
     /// Applied by this process.
     records: u64,
-    /// When the stream last had a write or was behind.
+    /// When the stream last had a write.
     written_at: Instant,
     /// When the last suspect was found.
     suspected_at: Instant,
@@ -40,12 +42,16 @@ struct Rounds<'a> {
     has_compared: bool,
 }
 
-pub(super) async fn run<'a>(
-    args: &'a Args,
-    tables @ [source, target]: [&'a Table<'a>; 2],
+pub(super) async fn run(
+    args: &Args,
+    tables @ [source, target]: [&Table<'_>; 2],
     mut state: State,
-    directory: &'a StateDirectory,
+    directory: &StateDirectory,
 ) -> Result<()> {
+    if args.verify && state.differences > Some(0) {
+        // The items that were named may have been corrected.
+        (state.scans, state.suspects) = Default::default();
+    }
     if args.verify && !args.finish {
         state.verify();
     }
@@ -54,13 +60,18 @@ pub(super) async fn run<'a>(
     if args.verify || !state.scans.is_empty() {
         console::note(&format!("using up to {units} read units a second of {source}"));
     }
+    let ttl_attribute = definition::ttl_attribute(source).await?;
+    // A TTL of the target may have deleted items that the source keeps.
+    if let Some(shards) = &mut state.shards {
+        shards.is_unbroken &= definition::ttl_attribute(target).await?.is_none();
+    }
+    let pair = &Pair::new(tables, ttl_attribute, state.shards.is_some());
     let mut rounds = Rounds {
         args,
-        tables,
+        pair,
         state,
-        follower: Follower { source, target, directory, listed_at: None },
+        follower: Follower::new(pair, directory, args.finish),
         pace: Pace::new(units, now),
-        ttl_attribute: definition::ttl_attribute(source).await?,
         polled: Polled::default(),
         poll_at: now,
         records: 0,
@@ -70,29 +81,40 @@ pub(super) async fn run<'a>(
     };
     rounds.run(directory).await?;
     let Rounds { state, has_compared, .. } = rounds;
-    let contents = match state.shards {
+    let contents = match (&state.shards, state.differences) {
         _ if has_compared => "the source's items",
-        Some(_) => "the source's items and the changes that its stream has shown (not verified)",
-        None => "the source's items, unless they were written after the copy began",
-    };
-    if args.finish {
-        console::note(
-            "assumed: the source's writers have stopped, and nothing else writes to the target",
-        );
-        if !has_compared {
-            console::note(&format!(
-                "assumed: the stream shows each write within {} s",
-                args.stream_delay
-            ));
+        (Some(_), Some(_)) => {
+            "the source's items as verified, and the changes that its stream has shown since"
         }
-        definition::finish(source, target, state.stream_view.as_deref()).await?;
-        directory.save(&State { is_finished: true, ..state })?;
-        console::print(&format!("safe to switch: {target} has {contents}\n"));
-    } else {
+        (Some(_), None) => {
+            "the source's items and the changes that its stream has shown (not verified)"
+        }
+        (None, _) => "the source's items, unless they were written after the copy began",
+    };
+    if !args.finish {
         console::print(&format!(
             "copied: {target} has {contents}; its TTL and stream stay off until --finish\n"
         ));
+        return Ok(());
     }
+    definition::finish(source, target, state.stream_view.as_deref()).await?;
+    differences::print_definitions(source, target).await?;
+    console::note(
+        "assumed: the source's writers have stopped, and nothing else writes to the target",
+    );
+    if let Some(shards) = state.shards.as_ref().filter(|_| !has_compared) {
+        console::note(&format!(
+            "assumed: the stream shows each write within {} s",
+            args.stream_delay
+        ));
+        if stream::is_of_aws(&shards.arn) {
+            console::note(&format!(
+                "assumed: a stream shard that returns {EMPTY_PAGES} empty pages in a row has no more records"
+            ));
+        }
+    }
+    directory.save(&State { is_finished: true, ..state })?;
+    console::print(&format!("safe to switch: {target} has {contents}\n"));
     Ok(())
 }
 
@@ -102,22 +124,30 @@ impl Rounds<'_> {
         loop {
             let began = Instant::now();
             let is_quiet = began >= self.poll_at && self.poll().await?;
-            if is_quiet && self.must_compare() && self.state.is_scanned() {
-                (self.has_compared, is_in_sync) = (true, false);
-                self.state.verify();
+            if is_quiet && self.args.finish && self.state.is_scanned() {
+                if self.must_compare() {
+                    self.has_compared = true;
+                    self.state.verify();
+                } else if self.has_compared
+                    || self.state.differences > Some(0)
+                    || self.recheck().await?
+                {
+                    directory.save(&self.state)?;
+                    return self.announce(directory);
+                }
             }
             if self.may_scan() && began >= self.pace.ready_at {
                 self.scan().await?;
             }
-            self.pace.pay(self.tables[0].read_units.get(), began);
+            self.pace.pay(self.pair.source.read_units.get(), began);
             directory.save(&self.state)?;
-            let is_scanned = self.state.is_scanned() && !self.must_compare();
-            if !is_in_sync && is_scanned && !self.polled.is_behind {
+            if !self.args.finish && !is_in_sync && self.state.is_scanned() && !self.polled.is_behind
+            {
                 is_in_sync = true;
                 self.announce(directory)?;
-            }
-            if is_in_sync && if self.args.finish { is_quiet } else { !self.args.follow } {
-                return Ok(());
+                if !self.args.follow {
+                    return Ok(());
+                }
             }
             if reported_at.elapsed() >= REPORT_INTERVAL {
                 reported_at = Instant::now();
@@ -128,11 +158,8 @@ impl Rounds<'_> {
         }
     }
 
-    /// Only an unbroken stream, or a comparison after the last write, makes a switch safe.
     fn must_compare(&self) -> bool {
-        self.args.finish
-            && !self.has_compared
-            && (self.args.verify || !self.state.has_all_changes())
+        !self.has_compared && (self.args.verify || !self.state.has_all_changes())
     }
 
     /// A stream that falls behind goes first, because its records expire.
@@ -145,92 +172,146 @@ impl Rounds<'_> {
     /// Follows the stream, and judges the suspects that it does not explain. Returns whether the writes have ended.
     async fn poll(&mut self) -> Result<bool> {
         self.poll_at = Instant::now() + POLL_INTERVAL;
+        if self.state.shards.is_none() {
+            return self.judge().await.map(|()| true);
+        }
         let delay = Duration::from_secs(self.args.stream_delay.into());
         let may_judge = !self.state.suspects.is_empty() && self.suspected_at.elapsed() >= delay;
         let may_end =
             self.args.finish && self.state.is_scanned() && self.written_at.elapsed() >= delay;
-        let Some(shards) = &mut self.state.shards else {
-            return self.judge().await.map(|()| true);
-        };
-        if may_judge || may_end {
-            self.follower.await_writes(shards).await?;
+        self.follow(if may_judge || may_end { Reach::End } else { Reach::Next }).await?;
+        if may_judge && !self.polled.is_behind {
+            self.judge().await?;
         }
+        Ok(may_end && !self.polled.has_writes && !self.polled.is_behind)
+    }
+
+    async fn follow(&mut self, reach: Reach) -> Result<()> {
+        let State { shards: Some(shards), suspects, changed, .. } = &mut self.state else {
+            return Ok(());
+        };
         let was_unbroken = shards.is_unbroken;
-        self.polled = self.follower.poll(shards, &mut self.state.suspects).await?;
+        let note = |key| {
+            suspects.remove(&key);
+            changed.truncate(RECHECKED_MAX - 1);
+            changed.push_front(key);
+        };
+        self.polled = self.follower.poll(shards, reach, note).await?;
         self.records += self.polled.records;
-        self.has_compared &= !self.polled.has_writes;
         if was_unbroken && !shards.is_unbroken {
             console::note(
-                "the stream no longer proves that all changes have arrived, so --finish will compare both tables",
+                "the stream no longer proves that all changes have arrived, so a new comparison must precede the switch",
             );
+        }
+        if self.polled.has_writes {
+            (self.has_compared, self.written_at) = (false, Instant::now());
         }
         if self.polled.has_backlog {
             self.poll_at = Instant::now();
         }
-        if may_judge && !self.polled.is_behind {
-            self.judge().await?;
-        }
-        let is_busy = self.polled.has_writes || self.polled.is_behind;
-        if is_busy {
-            self.written_at = Instant::now();
-        }
-        Ok(may_end && !is_busy)
+        Ok(())
     }
 
     async fn scan(&mut self) -> Result<()> {
-        let scan = &mut self.state.scans[0];
-        let differing = scan
-            .round(self.tables, self.args.segments, self.ttl_attribute.as_deref(), &mut self.pace)
-            .await?;
-        if !differing.is_empty() {
-            self.suspected_at = Instant::now();
-            self.state.suspects.extend(differing);
+        if self.state.scans[0].begins_comparison() {
+            self.mend_stream().await?;
+            self.state.changed.clear();
         }
+        let scan = &mut self.state.scans[0];
+        let differing = scan.round(self.pair, self.args.segments, &mut self.pace).await?;
         if scan.is_done() {
             console::note(&format!("{}: done, {} item(s)", scan.pass.label(), scan.items));
             self.state.scans.pop_front();
         }
+        if self.args.repair {
+            self.state.repairs += differing.len() as u64;
+            return self.pair.copy_again(&differing, |_| None).await;
+        }
+        self.suspect(differing);
         Ok(())
     }
 
-    /// Counts the suspects as differences, and names the first ones.
+    /// Starts a broken stream anew at its present end. The comparison that follows covers everything before that.
+    async fn mend_stream(&mut self) -> Result<()> {
+        let Some(old) = self.state.shards.as_ref().filter(|it| !it.is_unbroken) else {
+            return Ok(());
+        };
+        let new =
+            stream::begin(Stream { endpoint: self.pair.source.endpoint, arn: &old.arn }).await?;
+        // What the old readers can still find would otherwise be a difference.
+        self.follow(Reach::End).await?;
+        while self.polled.is_behind {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.follow(Reach::End).await?;
+        }
+        self.pair.distrust_earlier_records();
+        self.state.shards = Some(new);
+        Ok(())
+    }
+
+    fn suspect(&mut self, keys: Vec<String>) {
+        if !keys.is_empty() {
+            self.suspected_at = Instant::now();
+            self.state.suspects.extend(keys);
+        }
+    }
+
+    /// Compares the items that changed last, and returns whether they are equal. They are the likeliest to show a writer
+    /// that has not stopped, or a stream that is later than assumed.
+    async fn recheck(&mut self) -> Result<bool> {
+        let keys = Vec::from_iter(BTreeSet::from_iter(self.state.changed.iter().cloned()));
+        let differing = differences::of_items(self.pair, &keys).await?;
+        console::note(&format!(
+            "rechecked the {} item(s) that changed last: {} differed",
+            keys.len(),
+            differing.len()
+        ));
+        self.suspect(differing.into_keys().collect());
+        Ok(self.state.suspects.is_empty())
+    }
+
+    /// Counts the suspects that still differ, and names the first ones.
     async fn judge(&mut self) -> Result<()> {
-        let Some(count) = &mut self.state.differences else { return Ok(()) };
-        for key in std::mem::take(&mut self.state.suspects) {
-            if *count < DIFFERENCES_SHOWN {
-                let mut items = [None, None];
-                for (item, table) in items.iter_mut().zip(self.tables) {
-                    let found = table.get_batch(vec![key.clone()]).await?.remove(&key);
-                    *item = found.map(|it| Item::from(ItemRef::trusted(&it)));
-                }
-                let Some(how) = difference(&items) else { continue };
+        let keys = Vec::from_iter(std::mem::take(&mut self.state.suspects));
+        if self.args.repair {
+            self.state.repairs += keys.len() as u64;
+            return self.pair.copy_again(&keys, |_| None).await;
+        }
+        for (key, how) in differences::of_items(self.pair, &keys).await? {
+            let count = self.state.differences.get_or_insert(0);
+            *count += 1;
+            if *count <= DIFFERENCES_SHOWN {
                 console::print(&format!("differs: {key} {how}\n"));
             }
-            *count += 1;
         }
         Ok(())
     }
 
     fn announce(&self, directory: &StateDirectory) -> Result<()> {
-        match self.state.differences {
-            None => {}
-            Some(0) if self.args.verify || self.has_compared => {
-                console::print("verified: no item differed\n")
-            }
-            Some(0) => {}
-            Some(count) => {
-                let message = format!(
-                    "{count} item(s) differ, so do not switch. Correct them and repeat with --verify; or, {}",
-                    directory.how_to_restart()
-                );
-                return Err(Failure::new(Exit::Damage, message));
-            }
+        if let Some(count @ 1..) = self.state.differences {
+            let message = format!(
+                "{count} item(s) differ, so do not switch. Unless the target is in use, repeat with --verify --repair; or, {}",
+                directory.how_to_restart()
+            );
+            return Err(Failure::new(Exit::Damage, message));
+        }
+        match self.state.repairs {
+            _ if !self.args.verify && !self.has_compared => {}
+            0 => console::print("verified: no item differed\n"),
+            count => console::print(&format!(
+                "verified: {count} item(s) differed, and were copied again\n"
+            )),
         }
         if self.args.follow && !self.args.finish {
-            console::print(
-                "in sync: to switch, stop the source's writers, press Ctrl-C, and repeat the command with --finish; \
-                 --verify then compares both tables once more\n",
-            );
+            let then = match self.state.has_all_changes() {
+                true => "without --verify, it rechecks only the latest changes",
+                false => {
+                    "it will compare both tables, unless you first repeat this command with --verify"
+                }
+            };
+            console::print(&format!(
+                "in sync: to switch, stop the source's writers, press Ctrl-C, and repeat the command with --finish; {then}\n"
+            ));
         }
         Ok(())
     }
@@ -239,7 +320,8 @@ impl Rounds<'_> {
         let step = match self.state.scans.front() {
             Some(scan) => {
                 // DynamoDB updates the count every six hours.
-                let table = self.tables[usize::from(scan.pass == Pass::Prune)];
+                let table =
+                    if scan.pass == Pass::Prune { self.pair.target } else { self.pair.source };
                 let total = table.description["ItemCount"].as_u64().filter(|it| *it > scan.items);
                 let total = total.map(|it| format!(" of about {it}")).unwrap_or_default();
                 format!("{}: {}{total} items", scan.pass.label(), scan.items)
@@ -254,20 +336,6 @@ impl Rounds<'_> {
                 format!("{step}; {} change(s), lag {} s", self.records, self.polled.lag_seconds)
             }
             None => step,
-        }
-    }
-}
-
-/// How the source's and the target's item differ, if they do.
-fn difference(items: &[Option<Item>; 2]) -> Option<String> {
-    match items {
-        [None, None] => None,
-        [Some(_), None] => Some("is missing in the target".to_owned()),
-        [None, Some(_)] => Some("is only in the target".to_owned()),
-        [Some(Item(source)), Some(Item(target))] => {
-            let names = source.keys().chain(target.keys());
-            let names = BTreeSet::from_iter(names.filter(|it| source.get(*it) != target.get(*it)));
-            (!names.is_empty()).then(|| format!("in the attributes {:?}", Vec::from_iter(names)))
         }
     }
 }

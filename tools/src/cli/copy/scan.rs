@@ -5,15 +5,14 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use forebay_core::changes::TTL_AGE_SECONDS_MAX;
-use forebay_core::sweep::ttl_seconds;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::Result;
-use super::table::{Items, Table, delete, put};
+use super::apply::Pair;
+use super::table::{Items, Table, delete};
 
 const PAGE_ITEMS_FIRST: f64 = 4.0;
 const PAGE_ITEMS_MAX: f64 = 2000.0;
@@ -58,6 +57,11 @@ impl Scan {
         Scan { pass, items: 0, requests: None }
     }
 
+    /// Whether its next round is the first of a comparison.
+    pub(super) fn begins_comparison(&self) -> bool {
+        self.pass == Pass::VerifySource && self.requests.is_none()
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.requests.as_ref().is_some_and(Vec::is_empty)
     }
@@ -65,9 +69,8 @@ impl Scan {
     /// Handles one page of each segment. Returns the keys of the items that differ.
     pub(super) async fn round(
         &mut self,
-        [source, target]: [&Table<'_>; 2],
+        pair @ &Pair { source, target, .. }: &Pair<'_>,
         segments: u16,
-        ttl_attribute: Option<&str>,
         pace: &mut Pace,
     ) -> Result<Vec<String>> {
         let first = |segment| json!({ "Segment": segment, "TotalSegments": segments });
@@ -81,28 +84,23 @@ impl Scan {
         let handle = async |mut request: Value| -> Result<(usize, Option<Value>)> {
             request["Limit"] = json!(pace.page_items as u32);
             let page = scanned.scan(request.clone()).await?;
-            let writes = match self.pass {
-                Pass::Copy => page.items.iter().map(|item| put(item.get())).collect(),
+            match self.pass {
+                Pass::Copy => pair.put_scanned(&page.items).await?,
                 Pass::Prune => {
                     let absent = look_up(&page.items, other, |_, found| found.is_none()).await?;
-                    absent.iter().map(|key| delete(key)).collect()
+                    target.write(&Vec::from_iter(absent.iter().map(|key| delete(key)))).await?;
                 }
                 Pass::VerifySource | Pass::VerifyTarget => {
                     // The first pass has compared the items that both tables have.
                     let compares = self.pass == Pass::VerifySource;
-                    let keys = look_up(&page.items, other, |own, found| {
-                        match found {
-                            Some(found) => compares && found != own,
-                            // The source's TTL goes on after its writers have stopped, and the target's will catch up.
-                            None => compares || !is_expired(own, ttl_attribute, source),
-                        }
+                    let keys = look_up(&page.items, other, |own, found| match found {
+                        Some(found) => compares && found != own,
+                        None => compares || !pair.is_expired(own),
                     });
                     let keys = keys.await?;
                     differing.borrow_mut().extend(keys);
-                    Vec::new()
                 }
-            };
-            target.write(&writes).await?;
+            }
             let next = page.last_evaluated_key.map(|key| {
                 request["ExclusiveStartKey"] = key;
                 request
@@ -119,12 +117,6 @@ impl Scan {
         }
         Ok(differing.into_inner())
     }
-}
-
-fn is_expired(item: &[u8], ttl_attribute: Option<&str>, source: &Table<'_>) -> bool {
-    let ttl = ttl_attribute.and_then(|name| ttl_seconds(item, name));
-    let age_seconds = ttl.and_then(|ttl| source.endpoint.unix_seconds().checked_sub(ttl));
-    age_seconds.is_some_and(|age| age < TTL_AGE_SECONDS_MAX)
 }
 
 /// Whether [`Pass::Prune`] would delete most of the target, by a sample from many segments.

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cli::api::stream::{Listed, PAGE_SHARDS};
+
 /// A stream keeps its records for 24 hours. The rest is a margin for clocks.
 pub(super) const RETAINED_SECONDS: u64 = 23 * 3600;
 
@@ -14,22 +16,18 @@ pub(super) const RETAINED_SECONDS: u64 = 23 * 3600;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Gap(pub(super) String);
 
-/// A shard in DescribeStream's response.
-#[derive(Clone)]
-pub(super) struct Listed {
-    pub(super) id: String,
-    pub(super) parent: Option<String>,
-    pub(super) is_closed: bool,
-}
-
 /// The progress in one stream.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Shards {
     pub(super) arn: String,
     by_id: BTreeMap<String, Shard>,
     /// When the shards were last listed. Shards that were missing then have no older record.
-    pub(super) listed_unix_seconds: u64,
-    /// No record since before the scan can have been missed. Release 0.2.0 did not check that.
+    listed_unix_seconds: u64,
+    /// When the last poll ended.
+    #[serde(default)]
+    pub(super) polled_unix_seconds: u64,
+    /// No record since before the scan, or before the last comparison, can have been missed.
+    /// Release 0.2.0 did not check that.
     #[serde(default)]
     pub(super) is_unbroken: bool,
 }
@@ -46,13 +44,26 @@ pub(super) struct Shard {
     /// The sequence number and the time of the last record that was applied.
     pub(super) last: Option<(String, u64)>,
     /// Every record from before this time is applied, or is older than the copy.
-    pub(super) complete_unix_seconds: u64,
-    /// When the reader last began again at the oldest record. Earlier images may be older than the target's items.
-    #[serde(default)]
-    pub(super) rewound_unix_seconds: Option<u64>,
+    complete_unix_seconds: u64,
 }
 
 impl Shard {
+    /// Notes that a page which was requested at `now` has been applied.
+    pub(super) fn advance(
+        &mut self,
+        iterator: Option<String>,
+        last: Option<(String, u64)>,
+        now: u64,
+    ) {
+        self.is_done = iterator.is_none();
+        self.is_closed |= self.is_done;
+        // DynamoDB also returns empty pages in the middle of a closed shard.
+        if last.is_some() || !self.is_closed {
+            self.complete_unix_seconds = last.as_ref().map_or(now, |(_, at)| now.min(*at));
+        }
+        (self.iterator, self.last) = (iterator, last.or(self.last.take()));
+    }
+
     /// Whether reading from the oldest record skips nothing, given the usual retention. That is how a quiet shard
     /// resumes: it has had no record, or its last one has expired.
     pub(super) fn may_start_at_horizon(&self, now: u64) -> bool {
@@ -84,20 +95,44 @@ impl Shards {
             };
             by_id.entry(parent.clone()).or_insert(done);
         }
-        Shards { arn, by_id, listed_unix_seconds: now, is_unbroken: true }
+        Shards { arn, by_id, listed_unix_seconds: now, polled_unix_seconds: now, is_unbroken: true }
     }
 
-    /// Takes a new listing.
-    pub(super) fn update(&mut self, listed: &[Listed], now: u64) -> Result<(), Gap> {
-        let mut has_new_root = false;
+    /// Takes some of the stream's shards.
+    pub(super) fn add(&mut self, listed: &[Listed]) {
         for Listed { id, parent, is_closed } in listed.iter().cloned() {
-            let complete_unix_seconds = self.listed_unix_seconds;
-            let shard = self.by_id.entry(id).or_insert_with(|| {
-                has_new_root |= parent.is_none();
-                Shard { parent, complete_unix_seconds, ..Shard::default() }
-            });
-            shard.is_closed |= is_closed;
+            let mut complete_unix_seconds = self.listed_unix_seconds;
+            if let Some(parent) = parent.as_ref().and_then(|it| self.by_id.get_mut(it)) {
+                // A child's records follow its parent's.
+                complete_unix_seconds = complete_unix_seconds.max(parent.complete_unix_seconds);
+                parent.is_continued = true;
+            }
+            self.by_id
+                .entry(id)
+                .or_insert(Shard { parent, complete_unix_seconds, ..Shard::default() })
+                .is_closed |= is_closed;
         }
+    }
+
+    /// The shards that have been read to their end, and whose children are unknown.
+    pub(super) fn childless(&self) -> Vec<String> {
+        self.by_id
+            .iter()
+            .filter(|(_, it)| it.is_done && !it.is_continued)
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    /// About how many requests a listing takes.
+    pub(super) fn listing_pages(&self) -> usize {
+        self.by_id.len().div_ceil(PAGE_SHARDS)
+    }
+
+    /// Takes a complete listing that began at `now`.
+    pub(super) fn update(&mut self, listed: &[Listed], now: u64) -> Result<(), Gap> {
+        let has_new_root =
+            listed.iter().any(|it| it.parent.is_none() && !self.by_id.contains_key(&it.id));
+        self.add(listed);
         let parents: BTreeSet<_> = listed.iter().filter_map(|it| it.parent.as_ref()).collect();
         let ids: BTreeSet<_> = listed.iter().map(|it| &it.id).collect();
         self.by_id.iter_mut().for_each(|(id, it)| it.is_continued |= parents.contains(id));

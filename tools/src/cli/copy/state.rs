@@ -30,6 +30,12 @@ pub(super) struct State {
     pub(super) scans: VecDeque<Scan>,
     /// Keys whose items differed, and for which the stream may still bring a record.
     pub(super) suspects: BTreeSet<String>,
+    /// The keys of the latest records, which `--finish` compares once more.
+    #[serde(default)]
+    pub(super) changed: VecDeque<String>,
+    /// The items that the latest verification has copied again.
+    #[serde(default)]
+    pub(super) repairs: u64,
     /// The items that differ; None until a verification is asked for.
     pub(super) differences: Option<u64>,
     /// The target may be in use, so no item is written any more.
@@ -44,7 +50,7 @@ impl State {
         State { tables, overwrites, scans, ..State::default() }
     }
 
-    /// Whether the copy has followed an unbroken stream since before its scan.
+    /// Whether the copy has followed an unbroken stream since before its scan, or before its latest comparison.
     pub(super) fn has_all_changes(&self) -> bool {
         self.shards.as_ref().is_some_and(|it| it.is_unbroken)
     }
@@ -58,7 +64,7 @@ impl State {
     pub(super) fn verify(&mut self) {
         if self.differences.is_none() || self.is_scanned() {
             self.scans.extend([Pass::VerifySource, Pass::VerifyTarget].map(Scan::new));
-            self.differences = Some(0);
+            (self.differences, self.repairs) = (Some(0), 0);
         }
     }
 }

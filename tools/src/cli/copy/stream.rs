@@ -1,317 +1,283 @@
-//! Reads the source's stream, and applies its records to the target.
+//! Follows the source's stream, and notices when it no longer proves that every change has arrived.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use forebay_core::derived::stream::RETENTION_MICROS_MIN;
-use forebay_core::item::ItemRef;
-use forebay_dynamodb::item_to_json;
 use forebay_server::exit::{Exit, Failure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use serde::Deserialize;
-use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
-use super::endpoint::Rejection;
-use super::shards::{Gap, Listed, RETAINED_SECONDS, Shard, Shards};
+use super::Result;
+use super::apply::{Pair, Record};
+use super::shards::{Gap, RETAINED_SECONDS, Shard, Shards};
 use super::state::StateDirectory;
-use super::table::{Table, delete, elements, put};
-use super::{Result, definition};
+use crate::cli::api::endpoint::Rejection;
+use crate::cli::api::stream::{Listing, PAGE_RECORDS_MAX, Page, Position, Stream};
 
-const SHARDS_AT_ONCE: usize = 32;
-/// Of one shard in one poll. A poll of all shards can take longer than a busy one needs to fill a page.
+const SHARDS_AT_ONCE: usize = 64;
+/// With records, of one shard in one poll. A poll of all shards can take longer than a busy one needs to fill a page.
 const PAGES_MAX: usize = 16;
+/// DynamoDB returns empty pages before a shard's end too, and documents no bound. So many in a row count as the end.
+pub(super) const EMPTY_PAGES: usize = 16;
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
-/// After a longer pause, DynamoDB's empty pages do not show that the reader has caught up.
+/// After a longer pause, DynamoDB can have any number of empty pages.
 const PAUSE_SECONDS_MAX: u64 = 60;
-/// While a closed shard's children are awaited.
-const LIST_INTERVAL_SHORT: Duration = Duration::from_secs(1);
-/// A page of either size may have been cut off: a record can fill 800 KB of its 1 MB.
-const FULL_RECORDS: usize = 1000;
+/// A page of this size may have been cut off: a record can fill 800 KB of its 1 MB.
 const FULL_BYTES: usize = 200_000;
 /// Some servers round a record's time down to a minute.
 pub(super) const CURRENT_LAG_SECONDS: u64 = 65;
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Page {
-    records: Vec<Record>,
-    next_shard_iterator: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Record {
-    event_name: String,
-    /// Only a deletion by TTL has one.
-    user_identity: Option<Value>,
-    dynamodb: Change,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Change {
-    approximate_creation_date_time: f64,
-    sequence_number: String,
-    keys: Box<RawValue>,
-    new_image: Option<Box<RawValue>>,
+/// How far a poll reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// A page of each shard, and more of a backlog.
+    Next,
+    /// Unless it ends [behind](Polled::is_behind), every record that the stream showed when it began.
+    End,
 }
 
 /// What a poll has found.
 #[derive(Default)]
 pub(super) struct Polled {
     pub(super) records: u64,
-    /// Deletions by TTL do not count: they go on after the writers have stopped.
+    /// Only for `--finish`. Deletions by TTL do not count: they go on after the writers have stopped.
     pub(super) has_writes: bool,
     /// More records are waiting.
     pub(super) has_backlog: bool,
     /// More records may be waiting.
     pub(super) is_behind: bool,
     pub(super) lag_seconds: u64,
-    /// An iterator had expired. Any number of empty pages can follow the older position that replaces it.
-    has_expired: bool,
+    /// A reader has lost its place: it may have missed expired records, or face any number of empty pages.
+    has_rewound: bool,
 }
 
-impl Polled {
-    fn add(&mut self, other: &Polled) {
-        self.records += other.records;
-        self.has_writes |= other.has_writes;
-        self.has_backlog |= other.has_backlog;
-        self.has_expired |= other.has_expired;
-        self.lag_seconds = self.lag_seconds.max(other.lag_seconds);
-    }
+/// Forebay and the emulators have no account, and no empty pages before a shard's end. Unlike the host, the ARN also
+/// shows DynamoDB behind a proxy.
+pub(super) fn is_of_aws(arn: &str) -> bool {
+    !arn.contains(":000000000000:")
 }
 
-/// Enables the stream if necessary, and finds its present end.
-pub(super) async fn begin(source: &Table<'_>) -> Result<Shards> {
-    let table = match definition::stream_view(&source.description) {
-        Some(_) => source.description.clone(),
-        None => definition::enable_stream(source, "NEW_IMAGE").await?,
-    };
-    let (arn, began) = (table["LatestStreamArn"].as_str().unwrap_or_default(), Instant::now());
-    let listed = loop {
-        match list(source, arn).await?.filter(|all| all.iter().any(|it| !it.is_closed)) {
-            Some(listed) => break listed,
-            None => source.endpoint.pause(began, "the source's stream is not ENABLED").await?,
+/// Finds the stream's present end.
+pub(super) async fn begin(stream: Stream<'_>) -> Result<Shards> {
+    let began = Instant::now();
+    let mut shards = loop {
+        let now = stream.endpoint.unix_seconds();
+        match stream.list().await {
+            Ok(all) if all.status == "ENABLED" && all.shards.iter().any(|it| !it.is_closed) => {
+                break Shards::new(stream.arn.to_owned(), &all.shards, now);
+            }
+            Err(error) if !error.is_gap() => return Err(error.into()),
+            _ => stream.endpoint.pause(began, "the source's stream is not ENABLED").await?,
         }
     };
-    let mut shards = Shards::new(arn.to_owned(), &listed, source.endpoint.unix_seconds());
-    for (id, shard) in shards.readable() {
-        shard.iterator = Some(iterator(source, [arn, id, "LATEST"], None).await?);
-    }
+    shards.polled_unix_seconds = stream.endpoint.unix_seconds();
+    let open = async |(id, shard): (&String, &mut Shard)| {
+        stream.latest(id).await.map(|it| shard.iterator = Some(it))
+    };
+    stream::iter(shards.readable())
+        .map(&open)
+        .buffer_unordered(SHARDS_AT_ONCE)
+        .try_collect::<()>()
+        .await?;
     Ok(shards)
-}
-
-/// None unless the stream is enabled.
-async fn list(source: &Table<'_>, arn: &str) -> Result<Option<Vec<Listed>>> {
-    let (mut listed, mut request) = (Vec::new(), json!({ "StreamArn": arn }));
-    loop {
-        let page = match source.endpoint.ask("DescribeStream", &request).await {
-            Err(error) if error.kind == "ResourceNotFound" => return Ok(None),
-            page => page?,
-        };
-        let page = &page["StreamDescription"];
-        listed.extend(elements(&page["Shards"]).map(|shard| Listed {
-            id: shard["ShardId"].as_str().unwrap_or_default().to_owned(),
-            parent: shard["ParentShardId"].as_str().map(str::to_owned),
-            is_closed: shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string(),
-        }));
-        match page["LastEvaluatedShardId"].as_str() {
-            Some(last) => request["ExclusiveStartShardId"] = json!(last),
-            None => return Ok((page["StreamStatus"] == "ENABLED").then_some(listed)),
-        }
-    }
-}
-
-async fn iterator(
-    source: &Table<'_>,
-    [arn, id, kind]: [&str; 3],
-    sequence_number: Option<&str>,
-) -> std::result::Result<String, Rejection> {
-    let mut request = json!({ "StreamArn": arn, "ShardId": id, "ShardIteratorType": kind });
-    if let Some(number) = sequence_number {
-        request["SequenceNumber"] = json!(number);
-    }
-    let response = source.endpoint.ask("GetShardIterator", &request).await?;
-    Ok(response["ShardIterator"].as_str().unwrap_or_default().to_owned())
 }
 
 /// Applies the source's stream to the target.
 pub(super) struct Follower<'a> {
-    pub(super) source: &'a Table<'a>,
-    pub(super) target: &'a Table<'a>,
-    pub(super) directory: &'a StateDirectory,
-    pub(super) listed_at: Option<Instant>,
+    pair: &'a Pair<'a>,
+    directory: &'a StateDirectory,
+    is_finishing: bool,
+    /// The listing under way, and the source's time at its start.
+    listing: Option<(Listing, u64)>,
+    listed_at: Option<Instant>,
 }
 
-impl Follower<'_> {
-    /// Makes the next poll see all acknowledged writes, if the source is Forebay: see
-    /// [`AWAIT_STREAM`](forebay_dynamodb::http::AWAIT_STREAM).
-    pub(super) async fn await_writes(&mut self, shards: &mut Shards) -> Result<()> {
-        let arn = shards.arn.clone();
-        if let Some((id, _)) = shards.readable().first() {
-            iterator(self.source, [&arn, id, "LATEST"], None)
-                .await
-                .map_err(|it| self.failure(it))?;
-        }
-        self.listed_at = None;
-        Ok(())
+impl<'a> Follower<'a> {
+    pub(super) fn new(
+        pair: &'a Pair<'a>,
+        directory: &'a StateDirectory,
+        is_finishing: bool,
+    ) -> Follower<'a> {
+        Follower { pair, directory, is_finishing, listing: None, listed_at: None }
     }
 
-    /// Applies the next pages of each readable shard, and removes the changed keys from `suspects`.
+    /// Applies the next pages of each readable shard, and passes the keys to `changed`.
     pub(super) async fn poll(
         &mut self,
         shards: &mut Shards,
-        suspects: &mut BTreeSet<String>,
+        reach: Reach,
+        mut changed: impl FnMut(String),
     ) -> Result<Polled> {
-        let arn = shards.arn.clone();
-        let interval = if shards.is_at_open_shards() { LIST_INTERVAL } else { LIST_INTERVAL_SHORT };
-        if self.listed_at.is_none_or(|at| at.elapsed() >= interval) {
-            let listed = list(self.source, &arn).await?.ok_or(Gap("it was disabled".to_owned()));
-            let now = self.source.endpoint.unix_seconds();
-            let has_paused = now > shards.listed_unix_seconds + PAUSE_SECONDS_MAX;
-            shards.is_unbroken &= !(has_paused && self.source.endpoint.is_aws());
-            listed.and_then(|listed| shards.update(&listed, now)).map_err(|it| self.gap(it))?;
-            self.listed_at = Some(Instant::now());
+        let (endpoint, arn) = (self.pair.source.endpoint, &shards.arn.clone());
+        let (stream, began) = (Stream { endpoint, arn }, endpoint.unix_seconds());
+        if reach == Reach::End
+            && let Some((id, _)) = shards.readable().first()
+        {
+            stream.latest(id).await.map_err(|it| self.failure(it))?;
         }
-        let (mut all, unopened_since) = (Polled::default(), shards.unopened_since());
-        let add = |(page, keys): (Polled, Vec<String>)| {
-            all.add(&page);
-            keys.iter().for_each(|key| _ = suspects.remove(key));
-            std::future::ready(Ok(()))
+        let has_paused = |shards: &Shards| {
+            endpoint.unix_seconds() > shards.polled_unix_seconds + PAUSE_SECONDS_MAX
         };
-        let pages = stream::iter(shards.readable()).map(|(id, it)| self.apply_pages(&arn, id, it));
-        pages.buffer_unordered(SHARDS_AT_ONCE).try_for_each(add).await?;
-        // A reader that starts at the oldest record is not told of expired ones, and no API reports the retention.
-        let endpoint = self.source.endpoint;
-        let retained_seconds =
-            if endpoint.is_aws() { RETAINED_SECONDS } else { RETENTION_MICROS_MIN / 1_000_000 };
-        let is_late =
-            unopened_since.is_some_and(|at| at + retained_seconds <= endpoint.unix_seconds());
-        shards.is_unbroken &= !is_late && !all.has_expired;
-        all.is_behind =
-            all.has_backlog || all.lag_seconds > CURRENT_LAG_SECONDS || !shards.is_at_open_shards();
+        self.list(
+            stream,
+            shards,
+            reach == Reach::End || has_paused(shards) || self.listed_at.is_none(),
+        )
+        .await?;
+        let (mut all, mut read) = (Polled::default(), BTreeSet::new());
+        // The shards that have ended are followed by their children.
+        for generation in 0..PAGES_MAX {
+            let (unopened_since, mut due) = (shards.unopened_since(), shards.readable());
+            due.retain(|(id, _)| read.insert((*id).clone()));
+            if due.is_empty() && generation > 0 {
+                break;
+            }
+            let add = |(one, keys): (Polled, Vec<String>)| {
+                all.records += one.records;
+                all.has_writes |= one.has_writes;
+                all.has_backlog |= one.has_backlog;
+                all.has_rewound |= one.has_rewound;
+                all.lag_seconds = all.lag_seconds.max(one.lag_seconds);
+                keys.into_iter().for_each(&mut changed);
+                std::future::ready(Ok(()))
+            };
+            let until = (reach == Reach::End).then_some(began);
+            let pages = stream::iter(due).map(|(id, it)| self.apply_pages(stream, id, it, until));
+            pages.buffer_unordered(SHARDS_AT_ONCE).try_for_each(add).await?;
+            // No API reports the retention, and Forebay's may be short.
+            let retained_seconds =
+                if is_of_aws(arn) { RETAINED_SECONDS } else { RETENTION_MICROS_MIN / 1_000_000 };
+            shards.is_unbroken &=
+                unopened_since.is_none_or(|at| endpoint.unix_seconds() < at + retained_seconds);
+            self.find_children(stream, shards).await?;
+        }
+        shards.is_unbroken &= !(all.has_rewound || is_of_aws(arn) && has_paused(shards));
+        shards.polled_unix_seconds = endpoint.unix_seconds();
+        all.is_behind = all.has_backlog || !shards.is_at_open_shards();
         Ok(all)
     }
 
-    /// Reads until the shard has no backlog. Also returns the changed keys.
+    /// A large stream takes seconds to list. So unless that is urgent, each poll adds one page.
+    async fn list(
+        &mut self,
+        stream: Stream<'_>,
+        shards: &mut Shards,
+        is_urgent: bool,
+    ) -> Result<()> {
+        if !is_urgent && self.listed_at.is_some_and(|at| at.elapsed() < LIST_INTERVAL) {
+            return Ok(());
+        }
+        let begun = self.listing.take().filter(|_| !is_urgent);
+        let (mut listing, began) =
+            begun.unwrap_or_else(|| (Listing::default(), stream.endpoint.unix_seconds()));
+        let disabled = || Gap("it was disabled".to_owned());
+        loop {
+            match stream.list_page(&mut listing).await {
+                Err(error) if error.is_gap() => return Err(self.gap(disabled())),
+                Err(error) => return Err(error.into()),
+                Ok(_) if listing.status != "ENABLED" => return Err(self.gap(disabled())),
+                Ok(true) => break,
+                Ok(false) if is_urgent => {}
+                Ok(false) => {
+                    self.listing = Some((listing, began));
+                    return Ok(());
+                }
+            }
+        }
+        self.listed_at = Some(Instant::now());
+        shards.update(&listing.shards, began).map_err(|it| self.gap(it))
+    }
+
+    /// Takes whichever needs fewer requests: one for each shard that has ended, or a listing.
+    async fn find_children(&mut self, stream: Stream<'_>, shards: &mut Shards) -> Result<()> {
+        let ended = shards.childless();
+        if ended.len() >= shards.listing_pages() {
+            return self.list(stream, shards, true).await;
+        }
+        for parent in ended {
+            shards.add(&stream.children(&parent).await?);
+        }
+        Ok(())
+    }
+
+    /// Reads until the shard has no backlog, or shows nothing more from before `until`. Also returns the changed keys.
     async fn apply_pages(
         &self,
-        arn: &str,
+        stream: Stream<'_>,
         id: &str,
         shard: &mut Shard,
+        until: Option<u64>,
     ) -> Result<(Polled, Vec<String>)> {
-        let (mut all, mut keys) = (Polled::default(), Vec::new());
-        for _ in 0..PAGES_MAX {
-            let (page, changed) = self.apply_page(arn, id, shard).await?;
-            all.add(&page);
-            (all.has_backlog, all.lag_seconds) = (page.has_backlog, page.lag_seconds);
-            keys.extend(changed);
-            if shard.is_done || !page.has_backlog {
+        let (mut polled, mut keys) = (Polled::default(), Vec::new());
+        let (mut pages, mut empty_pages) = (0, 0);
+        while pages < PAGES_MAX && empty_pages < EMPTY_PAGES {
+            let now = stream.endpoint.unix_seconds();
+            let Page { records, next_shard_iterator, bytes, .. } =
+                self.read_page(stream, id, shard, &mut polled).await?;
+            polled.has_writes =
+                polled.has_writes || self.is_finishing && self.pair.has_writes(&records).await?;
+            keys.extend(self.pair.apply(&records).await?);
+            let last = records.last().map(|it| &it.dynamodb);
+            let created = last.map(|it| it.approximate_creation_date_time as u64);
+            shard.advance(
+                next_shard_iterator,
+                last.map(|it| it.sequence_number.clone()).zip(created),
+                now,
+            );
+            (pages, empty_pages) =
+                if records.is_empty() { (pages, empty_pages + 1) } else { (pages + 1, 0) };
+            polled.records += records.len() as u64;
+            polled.lag_seconds = now.saturating_sub(created.unwrap_or(now));
+            let is_full = records.len() >= PAGE_RECORDS_MAX || bytes >= FULL_BYTES;
+            let may_hide = until.is_some()
+                && is_of_aws(stream.arn)
+                && created < until
+                && empty_pages < EMPTY_PAGES;
+            polled.has_backlog = !shard.is_done
+                && (shard.is_closed
+                    || is_full
+                    || may_hide
+                    || polled.lag_seconds > CURRENT_LAG_SECONDS);
+            if !polled.has_backlog {
                 break;
             }
         }
-        Ok((all, keys))
-    }
-
-    async fn apply_page(
-        &self,
-        arn: &str,
-        id: &str,
-        shard: &mut Shard,
-    ) -> Result<(Polled, Vec<String>)> {
-        let now = self.source.endpoint.unix_seconds();
-        let (text, has_expired) = self.read_page(arn, id, shard).await?;
-        let Page { records, next_shard_iterator } = self.source.endpoint.parse(&text)?;
-        let keys = self.apply(&records, shard.rewound_unix_seconds).await?;
-        let last = records.last().map(|it| &it.dynamodb);
-        let last =
-            last.map(|it| (it.sequence_number.clone(), it.approximate_creation_date_time as u64));
-        let reached = last.as_ref().map_or(now, |(_, at)| now.min(*at));
-        shard.is_done = next_shard_iterator.is_none();
-        shard.is_closed |= shard.is_done;
-        // DynamoDB also returns empty pages in the middle of a closed shard.
-        if last.is_some() || !shard.is_closed {
-            shard.complete_unix_seconds = reached;
-        }
-        (shard.iterator, shard.last) = (next_shard_iterator, last.or(shard.last.take()));
-        let polled = Polled {
-            records: records.len() as u64,
-            has_writes: records.iter().any(|it| it.user_identity.is_none()),
-            has_backlog: shard.is_closed
-                || records.len() >= FULL_RECORDS
-                || text.len() >= FULL_BYTES,
-            lag_seconds: now - reached,
-            has_expired,
-            ..Polled::default()
-        };
         Ok((polled, keys))
     }
 
-    /// Also returns whether the iterator had expired.
-    async fn read_page(&self, arn: &str, id: &str, shard: &mut Shard) -> Result<(String, bool)> {
-        let read = async |iterator: &str| {
-            let request = json!({ "ShardIterator": iterator }).to_string();
-            self.source.endpoint.call("GetRecords", &request).await
-        };
-        if let Some(iterator) = &shard.iterator {
-            match read(iterator).await {
-                Err(error) if error.kind == "ExpiredIterator" => {}
-                page => return page.map(|it| (it, false)).map_err(|it| self.failure(it)),
-            }
-        }
-        let (mut found, has_expired) = (None, shard.iterator.is_some());
-        if let Some((number, _)) = &shard.last {
-            let after =
-                iterator(self.source, [arn, id, "AFTER_SEQUENCE_NUMBER"], Some(number)).await;
-            found =
-                Some(after).filter(|it| !matches!(it, Err(it) if it.kind == "TrimmedDataAccess"));
-        }
-        let found = match found {
-            Some(found) => found,
-            None if shard.may_start_at_horizon(self.source.endpoint.unix_seconds()) => {
-                shard.rewound_unix_seconds =
-                    has_expired.then(|| self.source.endpoint.unix_seconds());
-                iterator(self.source, [arn, id, "TRIM_HORIZON"], None).await
-            }
-            None => return Err(self.gap(Gap(format!("{id} was trimmed")))),
-        };
-        async { Ok((read(&found?).await?, has_expired)) }.await.map_err(|it| self.failure(it))
-    }
-
-    /// Writes each item's last state, and returns the keys.
-    async fn apply(&self, records: &[Record], rewound_at: Option<u64>) -> Result<Vec<String>> {
-        let (mut last, mut writes, mut without_image) = (BTreeMap::new(), Vec::new(), Vec::new());
-        for record in records {
-            last.insert(self.source.decode(&record.dynamodb.keys)?.0, record);
-        }
-        for (key, record) in &last {
-            let created = record.dynamodb.approximate_creation_date_time as u64;
-            match &record.dynamodb.new_image {
-                _ if rewound_at.is_some_and(|at| created <= at + CURRENT_LAG_SECONDS) => {
-                    without_image.push(key.clone())
+    async fn read_page(
+        &self,
+        stream: Stream<'_>,
+        id: &str,
+        shard: &Shard,
+        polled: &mut Polled,
+    ) -> Result<Page<Record>> {
+        let after = shard.last.as_ref().map(|(number, _)| number.as_str());
+        let position = Position { shard: id, iterator: shard.iterator.as_deref(), after };
+        let may_restart = || shard.may_start_at_horizon(stream.endpoint.unix_seconds());
+        let (page, has_rewound) = match stream.read(position, PAGE_RECORDS_MAX).await {
+            Err(error) if error.is_gap() && after.is_some() && may_restart() => (
+                stream
+                    .read(Position { shard: id, iterator: None, after: None }, PAGE_RECORDS_MAX)
+                    .await,
+                true,
+            ),
+            Ok(page) if after.is_none() && (page.has_expired || shard.iterator.is_none()) => {
+                if !may_restart() {
+                    return Err(self.gap(Gap(format!("{id} was trimmed"))));
                 }
-                _ if record.event_name == "REMOVE" => writes.push(delete(key)),
-                Some(image) => writes.push(put(image.get())),
-                None => without_image.push(key.clone()),
+                (Ok(page), shard.iterator.is_some())
             }
-        }
-        self.target.write(&writes).await?;
-        let copy = self.source.get(&without_image, async |keys, items| {
-            let write = |key: &String| match items.get(key) {
-                Some(item) => put(&item_to_json(ItemRef::trusted(item))),
-                None => delete(key),
-            };
-            self.target.write(&Vec::from_iter(keys.iter().map(write))).await
-        });
-        copy.await.map(|()| last.into_keys().collect())
+            page => (page, false),
+        };
+        let page = page.map_err(|it| self.failure(it))?;
+        // DynamoDB repeats all the empty pages since the last record.
+        polled.has_rewound |= has_rewound || page.has_expired && is_of_aws(stream.arn);
+        Ok(page)
     }
 
     fn failure(&self, error: Rejection) -> Failure {
-        match &*error.kind {
-            "TrimmedDataAccess" | "ResourceNotFound" => self.gap(Gap(error.message)),
-            _ => error.into(),
-        }
+        if error.is_gap() { self.gap(Gap(error.message)) } else { error.into() }
     }
 
     fn gap(&self, Gap(cause): Gap) -> Failure {

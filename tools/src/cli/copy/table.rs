@@ -14,8 +14,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::Result;
-use super::endpoint::{Endpoint, Rejection, Sent};
+use super::{Result, elements};
+use crate::cli::api::endpoint::{Endpoint, Rejection, Sent};
 
 const WRITES_MAX: usize = 25;
 /// A request may have 16 MB as sent.
@@ -65,9 +65,8 @@ pub(super) fn delete(key: &str) -> String {
     format!(r#"{{"DeleteRequest":{{"Key":{key}}}}}"#)
 }
 
-/// The elements of a list that may be absent.
-pub(super) fn elements(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
+fn identity(description: &Value) -> String {
+    ["TableName", "TableId", "CreationDateTime"].map(|it| description[it].to_string()).join(" ")
 }
 
 impl fmt::Display for Table<'_> {
@@ -79,17 +78,7 @@ impl fmt::Display for Table<'_> {
 impl<'a> Table<'a> {
     /// Waits while the table is being created or deleted.
     pub(super) async fn find(endpoint: &'a Endpoint, name: &str) -> Result<Option<Table<'a>>> {
-        let began = Instant::now();
-        let description = loop {
-            let table = match endpoint.ask("DescribeTable", &json!({ "TableName": name })).await {
-                Err(error) if error.kind == "ResourceNotFound" => return Ok(None),
-                described => described?["Table"].clone(),
-            };
-            let Some(status @ ("CREATING" | "DELETING")) = table["TableStatus"].as_str() else {
-                break table;
-            };
-            endpoint.pause(began, &format!("table {name} is {status}")).await?;
-        };
+        let Some(description) = endpoint.describe(name).await? else { return Ok(None) };
         let keys = elements(&description["KeySchema"]);
         let mut key_names =
             Vec::from_iter(keys.filter_map(|key| Some(key["AttributeName"].as_str()?.to_owned())));
@@ -100,9 +89,19 @@ impl<'a> Table<'a> {
 
     /// Tells the table from any other, also from a later one of its name.
     pub(super) fn identity(&self) -> String {
-        ["TableName", "TableId", "CreationDateTime"]
-            .map(|it| self.description[it].to_string())
-            .join(" ")
+        identity(&self.description)
+    }
+
+    /// Its present description. Fails if the name is now another table's.
+    pub(super) async fn describe_again(&self) -> Result<Value> {
+        let now =
+            self.endpoint.describe(&self.name).await?.filter(|it| identity(it) == self.identity());
+        now.ok_or_else(|| {
+            Failure::new(
+                Exit::Damage,
+                format!("{self} was deleted during the copy, so do not switch"),
+            )
+        })
     }
 
     /// The ARN shows the account and the region that the credentials have reached.

@@ -10,7 +10,7 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure, of_file};
 use reqwest::{Certificate, Client, Url, redirect};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::credentials::{Credentials, Key};
 use super::{Result, usage};
@@ -23,7 +23,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 /// A clock that is further from the server's is corrected.
-const SKEW_SECONDS_MAX: u64 = 5;
+pub(crate) const SKEW_SECONDS_MAX: u64 = 5;
 
 const STREAM_OPERATIONS: [&str; 3] = ["DescribeStream", "GetShardIterator", "GetRecords"];
 const TRANSIENT: [&str; 6] = [
@@ -39,10 +39,17 @@ const UNAUTHENTICATED: [&str; 3] = ["ExpiredToken", "UnrecognizedClient", "Inval
 
 /// A request's error.
 #[derive(Debug)]
-pub(super) struct Rejection {
+pub(crate) struct Rejection {
     /// The type, without `Exception`.
-    pub(super) kind: String,
-    pub(super) message: String,
+    pub(crate) kind: String,
+    pub(crate) message: String,
+}
+
+impl Rejection {
+    /// Whether a stream no longer has what was asked for.
+    pub(crate) fn is_gap(&self) -> bool {
+        matches!(&*self.kind, "TrimmedDataAccess" | "ResourceNotFound")
+    }
 }
 
 impl From<Rejection> for Failure {
@@ -51,12 +58,12 @@ impl From<Rejection> for Failure {
     }
 }
 
-pub(super) type Sent<T> = std::result::Result<T, Rejection>;
+pub(crate) type Sent<T> = std::result::Result<T, Rejection>;
 
 /// A client of one endpoint of the DynamoDB API.
-pub(super) struct Endpoint {
-    pub(super) url: Url,
-    pub(super) streams_url: Url,
+pub(crate) struct Endpoint {
+    pub(crate) url: Url,
+    pub(crate) streams_url: Url,
     client: Client,
     region: String,
     credentials: Credentials,
@@ -68,7 +75,7 @@ pub(super) struct Endpoint {
     noted_at: Cell<Instant>,
 }
 
-pub(super) fn parse_url(text: &str) -> std::result::Result<Url, &'static str> {
+pub(crate) fn parse_url(text: &str) -> std::result::Result<Url, &'static str> {
     let is_plain = |url: &Url| {
         matches!(url.scheme(), "http" | "https")
             && url.query().is_none()
@@ -97,8 +104,8 @@ fn of_aws(url: &Url) -> Option<(String, Url)> {
 }
 
 impl Endpoint {
-    /// `end` is the prefix of its own variables. It sends nothing yet.
-    pub(super) fn new(url: &Url, end: &'static str, profile: Option<&str>) -> Result<Endpoint> {
+    /// `end` is the prefix of its own variables, or empty. It sends nothing yet.
+    pub(crate) fn new(url: &Url, end: &'static str, profile: Option<&str>) -> Result<Endpoint> {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .filter(|(_, value)| !value.is_empty());
@@ -119,10 +126,6 @@ impl Endpoint {
         })
     }
 
-    pub(super) fn is_aws(&self) -> bool {
-        of_aws(&self.url).is_some()
-    }
-
     fn service(&self, operation: &str) -> (&Url, &'static str) {
         match STREAM_OPERATIONS.contains(&operation) {
             true => (&self.streams_url, "DynamoDBStreams"),
@@ -131,16 +134,31 @@ impl Endpoint {
     }
 
     /// The server's clock.
-    pub(super) fn unix_seconds(&self) -> u64 {
+    pub(crate) fn unix_seconds(&self) -> u64 {
         unix_seconds().saturating_add_signed(self.skew_seconds.get())
     }
 
+    /// None if there is no such table. Waits while it is being created or deleted.
+    pub(crate) async fn describe(&self, name: &str) -> Sent<Option<Value>> {
+        let began = Instant::now();
+        loop {
+            let table = match self.ask("DescribeTable", &json!({ "TableName": name })).await {
+                Err(error) if error.kind == "ResourceNotFound" => return Ok(None),
+                described => described?["Table"].clone(),
+            };
+            let Some(status @ ("CREATING" | "DELETING")) = table["TableStatus"].as_str() else {
+                return Ok(Some(table));
+            };
+            self.pause(began, &format!("table {name} is {status}")).await?;
+        }
+    }
+
     /// For small requests and responses.
-    pub(super) async fn ask(&self, operation: &str, body: &Value) -> Sent<Value> {
+    pub(crate) async fn ask(&self, operation: &str, body: &Value) -> Sent<Value> {
         self.parse(&self.call(operation, &body.to_string()).await?)
     }
 
-    pub(super) fn parse<'t, T: Deserialize<'t>>(&self, text: &'t str) -> Sent<T> {
+    pub(crate) fn parse<'t, T: Deserialize<'t>>(&self, text: &'t str) -> Sent<T> {
         serde_json::from_str(text).map_err(|error| Rejection {
             kind: String::new(),
             message: format!("{} does not respond like the DynamoDB API: {error}", self.url),
@@ -148,7 +166,7 @@ impl Endpoint {
     }
 
     /// Returns the response's body.
-    pub(super) async fn call(&self, operation: &str, body: &str) -> Sent<String> {
+    pub(crate) async fn call(&self, operation: &str, body: &str) -> Sent<String> {
         let (began, mut has_renewed) = (Instant::now(), false);
         loop {
             let key = self.key.borrow().clone();
@@ -175,7 +193,7 @@ impl Endpoint {
     }
 
     /// Waits before another attempt of something that has made no progress `since`, or gives up.
-    pub(super) async fn pause(&self, since: Instant, why: &str) -> Sent<()> {
+    pub(crate) async fn pause(&self, since: Instant, why: &str) -> Sent<()> {
         if since.elapsed() > OUTAGE_MAX {
             let message = format!("{why}; gave up after 15 minutes: repeat the command to resume");
             return Err(Rejection { kind: UNAVAILABLE.to_owned(), message });
@@ -204,7 +222,7 @@ impl Endpoint {
         for (name, value) in signer.headers(&target, body, self.unix_seconds()) {
             request = request.header(name, value);
         }
-        if operation == "GetShardIterator" {
+        if operation == "GetShardIterator" && body.contains(r#""LATEST""#) {
             request = request.header(AWAIT_STREAM, "true");
         }
         let unavailable = |message| Rejection { kind: UNAVAILABLE.to_owned(), message };
@@ -228,7 +246,7 @@ impl Endpoint {
         let kind = error["__type"].as_str().and_then(|it| it.rsplit('#').next());
         let words = error["message"].as_str().or(error["Message"].as_str()).unwrap_or_default();
         let message = kind.map_or(format!("status {status}"), |kind| format!("{kind}: {words}"));
-        if status.is_server_error() || matches!(status.as_u16(), 408 | 429) {
+        if status.is_server_error() && status != 501 || matches!(status.as_u16(), 408 | 429) {
             return Err(unavailable(message));
         }
         Err(Rejection { kind: kind.unwrap_or_default().replace("Exception", ""), message })
@@ -236,7 +254,7 @@ impl Endpoint {
 }
 
 /// It trusts the system's CAs, and those in the file `ca_bundle`.
-fn client(ca_bundle: Option<String>) -> Result<Client> {
+pub(crate) fn client(ca_bundle: Option<String>) -> Result<Client> {
     // An error means that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let system = rustls_native_certs::load_native_certs().certs.into_iter();
@@ -253,7 +271,7 @@ fn client(ca_bundle: Option<String>) -> Result<Client> {
 }
 
 /// Only the innermost error says what happened.
-fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     let text = std::iter::successors(Some(error), |it| it.source()).last().unwrap_or(error);
     text.to_string()
         .replace("UnknownIssuer", "unknown CA; name its certificate in AWS_CA_BUNDLE")

@@ -1,0 +1,159 @@
+"""`forebay trigger`, with a handler that uses the batch processor of Powertools for AWS Lambda."""
+
+import json
+import re
+import signal
+import subprocess
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.request import urlopen
+
+from aws_lambda_powertools.utilities.batch import BatchProcessor, EventType, process_partial_response
+from support import FOREBAY, Case, eventually, forebay
+
+KEYS = 24
+
+
+class Runtime(BaseHTTPRequestHandler):
+    """Like Lambda's runtime emulator, it reports an exception with status 200."""
+
+    def do_POST(self):
+        event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        status, result = self.server.status, None
+        try:
+            if status == 200:
+                self.server.events.append(event["Records"])
+                result = process_partial_response(event, self.server.handle_record, BatchProcessor(EventType.DynamoDBStreams))
+        except Exception as error:
+            result = {"errorType": type(error).__name__, "errorMessage": str(error)}
+        text = json.dumps(result).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text)
+
+    def log_message(self, *_):
+        pass
+
+
+class Function(ThreadingHTTPServer):
+    request_queue_size = 64
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Runtime)
+        self.url, self.status, self.events, self.seen = f"http://127.0.0.1:{self.server_port}/", 200, [], {}
+
+    def handle_record(self, record):
+        if new := record.dynamodb.new_image:
+            self.seen.setdefault(new["pk"], []).append(int(new["version"]))
+            assert "poison" not in new
+
+    def handle_error(self, *_):
+        """A killed trigger resets its connections."""
+
+
+def metric(process, name):
+    with urlopen(f"http://{process.http}/metrics") as page:
+        return int(re.search(rf"(?m)^forebay_trigger_{name}{{.*}} (\d+)", page.read().decode())[1])
+
+
+class Triggers(Case):
+    def setUp(self):
+        super().setUp()
+        self.table = self.create(StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"})
+        self.function = self.enterContext(Function())
+        threading.Thread(target=self.function.serve_forever).start()
+        self.addCleanup(self.function.shutdown)
+        self.command = ["trigger", self.table.name, "--endpoint", self.dev.url, "--url"]
+
+    def start(self, *options):
+        command = [FOREBAY, *self.command, self.function.url, "--http", "127.0.0.1:0", *options]
+        log = self.enterContext(open(f"{self.dev.directory}/log", "a"))
+        process = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True))
+        self.addCleanup(process.kill)
+        started = re.match(r"started trigger=(\S+) http=(\S+)", process.stdout.readline())
+        self.assertTrue(started, self.dev.log()[-1000:])
+        self.trigger, process.http = started.groups()
+        return process
+
+    def put(self, key, version, **more):
+        self.table.put_item(Item={"pk": key, "version": version, **more})
+
+    def failures(self):
+        rows = self.client.scan(TableName="forebay-trigger-failures", ConsistentRead=True)["Items"]
+        return [it for it in rows if it["trigger"]["S"] == self.trigger]
+
+    def test_every_change_arrives_in_order_through_a_split_a_poison_record_and_a_kill(self):
+        def write(*versions):
+            for version in versions:
+                for key in range(KEYS):
+                    self.put(f"k{key}", version, **({"poison": True} if (key, version) == (3, 4) else {}))
+
+        split = lambda key: forebay("admin", "split", self.dev.node, "--table", self.table.name, "--at", key).check_returncode()
+        split("k0")
+        doomed, survivor = both = [self.start("--lease", "3s", "--retries", "2", "--batch-size", "7") for _ in range(2)]
+        write(0, 1)
+        eventually(lambda: all(metric(it, "held_shards") for it in both))
+        write(2)
+        # The parents still have records when their children appear. An outage uses up no record's attempts.
+        self.function.status = 503
+        write(3, 4)
+        split("k3")
+        write(5)
+        eventually(lambda: metric(survivor, "lag_seconds") >= 2)
+        doomed.kill()
+        self.function.status = 200
+        write(6, 7)
+        eventually(lambda: self.failures() and all(7 in self.function.seen.get(f"k{it}", []) for it in range(KEYS)))
+        for versions in self.function.seen.values():
+            self.assertEqual(list(dict.fromkeys(versions)), list(range(8)))
+        [failure] = self.failures()
+        self.assertIn("poison", json.loads(failure["record"]["S"])["dynamodb"]["NewImage"])
+        self.assertEqual((failure["attempts"]["N"], max(map(len, self.function.events))), ("3", 7))
+        eventually(lambda: metric(survivor, "lag_seconds") == 0)
+        self.table.update(StreamSpecification={"StreamEnabled": False})
+        self.assertEqual(survivor.wait(120), 0)
+
+    def test_filters_a_window_and_a_clean_restart(self):
+        self.put("a", 0)
+        time.sleep(1.1)
+        wanted = {"dynamodb": {"Keys": {"pk": {"S": [{"prefix": "a"}]}}}}
+        options = ["--latest", "--filter", json.dumps(wanted), "--filter", '{"userIdentity":{"type":["Service"]}}']
+        process = self.start(*options, "--batch-size", "3", "--batch-window", "5min")
+        for version in range(1, 5):
+            self.put("a", version)
+            self.put("b", version, ends=int(time.time()) - 1)
+            time.sleep(0.3)
+        eventually(lambda: self.function.events)
+        process.terminate()
+        self.assertEqual((process.wait(120), self.function.seen, len(self.function.events)), (0, {"a": [1, 2, 3]}, 1))
+        self.assertIn("began with another --url", forebay(*self.command, self.function.url + "other").stderr)
+        self.start(*options, "--batch-window", "1s")
+        self.client.update_time_to_live(TableName=self.table.name, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
+        eventually(lambda: "REMOVE" in str(self.function.events) and 4 in self.function.seen["a"])
+        self.assertEqual(self.function.seen, {"a": [1, 2, 3, 4]})
+        self.assertEqual(self.function.events[0][0]["eventSourceARN"], self.table.latest_stream_arn)
+
+    def test_a_frozen_process_delivers_nothing_stale_and_expired_records_are_reported(self):
+        frozen = self.start("--lease", "2s")
+        self.function.status = 503
+        self.put("a", 0)
+        eventually(lambda: metric(frozen, "errors_total"))
+        frozen.send_signal(signal.SIGSTOP)
+        other = self.start()
+        eventually(lambda: metric(other, "errors_total"))
+        self.function.status = 200
+        self.put("a", 1)
+        eventually(lambda: self.function.seen == {"a": [0, 1]})
+        other.terminate()
+        other.wait(120)
+        forebay("tail", self.table.name, "--set-retention", "10s", "--node", self.dev.node).check_returncode()
+        self.put("a", 2)
+        time.sleep(12)
+        frozen.send_signal(signal.SIGCONT)
+        eventually(lambda: metric(frozen, "gaps_total"))
+        self.put("a", 3)
+        eventually(lambda: 3 in self.function.seen["a"])
+        self.assertEqual(self.function.seen, {"a": [0, 1, 3]})
+        self.assertTrue(self.failures()[0]["id"]["S"].endswith("/gap"))

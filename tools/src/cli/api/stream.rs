@@ -1,0 +1,143 @@
+//! Lists a stream's shards, and reads them.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::elements;
+use super::endpoint::{Endpoint, Sent};
+
+/// DynamoDB throttles a shard that is polled much more often.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// In one response of DescribeStream. DynamoDB serves ten a second.
+pub(crate) const PAGE_SHARDS: usize = 100;
+pub(crate) const PAGE_RECORDS_MAX: usize = 1000;
+
+/// A shard in DescribeStream's response.
+#[derive(Clone)]
+pub(crate) struct Listed {
+    pub(crate) id: String,
+    pub(crate) parent: Option<String>,
+    pub(crate) is_closed: bool,
+}
+
+/// The pages of DescribeStream so far.
+#[derive(Default)]
+pub(crate) struct Listing {
+    pub(crate) shards: Vec<Listed>,
+    /// The stream's.
+    pub(crate) status: String,
+    /// The next request's other parameters.
+    request: Value,
+}
+
+/// How far a shard has been read.
+#[derive(Clone, Copy)]
+pub(crate) struct Position<'a> {
+    pub(crate) shard: &'a str,
+    pub(crate) iterator: Option<&'a str>,
+    /// The last record's sequence number. With neither, the read starts at the oldest record.
+    pub(crate) after: Option<&'a str>,
+}
+
+/// GetRecords' response.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Page<R> {
+    pub(crate) records: Vec<R>,
+    /// None at the shard's end.
+    pub(crate) next_shard_iterator: Option<String>,
+    #[serde(skip)]
+    pub(crate) bytes: usize,
+    /// The position's iterator had expired, and was replaced.
+    #[serde(skip)]
+    pub(crate) has_expired: bool,
+}
+
+/// One stream of a table.
+#[derive(Clone, Copy)]
+pub(crate) struct Stream<'a> {
+    pub(crate) endpoint: &'a Endpoint,
+    pub(crate) arn: &'a str,
+}
+
+impl Stream<'_> {
+    /// Adds a page, and returns whether that was the last.
+    pub(crate) async fn list_page(self, listing: &mut Listing) -> Sent<bool> {
+        listing.request["StreamArn"] = json!(self.arn);
+        let page =
+            &self.endpoint.ask("DescribeStream", &listing.request).await?["StreamDescription"];
+        listing.shards.extend(elements(&page["Shards"]).map(|shard| Listed {
+            id: shard["ShardId"].as_str().unwrap_or_default().to_owned(),
+            parent: shard["ParentShardId"].as_str().map(str::to_owned),
+            is_closed: shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string(),
+        }));
+        listing.status = page["StreamStatus"].as_str().unwrap_or_default().to_owned();
+        listing.request["ExclusiveStartShardId"] = page["LastEvaluatedShardId"].clone();
+        Ok(!page["LastEvaluatedShardId"].is_string())
+    }
+
+    pub(crate) async fn list(self) -> Sent<Listing> {
+        let mut listing = Listing::default();
+        while !self.list_page(&mut listing).await? {}
+        Ok(listing)
+    }
+
+    /// The shards that continue this one so far. Only a listing finds a late one, or any if the server has no filter.
+    pub(crate) async fn children(self, parent: &str) -> Sent<Vec<Listed>> {
+        let request = json!({ "ShardFilter": { "Type": "CHILD_SHARDS", "ShardId": parent } });
+        let mut listing = Listing { request, ..Listing::default() };
+        match self.list_page(&mut listing).await {
+            Err(error) if error.kind != "Validation" && !error.is_gap() => return Err(error),
+            _ => listing.shards.retain(|it| it.parent.as_deref() == Some(parent)),
+        }
+        Ok(listing.shards)
+    }
+
+    /// An iterator at the shard's present end. Forebay first delivers all acknowledged writes to the stream.
+    pub(crate) async fn latest(self, shard: &str) -> Sent<String> {
+        self.iterator(shard, json!({ "ShardIteratorType": "LATEST" })).await
+    }
+
+    async fn iterator(self, shard: &str, mut request: Value) -> Sent<String> {
+        (request["StreamArn"], request["ShardId"]) = (json!(self.arn), json!(shard));
+        let response = self.endpoint.ask("GetShardIterator", &request).await?;
+        Ok(response["ShardIterator"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// The next records. An empty page does not show that there are no more.
+    pub(crate) async fn read<R: DeserializeOwned>(
+        self,
+        position: Position<'_>,
+        limit: usize,
+    ) -> Sent<Page<R>> {
+        let (mut known, mut expiries) = (position.iterator, 0);
+        loop {
+            let start = || match position.after {
+                Some(number) => {
+                    json!({ "ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": number })
+                }
+                None => json!({ "ShardIteratorType": "TRIM_HORIZON" }),
+            };
+            let iterator = match known.take() {
+                Some(iterator) => iterator.to_owned(),
+                None => self.iterator(position.shard, start()).await?,
+            };
+            let request = json!({ "ShardIterator": iterator, "Limit": limit }).to_string();
+            match self.endpoint.call("GetRecords", &request).await {
+                // An outage can also outlast a new iterator.
+                Err(error) if error.kind == "ExpiredIterator" && expiries < 3 => expiries += 1,
+                Err(error) => return Err(error),
+                Ok(text) => {
+                    return Ok(Page {
+                        bytes: text.len(),
+                        has_expired: expiries > 0,
+                        ..self.endpoint.parse(&text)?
+                    });
+                }
+            }
+        }
+    }
+}

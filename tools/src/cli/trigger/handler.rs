@@ -1,0 +1,141 @@
+//! Invokes the handler, and reads its response as Lambda does.
+
+use std::time::Duration;
+
+use reqwest::{Client, Url};
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use super::queue::{EVENT_BYTES_MAX, Pending};
+use super::{Args, Result};
+use crate::cli::api::endpoint::{cause, client};
+
+/// Of Lambda's runtime interface emulator, which fails on a second invocation at once.
+const EMULATOR_PATH: &str = "/2015-03-31/functions/function/invocations";
+const CONCURRENCY: u16 = 64;
+
+/// Why a batch was not delivered completely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The handler has not run, so no record is to blame.
+    Unavailable,
+    /// It has failed on a record that it does not name.
+    Batch,
+    /// The position of the first record that it reports as failed.
+    Record(usize),
+}
+
+/// The text is for people.
+pub(super) type Invoked = std::result::Result<(), (Fault, String)>;
+
+pub(super) struct Handler {
+    client: Client,
+    url: Url,
+    timeout: Duration,
+    /// One for each invocation under way.
+    pub(super) permits: Semaphore,
+}
+
+pub(super) fn parse_url(text: &str) -> std::result::Result<Url, &'static str> {
+    let url = Url::parse(text).ok().filter(|it| matches!(it.scheme(), "http" | "https"));
+    url.ok_or("expected a URL such as http://127.0.0.1:9000/orders")
+}
+
+impl Handler {
+    pub(super) fn new(args: &Args) -> Result<Handler> {
+        let usual = if args.url.path() == EMULATOR_PATH { 1 } else { CONCURRENCY };
+        Ok(Handler {
+            client: client(std::env::var("AWS_CA_BUNDLE").ok().filter(|it| !it.is_empty()))?,
+            url: args.url.clone(),
+            timeout: Duration::from_secs(args.timeout.into()),
+            permits: Semaphore::new(args.concurrency.unwrap_or(usual).into()),
+        })
+    }
+
+    pub(super) async fn invoke(&self, batch: &[Pending]) -> Invoked {
+        let records = Vec::from_iter(batch.iter().map(|it| it.json.as_str())).join(",");
+        let request = self
+            .client
+            .post(self.url.clone())
+            .timeout(self.timeout)
+            .header("content-type", "application/json");
+        // A record may be what makes the handler hang or crash.
+        let failed = |it: reqwest::Error| {
+            (
+                if it.is_connect() { Fault::Unavailable } else { Fault::Batch },
+                cause(&it.without_url()),
+            )
+        };
+        let mut response =
+            request.body(format!(r#"{{"Records":[{records}]}}"#)).send().await.map_err(failed)?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+            body.extend_from_slice(&chunk);
+            if body.len() > EVENT_BYTES_MAX {
+                return Err((Fault::Batch, "the response exceeds 6 MB".to_owned()));
+            }
+        }
+        let (status, body) = (response.status().as_u16(), String::from_utf8_lossy(&body));
+        let is_error = response.headers().contains_key("x-amz-function-error");
+        let fault = is_error.then_some(Fault::Batch).or_else(|| fault_in(status, &body, batch));
+        fault.map_or(Ok(()), |it| {
+            Err((it, format!("status {status}: {:.500}", body.replace(char::is_control, " "))))
+        })
+    }
+}
+
+fn fault_in(status: u16, body: &str, batch: &[Pending]) -> Option<Fault> {
+    match status {
+        200..300 => {}
+        // A wrong URL or an outage must not move the whole stream to the failure table.
+        300..=399 | 401 | 403..=405 | 407 | 429 | 501 | 503 => return Some(Fault::Unavailable),
+        _ => return Some(Fault::Batch),
+    }
+    // The emulator reports errors and timeouts with status 200.
+    let Ok(response) = serde_json::from_str::<Value>(body) else {
+        return (body.contains("Task timed out") || body.contains("batchItemFailures"))
+            .then_some(Fault::Batch);
+    };
+    let position =
+        |it: &Value| batch.iter().position(|record| it["itemIdentifier"] == record.sequence_number);
+    match &response["batchItemFailures"] {
+        _ if response["errorType"].is_string() || response["errorMessage"].is_string() => {
+            Some(Fault::Batch)
+        }
+        Value::Null => None,
+        // An unknown identifier sorts first.
+        Value::Array(failures) => {
+            failures.iter().map(position).min().map(|it| it.map_or(Fault::Batch, Fault::Record))
+        }
+        _ => Some(Fault::Batch),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clear_success_counts_as_one() {
+        let batch = ["7", "8", "9"]
+            .map(|it| Pending { sequence_number: it.to_owned(), ..Pending::default() });
+        let naming = |a, b| {
+            format!(
+                r#"{{"batchItemFailures":[{{"itemIdentifier":"{a}"}},{{"itemIdentifier":"{b}"}}]}}"#
+            )
+        };
+        for body in ["", "OK", "null", "{}", r#"{"batchItemFailures":[]}"#] {
+            let expected = [None, Some(Fault::Unavailable), Some(Fault::Batch)];
+            assert_eq!([200, 404, 500].map(|status| fault_in(status, body, &batch)), expected);
+        }
+        assert_eq!(fault_in(200, &naming(9, 8), &batch), Some(Fault::Record(1)));
+        for body in [
+            &naming(9, 1),
+            &naming(9, 8)[..30],
+            r#"{"errorType":"E"}"#,
+            "Task timed out after 3.00 seconds",
+        ] {
+            assert_eq!(fault_in(200, body, &batch), Some(Fault::Batch), "{body}");
+        }
+    }
+}

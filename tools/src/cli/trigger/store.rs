@@ -1,0 +1,237 @@
+//! A trigger's rows in the state table and the failure table. Both have the key (`trigger`, `id`).
+//!
+//! | `id` in the state table | attributes |
+//! |---|---|
+//! | `definition` | `start`, and `handler`: a hash of the URL |
+//! | `shard/ID` | `parent`, `owner`, `checkpoint`, `done` |
+//! | `worker/ID` | a process's `beat` and `lease` |
+//!
+//! Processes sort after shards, so a Query that sees a shard's owner also sees that owner's row, unless it was removed.
+//! Every write may be repeated.
+
+use std::time::{Duration, Instant};
+
+use forebay_server::console;
+use serde_json::{Value, json};
+
+use super::Args;
+use super::leases::{ProcessRow, Rows, ShardRow};
+use crate::cli::api::endpoint::Endpoint;
+use crate::cli::api::{Result, elements, usage};
+
+const DEFINITION: &str = "definition";
+const SHARD: &str = "shard/";
+const PROCESS: &str = "worker/";
+
+pub(super) struct Store {
+    pub(super) endpoint: Endpoint,
+    /// The partition key of all rows.
+    pub(super) id: String,
+    state_table: String,
+    failure_table: String,
+}
+
+/// DynamoDB's form of an object of strings and numbers. Null members are left out.
+fn typed(plain: &Value) -> Value {
+    let members = plain.as_object().into_iter().flatten().filter(|(_, it)| !it.is_null());
+    members
+        .map(|(name, it)| {
+            (name, if it.is_string() { json!({ "S": it }) } else { json!({ "N": it.to_string() }) })
+        })
+        .collect()
+}
+
+fn text(row: &Value, name: &str) -> Option<String> {
+    row[name]["S"].as_str().map(str::to_owned)
+}
+
+fn number(row: &Value, name: &str) -> Option<u64> {
+    row[name]["N"].as_str()?.parse().ok()
+}
+
+async fn ensure_table(endpoint: &Endpoint, name: &str) -> Result<()> {
+    let key = json!([{ "AttributeName": "trigger", "KeyType": "HASH" }, { "AttributeName": "id", "KeyType": "RANGE" }]);
+    let types = ["trigger", "id"].map(|it| json!({ "AttributeName": it, "AttributeType": "S" }));
+    let request = json!({ "TableName": name, "KeySchema": key, "AttributeDefinitions": types, "BillingMode": "PAY_PER_REQUEST" });
+    let began = Instant::now();
+    loop {
+        match endpoint.describe(name).await? {
+            Some(table) if table["KeySchema"] == key => return Ok(()),
+            Some(_) => {
+                return Err(usage(format!(
+                    "table {name} does not have the key (trigger, id): name another table"
+                )));
+            }
+            None => {}
+        }
+        match endpoint.ask("CreateTable", &request).await {
+            Ok(_) => console::note(&format!("created table {name}")),
+            Err(error) if error.kind == "ResourceInUse" => {
+                endpoint.pause(began, &error.message).await?
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+impl Store {
+    pub(super) async fn open(endpoint: Endpoint, id: String, args: &Args) -> Result<Store> {
+        let (state_table, failure_table) = (args.state_table.clone(), args.failure_table.clone());
+        ensure_table(&endpoint, &state_table).await?;
+        ensure_table(&endpoint, &failure_table).await?;
+        Ok(Store { endpoint, id, state_table, failure_table })
+    }
+
+    fn row(&self, id: &str, mut attributes: Value) -> Value {
+        (attributes["trigger"], attributes["id"]) = (json!(self.id), json!(id));
+        typed(&attributes)
+    }
+
+    /// None if the request's condition has failed.
+    async fn ask(&self, operation: &str, mut request: Value) -> Result<Option<Value>> {
+        request["TableName"] = json!(self.state_table);
+        match self.endpoint.ask(operation, &request).await {
+            Err(error) if error.kind == "ConditionalCheckFailed" => Ok(None),
+            response => Ok(Some(response?)),
+        }
+    }
+
+    /// Keeps a row that exists.
+    async fn insert(&self, id: &str, attributes: Value) -> Result<()> {
+        let request = json!({ "Item": self.row(id, attributes), "ConditionExpression": "attribute_not_exists(id)" });
+        self.ask("PutItem", request).await.map(drop)
+    }
+
+    /// Returns the new row, if the condition holds. `#name` stands for the attribute `name`.
+    async fn update(
+        &self,
+        id: &str,
+        [update, condition]: [&str; 2],
+        values: Value,
+    ) -> Result<Option<Value>> {
+        let words = [update, condition].into_iter().flat_map(|it| it.split([' ', '(', ')']));
+        let request = json!({
+            "Key": self.row(id, json!({})),
+            "UpdateExpression": update,
+            "ConditionExpression": condition,
+            "ExpressionAttributeNames": Value::from_iter(words.filter_map(|it| Some((it, it.strip_prefix('#')?)))),
+            "ExpressionAttributeValues": typed(&values),
+            "ReturnValues": "ALL_NEW",
+        });
+        Ok(self.ask("UpdateItem", request).await?.map(|it| it["Attributes"].clone()))
+    }
+
+    /// The trigger's start, and its handler.
+    pub(super) async fn definition(&self) -> Result<Option<(u64, u64)>> {
+        let request = json!({ "Key": self.row(DEFINITION, json!({})), "ConsistentRead": true });
+        let row = &self.ask("GetItem", request).await?.unwrap_or_default()["Item"];
+        Ok(number(row, "start").zip(number(row, "handler")))
+    }
+
+    pub(super) async fn define(&self, start_unix_seconds: u64, handler: u64) -> Result<()> {
+        self.insert(DEFINITION, json!({ "start": start_unix_seconds, "handler": handler })).await
+    }
+
+    pub(super) async fn rows(&self) -> Result<Rows> {
+        let mut rows = Rows::default();
+        let mut request = json!({
+            "KeyConditionExpression": "#trigger = :own",
+            "ExpressionAttributeNames": { "#trigger": "trigger" },
+            "ExpressionAttributeValues": { ":own": { "S": self.id } },
+            "ConsistentRead": true,
+        });
+        loop {
+            let page = self.ask("Query", request.clone()).await?.unwrap_or_default();
+            for row in elements(&page["Items"]) {
+                let id = text(row, "id").unwrap_or_default();
+                if let Some(id) = id.strip_prefix(SHARD) {
+                    let (parent, owner) = (text(row, "parent"), text(row, "owner"));
+                    rows.shards.insert(
+                        id.to_owned(),
+                        ShardRow { parent, owner, done_unix_seconds: number(row, "done") },
+                    );
+                } else if let Some(id) = id.strip_prefix(PROCESS) {
+                    let [beat, seconds] = ["beat", "lease"].map(|it| number(row, it).unwrap_or(0));
+                    rows.processes.insert(
+                        id.to_owned(),
+                        ProcessRow { beat, lease: Duration::from_secs(seconds.min(86_400)) },
+                    );
+                }
+            }
+            if page["LastEvaluatedKey"].is_null() {
+                return Ok(rows);
+            }
+            request["ExclusiveStartKey"] = page["LastEvaluatedKey"].clone();
+        }
+    }
+
+    pub(super) async fn add_process(&self, own: &str, lease_seconds: u32) -> Result<()> {
+        self.insert(&[PROCESS, own].concat(), json!({ "beat": 0, "lease": lease_seconds })).await
+    }
+
+    /// False if the process has been removed.
+    pub(super) async fn beat(&self, own: &str) -> Result<bool> {
+        let expressions = ["ADD #beat :one", "attribute_exists(id)"];
+        Ok(self
+            .update(&[PROCESS, own].concat(), expressions, json!({ ":one": 1 }))
+            .await?
+            .is_some())
+    }
+
+    /// Frees all its shards, unless it has counted beyond `beat`.
+    pub(super) async fn remove_process(&self, id: &str, beat: u64) -> Result<bool> {
+        let (key, values) =
+            (self.row(&[PROCESS, id].concat(), json!({})), typed(&json!({ ":beat": beat })));
+        let request = json!({ "Key": key, "ConditionExpression": "beat <= :beat", "ExpressionAttributeValues": values });
+        Ok(self.ask("DeleteItem", request).await?.is_some())
+    }
+
+    pub(super) async fn add_shard(
+        &self,
+        id: &str,
+        parent: Option<&str>,
+        is_done: bool,
+    ) -> Result<()> {
+        let done = is_done.then(|| self.endpoint.unix_seconds());
+        self.insert(&[SHARD, id].concat(), json!({ "parent": parent, "done": done })).await
+    }
+
+    pub(super) async fn remove_shard(&self, id: &str) -> Result<()> {
+        self.ask("DeleteItem", json!({ "Key": self.row(&[SHARD, id].concat(), json!({})) }))
+            .await
+            .map(drop)
+    }
+
+    /// Takes a shard, and returns its checkpoint. None if another process came first.
+    pub(super) async fn claim(
+        &self,
+        id: &str,
+        seen: &ShardRow,
+        own: &str,
+    ) -> Result<Option<Option<String>>> {
+        let condition = "attribute_exists(id) AND attribute_not_exists(#done) \
+                         AND (attribute_not_exists(#owner) OR #owner = :own OR #owner = :seen)";
+        let values = json!({ ":own": own, ":seen": seen.owner.as_deref().unwrap_or(own) });
+        let row =
+            self.update(&[SHARD, id].concat(), ["SET #owner = :own", condition], values).await?;
+        Ok(row.map(|row| text(&row, "checkpoint")))
+    }
+
+    /// Sets an attribute of a shard, or removes it for null. False if the shard is no longer this process's.
+    pub(super) async fn set(&self, id: &str, own: &str, name: &str, value: Value) -> Result<bool> {
+        let update = if value.is_null() {
+            format!("REMOVE #{name}")
+        } else {
+            format!("SET #{name} = :value")
+        };
+        let values = json!({ ":own": own, ":value": value });
+        Ok(self.update(&[SHARD, id].concat(), [&update, "#owner = :own"], values).await?.is_some())
+    }
+
+    /// Writes to the failure table.
+    pub(super) async fn add_failure(&self, id: &str, mut attributes: Value) -> Result<()> {
+        attributes["failed"] = json!(self.endpoint.unix_seconds());
+        let request = json!({ "TableName": self.failure_table, "Item": self.row(id, attributes) });
+        Ok(self.endpoint.ask("PutItem", &request).await.map(drop)?)
+    }
+}
