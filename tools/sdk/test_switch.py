@@ -117,8 +117,9 @@ class Switch(unittest.TestCase):
     def test_the_recheck_finds_a_write_that_the_stream_withholds(self):
         self.prepare()
         self.synchronize()
-        self.kill()
         self.source.write(1)
+        self.copy.wait(lambda: json.loads(self.copy.state.read_text())["changed"])
+        self.kill()
         self.source.write(1, empty_pages=1000)
         self.assertIn('in the attributes ["version"]', self.copy.run("--finish", code=17))
 

@@ -277,7 +277,7 @@ impl<'a> Follower<'a> {
     }
 
     fn failure(&self, error: Rejection) -> Failure {
-        if error.is_gap() { self.gap(Gap(error.message)) } else { error.into() }
+        if error.is_gap() { self.gap(Gap(format!("a shard was trimmed or is gone; {}", error.message))) } else { error.into() }
     }
 
     fn gap(&self, Gap(cause): Gap) -> Failure {
