@@ -175,8 +175,9 @@ class Table:
         self.listings.append(now := self.now())
         parent, after = request.get("ShardFilter", {}).get("ShardId"), request.get("ExclusiveStartShardId", "")
         found = [it for it in self.shards.values() if it.id > after and parent in (None, it.parent) and it.listed_at <= now]
+        start = {"StartingSequenceNumber": "0" * 21}
         ends = lambda it: {"EndingSequenceNumber": f"{len(it.log):021}"} if it.is_closed else {}
-        shards = [{"ShardId": it.id, "ParentShardId": it.parent, "SequenceNumberRange": ends(it)} for it in found[:100]]
+        shards = [{"ShardId": it.id, "ParentShardId": it.parent, "SequenceNumberRange": start | ends(it)} for it in found[:100]]
         status = "ENABLED" if request["StreamArn"] == self.description["LatestStreamArn"] else "DISABLED"
         more = {"LastEvaluatedShardId": found[99].id} if len(found) > 100 else {}
         return {"StreamDescription": {"StreamStatus": status, "Shards": shards, **more}}
@@ -190,7 +191,7 @@ class Table:
     def GetShardIterator(self, request):
         first, end = self.bounds(self.shards[request["ShardId"]])
         number = int(request.get("SequenceNumber", first))
-        at = {"TRIM_HORIZON": first, "LATEST": end, "AFTER_SEQUENCE_NUMBER": number + 1}[request["ShardIteratorType"]]
+        at = {"TRIM_HORIZON": first, "LATEST": end, "AT_SEQUENCE_NUMBER": number, "AFTER_SEQUENCE_NUMBER": number + 1}[request["ShardIteratorType"]]
         return "TrimmedDataAccess" if number < first else {"ShardIterator": json.dumps([request["ShardId"], at, self.now()])}
 
     def GetRecords(self, request):

@@ -80,10 +80,8 @@ class Switch(unittest.TestCase):
             if copy.process.poll() is not None:
                 copy.start(*dice.choice([[], ["--verify"], ["--verify", "--repair"]]))
         # An operator who follows the advice of each failure gets to the switch.
-        for options in [[], ["--verify", "--repair"], ["--overwrite"]]:
+        for options in [[], ["--verify", "--repair"]]:
             self.kill()
-            if "--overwrite" in options:
-                copy.state.unlink()
             copy.start("--finish", *options)
             code, text = copy.process.wait(300), copy.log.read_text()
             self.assertIn((code, SAFE in text), [(0, True)] + [(17, False)] * is_harmed, text)
@@ -150,7 +148,34 @@ class Switch(unittest.TestCase):
         self.source.retention = 30
         self.source.jumped += 35
         self.assertIn("is missing in the target", self.copy.run("--finish", code=17))
-        self.assertIn("1 item(s) differed, and were copied again", self.finish("--verify", "--repair"))
+        self.assertIn("1 item(s) differed or were changing, and were copied again", self.finish("--verify", "--repair"))
+
+    def test_a_shard_that_is_opened_late_breaks_the_stream_only_if_it_has_lost_records(self):
+        for has_lost in [False, True]:
+            self.prepare(account="0" * 12)
+            self.synchronize()
+            self.kill()
+            self.source.roll(self.source.open[0])
+            self.source.write(1)
+            self.source.jumped += 30
+            self.source.before = lambda _, it: has_lost and "TRIM_HORIZON" in it.values() and setattr(self.source, "retention", 25)
+            self.assertIn("is missing" if has_lost else "rechecked", self.copy.run("--finish", code=17 * has_lost))
+
+    def test_a_repair_passes_a_replaced_stream(self):
+        self.prepare(items=10)
+        self.synchronize()
+        self.kill()
+        del self.source.items[3]
+        self.source.description["LatestStreamArn"] += "1"
+        self.finish("--verify", "--repair")
+
+    def test_a_repair_without_a_stream_does_not_hide_a_forgotten_writer(self):
+        self.prepare(items=10)
+        self.copy.command.remove("--follow")
+        with mock.patch.object(self.source, "before", lambda *_: self.source.write(1)):
+            self.assertIn("forgotten writer", self.copy.run("--finish", "--verify", "--repair", code=17))
+        self.assertIn(SAFE, self.copy.run("--finish", "--verify", "--repair"))
+        self.assertEqual(self.target.items, self.source.items)
 
     def test_a_shard_whose_pages_are_always_full_does_not_starve_the_scan(self):
         def fill_page(operation, _):

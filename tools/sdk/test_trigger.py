@@ -21,8 +21,10 @@ class Runtime(BaseHTTPRequestHandler):
     def do_POST(self):
         event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         status, result = self.server.status, None
+        if "crash" in str(event):
+            return
         try:
-            if status == 200:
+            if status == 200 and event["Records"]:
                 self.server.events.append(event["Records"])
                 result = process_partial_response(event, self.server.handle_record, BatchProcessor(EventType.DynamoDBStreams))
         except Exception as error:
@@ -97,7 +99,7 @@ class Triggers(Case):
         eventually(lambda: all(metric(it, "held_shards") for it in both))
         write(2)
         # The parents still have records when their children appear. An outage uses up no record's attempts.
-        self.function.status = 503
+        self.function.status = 502
         write(3, 4)
         split("k3")
         write(5)
@@ -105,9 +107,10 @@ class Triggers(Case):
         doomed.kill()
         self.function.status = 200
         write(6, 7)
-        eventually(lambda: self.failures() and all(7 in self.function.seen.get(f"k{it}", []) for it in range(KEYS)))
+        eventually(lambda: self.failures() and all(self.function.seen.get(f"k{it}", [])[-1:] == [7] for it in range(KEYS)))
         for versions in self.function.seen.values():
-            self.assertEqual(list(dict.fromkeys(versions)), list(range(8)))
+            # A repetition goes back, and then skips nothing.
+            self.assertLessEqual(max(b - a for a, b in zip([-1, *versions], versions)), 1, versions)
         [failure] = self.failures()
         self.assertIn("poison", json.loads(failure["record"]["S"])["dynamodb"]["NewImage"])
         self.assertEqual((failure["attempts"]["N"], max(map(len, self.function.events))), ("3", 7))
@@ -135,7 +138,24 @@ class Triggers(Case):
         self.assertEqual(self.function.seen, {"a": [1, 2, 3, 4]})
         self.assertEqual(self.function.events[0][0]["eventSourceARN"], self.table.latest_stream_arn)
 
+    def test_a_replaced_stream_is_drained_first_and_a_record_that_crashes_the_handler_is_given_up(self):
+        first = self.start("--latest")
+        first.terminate()
+        first.wait(120)
+        self.put("a", 0)
+        for stream in [{"StreamEnabled": False}, {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}]:
+            self.table.update(StreamSpecification=stream)
+            eventually(lambda: self.client.describe_table(TableName=self.table.name)["Table"]["TableStatus"] == "ACTIVE")
+        self.put("a", 1, crash=True)
+        self.put("a", 2)
+        self.start("--latest", "--retries", "0")
+        eventually(lambda: self.function.seen == {"a": [0, 2]})
+        self.assertEqual(sorted("record" in it for it in self.failures()), [False, True])
+
     def test_a_frozen_process_delivers_nothing_stale_and_expired_records_are_reported(self):
+        unread = self.start("--name", "unread")
+        unread.terminate()
+        unread.wait(120)
         frozen = self.start("--lease", "2s")
         self.function.status = 503
         self.put("a", 0)
@@ -157,3 +177,6 @@ class Triggers(Case):
         eventually(lambda: 3 in self.function.seen["a"])
         self.assertEqual(self.function.seen, {"a": [0, 1, 3]})
         self.assertTrue(self.failures()[0]["id"]["S"].endswith("/gap"))
+        # This trigger has no checkpoint that could show the gap.
+        self.start("--name", "unread")
+        eventually(self.failures)

@@ -1,3 +1,5 @@
+//! Rounding, distances, and the stored and sent forms.
+
 use proptest::prelude::*;
 
 use super::*;

@@ -70,6 +70,8 @@ pub(crate) struct Endpoint {
     key: RefCell<Key>,
     /// The server's clock minus this machine's.
     skew_seconds: Cell<i64>,
+    /// The server's clock at its latest response. Unlike [`Endpoint::unix_seconds`], it is never ahead.
+    pub(crate) responded_unix_seconds: Cell<Option<u64>>,
     /// Until then, a failed connection means a wrong URL rather than an outage.
     has_responded: Cell<bool>,
     noted_at: Cell<Instant>,
@@ -121,6 +123,7 @@ impl Endpoint {
             key: credentials.key()?.into(),
             credentials,
             skew_seconds: 0.into(),
+            responded_unix_seconds: None.into(),
             has_responded: false.into(),
             noted_at: Instant::now().into(),
         })
@@ -230,6 +233,7 @@ impl Endpoint {
         self.has_responded.set(true);
         let header = |name: &str| response.headers().get(name)?.to_str().ok();
         if let Some(Ok(date)) = header("date").map(chrono::DateTime::parse_from_rfc2822) {
+            self.responded_unix_seconds.set(date.timestamp().try_into().ok());
             let skew = date.timestamp() - unix_seconds() as i64;
             self.skew_seconds.set(if skew.unsigned_abs() > SKEW_SECONDS_MAX { skew } else { 0 });
         }

@@ -14,13 +14,17 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// In one response of DescribeStream. DynamoDB serves ten a second.
 pub(crate) const PAGE_SHARDS: usize = 100;
 pub(crate) const PAGE_RECORDS_MAX: usize = 1000;
+/// A stream keeps its records for 24 hours. The rest is a margin for clocks.
+pub(crate) const RETAINED_SECONDS: u64 = 23 * 3600;
 
 /// A shard in DescribeStream's response.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Listed {
     pub(crate) id: String,
     pub(crate) parent: Option<String>,
     pub(crate) is_closed: bool,
+    /// Its `StartingSequenceNumber`.
+    pub(crate) first: Option<String>,
 }
 
 /// The pages of DescribeStream so far.
@@ -73,6 +77,8 @@ impl Stream<'_> {
             id: shard["ShardId"].as_str().unwrap_or_default().to_owned(),
             parent: shard["ParentShardId"].as_str().map(str::to_owned),
             is_closed: shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string(),
+            first:
+                shard["SequenceNumberRange"]["StartingSequenceNumber"].as_str().map(str::to_owned),
         }));
         listing.status = page["StreamStatus"].as_str().unwrap_or_default().to_owned();
         listing.request["ExclusiveStartShardId"] = page["LastEvaluatedShardId"].clone();
@@ -99,6 +105,20 @@ impl Stream<'_> {
     /// An iterator at the shard's present end. Forebay first delivers all acknowledged writes to the stream.
     pub(crate) async fn latest(self, shard: &str) -> Sent<String> {
         self.iterator(shard, json!({ "ShardIteratorType": "LATEST" })).await
+    }
+
+    /// Whether the shard still has all records from this sequence number on.
+    pub(crate) async fn reaches_back(self, shard: &str, number: &str) -> Sent<bool> {
+        match self
+            .iterator(
+                shard,
+                json!({ "ShardIteratorType": "AT_SEQUENCE_NUMBER", "SequenceNumber": number }),
+            )
+            .await
+        {
+            Err(error) if !error.is_gap() => Err(error),
+            found => Ok(found.is_ok()),
+        }
     }
 
     async fn iterator(self, shard: &str, mut request: Value) -> Sent<String> {

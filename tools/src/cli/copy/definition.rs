@@ -40,6 +40,14 @@ pub(super) async fn create<'a>(
     {
         console::note("not copied: the source's VectorIndexes");
         request["VectorIndexes"] = Value::Null;
+        let schemas =
+            INDEX_LISTS.iter().flat_map(|list| elements(&request[list])).chain([&request]);
+        let keys = Vec::from_iter(
+            schemas.flat_map(|it| elements(&it["KeySchema"])).map(|it| &it["AttributeName"]),
+        );
+        let used = elements(&request["AttributeDefinitions"])
+            .filter(|it| keys.contains(&&it["AttributeName"]));
+        request["AttributeDefinitions"] = used.cloned().collect();
         created = to.ask("CreateTable", &request).await;
     }
     match created {
@@ -200,10 +208,10 @@ pub(super) fn stream_view(table: &Value) -> Option<String> {
 
 /// Enables the stream if necessary.
 pub(super) async fn stream_arn(table: &Table<'_>) -> Result<String> {
-    let now = match stream_view(&table.description) {
-        Some(_) => table.description.clone(),
-        None => enable_stream(table, "NEW_IMAGE").await?,
-    };
+    let mut now = table.describe_again().await?;
+    if stream_view(&now).is_none() {
+        now = enable_stream(table, "NEW_IMAGE").await?;
+    }
     Ok(now["LatestStreamArn"].as_str().unwrap_or_default().to_owned())
 }
 

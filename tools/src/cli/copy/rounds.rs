@@ -40,6 +40,7 @@ struct Rounds<'a> {
     suspected_at: Instant,
     /// This process has begun a comparison since the last write.
     has_compared: bool,
+    may_repair: bool,
 }
 
 pub(super) async fn run(
@@ -50,7 +51,7 @@ pub(super) async fn run(
 ) -> Result<()> {
     if args.verify && state.differences > Some(0) {
         // The items that were named may have been corrected.
-        (state.scans, state.suspects) = Default::default();
+        state.abandon_verification();
     }
     if args.verify && !args.finish {
         state.verify();
@@ -78,6 +79,7 @@ pub(super) async fn run(
         written_at: now,
         suspected_at: now,
         has_compared: false,
+        may_repair: args.repair,
     };
     rounds.run(directory).await?;
     let Rounds { state, has_compared, .. } = rounds;
@@ -125,6 +127,14 @@ impl Rounds<'_> {
             let began = Instant::now();
             let is_quiet = began >= self.poll_at && self.poll().await?;
             if is_quiet && self.args.finish && self.state.is_scanned() {
+                // Without a stream, only a comparison that finds nothing shows that the writers have stopped.
+                if self.has_compared && self.state.repairs > 0 && self.state.shards.is_none() {
+                    console::note(&format!(
+                        "copied {} item(s) again; comparing once more",
+                        self.state.repairs
+                    ));
+                    (self.has_compared, self.may_repair) = (false, false);
+                }
                 if self.must_compare() {
                     self.has_compared = true;
                     self.state.verify();
@@ -191,12 +201,20 @@ impl Rounds<'_> {
             return Ok(());
         };
         let was_unbroken = shards.is_unbroken;
+        let mut latest = BTreeSet::new();
         let note = |key| {
             suspects.remove(&key);
-            changed.truncate(RECHECKED_MAX - 1);
-            changed.push_front(key);
+            latest.extend((latest.len() < RECHECKED_MAX).then_some(key));
         };
-        self.polled = self.follower.poll(shards, reach, note).await?;
+        self.polled = match self.follower.poll(shards, reach, note).await {
+            Err(gap) if gap.exit == Exit::Damage && self.may_repair => {
+                return self.pass_gap().await;
+            }
+            polled => polled?,
+        };
+        changed.retain(|key| !latest.contains(key));
+        changed.extend(latest);
+        changed.drain(..changed.len().saturating_sub(RECHECKED_MAX));
         self.records += self.polled.records;
         if was_unbroken && !shards.is_unbroken {
             console::note(
@@ -223,9 +241,8 @@ impl Rounds<'_> {
             console::note(&format!("{}: done, {} item(s)", scan.pass.label(), scan.items));
             self.state.scans.pop_front();
         }
-        if self.args.repair {
-            self.state.repairs += differing.len() as u64;
-            return self.pair.copy_again(&differing, |_| None).await;
+        if self.may_repair {
+            return self.repair(&differing).await;
         }
         self.suspect(differing);
         Ok(())
@@ -249,6 +266,26 @@ impl Rounds<'_> {
         Ok(())
     }
 
+    /// Follows the table's present stream from its end, and leaves the missing changes to a new comparison.
+    async fn pass_gap(&mut self) -> Result<()> {
+        console::note(
+            "the source's stream no longer has all changes, so the comparison starts again",
+        );
+        let arn = &definition::stream_arn(self.pair.source).await?;
+        self.state.shards =
+            Some(stream::begin(Stream { endpoint: self.pair.source.endpoint, arn }).await?);
+        self.pair.distrust_earlier_records();
+        self.state.abandon_verification();
+        self.state.verify();
+        (self.polled, self.has_compared) = (Polled::default(), false);
+        Ok(())
+    }
+
+    async fn repair(&mut self, keys: &[String]) -> Result<()> {
+        self.state.repairs += keys.len() as u64;
+        self.pair.copy_again(keys, |_| None).await
+    }
+
     fn suspect(&mut self, keys: Vec<String>) {
         if !keys.is_empty() {
             self.suspected_at = Instant::now();
@@ -259,7 +296,7 @@ impl Rounds<'_> {
     /// Compares the items that changed last, and returns whether they are equal. They are the likeliest to show a writer
     /// that has not stopped, or a stream that is later than assumed.
     async fn recheck(&mut self) -> Result<bool> {
-        let keys = Vec::from_iter(BTreeSet::from_iter(self.state.changed.iter().cloned()));
+        let keys = Vec::from_iter(self.state.changed.iter().cloned());
         let differing = differences::of_items(self.pair, &keys).await?;
         console::note(&format!(
             "rechecked the {} item(s) that changed last: {} differed",
@@ -273,9 +310,8 @@ impl Rounds<'_> {
     /// Counts the suspects that still differ, and names the first ones.
     async fn judge(&mut self) -> Result<()> {
         let keys = Vec::from_iter(std::mem::take(&mut self.state.suspects));
-        if self.args.repair {
-            self.state.repairs += keys.len() as u64;
-            return self.pair.copy_again(&keys, |_| None).await;
+        if self.may_repair {
+            return self.repair(&keys).await;
         }
         for (key, how) in differences::of_items(self.pair, &keys).await? {
             let count = self.state.differences.get_or_insert(0);
@@ -290,7 +326,7 @@ impl Rounds<'_> {
     fn announce(&self, directory: &StateDirectory) -> Result<()> {
         if let Some(count @ 1..) = self.state.differences {
             let message = format!(
-                "{count} item(s) differ, so do not switch. Unless the target is in use, repeat with --verify --repair; or, {}",
+                "{count} item(s) differ, so do not switch. Look for a forgotten writer of either table, and then repeat with --verify --repair; or, {}",
                 directory.how_to_restart()
             );
             return Err(Failure::new(Exit::Damage, message));
@@ -299,7 +335,7 @@ impl Rounds<'_> {
             _ if !self.args.verify && !self.has_compared => {}
             0 => console::print("verified: no item differed\n"),
             count => console::print(&format!(
-                "verified: {count} item(s) differed, and were copied again\n"
+                "verified: {count} item(s) differed or were changing, and were copied again\n"
             )),
         }
         if self.args.follow && !self.args.finish {

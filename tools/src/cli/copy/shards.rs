@@ -7,10 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::api::stream::{Listed, PAGE_SHARDS};
-
-/// A stream keeps its records for 24 hours. The rest is a margin for clocks.
-pub(super) const RETAINED_SECONDS: u64 = 23 * 3600;
+use crate::cli::api::stream::{Listed, PAGE_SHARDS, RETAINED_SECONDS};
 
 /// Why records may be missing.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,6 +35,9 @@ pub(super) struct Shard {
     parent: Option<String>,
     pub(super) is_closed: bool,
     pub(super) is_done: bool,
+    /// Its first sequence number, until it is opened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) first: Option<String>,
     /// It has a child, or needs none because it ended before the copy.
     is_continued: bool,
     pub(super) iterator: Option<String>,
@@ -100,7 +100,7 @@ impl Shards {
 
     /// Takes some of the stream's shards.
     pub(super) fn add(&mut self, listed: &[Listed]) {
-        for Listed { id, parent, is_closed } in listed.iter().cloned() {
+        for Listed { id, parent, is_closed, first } in listed.iter().cloned() {
             let mut complete_unix_seconds = self.listed_unix_seconds;
             if let Some(parent) = parent.as_ref().and_then(|it| self.by_id.get_mut(it)) {
                 // A child's records follow its parent's.
@@ -109,7 +109,7 @@ impl Shards {
             }
             self.by_id
                 .entry(id)
-                .or_insert(Shard { parent, complete_unix_seconds, ..Shard::default() })
+                .or_insert(Shard { parent, first, complete_unix_seconds, ..Shard::default() })
                 .is_closed |= is_closed;
         }
     }
@@ -199,6 +199,7 @@ mod tests {
                 id: names.next().unwrap(),
                 parent: names.next(),
                 is_closed: word.ends_with('.'),
+                first: None,
             }
         };
         text.split(' ').map(shard).collect()

@@ -30,7 +30,7 @@ pub(super) struct State {
     pub(super) scans: VecDeque<Scan>,
     /// Keys whose items differed, and for which the stream may still bring a record.
     pub(super) suspects: BTreeSet<String>,
-    /// The keys of the latest records, which `--finish` compares once more.
+    /// The distinct keys of the latest records, which `--finish` compares once more.
     #[serde(default)]
     pub(super) changed: VecDeque<String>,
     /// The items that the latest verification has copied again.
@@ -60,9 +60,17 @@ impl State {
         self.scans.is_empty() && self.suspects.is_empty()
     }
 
+    /// Drops a verification that is under way.
+    pub(super) fn abandon_verification(&mut self) {
+        self.scans.retain(|it| matches!(it.pass, Pass::Prune | Pass::Copy));
+        self.suspects.clear();
+    }
+
     /// Adds a verification, unless one is under way.
     pub(super) fn verify(&mut self) {
-        if self.differences.is_none() || self.is_scanned() {
+        if self.suspects.is_empty() && self.scans.iter().all(|it| it.pass != Pass::VerifyTarget)
+            || self.differences.is_none()
+        {
             self.scans.extend([Pass::VerifySource, Pass::VerifyTarget].map(Scan::new));
             (self.differences, self.repairs) = (Some(0), 0);
         }

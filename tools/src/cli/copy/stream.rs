@@ -9,12 +9,16 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Result;
 use super::apply::{Pair, Record};
-use super::shards::{Gap, RETAINED_SECONDS, Shard, Shards};
+use super::shards::{Gap, Shard, Shards};
 use super::state::StateDirectory;
 use crate::cli::api::endpoint::Rejection;
-use crate::cli::api::stream::{Listing, PAGE_RECORDS_MAX, Page, Position, Stream};
+use crate::cli::api::stream::{
+    Listing, PAGE_RECORDS_MAX, Page, Position, RETAINED_SECONDS, Stream,
+};
 
 const SHARDS_AT_ONCE: usize = 64;
+/// For [`Reach::End`] without a backlog, whose pages are nearly all empty.
+const QUIET_SHARDS_AT_ONCE: usize = 256;
 /// With records, of one shard in one poll. A poll of all shards can take longer than a busy one needs to fill a page.
 const PAGES_MAX: usize = 16;
 /// DynamoDB returns empty pages before a shard's end too, and documents no bound. So many in a row count as the end.
@@ -87,6 +91,8 @@ pub(super) struct Follower<'a> {
     pair: &'a Pair<'a>,
     directory: &'a StateDirectory,
     is_finishing: bool,
+    /// The last poll found few records.
+    is_quiet: bool,
     /// The listing under way, and the source's time at its start.
     listing: Option<(Listing, u64)>,
     listed_at: Option<Instant>,
@@ -98,7 +104,7 @@ impl<'a> Follower<'a> {
         directory: &'a StateDirectory,
         is_finishing: bool,
     ) -> Follower<'a> {
-        Follower { pair, directory, is_finishing, listing: None, listed_at: None }
+        Follower { pair, directory, is_finishing, is_quiet: false, listing: None, listed_at: None }
     }
 
     /// Applies the next pages of each readable shard, and passes the keys to `changed`.
@@ -132,6 +138,9 @@ impl<'a> Follower<'a> {
             if due.is_empty() && generation > 0 {
                 break;
             }
+            let unopened = due.iter_mut().filter(|(_, it)| it.iterator.is_none());
+            let unopened =
+                Vec::from_iter(unopened.map(|(id, it)| ((*id).clone(), it.first.take())));
             let add = |(one, keys): (Polled, Vec<String>)| {
                 all.records += one.records;
                 all.has_writes |= one.has_writes;
@@ -143,16 +152,28 @@ impl<'a> Follower<'a> {
             };
             let until = (reach == Reach::End).then_some(began);
             let pages = stream::iter(due).map(|(id, it)| self.apply_pages(stream, id, it, until));
-            pages.buffer_unordered(SHARDS_AT_ONCE).try_for_each(add).await?;
-            // No API reports the retention, and Forebay's may be short.
+            let at_once = if until.is_some() && self.is_quiet {
+                QUIET_SHARDS_AT_ONCE
+            } else {
+                SHARDS_AT_ONCE
+            };
+            pages.buffer_unordered(at_once).try_for_each(add).await?;
+            // No API reports the retention, and Forebay's may be short. But its shards keep their first sequence number.
             let retained_seconds =
                 if is_of_aws(arn) { RETAINED_SECONDS } else { RETENTION_MICROS_MIN / 1_000_000 };
-            shards.is_unbroken &=
-                unopened_since.is_none_or(|at| endpoint.unix_seconds() < at + retained_seconds);
+            if unopened_since.is_some_and(|at| at + retained_seconds <= endpoint.unix_seconds()) {
+                for (id, first) in unopened {
+                    shards.is_unbroken &= match first.filter(|_| !is_of_aws(arn)) {
+                        Some(first) => stream.reaches_back(&id, &first).await?,
+                        None => false,
+                    };
+                }
+            }
             self.find_children(stream, shards).await?;
         }
         shards.is_unbroken &= !(all.has_rewound || is_of_aws(arn) && has_paused(shards));
         shards.polled_unix_seconds = endpoint.unix_seconds();
+        self.is_quiet = all.records < SHARDS_AT_ONCE as u64;
         all.is_behind = all.has_backlog || !shards.is_at_open_shards();
         Ok(all)
     }
@@ -277,13 +298,17 @@ impl<'a> Follower<'a> {
     }
 
     fn failure(&self, error: Rejection) -> Failure {
-        if error.is_gap() { self.gap(Gap(format!("a shard was trimmed or is gone; {}", error.message))) } else { error.into() }
+        if error.is_gap() {
+            self.gap(Gap(format!("a shard was trimmed or is gone; {}", error.message)))
+        } else {
+            error.into()
+        }
     }
 
     fn gap(&self, Gap(cause): Gap) -> Failure {
         let advice = self.directory.how_to_restart();
         let message = format!(
-            "the source's stream no longer has all changes ({cause}), so do not switch; {advice}"
+            "the source's stream no longer has all changes ({cause}), so do not switch. Repeat with --verify --repair; or, {advice}"
         );
         Failure::new(Exit::Damage, message)
     }

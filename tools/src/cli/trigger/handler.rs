@@ -19,6 +19,8 @@ const CONCURRENCY: u16 = 64;
 pub(super) enum Fault {
     /// The handler has not run, so no record is to blame.
     Unavailable,
+    /// It is down, or a record has made it hang or crash.
+    NoResponse,
     /// It has failed on a record that it does not name.
     Batch,
     /// The position of the first record that it reports as failed.
@@ -52,17 +54,32 @@ impl Handler {
         })
     }
 
-    pub(super) async fn invoke(&self, batch: &[Pending]) -> Invoked {
+    /// A proxy reports a handler that is down like one that a record has crashed. So after such a failure, which
+    /// `is_doubtful` remembers, the batch is blamed only if the handler has just responded to an empty event.
+    pub(super) async fn invoke(&self, batch: &[Pending], is_doubtful: &mut bool) -> Invoked {
+        if *is_doubtful
+            && let down @ Err((Fault::Unavailable | Fault::NoResponse, _)) = self.post(&[]).await
+        {
+            return down;
+        }
+        let invoked = self.post(batch).await;
+        let was_probed =
+            std::mem::replace(is_doubtful, matches!(invoked, Err((Fault::NoResponse, _))));
+        invoked.map_err(|(fault, problem)| {
+            (if was_probed && *is_doubtful { Fault::Batch } else { fault }, problem)
+        })
+    }
+
+    async fn post(&self, batch: &[Pending]) -> Invoked {
         let records = Vec::from_iter(batch.iter().map(|it| it.json.as_str())).join(",");
         let request = self
             .client
             .post(self.url.clone())
             .timeout(self.timeout)
             .header("content-type", "application/json");
-        // A record may be what makes the handler hang or crash.
         let failed = |it: reqwest::Error| {
             (
-                if it.is_connect() { Fault::Unavailable } else { Fault::Batch },
+                if it.is_connect() { Fault::Unavailable } else { Fault::NoResponse },
                 cause(&it.without_url()),
             )
         };
@@ -89,6 +106,7 @@ fn fault_in(status: u16, body: &str, batch: &[Pending]) -> Option<Fault> {
         200..300 => {}
         // A wrong URL or an outage must not move the whole stream to the failure table.
         300..=399 | 401 | 403..=405 | 407 | 429 | 501 | 503 => return Some(Fault::Unavailable),
+        502 | 504 => return Some(Fault::NoResponse),
         _ => return Some(Fault::Batch),
     }
     // The emulator reports errors and timeouts with status 200.
@@ -99,9 +117,7 @@ fn fault_in(status: u16, body: &str, batch: &[Pending]) -> Option<Fault> {
     let position =
         |it: &Value| batch.iter().position(|record| it["itemIdentifier"] == record.sequence_number);
     match &response["batchItemFailures"] {
-        _ if response["errorType"].is_string() || response["errorMessage"].is_string() => {
-            Some(Fault::Batch)
-        }
+        _ if response["errorType"].as_str().is_some_and(|it| !it.is_empty()) => Some(Fault::Batch),
         Value::Null => None,
         // An unknown identifier sorts first.
         Value::Array(failures) => {

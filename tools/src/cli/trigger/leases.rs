@@ -16,12 +16,20 @@ pub(super) struct ShardRow {
     pub(super) parent: Option<String>,
     pub(super) owner: Option<String>,
     pub(super) done_unix_seconds: Option<u64>,
+    /// The sequence number of the last record that is dealt with.
+    pub(super) checkpoint: Option<String>,
+    /// Until there is one, these show a gap: where the shard starts, when it was found, and when it was last read.
+    pub(super) first: Option<String>,
+    pub(super) added_unix_seconds: u64,
+    pub(super) seen_unix_seconds: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct ProcessRow {
     pub(super) beat: u64,
     pub(super) lease: Duration,
+    /// A hash of its URL and filters.
+    pub(super) options: u64,
 }
 
 /// A trigger's rows in the state table, by id.
@@ -67,6 +75,26 @@ impl Rows {
             .filter_map(|it| it.parent.as_ref())
     }
 
+    /// The listed shards that should get a row now, and whether they follow a break. After `forebay recover`, closed
+    /// shards have no children and new ones no parents, so those wait for all the closed ones.
+    pub(super) fn additions<'a>(&self, listed: &'a [Listed]) -> (Vec<&'a Listed>, bool) {
+        let mut new = Vec::from_iter(listed.iter().filter(|it| !self.shards.contains_key(&it.id)));
+        let mut unrelated = BTreeSet::new();
+        for shard in &new {
+            if shard.parent.as_ref().is_none_or(|it| unrelated.contains(it)) {
+                unrelated.insert(&shard.id);
+            }
+        }
+        let parents = BTreeSet::from_iter(listed.iter().filter_map(|it| it.parent.as_ref()));
+        let ends =
+            Vec::from_iter(listed.iter().filter(|it| {
+                it.is_closed && !parents.contains(&it.id) && !unrelated.contains(&it.id)
+            }));
+        let is_drained = ends.iter().all(|it| self.is_done(&it.id));
+        new.retain(|it| is_drained || !unrelated.contains(&it.id));
+        (new, is_drained && !ends.is_empty() && !unrelated.is_empty())
+    }
+
     /// The rows that nothing refers to any more.
     pub(super) fn obsolete(&self, listed: &[Listed], now: u64) -> Vec<&String> {
         let named = listed.iter().flat_map(|it| it.parent.iter().chain([&it.id]));
@@ -99,6 +127,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_recovered_tables_new_shards_wait_for_the_closed_ones() {
+        let listed = [("a", true), ("b", false)].map(|(id, is_closed)| Listed {
+            id: id.into(),
+            is_closed,
+            ..Listed::default()
+        });
+        let mut rows = Rows::default();
+        for (done_unix_seconds, expected) in [(None, (0, false)), (Some(1), (1, true))] {
+            rows.shards.insert("a".into(), ShardRow { done_unix_seconds, ..ShardRow::default() });
+            let (new, is_break) = rows.additions(&listed);
+            assert_eq!((new.len(), is_break), expected);
+        }
+    }
+
+    #[test]
     fn a_shard_waits_for_its_parents_end_and_for_its_owners_whole_lease() {
         let (mut rows, mut beats, start) = (Rows::default(), Beats::default(), Instant::now());
         let available =
@@ -110,8 +153,10 @@ mod tests {
                 .insert(id.into(), ShardRow { parent: Some(parent.into()), ..ShardRow::default() });
         }
         for (seconds, beat, expired) in [(0, 1, 0), (30, 2, 0), (39, 2, 0), (40, 2, 1)] {
-            rows.processes
-                .insert("other".into(), ProcessRow { beat, lease: Duration::from_secs(10) });
+            rows.processes.insert(
+                "other".into(),
+                ProcessRow { beat, options: 0, lease: Duration::from_secs(10) },
+            );
             assert_eq!(beats.expired(&rows, start + Duration::from_secs(seconds)).len(), expired);
             assert_eq!(available(&rows), "");
         }

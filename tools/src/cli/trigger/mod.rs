@@ -24,6 +24,7 @@ mod session;
 mod shard;
 mod store;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ use forebay_server::config::HttpAt;
 use forebay_server::console;
 use forebay_server::signals::listen_for_signals;
 use reqwest::Url;
+use serde_json::json;
 
 use super::api::endpoint::{self, Endpoint};
 use super::api::stream::Stream;
@@ -124,6 +126,29 @@ impl Trigger {
     fn stream(&self) -> Stream<'_> {
         Stream { endpoint: &self.store.endpoint, arn: &self.arn }
     }
+
+    /// Records that the handler may miss changes.
+    async fn report_gap(&self, place: &str, cause: &str) -> Result<()> {
+        console::note(&format!("{place}: {cause}"));
+        self.store.add_failure(&format!("{place}/gap"), json!({ "error": cause })).await?;
+        self.report.stats().gaps += 1;
+        Ok(())
+    }
+
+    /// After a stream's end, moves on to the table's latest one. False if there is no other.
+    async fn advance(&self) -> Result<bool> {
+        let (_, label) = latest_stream(&self.store.endpoint, &self.args.table).await?;
+        if label == self.store.stream {
+            console::note("the stream is disabled, and has no more records");
+            return Ok(false);
+        }
+        self.report_gap(
+            &self.store.stream,
+            "this stream has ended or is gone; changes before the next one may be missing",
+        )
+        .await?;
+        self.store.advance(&label).await.map(|()| true)
+    }
 }
 
 fn default_endpoint() -> Result<Url> {
@@ -147,24 +172,47 @@ pub(crate) fn run(args: Args) -> Result<()> {
         let url = args.endpoint.clone().map_or_else(default_endpoint, Ok)?;
         let (endpoint, handler) =
             (Endpoint::new(&url, "", args.profile.as_deref())?, Handler::new(&args)?);
-        let described = endpoint
-            .describe(&table)
-            .await?
-            .ok_or_else(|| usage(format!("{url} has no table {table}")))?;
-        let Some(arn) = described["LatestStreamArn"].as_str().map(str::to_owned) else {
-            return Err(usage(format!(
-                "table {table} has no stream: enable one with UpdateTable or `forebay tail --enable`"
-            )));
+        let (prefix, label) = latest_stream(&endpoint, &table).await?;
+        let arn = format!("{prefix}/{label}");
+        let store = Store::open(endpoint, format!("{table}/{name}"), label, &args).await?;
+        session::define(&store, &arn, &args).await?;
+        let (signals, is_stopping) = (listen_for_signals()?, Cell::new(false));
+        let should_stop = || {
+            is_stopping.update(|it| it || signals.try_iter().any(|name| name != "SIGHUP"));
+            is_stopping.get()
         };
-        // The ARN's region can differ between processes.
-        let id = format!("{table}/{name}/{}", arn.rsplit('/').next().unwrap_or_default());
-        let store = Store::open(endpoint, id, &args).await?;
-        let start_unix_seconds = session::define(&store, &arn, &args).await?;
-        let signals = listen_for_signals()?;
         let http =
             control.as_ref().map(|it| format!(" http={}", it.local_addr())).unwrap_or_default();
         console::print(&format!("started trigger={}{http}\n", store.id));
-        let trigger = Rc::new(Trigger { args, store, arn, start_unix_seconds, handler, report });
-        session::run(&trigger, || signals.try_iter().any(|it| it != "SIGHUP")).await
+        let mut trigger =
+            Rc::new(Trigger { args, store, arn, start_unix_seconds: 0, handler, report });
+        loop {
+            let it = Rc::get_mut(&mut trigger).expect("the shards' tasks have ended");
+            let definition = session::define(&it.store, &it.arn, &it.args).await?;
+            it.arn = format!("{prefix}/{}", definition.stream);
+            (it.store.stream, it.start_unix_seconds) =
+                (definition.stream, definition.start_unix_seconds);
+            console::note(&format!("reading {} at {url}", it.arn));
+            if !it.stream().list().await.is_err_and(|error| error.is_gap()) {
+                session::run(&trigger, &should_stop).await?;
+            }
+            if should_stop() || !trigger.advance().await? {
+                return Ok(());
+            }
+        }
     })
+}
+
+/// The parts of its ARN before and after the last slash.
+async fn latest_stream(endpoint: &Endpoint, table: &str) -> Result<(String, String)> {
+    let described = endpoint
+        .describe(table)
+        .await?
+        .ok_or_else(|| usage(format!("{} has no table {table}", endpoint.url)))?;
+    match described["LatestStreamArn"].as_str().and_then(|it| it.rsplit_once('/')) {
+        Some((prefix, label)) => Ok((prefix.to_owned(), label.to_owned())),
+        None => Err(usage(format!(
+            "table {table} has no stream: enable one with UpdateTable or `forebay tail --enable`"
+        ))),
+    }
 }

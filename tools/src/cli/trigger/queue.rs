@@ -58,7 +58,7 @@ impl Queue {
                 self.limit = self.batch_size.min(2 * self.limit);
                 return self.remove(sent);
             }
-            Some(Fault::Unavailable) => (0, false),
+            Some(Fault::Unavailable | Fault::NoResponse) => (0, false),
             Some(Fault::Record(at)) => (at, true),
             Some(Fault::Batch) => {
                 self.limit = sent.div_ceil(2);

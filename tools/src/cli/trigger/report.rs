@@ -121,7 +121,7 @@ impl RoleSource for Report {
                 stats.filtered,
             ),
             ("failed_records", "Records that went to the failure table", true, stats.failed),
-            ("gaps", "Times that records had expired before their delivery", true, stats.gaps),
+            ("gaps", "Places where the stream may lack changes", true, stats.gaps),
         ];
         let values = |value| vec![Labelled { labels: self.labels.clone(), value }];
         families

@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::leases::{Beats, Rows};
-use super::store::Store;
+use super::store::{Definition, Store};
 use super::{Args, Result, Trigger, shard, usage};
-use crate::cli::api::stream::{PAGE_SHARDS, POLL_INTERVAL, Stream};
+use crate::cli::api::stream::{Listed, PAGE_SHARDS, POLL_INTERVAL, Stream};
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// For each page of a listing and each process, so that a large stream costs no more requests a second.
@@ -29,14 +29,16 @@ pub(super) struct Session {
     pub(super) id: String,
     /// No other process can have taken a shard before then.
     pub(super) valid_until: Cell<Instant>,
+    /// A renewal was late, so those of the other processes may have been too.
+    has_lapsed: Cell<bool>,
 }
 
-/// Stores where a new trigger starts, and returns the stored time.
-pub(super) async fn define(store: &Store, arn: &str, args: &Args) -> Result<u64> {
+/// Stores where a new trigger starts, and returns the stored definition.
+pub(super) async fn define(store: &Store, arn: &str, args: &Args) -> Result<Definition> {
     let (endpoint, handler) = (&store.endpoint, xxh3_64(args.url.as_str().as_bytes()));
     loop {
         match store.definition().await? {
-            Some((start, its)) if its == handler || args.name.is_some() => return Ok(start),
+            Some(it) if it.handler == handler || args.name.is_some() => return Ok(it),
             // Each handler would get only a part of the records.
             Some(_) => {
                 return Err(usage(
@@ -46,37 +48,56 @@ pub(super) async fn define(store: &Store, arn: &str, args: &Args) -> Result<u64>
             }
             None => {}
         }
-        let listed = Stream { endpoint, arn }.list().await?.shards;
-        let start = if args.latest { endpoint.unix_seconds() } else { 0 };
-        for shard in &listed {
-            store
-                .add_shard(&shard.id, shard.parent.as_deref(), args.latest && shard.is_closed)
-                .await?;
+        let stream = Stream { endpoint, arn };
+        let listed = stream.list().await?.shards;
+        let now = endpoint.responded_unix_seconds.get().unwrap_or_else(|| endpoint.unix_seconds());
+        let start = if args.latest { now } else { 0 };
+        // What has expired before the trigger began is no gap.
+        for mut shard in listed {
+            let is_done = args.latest && shard.is_closed;
+            if let Some(first) = shard.first.as_ref().filter(|_| !is_done)
+                && !stream.reaches_back(&shard.id, first).await?
+            {
+                shard.first = None;
+            }
+            store.add_shard(&shard, is_done).await?;
         }
-        // These have expired before the trigger began, so they are no gap.
-        for parent in store.rows().await?.missing_parents() {
-            store.add_shard(parent, None, true).await?;
+        let listed = stream.list().await?.shards;
+        for parent in
+            store.rows().await?.missing_parents().filter(|id| listed.iter().all(|it| it.id != **id))
+        {
+            store.add_shard(&Listed { id: parent.clone(), ..Listed::default() }, true).await?;
         }
         store.define(start, handler).await?;
     }
 }
 
-/// Begins a new session whenever the other processes have ended one.
-pub(super) async fn run(trigger: &Rc<Trigger>, is_signalled: impl Fn() -> bool) -> Result<()> {
-    let is_stopping = Cell::new(false);
-    let should_stop = || {
-        is_stopping.update(|it| it || is_signalled());
-        is_stopping.get()
-    };
+/// Begins a new session whenever the other processes have ended one. Returns at a signal, or at the stream's end.
+pub(super) async fn run(trigger: &Rc<Trigger>, should_stop: &impl Fn() -> bool) -> Result<()> {
+    let Args { url, filter, lease, .. } = &trigger.args;
+    let options = xxh3_64(format!("{url} {filter:?}").as_bytes());
+    if trigger.store.rows().await?.processes.values().any(|it| it.options != options) {
+        console::note(
+            "warning: another process of this trigger has another --url or --filter, and each gets only some shards",
+        );
+    }
     loop {
-        let id = format!("{:016x}", rand::random::<u64>());
+        let (id, valid_until) = (format!("{:016x}", rand::random::<u64>()), Instant::now().into());
         let session = Rc::new(Session {
             trigger: Rc::clone(trigger),
             id,
-            valid_until: Instant::now().into(),
+            valid_until,
+            has_lapsed: false.into(),
         });
-        trigger.store.add_process(&session.id, trigger.args.lease).await?;
+        trigger.store.add_process(&session.id, *lease, options).await?;
+        // Without the endpoint, nothing can be handed over.
+        let abandoned = async {
+            while !should_stop() || session.valid_until.get().elapsed() < REVIEW_INTERVAL {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
         tokio::select! {
+            () = abandoned => return Ok(()),
             lost = session.renew() => lost?,
             ended = Tasks::default().run(&session, should_stop) => {
                 ended?;
@@ -99,6 +120,7 @@ impl Session {
             if !self.trigger.store.beat(&self.id).await? {
                 return Ok(());
             }
+            self.has_lapsed.update(|it| it || Instant::now() > self.valid_until.get());
             // The other half is for the last invocations to end.
             self.valid_until.set(sent_at + lease / 2);
             self.trigger.report.stats().leased_until = Some(sent_at + lease);
@@ -134,7 +156,6 @@ impl Tasks {
                 self.balance(session, &mut rows).await?;
                 if Instant::now() >= list_at {
                     if self.discover(trigger, &rows).await? {
-                        console::note("the stream is disabled, and has no more records");
                         break;
                     }
                     list_at = Instant::now() + LIST_INTERVAL * pages * rows.processes.len() as u32;
@@ -142,12 +163,18 @@ impl Tasks {
             }
             sleep(POLL_INTERVAL).await;
         }
+        if should_stop() {
+            console::note("stopping after the running invocations; a second signal stops at once");
+        }
         self.stops.values().for_each(|it| _ = it.send_replace(true));
         self.running.join_all().await.into_iter().try_for_each(|it| it.map(drop))
     }
 
     async fn balance(&mut self, session: &Rc<Session>, rows: &mut Rows) -> Result<()> {
         let Trigger { store, report, .. } = &*session.trigger;
+        if session.has_lapsed.take() || Instant::now() > session.valid_until.get() {
+            self.beats = Beats::default();
+        }
         for (id, beat) in self.beats.expired(rows, Instant::now()) {
             if id != session.id && store.remove_process(&id, beat).await? {
                 console::note(&format!("process {id} is silent, so its shards are free"));
@@ -168,15 +195,10 @@ impl Tasks {
         while self.stops.len() < share
             && let Some((id, row)) = free.pop()
         {
-            let Some(checkpoint) = store.claim(id, row, &session.id).await? else { continue };
+            let Some(row) = store.claim(id, row, &session.id).await? else { continue };
             let (stop, stopped) = watch::channel(false);
             self.stops.insert(id.clone(), stop);
-            self.running.spawn_local(shard::run(
-                Rc::clone(session),
-                id.clone(),
-                checkpoint,
-                stopped,
-            ));
+            self.running.spawn_local(shard::run(Rc::clone(session), id.clone(), row, stopped));
         }
         report.stats().unclaimed = free.len() as u64;
         Ok(())
@@ -185,10 +207,17 @@ impl Tasks {
     /// Gives every shard a row. Returns whether the stream has ended, and all of it is delivered.
     async fn discover(&mut self, trigger: &Trigger, rows: &Rows) -> Result<bool> {
         let (store, listing) = (&trigger.store, trigger.stream().list().await?);
-        let new =
-            Vec::from_iter(listing.shards.iter().filter(|it| !rows.shards.contains_key(&it.id)));
+        let (new, is_break) = rows.additions(&listing.shards);
+        if is_break {
+            trigger
+                .report_gap(
+                    &new[0].id,
+                    "the stream begins anew, as after a recovery, and may lack writes",
+                )
+                .await?;
+        }
         for shard in &new {
-            store.add_shard(&shard.id, shard.parent.as_deref(), false).await?;
+            store.add_shard(shard, false).await?;
         }
         self.absences = rows
             .missing_parents()
@@ -196,7 +225,7 @@ impl Tasks {
             .collect();
         // The task that takes such a shard reports the gap.
         for (id, _) in self.absences.iter().filter(|(_, count)| **count >= ABSENCES_MAX) {
-            store.add_shard(id, None, false).await?;
+            store.add_shard(&Listed { id: id.clone(), ..Listed::default() }, false).await?;
         }
         for id in rows.obsolete(&listing.shards, store.endpoint.unix_seconds()) {
             store.remove_shard(id).await?;

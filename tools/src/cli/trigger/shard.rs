@@ -8,14 +8,18 @@ use forebay_server::console;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use super::leases::ShardRow;
 use super::queue::{Pending, Queue};
 use super::session::Session;
 use super::{Result, Trigger};
 use crate::cli::api::endpoint::Rejection;
-use crate::cli::api::stream::{PAGE_RECORDS_MAX, POLL_INTERVAL, Position};
+use crate::cli::api::stream::{PAGE_RECORDS_MAX, POLL_INTERVAL, Position, RETAINED_SECONDS};
 
 /// Leaves space for a failure's other attributes.
 const STORED_BYTES_MAX: usize = ITEM_BYTES_MAX - 8 * 1024;
+/// How often a shard without records is marked as read.
+const SEEN_SECONDS: u64 = 3600;
+const EXPIRED: &str = "records may have expired before their delivery";
 
 struct Delivery<'a> {
     session: &'a Session,
@@ -28,6 +32,9 @@ struct Delivery<'a> {
     handled: Option<String>,
     has_ended: bool,
     queue: Queue,
+    row: ShardRow,
+    /// For [`Handler::invoke`](super::handler::Handler::invoke).
+    is_doubtful: bool,
     /// When the batch window of the queued records ends.
     due_at: Instant,
 }
@@ -36,7 +43,7 @@ struct Delivery<'a> {
 pub(super) async fn run(
     session: Rc<Session>,
     id: String,
-    checkpoint: Option<String>,
+    row: ShardRow,
     stopped: watch::Receiver<bool>,
 ) -> Result<String> {
     let trigger = &*session.trigger;
@@ -46,8 +53,10 @@ pub(super) async fn run(
         id: &id,
         stopped,
         iterator: None,
-        read: checkpoint.clone(),
-        handled: checkpoint,
+        read: row.checkpoint.clone(),
+        handled: row.checkpoint.clone(),
+        row,
+        is_doubtful: false,
         has_ended: false,
         queue: Queue::new(trigger.args.batch_size.into()),
         due_at: Instant::now(),
@@ -81,7 +90,7 @@ impl Delivery<'_> {
             }
             if self.has_ended && self.queue.records.is_empty() {
                 for child in self.trigger.stream().children(id).await? {
-                    store.add_shard(&child.id, Some(id), false).await?;
+                    store.add_shard(&child, false).await?;
                 }
                 return store
                     .set(id, own, "done", json!(store.endpoint.unix_seconds()))
@@ -108,6 +117,9 @@ impl Delivery<'_> {
             Err(error) if error.is_gap() => return self.pass_gap(error).await.map(|()| false),
             page => page?,
         };
+        if self.read.is_none() {
+            self.check_start(self.iterator.is_none() || page.has_expired).await?;
+        }
         (self.has_ended, self.iterator) =
             (page.next_shard_iterator.is_none(), page.next_shard_iterator);
         if self.queue.records.is_empty() {
@@ -143,9 +155,46 @@ impl Delivery<'_> {
         Ok(newest.is_some())
     }
 
+    /// A reader that `has_begun` at the oldest record is not told of expired ones. The shard's first sequence number
+    /// shows them, but only for a day.
+    async fn check_start(&mut self, has_begun: bool) -> Result<()> {
+        let (store, row) = (&self.trigger.store, &self.row);
+        let now = store.endpoint.unix_seconds();
+        let is_intact = match row
+            .first
+            .as_ref()
+            .filter(|_| has_begun && now < row.added_unix_seconds + RETAINED_SECONDS)
+        {
+            Some(first) => self.trigger.stream().reaches_back(self.id, first).await?,
+            None => now < row.seen_unix_seconds + RETAINED_SECONDS,
+        };
+        if !is_intact {
+            self.trigger.report_gap(&format!("{}/0", self.id), EXPIRED).await?;
+            self.forget_start().await?;
+        } else if now >= row.seen_unix_seconds + SEEN_SECONDS {
+            self.mark_seen().await?;
+        }
+        Ok(())
+    }
+
+    /// So that a gap is reported once.
+    async fn forget_start(&mut self) -> Result<()> {
+        self.row.first = None;
+        self.trigger.store.set(self.id, &self.session.id, "first", Value::Null).await?;
+        self.mark_seen().await
+    }
+
+    async fn mark_seen(&mut self) -> Result<()> {
+        let store = &self.trigger.store;
+        self.row.seen_unix_seconds = store.endpoint.unix_seconds();
+        store
+            .set(self.id, &self.session.id, "seen", json!(self.row.seen_unix_seconds))
+            .await
+            .map(drop)
+    }
+
     /// As in Lambda, delivery goes on with the oldest record that is left.
     async fn pass_gap(&mut self, error: Rejection) -> Result<()> {
-        let Trigger { store, report, .. } = self.trigger;
         if !self.queue.records.is_empty() {
             return Ok(());
         }
@@ -156,13 +205,9 @@ impl Delivery<'_> {
         if is_listed && error.kind == "ResourceNotFound" {
             return Ok(());
         }
-        let id = format!("{}/{}/gap", self.id, self.read.as_deref().unwrap_or("0"));
-        console::note(&format!(
-            "{id}: records may have expired before their delivery ({})",
-            error.message
-        ));
-        store.add_failure(&id, json!({ "error": error.message })).await?;
-        report.stats().gaps += 1;
+        let place = format!("{}/{}", self.id, self.read.as_deref().unwrap_or("0"));
+        self.trigger.report_gap(&place, &format!("{EXPIRED} ({})", error.message)).await?;
+        self.forget_start().await?;
         (self.read, self.has_ended) = (None, !is_listed);
         Ok(())
     }
@@ -174,7 +219,8 @@ impl Delivery<'_> {
         if *self.stopped.borrow() || Instant::now() >= self.session.valid_until.get() {
             return Ok(POLL_INTERVAL);
         }
-        let (fault, problem) = handler.invoke(self.queue.batch()).await.err().unzip();
+        let (fault, problem) =
+            handler.invoke(self.queue.batch(), &mut self.is_doubtful).await.err().unzip();
         drop(permit);
         let mut settled = self.queue.settle(fault);
         report.invoked(settled.len(), problem.as_deref());
@@ -185,10 +231,6 @@ impl Delivery<'_> {
         if let Some(last) = settled.pop() {
             self.note_lag(Some(last.created_unix_seconds));
             self.handled = Some(last.sequence_number);
-        }
-        if fault.is_none() && !self.queue.is_full() {
-            self.due_at =
-                Instant::now() + Duration::from_secs(args.batch_window.unwrap_or(0).into());
         }
         Ok(self.queue.pause())
     }

@@ -1,10 +1,10 @@
 //! A trigger's rows in the state table and the failure table. Both have the key (`trigger`, `id`).
 //!
-//! | `id` in the state table | attributes |
-//! |---|---|
-//! | `definition` | `start`, and `handler`: a hash of the URL |
-//! | `shard/ID` | `parent`, `owner`, `checkpoint`, `done` |
-//! | `worker/ID` | a process's `beat` and `lease` |
+//! | `trigger` | `id` | attributes in the state table |
+//! |---|---|---|
+//! | `TABLE/NAME` | `definition` | `stream`, `start`, `handler` |
+//! | `TABLE/NAME/STREAM` | `shard/ID` | `parent`, `owner`, `checkpoint`, `done`; `first`, `added`, `seen` |
+//! | `TABLE/NAME/STREAM` | `worker/ID` | a process's `beat`, `lease` and `options` |
 //!
 //! Processes sort after shards, so a Query that sees a shard's owner also sees that owner's row, unless it was removed.
 //! Every write may be repeated.
@@ -17,16 +17,29 @@ use serde_json::{Value, json};
 use super::Args;
 use super::leases::{ProcessRow, Rows, ShardRow};
 use crate::cli::api::endpoint::Endpoint;
+use crate::cli::api::stream::Listed;
 use crate::cli::api::{Result, elements, usage};
 
 const DEFINITION: &str = "definition";
 const SHARD: &str = "shard/";
 const PROCESS: &str = "worker/";
 
+/// What all processes of a trigger agree on.
+pub(super) struct Definition {
+    /// The label of the stream that they read.
+    pub(super) stream: String,
+    /// Earlier records are skipped.
+    pub(super) start_unix_seconds: u64,
+    /// A hash of the URL.
+    pub(super) handler: u64,
+}
+
 pub(super) struct Store {
     pub(super) endpoint: Endpoint,
-    /// The partition key of all rows.
+    /// `TABLE/NAME`.
     pub(super) id: String,
+    /// The stream's label. The region in its ARN can differ between processes.
+    pub(super) stream: String,
     state_table: String,
     failure_table: String,
 }
@@ -47,6 +60,22 @@ fn text(row: &Value, name: &str) -> Option<String> {
 
 fn number(row: &Value, name: &str) -> Option<u64> {
     row[name]["N"].as_str()?.parse().ok()
+}
+
+fn shard_row(row: &Value) -> ShardRow {
+    let [parent, owner, checkpoint, first] =
+        ["parent", "owner", "checkpoint", "first"].map(|it| text(row, it));
+    let [added_unix_seconds, seen_unix_seconds] =
+        ["added", "seen"].map(|it| number(row, it).unwrap_or(0));
+    ShardRow {
+        parent,
+        owner,
+        done_unix_seconds: number(row, "done"),
+        checkpoint,
+        first,
+        added_unix_seconds,
+        seen_unix_seconds,
+    }
 }
 
 async fn ensure_table(endpoint: &Endpoint, name: &str) -> Result<()> {
@@ -75,15 +104,26 @@ async fn ensure_table(endpoint: &Endpoint, name: &str) -> Result<()> {
 }
 
 impl Store {
-    pub(super) async fn open(endpoint: Endpoint, id: String, args: &Args) -> Result<Store> {
+    pub(super) async fn open(
+        endpoint: Endpoint,
+        id: String,
+        stream: String,
+        args: &Args,
+    ) -> Result<Store> {
         let (state_table, failure_table) = (args.state_table.clone(), args.failure_table.clone());
         ensure_table(&endpoint, &state_table).await?;
         ensure_table(&endpoint, &failure_table).await?;
-        Ok(Store { endpoint, id, state_table, failure_table })
+        Ok(Store { endpoint, id, stream, state_table, failure_table })
+    }
+
+    fn stream_key(&self) -> String {
+        format!("{}/{}", self.id, self.stream)
     }
 
     fn row(&self, id: &str, mut attributes: Value) -> Value {
-        (attributes["trigger"], attributes["id"]) = (json!(self.id), json!(id));
+        let is_of_stream = id.starts_with(SHARD) || id.starts_with(PROCESS);
+        let trigger = if is_of_stream { &self.stream_key() } else { &self.id };
+        (attributes["trigger"], attributes["id"]) = (json!(trigger), json!(id));
         typed(&attributes)
     }
 
@@ -121,15 +161,28 @@ impl Store {
         Ok(self.ask("UpdateItem", request).await?.map(|it| it["Attributes"].clone()))
     }
 
-    /// The trigger's start, and its handler.
-    pub(super) async fn definition(&self) -> Result<Option<(u64, u64)>> {
+    pub(super) async fn definition(&self) -> Result<Option<Definition>> {
         let request = json!({ "Key": self.row(DEFINITION, json!({})), "ConsistentRead": true });
         let row = &self.ask("GetItem", request).await?.unwrap_or_default()["Item"];
-        Ok(number(row, "start").zip(number(row, "handler")))
+        let [start_unix_seconds, handler] =
+            ["start", "handler"].map(|it| number(row, it).unwrap_or(0));
+        Ok(text(row, "stream").map(|stream| Definition { stream, start_unix_seconds, handler }))
     }
 
     pub(super) async fn define(&self, start_unix_seconds: u64, handler: u64) -> Result<()> {
-        self.insert(DEFINITION, json!({ "start": start_unix_seconds, "handler": handler })).await
+        self.insert(
+            DEFINITION,
+            json!({ "stream": self.stream, "start": start_unix_seconds, "handler": handler }),
+        )
+        .await
+    }
+
+    /// Moves the trigger on to another stream, unless another process has done so.
+    pub(super) async fn advance(&self, stream: &str) -> Result<()> {
+        let values = json!({ ":old": self.stream, ":new": stream });
+        self.update(DEFINITION, ["SET #stream = :new REMOVE #start", "#stream = :old"], values)
+            .await
+            .map(drop)
     }
 
     pub(super) async fn rows(&self) -> Result<Rows> {
@@ -137,7 +190,7 @@ impl Store {
         let mut request = json!({
             "KeyConditionExpression": "#trigger = :own",
             "ExpressionAttributeNames": { "#trigger": "trigger" },
-            "ExpressionAttributeValues": { ":own": { "S": self.id } },
+            "ExpressionAttributeValues": { ":own": { "S": self.stream_key() } },
             "ConsistentRead": true,
         });
         loop {
@@ -145,16 +198,17 @@ impl Store {
             for row in elements(&page["Items"]) {
                 let id = text(row, "id").unwrap_or_default();
                 if let Some(id) = id.strip_prefix(SHARD) {
-                    let (parent, owner) = (text(row, "parent"), text(row, "owner"));
-                    rows.shards.insert(
-                        id.to_owned(),
-                        ShardRow { parent, owner, done_unix_seconds: number(row, "done") },
-                    );
+                    rows.shards.insert(id.to_owned(), shard_row(row));
                 } else if let Some(id) = id.strip_prefix(PROCESS) {
-                    let [beat, seconds] = ["beat", "lease"].map(|it| number(row, it).unwrap_or(0));
+                    let [beat, seconds, options] =
+                        ["beat", "lease", "options"].map(|it| number(row, it).unwrap_or(0));
                     rows.processes.insert(
                         id.to_owned(),
-                        ProcessRow { beat, lease: Duration::from_secs(seconds.min(86_400)) },
+                        ProcessRow {
+                            beat,
+                            options,
+                            lease: Duration::from_secs(seconds.min(86_400)),
+                        },
                     );
                 }
             }
@@ -165,8 +219,17 @@ impl Store {
         }
     }
 
-    pub(super) async fn add_process(&self, own: &str, lease_seconds: u32) -> Result<()> {
-        self.insert(&[PROCESS, own].concat(), json!({ "beat": 0, "lease": lease_seconds })).await
+    pub(super) async fn add_process(
+        &self,
+        own: &str,
+        lease_seconds: u32,
+        options: u64,
+    ) -> Result<()> {
+        self.insert(
+            &[PROCESS, own].concat(),
+            json!({ "beat": 0, "lease": lease_seconds, "options": options }),
+        )
+        .await
     }
 
     /// False if the process has been removed.
@@ -186,14 +249,10 @@ impl Store {
         Ok(self.ask("DeleteItem", request).await?.is_some())
     }
 
-    pub(super) async fn add_shard(
-        &self,
-        id: &str,
-        parent: Option<&str>,
-        is_done: bool,
-    ) -> Result<()> {
-        let done = is_done.then(|| self.endpoint.unix_seconds());
-        self.insert(&[SHARD, id].concat(), json!({ "parent": parent, "done": done })).await
+    pub(super) async fn add_shard(&self, shard: &Listed, is_done: bool) -> Result<()> {
+        let now = self.endpoint.unix_seconds();
+        let row = json!({ "parent": shard.parent, "first": shard.first, "added": now, "seen": now, "done": is_done.then_some(now) });
+        self.insert(&[SHARD, &shard.id].concat(), row).await
     }
 
     pub(super) async fn remove_shard(&self, id: &str) -> Result<()> {
@@ -202,19 +261,19 @@ impl Store {
             .map(drop)
     }
 
-    /// Takes a shard, and returns its checkpoint. None if another process came first.
+    /// Takes a shard, and returns its row. None if another process came first.
     pub(super) async fn claim(
         &self,
         id: &str,
         seen: &ShardRow,
         own: &str,
-    ) -> Result<Option<Option<String>>> {
+    ) -> Result<Option<ShardRow>> {
         let condition = "attribute_exists(id) AND attribute_not_exists(#done) \
                          AND (attribute_not_exists(#owner) OR #owner = :own OR #owner = :seen)";
         let values = json!({ ":own": own, ":seen": seen.owner.as_deref().unwrap_or(own) });
         let row =
             self.update(&[SHARD, id].concat(), ["SET #owner = :own", condition], values).await?;
-        Ok(row.map(|row| text(&row, "checkpoint")))
+        Ok(row.as_ref().map(shard_row))
     }
 
     /// Sets an attribute of a shard, or removes it for null. False if the shard is no longer this process's.
