@@ -235,7 +235,9 @@ impl Table {
                 .collect()
         };
         let schema = IndexSchema { partition: part("HASH"), sort: part("RANGE") };
-        (schema.keys().count() == elements.len() && !schema.partition.is_empty()).then_some(schema)
+        (schema.partition.len() + schema.sort.len() == elements.len()
+            && !schema.partition.is_empty())
+        .then_some(schema)
     }
 
     fn index(&self, index: &SecondaryIndex, is_local: bool) -> Option<Index> {

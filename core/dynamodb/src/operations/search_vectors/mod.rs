@@ -71,6 +71,7 @@ struct Progress {
     outstanding: usize,
     /// Of this round.
     error: Option<Error>,
+    /// Since the last page.
     pauses: u32,
 }
 
@@ -298,6 +299,7 @@ impl Progress {
         let ((page, read_bytes), range) = (reply.read_page(arn)?, &mut self.ranges[at]);
         self.nearest.merge(&page.items).ok_or_else(unreadable)?;
         self.read_bytes = self.read_bytes.saturating_add(read_bytes);
+        self.pauses = 0;
         range.resume = page.resume.as_ref().map(|key| key.to_vec());
         match page.next_hash.as_ref().filter(|_| self.bound.partition_key.is_none()) {
             Some(hash) => range.hashes.0 = hash.to_native(),
