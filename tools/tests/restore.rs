@@ -220,6 +220,38 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     node.stop();
 }
 
+#[tokio::test]
+async fn the_nodes_pin_copy_and_restore_a_large_table_for_the_commands() {
+    let Some(dir) = scratch() else { return };
+    let (node, client) = start(dir.path(), "data").await;
+    let run = |line: &str| run(&node, line);
+    let table = create(&client, "orders", 3).await;
+    for n in 0..60 {
+        put_patiently(
+            &table,
+            &Item::new().with("id", format!("{n}")).with("body", "x".repeat(300_000)),
+        )
+        .await;
+    }
+    wait_for("archiving", || code(&run("backup list")) == 0);
+    let id = stdout(&well(run("backup create orders monday --no-wait"))).trim().to_owned();
+    delete(&client, "orders").await;
+    let folder = only(&dir.path().join("archive"));
+    wait_for("the copy", || !stdout(&well(run("backup list"))).contains("pinned"));
+
+    let list = only(&only(&folder.join("backup-chunks").join(id))).join("list");
+    let (aside, restore) = (dir.path().join("aside"), "restore orders --to again --backup monday");
+    fs::rename(&list, &aside).unwrap();
+    refused_with(run(restore), 17, &["the nodes restore", "list is missing"]);
+    fs::rename(&aside, &list).unwrap();
+    let said = stderr(&well(run(restore)));
+    assert!(said.contains("resuming") && said.contains("the nodes restore"), "{said}");
+    assert_eq!(stdout(&well(run("scan again"))).lines().count(), 60);
+    let said = stderr(&well(run("restore orders --to third --backup monday --here")));
+    assert!(said.contains("60 item(s)") && !said.contains("the nodes restore"), "{said}");
+    node.stop();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_jumps_across_a_restart_is_reported_and_expires_nothing_early() {
     let Some(dir) = scratch() else { return };

@@ -148,7 +148,7 @@ impl Archive {
     }
 
     pub(crate) fn sorter(&self) -> Sorter {
-        Sorter::new(Rc::clone(&self.runtime), self.limits.sort_bytes, crate::ALL_HASHES)
+        Sorter::new(Rc::clone(&self.runtime), self.limits.sort_bytes)
     }
 
     /// The same archive, which repeats a failed request for half a minute.
@@ -266,6 +266,19 @@ impl Archive {
 
     pub(crate) async fn put_json(&self, path: &str, value: &impl Serialize) -> Result<(), Error> {
         self.put_verified(path, &json::encode(value)).await.map(drop)
+    }
+
+    /// The same for a name that two coordinators may both write. Either's value will do, and a reader may rely on it
+    /// already, so it is never deleted.
+    pub(crate) async fn put_shared(&self, path: &str, value: &impl Serialize) -> Result<(), Error> {
+        let attempt = async || {
+            self.put(path, &json::encode(value)).await?;
+            self.get(path).await.map(drop)
+        };
+        match attempt().await {
+            Err(Error::Corrupt { .. }) => attempt().await,
+            result => result,
+        }
     }
 
     pub(crate) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {

@@ -131,7 +131,7 @@ impl Archive {
     /// Makes a backup restorable as the state of a marked time (**Rule (pins)**). Since cluster version 15.
     pub async fn pin_backup(&self, backup: &Backup, recipe: &Recipe) -> Result<Backup, Error> {
         self.pin(&Owner::Backup(backup.id.clone()), recipe).await?;
-        self.put_json(&format!("{}/recipe-{}", backup.folder(), recipe.time_micros), recipe)
+        self.put_shared(&format!("{}/recipe-{}", backup.folder(), recipe.time_micros), recipe)
             .await?;
         let (marked_micros, pinned_bytes) =
             (Some(recipe.time_micros), Some(recipe.estimated_bytes()));
@@ -153,7 +153,8 @@ impl Archive {
                 Ok(Recipe::of_snapshot(backup.table.key, snapshot, &backup.folder()))
             }
             (None, Some(micros)) => {
-                self.get_json(&format!("{}/recipe-{micros}", backup.folder())).await
+                let recipe = self.get_json(&format!("{}/recipe-{micros}", backup.folder())).await?;
+                Ok(Recipe { held_by: Some(Owner::Backup(backup.id.clone())), ..recipe })
             }
             (None, None) => Err(Error::IncompleteBackup(backup.id.clone())),
         }
@@ -167,8 +168,8 @@ impl Archive {
         recipe: &Recipe,
         work: Option<&Work>,
     ) -> Result<Backup, Error> {
-        let rebuild = Rebuild::new(self, recipe, work, 0.0..1.0).await?;
-        let (snapshot, _) = rebuild.run(Some(&backup.folder())).await?;
+        let rebuild = Box::pin(Rebuild::new(self, recipe, work, 0.0..1.0)).await?;
+        let (snapshot, _) = Box::pin(rebuild.run(Some(&backup.folder()))).await?;
         let mut contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
         let (ranges, marked_micros) =
             (contents.take_if(|it| it.has_ranges), Some(recipe.time_micros));
@@ -188,7 +189,7 @@ impl Archive {
         if stored.is_complete() || state == PINNED && stored.pinned_bytes.is_some() {
             return Ok(stored);
         }
-        self.put_json(&backup.path(state), &backup).await?;
+        self.put_shared(&backup.path(state), &backup).await?;
         // A concurrent deletion removes this object first, and may have removed chunks since.
         if let Err(Error::Missing { .. }) = self.get(&backup.path(BEGUN)).await {
             self.delete_backup(backup.table.key.cluster, &backup.id).await?;

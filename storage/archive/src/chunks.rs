@@ -128,14 +128,16 @@ pub(crate) struct Reader {
     end: Option<Separator>,
     /// Of the entire chunks so far.
     pub(crate) read: Totals,
-    /// What that must be at the end, and the folder.
+    /// Of their wanted items.
+    pub(crate) taken: Totals,
+    /// What `read` must be at the end, and the folder.
     pub(crate) expected: Option<(Totals, String)>,
 }
 
 impl Reader {
     pub(crate) fn new(rest: Downloads<'static, Option<Totals>>) -> Reader {
-        let (chunk, offsets, from, end, read, expected) = Default::default();
-        Reader { rest, chunk, offsets, from, end, read, expected }
+        let (chunk, offsets, from, end, read, taken, expected) = Default::default();
+        Reader { rest, chunk, offsets, from, end, read, taken, expected }
     }
 
     /// Reads the keys from `from` up to `end`.
@@ -169,10 +171,11 @@ impl Reader {
             self.chunk = Batch::parse(body?).ok_or_else(|| Error::malformed(&path))?;
             let (mut totals, mut offset, mut wanted, mut last) = (Totals::default(), 0, 0..0, None);
             while let Some((key, item)) = self.chunk.next_at(&mut offset) {
-                totals.add(key, item);
+                let digest = totals.add(key, item);
                 if *key < *self.from {
                     wanted.start = offset;
                 } else if self.end.as_ref().is_none_or(|end| key < end.as_bytes()) {
+                    self.taken.count(key, item, digest);
                     (wanted.end, last) = (offset, Some(key));
                 }
             }

@@ -82,6 +82,9 @@ impl Archive {
         for folder in [Folder::Indexes, Folder::Findings, Folder::Verifications] {
             self.clear(&table.folder(folder)).await?;
         }
+        if self.is_pinned(table).await? {
+            self.put_index(table, &crate::Index::default()).await?;
+        }
         Ok(())
     }
 

@@ -76,6 +76,10 @@ impl Archive {
         self.needing_ranges(needs_ranges)
             .put_version(&table.folder(Folder::Indexes), index)
             .await?;
+        if !needs_ranges && self.is_pinned(table).await? {
+            // It may have replaced the index of a new pin.
+            self.needing_ranges(true).put_version(&table.folder(Folder::Indexes), index).await?;
+        }
         self.prune(&table.folder(Folder::Indexes)).await
     }
 }

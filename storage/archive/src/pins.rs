@@ -44,7 +44,11 @@ impl Archive {
         // The markers go with the rest of a table.
         let is_gone = self.list(&table.folder(Folder::Log)).await?.is_empty()
             && self.list(&table.folder(Folder::Snapshots)).await?.is_empty();
-        if is_gone || expired.last().is_some_and(|it| it.micros > from_micros) {
+        let is_holder =
+            |pin: Pin| pin.from_micros == from_micros && Some(pin.owner) == recipe.held_by;
+        if (is_gone || expired.last().is_some_and(|it| it.micros > from_micros))
+            && !self.pins(table.cluster).await?.into_iter().filter_map(|it| it.1).any(is_holder)
+        {
             return Err(Error::Behind("objects have expired before they were pinned".into()));
         }
         self.put_index(table, &self.stored_index(table).await?).await

@@ -24,13 +24,19 @@ pub(crate) struct Rebuild<'a> {
 
 enum Inputs<'a> {
     Here(Box<Source>),
-    Ranges { work: &'a Work, parts: Vec<Part>, range_bytes: u64, span: Range<f64> },
+    Ranges {
+        work: &'a Work,
+        recipe: &'a Recipe,
+        parts: Vec<Part>,
+        range_bytes: u64,
+        span: Range<f64>,
+    },
 }
 
 impl<'a> Rebuild<'a> {
     pub(crate) async fn new(
         archive: &Archive,
-        recipe: &Recipe,
+        recipe: &'a Recipe,
         work: Option<&'a Work>,
         span: Range<f64>,
     ) -> Result<Rebuild<'a>, Error> {
@@ -42,8 +48,13 @@ impl<'a> Rebuild<'a> {
         };
         let [dividing, span] = split(&span, 0.4);
         let division = work.divisions(std::slice::from_ref(recipe), dividing).await?.remove(0);
-        let inputs =
-            Inputs::Ranges { work, parts: division.parts, range_bytes: division.range_bytes, span };
+        let inputs = Inputs::Ranges {
+            work,
+            recipe,
+            parts: division.parts,
+            range_bytes: division.range_bytes,
+            span,
+        };
         Ok(Rebuild {
             archive,
             name: Name { micros, random: division.id },
@@ -88,14 +99,16 @@ impl<'a> Rebuild<'a> {
                 (snapshot.stored_bytes, snapshot.totals) = (written?, items.totals());
                 (digests, plain_totals) = (items.digests().collect(), items.plain_totals);
             }
-            Inputs::Ranges { work, parts, range_bytes, span } => {
+            Inputs::Ranges { work, recipe, parts, range_bytes, span } => {
                 let piece_of = |part: &Part| {
                     pieces.partition_point(|it| it.range.first() <= part.keys().first())
                 };
                 let mut owners = Vec::from_iter(parts.iter().map(piece_of)).into_iter();
                 let task = |part| Task::Rebuild { part, folder: folder.clone(), range_bytes };
                 let (tasks, mut ranges) = (Vec::from_iter(parts.into_iter().map(task)), Vec::new());
+                let mut read = Totals::default();
                 let take = |rebuilt: Rebuilt| {
+                    read = read + rebuilt.snapshot_totals;
                     digests[owners.next().unwrap_or(0).saturating_sub(1)] += rebuilt.digest;
                     snapshot.totals = snapshot.totals + rebuilt.totals;
                     plain_totals = plain_totals + rebuilt.plain_totals;
@@ -103,10 +116,11 @@ impl<'a> Rebuild<'a> {
                     ranges.extend(rebuilt.ranges);
                 };
                 Task::perform_all(&tasks, &archive, Some(work), span, take).await?;
+                recipe.check_snapshot(read)?;
                 (snapshot.chunks, snapshot.has_ranges) =
                     (ranges.iter().map(|it| it.numbers.end).sum(), true);
                 if let Some(folder) = folder {
-                    archive.put_json(&format!("{folder}/ranges"), &ranges).await?;
+                    archive.put_shared(&format!("{folder}/ranges"), &ranges).await?;
                 }
             }
         }

@@ -137,7 +137,7 @@ impl Reference<'_> {
         is_due: Option<&dyn Fn(Unsnapshotted) -> bool>,
     ) -> Result<(), Error> {
         // Each finding moves the latest restorable time back, or rules out a snapshot.
-        while let Some(finding) = self.try_rebuild(is_due).await? {
+        while let Some(finding) = Box::pin(self.try_rebuild(is_due)).await? {
             if !self.record(finding).await? {
                 break;
             }
@@ -178,7 +178,7 @@ impl Reference<'_> {
                 return work.clear().await.and(Err(overtaken()));
             }
         }
-        match (self.compare(&recipe, work, is_due).await, recipe.snapshot) {
+        match (Box::pin(self.compare(&recipe, work, is_due)).await, recipe.snapshot) {
             (Ok(()), _) => Ok(None),
             (Err(error), Some(snapshot)) if error.is_loss_in(&snapshot.folder) => {
                 Ok(Some(Finding::Snapshot { name: snapshot.name, error: error.to_string() }))
@@ -215,7 +215,7 @@ impl Reference<'_> {
         }
         if self.timeline.mismatches().is_empty() {
             let path = table.path(Folder::Snapshots, snapshot.name);
-            return archive.needing_ranges(snapshot.has_ranges).put_json(&path, &snapshot).await;
+            return archive.needing_ranges(snapshot.has_ranges).put_shared(&path, &snapshot).await;
         }
         // No result of a task may outlive its chunks.
         if let Some(work) = work {
@@ -261,9 +261,13 @@ impl Reference<'_> {
                 (archive.segments(*table, 0).await?, Vec::new(), 0);
             while let Some(segment) = listed.try_next().await? {
                 match tasks.last_mut().filter(|_| sum < archive.limits.range_bytes) {
-                    Some(Task::Index { segments, .. }) => segments.push(segment),
+                    Some(Task::Index { last, .. }) => *last = segment.0,
                     _ => {
-                        tasks.push(Task::Index { table: *table, segments: vec![segment] });
+                        tasks.push(Task::Index {
+                            table: *table,
+                            first: segment.0,
+                            last: segment.0,
+                        });
                         sum = 0;
                     }
                 }
@@ -294,7 +298,7 @@ impl Reference<'_> {
         let mut spans = (0_u32..).map(|at| f64::from(at) / steps..f64::from(at + 1) / steps);
         let mut next_span = || spans.next().expect("it has no end");
         [_, self.span] = split(&self.span, 1.0 - 2.0 / steps);
-        let (expected, mut actual) = self.read_segments(next_span()).await?;
+        let (expected, mut actual) = Box::pin(self.read_segments(next_span())).await?;
         actual.refresh_snapshots(archive, table).await?;
         let Timeline { index, .. } = &self.timeline;
         let mut findings = Vec::new();
@@ -333,6 +337,14 @@ impl Reference<'_> {
             self.record(finding).await?;
         }
 
+        for backup in backups.iter().filter(|it| !it.is_complete()) {
+            if let Some(Err(
+                error @ Error::NotRestorable { cause: GapCause::Lost | GapCause::Conflict, .. },
+            )) = backup.time_micros().map(|it| self.timeline.check(it))
+            {
+                self.result.problems.push(format!("backup {}: {error}", backup.id));
+            }
+        }
         for (backup, stored) in backups.iter().filter_map(|it| Some((it, it.stored()?))) {
             match stored.check(&archive.patient(), self.work, next_span()).await {
                 Err(error) if error.is_loss_in(&stored.folder) => {

@@ -21,7 +21,7 @@ impl Retries {
         period: Duration::from_secs(10),
         ignores_first_attempt: false,
     };
-    /// For work on a whole table, which a failure starts again: about half a minute of pauses.
+    /// For a replay or a task, which a failure starts again: about half a minute of pauses.
     pub(crate) const PATIENT: Retries = Retries {
         pauses_millis: &[10, 100, 250, 500, 1000, 2000, 4000, 8000, 8000, 8000],
         period: Duration::from_secs(120),

@@ -104,7 +104,7 @@ forebay_core::catches! {
     Bug::ForgetLocks => by_seed(transactions, 0, "has had a lock"),
     Bug::ReleaseAnyLock => by_seed(transactions, 0, "whose sum is not 0"),
     Bug::SkipValidation => by_seed(transactions, 3, "flags that differ"),
-    Bug::OpenAfterOneRange => by_seed(restores, 1, "the restore"),
+    Bug::OpenAfterOneRange => by_seed(restores, 1, "restore"),
     Bug::RestoreToOwnLatest => by_seed(restores, 0, "all tables gives the balances"),
     Bug::RestoreByRecordTime => by_seed(transactions_and_archive, 0, "gives the balances"),
 }

@@ -56,7 +56,7 @@ pub async fn copy_backup(
     if backup.is_complete() {
         return Ok(backup.clone());
     }
-    let copied = archive.write_backup(backup, recipe, work).await;
+    let copied = Box::pin(archive.write_backup(backup, recipe, work)).await;
     // If verification has ruled out a corrupt snapshot, an older one may give the same items.
     if copied.as_ref().is_err_and(|it| !it.is_transient() && !matches!(it, Error::UnknownBackup(_)))
         && backup.pinned_bytes.is_some()
@@ -64,7 +64,7 @@ pub async fn copy_backup(
         && let Ok(other) = timeline.recipe(recipe.time_micros())
         && other.start_micros() != recipe.start_micros()
     {
-        archive.pin_backup(backup, &other).await?;
+        Box::pin(archive.pin_backup(backup, &other)).await?;
     }
     copied
 }
@@ -79,13 +79,13 @@ pub async fn secure_backup(
 ) -> Result<(Backup, Recipe), Error> {
     let mut backup = backup.clone();
     if backup.time_micros().is_none() {
-        let recipe = reach(archive, cluster, &backup, patience).await?;
+        let recipe = Box::pin(reach(archive, cluster, &backup, patience)).await?;
         if recipe.estimated_bytes() <= archive.limits.small_bytes()
             || !cluster.shares_tasks().await?
         {
             return Ok((backup, recipe));
         }
-        backup = archive.patient().pin_backup(&backup, &recipe).await?;
+        backup = Box::pin(archive.patient().pin_backup(&backup, &recipe)).await?;
     }
     archive.backup_recipe(&backup).await.map(|recipe| (backup, recipe))
 }

@@ -22,10 +22,12 @@ const BRISK_PERIOD: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Offered tasks beyond twice the running ones.
 const SPARE_TASKS: usize = 64;
-/// A stage reports a failure once no task has ended for so long.
+/// A stage reports a failure once no task has ended for so long after it.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Or after so many that only another node could avoid.
 const REFUSALS_MAX: u32 = 3;
+/// A stage also fails if none of its tasks has run for so long.
+const UNSERVED_MAX: Duration = Duration::from_secs(180);
 /// A task outlasts a change of its coordinator or of the board, but not a cancelled job.
 const UNWANTED_MAX: Duration = Duration::from_secs(12);
 /// The first and the longest pause of a worker that fails, during which others take its task.
@@ -66,8 +68,9 @@ impl Coordinator {
         let (folder, kind) = (stage.folder.clone(), kind.name().to_owned());
         let mut posting = Posting { folder, kind, table, target, is_behind: false };
         let (id, began, count) = (runtime.random(), runtime.elapsed(), wanted.len());
-        let (mut wanted, mut running, mut refusals, mut moved_at) =
+        let (mut wanted, mut running, mut refusals, mut served_at) =
             (VecDeque::from(wanted), 0, 0, began);
+        let mut failing_since = None;
         let task_share = (span.end - span.start) / f64::from(stage.count.max(1));
         while !wanted.is_empty() {
             let allowed = deadline
@@ -80,9 +83,15 @@ impl Coordinator {
                 .await
                 .unwrap_or_default();
             running = reply.running;
+            if running > 0 || !reply.done.is_empty() {
+                served_at = runtime.elapsed();
+            } else if runtime.elapsed() > served_at + UNSERVED_MAX {
+                let words = "no node takes the job's tasks; see `forebay archive status` and `forebay jobs`";
+                return Err(Error::Task(TaskFault::Unavailable, words.to_owned()));
+            }
             if !reply.done.is_empty() {
                 wanted.retain(|it| !reply.done.contains(it));
-                (refusals, moved_at) = (0, runtime.elapsed());
+                (refusals, failing_since) = (0, None);
                 self.done.update(|it| it.max(span.end - task_share * wanted.len() as f64));
                 self.job.set_done((self.done.get() * 1e12) as u64, 1_000_000_000_000);
             }
@@ -91,7 +100,8 @@ impl Coordinator {
                 let is_refused = refusals >= REFUSALS_MAX && running == 0;
                 if fault == TaskFault::Corrupt
                     || is_refused
-                    || runtime.elapsed() > moved_at + STALL_MAX
+                    || runtime.elapsed()
+                        > *failing_since.get_or_insert(runtime.elapsed()) + STALL_MAX
                 {
                     return Err(Error::Task(fault, message));
                 }
@@ -156,7 +166,7 @@ pub(crate) async fn take_tasks(
             let (folder, job) = last.get_or_insert_with(new).clone();
             job.set_behind(posting.is_behind);
             let step = job.step(async {
-                Ok::<_, String>(perform(folder.clone(), number, job.clone()).await)
+                Ok::<_, String>(Box::pin(perform(folder.clone(), number, job.clone())).await)
             });
             let result =
                 match select(pin!(step), pin!(hold(cluster, id, (folder.clone(), number)))).await {

@@ -46,6 +46,10 @@ pub(super) async fn expire(
     if let Some(work) = work {
         work.clear().await?;
     }
+    // Reading the snapshot may have taken hours.
+    if archive.pinned_micros(table.key).await? < before_micros {
+        return Ok(());
+    }
     archive.expire_before(&timeline, before_micros).await?;
     if has_ended && table.deleted_micros.is_some_and(|deleted| deleted < start_micros) {
         archive.delete_table(table.key).await?;

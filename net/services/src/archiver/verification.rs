@@ -58,7 +58,7 @@ pub async fn verify_with(
 ) -> Result<Verification, Error> {
     let mut reference = archive.reference(table, options.stores_result, work).await?;
     if options.reads_everything {
-        reference.read_everything().await?;
+        Box::pin(reference.read_everything()).await?;
     }
     match options.snapshots {
         Some(policy) => reference.rebuild(Some(&|since| policy.is_due(since))).await?,

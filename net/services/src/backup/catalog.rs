@@ -63,7 +63,7 @@ impl Source {
     /// The same in every run of a job. See [`Work::pinned`].
     pub async fn pinned(&self, work: &Work) -> Result<Recipe> {
         let name = format!("recipe-{}", self.time_micros);
-        work.pinned(&name, self.recipe(&work.archive)).await.map_err(of_archive)
+        work.pinned(&name, Box::pin(self.recipe(&work.archive))).await.map_err(of_archive)
     }
 
     /// Reads everything that the items need, except a backup's chunks. `show` gets the downloaded bytes meanwhile.

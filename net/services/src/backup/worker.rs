@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Backup, ClusterId, Owner, Recipe};
+use forebay_archive::{Archive, Backup, ClusterId, Error, Owner, Recipe};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupFault};
 use forebay_dynamodb::restore::RestoreCommand;
 use futures_util::TryStreamExt as _;
@@ -112,12 +112,23 @@ impl Worker {
         loop {
             let find = async {
                 let catalog = self.catalog()?;
-                catalog.backups(|id| !seen.contains(id)).await?.try_collect::<Vec<_>>().await
+                let backups =
+                    catalog.backups(|id| !seen.contains(id)).await?.try_collect::<Vec<_>>().await?;
+                Result::Ok((backups, catalog.ancestors().await?))
             };
             // The pump reports a failing store.
-            for backup in find.await.unwrap_or_default() {
+            let (backups, ancestors) = find.await.unwrap_or_default();
+            for backup in backups {
                 seen.insert(backup.id.clone());
-                if !backup.is_complete() {
+                let folder = backup.table.key.cluster;
+                if backup.pinned_bytes.is_some()
+                    && ancestors.iter().any(|it| it.cluster_id == folder.0 && !it.is_adopted)
+                {
+                    let words = format!(
+                        "it is from before a fork, and stays pinned until `forebay archive adopt {folder}`"
+                    );
+                    self.errors.borrow_mut().insert(backup.id, words);
+                } else if !backup.is_complete() {
                     self.backups.start((backup.table.name().to_owned(), backup.id));
                 }
             }
@@ -164,7 +175,7 @@ impl Worker {
         step: impl AsyncFn(u32) -> Result<T>,
     ) -> Option<T> {
         for attempt in 0.. {
-            let error = match job.step(step(attempt)).await {
+            let error = match job.step(Box::pin(step(attempt))).await {
                 Err(error) if error.fault != BackupFault::NoBackup => error.message,
                 ended => return ended.ok().inspect(|_| drop(self.errors.borrow_mut().remove(id))),
             };
@@ -181,7 +192,13 @@ impl Worker {
 
     async fn secure(&self, id: &str, attempt: u32) -> Result<(Backup, Recipe)> {
         let catalog = self.catalog()?;
-        let backup = catalog.archive.backup(Some(self.id), id).await.map_err(of_archive)?;
+        let mut found = catalog.archive.backup(Some(self.id), id).await;
+        for ancestor in catalog.ancestors().await?.iter().filter(|it| it.is_adopted) {
+            if matches!(found, Err(Error::UnknownBackup(_))) {
+                found = catalog.archive.backup(Some(ClusterId(ancestor.cluster_id)), id).await;
+            }
+        }
+        let backup = found.map_err(of_archive)?;
         // The archive gets nothing more of a deleted table, and other backups need the place.
         let live = catalog.live(backup.table.name()).await?;
         let patience = match live.is_some_and(|live| live.key == backup.table.key) {

@@ -216,6 +216,12 @@ impl Items {
         Ok(())
     }
 
+    /// Of the items that it has read from its snapshot or base.
+    #[must_use]
+    pub fn snapshot_totals(&self) -> Totals {
+        self.snapshot.taken
+    }
+
     /// For each piece, once all items are read: what its live digest should be.
     pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
         self.pieces.iter().map(|(_, digest)| *digest)

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::format::{Mark, RunId, json};
 use crate::layout::{Folder, TableKey};
-use crate::snapshot::{Comparable, Snapshot, Stored};
-use crate::timeline::Timeline;
+use crate::snapshot::{Comparable, Snapshot, Stored, Totals};
+use crate::timeline::{Leg, Timeline};
+use crate::work::Owner;
 
 /// The snapshot and the records that give a table's items at one time. Later releases must read it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -25,6 +26,9 @@ pub struct Recipe {
     pub(crate) from_micros: u64,
     /// About the size of its segments, as stored and uncompressed.
     pub(crate) log_bytes: (u64, u64),
+    /// The backup whose pin has kept its objects.
+    #[serde(skip)]
+    pub(crate) held_by: Option<Owner>,
 }
 
 /// The runs that have written a key range.
@@ -36,6 +40,8 @@ pub(crate) struct Lineage {
     pub(crate) starts_at_snapshot: bool,
     /// Ancestors first.
     pub(crate) runs: Vec<RunId>,
+    /// About how many of their records it needs.
+    pub(crate) records: u64,
 }
 
 /// The part of a run that a recipe may need.
@@ -70,10 +76,15 @@ impl Timeline {
                 start.end_position = start.end_position.max(leg.end_position.unwrap_or(u64::MAX));
             }
         }
+        let records = |leg: &Leg| {
+            let last = self.index.run(leg.run).and_then(|it| it.end()).map(|it| it.position);
+            leg.end_position.or(last).unwrap_or(0).saturating_sub(leg.start.position)
+        };
         let lineages = Vec::from_iter(plan.pieces.into_iter().map(|(range, route)| Lineage {
             range,
             starts_at_snapshot: route.starts_at_snapshot,
             runs: route.legs.iter().map(|leg| leg.run).collect(),
+            records: route.legs.iter().map(records).sum(),
         }));
         let snapshot = plan.snapshot.filter(|_| lineages.iter().any(|it| it.starts_at_snapshot));
         let from_micros = from_micros.max(self.index.expired_micros);
@@ -84,6 +95,7 @@ impl Timeline {
             lineages,
             starts: starts.into_values().collect(),
             from_micros,
+            held_by: None,
             log_bytes: self.index.log_bytes_between(from_micros, time_micros),
         })
     }
@@ -91,7 +103,12 @@ impl Timeline {
 
 impl Recipe {
     pub(crate) fn of_snapshot(table: TableKey, snapshot: &Snapshot, parent: &str) -> Recipe {
-        let all = Lineage { range: KeyRange::ALL, starts_at_snapshot: true, runs: Vec::new() };
+        let all = Lineage {
+            range: KeyRange::ALL,
+            starts_at_snapshot: true,
+            runs: Vec::new(),
+            records: 0,
+        };
         Recipe {
             table,
             time_micros: snapshot.name.micros,
@@ -99,6 +116,7 @@ impl Recipe {
             lineages: vec![all],
             starts: Vec::new(),
             from_micros: u64::MAX,
+            held_by: None,
             log_bytes: (0, 0),
         }
     }
@@ -119,6 +137,14 @@ impl Recipe {
     #[must_use]
     pub fn estimated_bytes(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |it| it.totals.bytes).max(self.log_bytes.1)
+    }
+
+    /// Compares the sum of all parts' [`Items::snapshot_totals`](crate::Items::snapshot_totals) with the manifest. That
+    /// proves nothing if some keys start with a base.
+    pub fn check_snapshot(&self, read: Totals) -> Result<(), Error> {
+        let snapshot =
+            self.snapshot.as_ref().filter(|_| self.lineages.iter().all(|it| it.starts_at_snapshot));
+        snapshot.map_or(Ok(()), |it| it.check_totals(read))
     }
 
     pub(crate) fn lineage_of(&self, key: &[u8]) -> Option<&Lineage> {

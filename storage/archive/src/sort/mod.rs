@@ -91,8 +91,6 @@ impl Sorted {
 pub(super) struct Sorter {
     runtime: Rc<dyn Runtime>,
     memory_bytes: usize,
-    /// It drops the writes outside this hash range.
-    hashes: (u64, u64),
     unsorted: Vec<u8>,
     /// Each write's hash prefix, which decides most comparisons, and its offset.
     offsets: Vec<(u64, usize)>,
@@ -100,16 +98,13 @@ pub(super) struct Sorter {
 }
 
 impl Sorter {
-    pub(super) fn new(runtime: Rc<dyn Runtime>, memory_bytes: usize, hashes: (u64, u64)) -> Sorter {
+    pub(super) fn new(runtime: Rc<dyn Runtime>, memory_bytes: usize) -> Sorter {
         let (unsorted, offsets, files) = Default::default();
-        Sorter { runtime, memory_bytes, hashes, unsorted, offsets, files }
+        Sorter { runtime, memory_bytes, unsorted, offsets, files }
     }
 
     pub(super) fn push(&mut self, change: Change<'_>) -> io::Result<()> {
         let hash = forebay_core::key::hash_hint(change.key);
-        if !(self.hashes.0..=self.hashes.1).contains(&hash) {
-            return Ok(());
-        }
         self.buffer(hash, change);
         if self.unsorted.len() < self.memory_bytes {
             return Ok(());

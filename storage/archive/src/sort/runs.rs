@@ -40,7 +40,7 @@ pub struct RunSorter {
 impl RunSorter {
     /// An empty run, without a file yet.
     pub fn new(runtime: Rc<dyn Runtime>, memory_bytes: usize, scratch_bytes_max: u64) -> RunSorter {
-        let sorter = Sorter::new(runtime, memory_bytes, (0, u64::MAX));
+        let sorter = Sorter::new(runtime, memory_bytes);
         RunSorter { sorter, scratch_bytes_max, rows: 0, row_bytes_max: 0, is_full: false }
     }
 

@@ -59,7 +59,7 @@ impl Work {
         recipes: &[Recipe],
         span: Range<f64>,
     ) -> Result<Vec<Vec<Part>>, Error> {
-        Ok(self.divisions(recipes, span).await?.into_iter().map(|it| it.parts).collect())
+        Ok(Box::pin(self.divisions(recipes, span)).await?.into_iter().map(|it| it.parts).collect())
     }
 
     pub(crate) async fn divisions(
@@ -68,14 +68,14 @@ impl Work {
         mut span: Range<f64>,
     ) -> Result<Vec<Division>, Error> {
         let name = format!("layout-{:032x}", xxhash_rust::xxh3::xxh3_128(&json::encode(&recipes)));
-        let layout = self.remember(&name, self.lay_out(recipes)).await?;
+        let layout = self.remember(&name, Box::pin(self.lay_out(recipes))).await?;
         let mut divisions = Vec::new();
         for (number, recipe) in recipes.iter().enumerate() {
             let (name, own) = (format!("{:016x}-{number}", layout.id), span.clone());
             let [own, rest] = split(&own, 1.0 / (recipes.len() - number) as f64);
             span = rest;
             let (scanned, bins) =
-                self.remember(&name, self.regroup(&name, &layout, recipe, own)).await?;
+                self.remember(&name, Box::pin(self.regroup(&name, &layout, recipe, own))).await?;
             let (ranges, mut parts) = (self.ranges_of(recipe).await?, Vec::new());
             for (at, keys) in layout.ranges.iter().map(|it| &it.0).enumerate() {
                 let after = scanned.pieces.partition_point(|it| it.range.first() <= keys.first());
@@ -269,12 +269,16 @@ fn within<'a>(ranges: &'a [Chunks], keys: &'a KeyRange) -> impl Iterator<Item = 
 fn cut(recipe: &Recipe, ranges: &[Chunks], log_bytes: u64, range_bytes: u64) -> Vec<Separator> {
     let width = |keys: &KeyRange| (keys.hashes().1 - keys.hashes().0) as f64 + 1.0;
     let mut cuts = Vec::new();
-    for whole in recipe.lineages.iter().map(|it| &it.range) {
+    let records = 1.0 + recipe.lineages.iter().map(|it| it.records as f64).sum::<f64>();
+    for lineage in &recipe.lineages {
+        let whole = &lineage.range;
         let borders =
             within(ranges, whole).map(|it| it.keys.first()).filter(|it| *it > whole.first());
         let firsts = Vec::from_iter([whole.first()].into_iter().chain(borders));
         // A narrow partition has split because it is large or busy.
-        let share = (width(whole) / width(&KeyRange::ALL)).max(1.0 / recipe.lineages.len() as f64);
+        let share = (width(whole) / width(&KeyRange::ALL))
+            .max(1.0 / recipe.lineages.len() as f64)
+            .max(lineage.records as f64 / records);
         let mut filled = f64::INFINITY;
         for (at, first) in firsts.iter().enumerate() {
             let end = firsts.get(at + 1).copied().or(whole.end()).cloned();

@@ -137,7 +137,7 @@ pub struct Work {
 impl Work {
     /// It sends no request yet. `cluster` is the crew's.
     pub fn new(archive: &Archive, cluster: ClusterId, owner: Owner, crew: Rc<dyn Crew>) -> Work {
-        let (archive, folder) = (archive.patient(), owner.folder(cluster));
+        let (archive, folder) = (archive.patient(), owner.folder(cluster) + "/steps");
         Work { archive, cluster, owner, folder, crew, is_used: Cell::new(false) }
     }
 
@@ -147,11 +147,18 @@ impl Work {
         name: &str,
         compute: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let path = format!("{}/{name}.json", self.folder);
+        self.remember_at(format!("{}/{name}.json", self.folder), Box::pin(compute)).await
+    }
+
+    async fn remember_at<T: Serialize + DeserializeOwned>(
+        &self,
+        path: String,
+        compute: LocalBoxFuture<'_, Result<T, Error>>,
+    ) -> Result<T, Error> {
         self.is_used.set(true);
         match self.archive.get_json(&path).await {
-            Err(Error::Missing { .. }) => {}
-            known => return self.checked(known).await,
+            Err(Error::Missing { .. } | Error::Corrupt { .. }) => {}
+            known => return known,
         }
         let value = compute.await?;
         self.archive.put(&path, &json::encode(&value)).await.map(|_| value)
@@ -170,7 +177,16 @@ impl Work {
             }
             Ok(recipe)
         };
-        self.remember(name, pin).await
+        self.remember_at(
+            format!("{}/recipes/{name}", self.owner.folder(self.cluster)),
+            Box::pin(pin),
+        )
+        .await
+    }
+
+    /// Has the next run find its recipes anew, which may then avoid a corrupt snapshot.
+    pub async fn forget_recipes(&self) -> Result<(), Error> {
+        self.archive.clear(&(self.owner.folder(self.cluster) + "/recipes")).await
     }
 
     /// Stores the tasks, unless an earlier run has.
@@ -250,7 +266,7 @@ impl Work {
         }
     }
 
-    /// Forgets all progress, but keeps the pins.
+    /// Forgets all progress, but keeps the recipes and their pins.
     pub async fn restart(&self) -> Result<(), Error> {
         self.archive.clear_tree(&self.folder).await
     }
@@ -297,10 +313,11 @@ impl Archive {
         self.admit(&format!("{cluster}/pins/")).await
     }
 
-    /// Deletes a job's work folder, and then its pins.
+    /// Deletes a job's recipes, then their pins, and then the rest of its folder.
     pub async fn end_work(&self, cluster: ClusterId, owner: &Owner) -> Result<(), Error> {
         self.admit_work(cluster).await?;
-        self.clear_tree(&owner.folder(cluster)).await?;
-        self.unpin(cluster, owner).await
+        self.clear(&(owner.folder(cluster) + "/recipes")).await?;
+        self.unpin(cluster, owner).await?;
+        self.clear_tree(&owner.folder(cluster)).await
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use forebay_core::digest::Digest;
+use futures_util::TryStreamExt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -49,7 +50,8 @@ pub(crate) enum Task {
     /// Reads segments for an index of them.
     Index {
         table: TableKey,
-        segments: Vec<(Name, u64)>,
+        first: Name,
+        last: Name,
     },
 }
 
@@ -58,6 +60,7 @@ pub(crate) enum Task {
 pub(crate) struct Rebuilt {
     pub(crate) totals: Totals,
     pub(crate) plain_totals: Totals,
+    pub(crate) snapshot_totals: Totals,
     /// As of the slot of its partition's live digest.
     #[serde(with = "digest")]
     pub(crate) digest: Digest,
@@ -97,16 +100,30 @@ impl Task {
                     while items.next_batch().await?.is_some() {}
                     let (totals, plain_totals, digest) =
                         (items.totals(), items.plain_totals, items.digests().sum());
-                    json!(Rebuilt { totals, plain_totals, digest, ranges, stored_bytes })
+                    let snapshot_totals = items.snapshot_totals();
+                    let rebuilt = Rebuilt {
+                        totals,
+                        plain_totals,
+                        snapshot_totals,
+                        digest,
+                        ranges,
+                        stored_bytes,
+                    };
+                    json!(rebuilt)
                 }
                 Task::Check(chunks) => {
                     let mut reader = Reader::of(archive, vec![chunks.clone()], &[], None);
                     while reader.next_chunk().await?.is_some() {}
                     json!(reader.read)
                 }
-                Task::Index { table, segments } => {
+                Task::Index { table, first, last } => {
+                    let (mut listed, mut segments) =
+                        (archive.segments(*table, first.micros).await?, Vec::new());
+                    while let Some(segment) = listed.try_next().await?.filter(|it| it.0 <= *last) {
+                        segments.extend((segment.0 >= *first).then_some(segment));
+                    }
                     let mut index = Index::default();
-                    index.add_segments(archive, *table, segments, &Default::default()).await?;
+                    index.add_segments(archive, *table, &segments, &Default::default()).await?;
                     json!((index.runs, index.corrupt))
                 }
             })
@@ -133,7 +150,7 @@ impl Task {
         let stage = work.stage(tasks).await?;
         work.run(&stage, span).await?;
         let mut results = work.results(&stage);
-        while let Some(result) = futures_util::TryStreamExt::try_next(&mut results).await? {
+        while let Some(result) = results.try_next().await? {
             take(result);
         }
         Ok(())

@@ -276,6 +276,11 @@ fn print(backups: &[BackupInfo]) -> Result<(), Failure> {
             "{table:<table_width$}  {name:<name_width$}  {id:<23}  {created:<20}  {items:>11}  {size:>10}\n"
         ));
     }
+    for backup in backups.iter().filter(|it| it.totals.is_none()) {
+        if let Some(error) = &backup.error {
+            console::note(&format!("{} is not complete: {error}", backup.id));
+        }
+    }
     for backup in backups.iter().filter(|it| it.totals.is_some() && !it.is_marked) {
         console::note(&format!("{}: {UNMARKED}", backup.id));
     }

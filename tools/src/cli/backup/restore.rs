@@ -9,7 +9,7 @@ use forebay_server::archive::block_on;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::backup::restore::{
-    Delegated, Job, Occupant, Reader, Step, complete, create_closed, delegate,
+    Delegated, Job, Occupant, Reader, Step, complete, create_closed, delegate, withdraw,
 };
 use forebay_services::backup::{SystemClient, time};
 
@@ -46,6 +46,9 @@ pub(crate) struct Args {
     /// With --all, leave out the access keys and the rights of certificates
     #[arg(long, conflicts_with = "table")]
     skip_keys: bool,
+    /// Load the items in this process, which only reads the archive, even if the nodes could
+    #[arg(long)]
+    here: bool,
     #[command(flatten)]
     moment: Moment,
     #[command(flatten)]
@@ -53,17 +56,18 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(
-    Args { table, to, skip, skip_keys, moment, connection, .. }: &Args,
+    Args { table, to, skip, skip_keys, here, moment, connection, .. }: &Args,
 ) -> Result<(), Failure> {
     match table.as_ref().zip(to.as_ref()) {
-        Some((table, to)) => block_on(restore(table, to, moment, connection)),
-        None => block_on(super::restore_all::run(skip, *skip_keys, moment, connection)),
+        Some((table, to)) => block_on(restore(table, to, *here, moment, connection)),
+        None => block_on(super::restore_all::run(skip, *skip_keys, *here, moment, connection)),
     }
 }
 
 async fn restore(
     table: &str,
     to: &str,
+    is_here: bool,
     moment: &Moment,
     connection: &Connection,
 ) -> Result<(), Failure> {
@@ -127,7 +131,13 @@ async fn restore(
         };
         progress.get_or_insert_with(new).update(permille, 0);
     };
-    let delegated = delegate(&cluster, &access, to, (&source, found.as_ref()), show).await;
+    let delegated = match (is_here, &found) {
+        (false, found) => {
+            delegate(&cluster, &access, to, (&source, found.as_ref()), show, console::note).await
+        }
+        (true, None) => withdraw(&cluster, to, &source).await.map(|()| Delegated::Declined),
+        (true, Some(_)) => Ok(Delegated::Declined),
+    };
     if let Delegated::Restored(items) = delegated.map_err(advise)? {
         let items = items.map_or("all".to_owned(), |it| it.to_string());
         console::note(&format!("{items} item(s) of {source} restored to {to}{verdict}"));

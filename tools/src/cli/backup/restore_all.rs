@@ -26,6 +26,7 @@ const NAMES_SHOWN: usize = 3;
 pub(super) async fn run(
     skipped: &[String],
     skips_keys: bool,
+    is_here: bool,
     moment: &Moment,
     connection: &Connection,
 ) -> Result<(), Failure> {
@@ -82,7 +83,7 @@ pub(super) async fn run(
     if let Some(rights) = rights {
         super::access_keys::restore_rights(rights, &target).await?;
     }
-    restore(&plan, &access, &target).await?;
+    restore(&plan, &access, &target, is_here).await?;
 
     console::note(&format!("{what} restored and verified; later writes are not restored"));
     for (name, why) in &plan.left_out {
@@ -181,7 +182,12 @@ async fn lost_cluster(
 }
 
 /// One table's corrupt objects do not keep the others from being restored.
-async fn restore(plan: &Plan, access: &Access, target: &SystemClient) -> Result<(), Failure> {
+async fn restore(
+    plan: &Plan,
+    access: &Access,
+    target: &SystemClient,
+    is_here: bool,
+) -> Result<(), Failure> {
     let total = plan.tables.len() as u64;
     let progress = RefCell::new(Progress::new("restoring tables", total));
     let (done, loaded) = (Cell::new(0), Cell::new(0));
@@ -195,14 +201,22 @@ async fn restore(plan: &Plan, access: &Access, target: &SystemClient) -> Result<
         };
         let reader = Reader::open(access, table.found.source.clone(), reading_progress());
         let source = (&table.found.source, Some(&table.found));
-        let result =
-            match delegate(target, access, &table.name, source, |_| show(Step::Verifying, 0)).await
+        let (note, mut tenths) = (|line: &str| progress.borrow().note(line), 0);
+        let show_share = |permille: u64| {
+            if std::mem::replace(&mut tenths, permille / 100) < permille / 100 {
+                note(&format!("{}: {} %, on the nodes", table.name, permille / 10));
+            }
+        };
+        let restored = async {
+            if !is_here
+                && let Delegated::Restored(items) =
+                    delegate(target, access, &table.name, source, show_share, note).await?
             {
-                Ok(Delegated::Declined) => table.restore(target, reader, show).await,
-                Ok(Delegated::Restored(items)) => Ok(items),
-                Err(error) => Err(error),
-            };
-        (table.name.clone(), result)
+                return Ok(Some(items.map_or("all".to_owned(), |it| it.to_string())));
+            }
+            table.restore(target, reader, show).await.map(|items| items.map(|it| it.to_string()))
+        };
+        (table.name.clone(), restored.await)
     };
     let mut results = stream::iter(&plan.tables).map(restore_one).buffer_unordered(TABLES_AT_ONCE);
     let mut failure = None;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use forebay_archive::{Error, JobRecords, Owner};
 use forebay_core::archive::BoardCall;
+use futures_util::future::try_join_all;
 
 use super::Maintenance;
 
@@ -39,7 +40,10 @@ impl Maintenance {
         let (archive, cluster) = (&self.archive, self.cluster.id());
         let transfers = async |kind| JobRecords::new(archive, cluster, kind).list().await;
         Ok(match owner {
-            Owner::Backup(id) => !archive.needs_pin(cluster, id).await?,
+            Owner::Backup(id) => {
+                let folders = self.adopted.iter().chain([&cluster]);
+                !try_join_all(folders.map(|it| archive.needs_pin(*it, id))).await?.contains(&true)
+            }
             Owner::Restore(table) => {
                 self.cluster.closed_tables().await.is_some_and(|it| !it.contains(table))
             }

@@ -1,15 +1,19 @@
 //! Has the system group remember each table's earliest restorable time.
 //!
-//! Later records and heartbeats reveal any hole in a table's history. Only the loss of its beginning, or of everything,
+//! Later records and heartbeats reveal any hole in a table's history. The loss of its beginning, or of everything,
 //! leaves no trace in the archive itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_archive::{ArchivedTable, Error, Heartbeats, Runtime, TableKey, TableStatus, micros};
 use forebay_core::archive::ArchiveCommand;
+use forebay_core::ids::TableId;
+use forebay_core::message::SurveyScope;
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 
 use super::Maintenance;
+use crate::archiver::marks::list;
 
 /// Tables that are read at once. Each has several segments in memory.
 const READS_MAX: usize = 4;
@@ -18,13 +22,18 @@ impl Maintenance {
     /// Reads the tables' folders, and compares them with what the cluster remembers.
     pub(super) async fn read_tables(
         &self,
-        ids: BTreeSet<u64>,
+        mut ids: BTreeSet<u64>,
         heartbeats: &Heartbeats,
     ) -> Result<(), Error> {
         let remembered = match self.shares_tasks.get() {
             true => self.cluster.remember(BTreeMap::new()).await.ok(),
             false => None,
         };
+        let unknown = remembered
+            .iter()
+            .flat_map(BTreeMap::keys)
+            .filter(|id| !self.known.borrow().contains_key(id));
+        ids.extend(unknown);
         let archive = self.archive.clone().remembering(remembered.clone().unwrap_or_default());
         let read = async |id| {
             (
@@ -59,6 +68,23 @@ impl Maintenance {
         });
         self.vanished.replace(remembered);
         result
+    }
+
+    /// Stores the definition of a table whose folder has vanished, if the table still exists.
+    pub(super) async fn redefine(&self, key: TableKey) -> Result<Option<ArchivedTable>, Error> {
+        if !self.vanished.borrow().contains_key(&key.id) {
+            return Ok(None);
+        }
+        let survey = |shard| list(&self.cluster, &*self.time, shard, SurveyScope::Table(key.id));
+        let listed = join_all(self.cluster.shards().into_iter().map(survey)).await;
+        let mut feeds = listed.into_iter().flatten().flat_map(|it| it.partitions);
+        let Some(feed) = feeds.find(|it| it.table == key.id) else { return Ok(None) };
+        let Ok(Some(definition)) = self.cluster.table(&feed.table_name, TableId(key.id)).await
+        else {
+            return Ok(None);
+        };
+        let table = ArchivedTable::new(key.cluster, definition);
+        self.archive.put_table(&table).await.map(|()| Some(table))
     }
 
     /// Between two rounds, so that a new table is remembered soon.

@@ -164,7 +164,9 @@ impl Maintenance {
             Err(error) => return Err(error),
         };
         let remembered = || Some(self.known.borrow().get(&key.id)?.table.clone());
-        let Some(last) = stored.clone().or_else(remembered) else { return Ok(None) };
+        let Some(last) = stored.clone().or_else(remembered) else {
+            return self.redefine(key).await;
+        };
         let lookup = self.cluster.table(last.name(), TableId(key.id));
         let current = match timeout(&*self.time, LOOKUP_TIMEOUT, lookup).await {
             Some(Ok(Some(definition))) => ArchivedTable::new(key.cluster, definition),

@@ -43,7 +43,7 @@ fn history(seed: u64) -> Vec<String> {
     let has_ranges = [1, 2].contains(&(seed % 5));
     let ranges = async {
         if has_ranges {
-            join(setup.take_tasks(), check_ranges(&setup)).await;
+            join(setup.take_tasks(), Box::pin(check_ranges(&setup))).await;
         }
     };
     let background = join4(join_all(pumps), maintain(), maintain(), ranges);
@@ -64,6 +64,11 @@ fn history(seed: u64) -> Vec<String> {
         world.is_store_down.set(false);
         setup.model.set_archive_disabled(false);
         setup.write_for(4000).await;
+        if has_ranges {
+            // The faults make a job with many tasks outlast the history.
+            setup.write_for(20_000).await;
+            setup.restore_by_ranges(setup.settle().await).await.unwrap();
+        }
         setup.restore(setup.settle().await).await.unwrap();
 
         let start_micros = world.now_micros() - micros(RETENTION) + 1_000_000;
@@ -74,11 +79,7 @@ fn history(seed: u64) -> Vec<String> {
                 status.gaps.is_empty() && status.windows[0].from_micros < start_micros,
                 "{status:?}"
             );
-            // The faults make a job with many tasks outlast the history.
-            assert!(
-                has_ranges || status.windows[0].from_micros > START_MICROS + 5_000_000,
-                "nothing expired"
-            );
+            assert!(status.windows[0].from_micros > START_MICROS + 5_000_000, "nothing expired");
         }
         let verification = verify(archive, TABLE, VerifyOptions::default()).await.unwrap();
         assert!(verification.is_ok(), "{verification:?}");

@@ -132,6 +132,7 @@ fn tasks_report_a_lost_chunk_or_segment_and_a_mismatch_but_not_a_lost_parcel() {
         assert_eq!(setup.verify_by_ranges(SNAPSHOT).await.unwrap().mismatches.len(), 1);
         assert_eq!(setup.paths("/ranges").len(), 1);
 
+        setup.archive.update_index(&setup.archive.view(TABLE).await.unwrap()).await.unwrap();
         lose(&setup.paths("/log/")[4]);
         assert!(matches!(setup.restore_by_ranges(time).await, Err(Error::LostRecords { .. })));
     });
@@ -149,6 +150,10 @@ fn a_pin_holds_against_a_deposed_leader_deletion_and_adoption_until_its_backup_i
         assert_eq!(setup.version("/indexes/"), 3);
         // It has decided before the pin, and acts after it.
         archive.expire_before(&stale, later).await.unwrap();
+        let (backup, _) = pinned.as_ref().unwrap();
+        let work = setup.work(Owner::Command(1));
+        work.pinned("restore", archive.backup_recipe(backup)).await.unwrap();
+        work.clear().await.unwrap();
         let second = archive.begin_backup(setup.table().await, "late", Some(time)).await.unwrap();
         archive.pin_backup(&second, &stale.recipe(time).unwrap()).await.unwrap_err();
         assert_eq!(archive.backup(None, &second.id).await.unwrap().time_micros(), None);
@@ -173,6 +178,40 @@ fn a_pin_holds_against_a_deposed_leader_deletion_and_adoption_until_its_backup_i
             "released binaries must find no items"
         );
     }));
+}
+
+#[test]
+fn two_leaders_that_pin_and_copy_at_once_leave_an_intact_backup() {
+    let setup = Setup::new(7);
+    let archive = &setup.archive;
+    setup.run_sharing(async {
+        let time = setup.write_and_snapshot().await;
+        let recipe = async || archive.timeline(TABLE).await.unwrap().recipe(time).unwrap();
+        let (first, _, second) = (recipe().await, setup.write_for(1000).await, recipe().await);
+        let begun = archive.begin_backup(setup.table().await, "twice", Some(time)).await.unwrap();
+        // Each reads back what the other has written.
+        setup.world.store_millis.set(200);
+        let lead = async |recipe| {
+            let (pinned, work) = (
+                archive.pin_backup(&begun, recipe).await.unwrap(),
+                setup.work(Owner::Backup(begun.id.clone())),
+            );
+            archive.backup_recipe(&pinned).await.unwrap();
+            copy_backup(archive, &pinned, recipe, Some(&work)).await
+        };
+        assert!(
+            join_all([&first, &second].map(|it| Box::pin(lead(it))))
+                .await
+                .iter()
+                .any(Result::is_ok)
+        );
+        setup
+            .compare(
+                &archive.replay_backup(&archive.backup(None, &begun.id).await.unwrap()).unwrap(),
+            )
+            .await
+            .unwrap();
+    });
 }
 
 #[test]
@@ -230,9 +269,10 @@ fn a_pump_overlaps_a_busy_tables_segments_and_the_index_reads_only_their_outline
         setup.archive.limits.sort_bytes = sort_bytes;
         setup.model.shares_tasks.set(true);
         (0..5).flat_map(|round| 0..2 << round).for_each(|parent| setup.model.split(parent));
+        setup.pump_options.interval = Duration::from_secs(3600);
         let pump = setup.pump(0..NODES);
         setup.world.block_on(beside(pump.run(), async {
-            setup.settle().await;
+            pump.flush(None, PATIENCE).await.unwrap();
             let mut index = Index::default();
             setup.archive.logged_timeline(TABLE, &mut index).await.unwrap();
             setup.world.store_millis.set(100);

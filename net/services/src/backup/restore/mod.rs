@@ -38,7 +38,7 @@ use load::{Batch, Loader};
 
 pub use all::{Plan, Planned, Selection, When};
 pub use job::{Job, Occupant, Prefix};
-pub use ranges::{Delegated, delegate};
+pub use ranges::{Delegated, delegate, withdraw};
 pub use runner::{run_restores, serve_restores};
 
 /// Batches that wait for the loader.

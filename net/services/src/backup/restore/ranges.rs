@@ -11,7 +11,7 @@ use forebay_archive::{Archive, Part, Totals, Work};
 use forebay_core::key::KeyRef;
 use forebay_core::planted::{self, Bug};
 use forebay_core::table::split_evenly;
-use forebay_dynamodb::backup::BackupFault;
+use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::RestoreCommand;
 use futures_util::future::{Either, select, try_join};
 use futures_util::stream;
@@ -37,28 +37,32 @@ pub(super) async fn coordinate(
         let job = &mut *lease.job.borrow_mut();
         change(job.by_ranges.get_or_insert_default());
     };
-    let sum = async |tasks: Vec<Task>, span| {
-        let all = work.map::<Totals>(&tasks, span).await.map_err(of_archive)?;
-        Result::Ok(all.into_iter().fold(Totals::default(), |sum, it| sum + it))
-    };
+    let sum = |all: Vec<Totals>| all.into_iter().fold(Totals::default(), |sum, it| sum + it);
     update(&|it| it.error = None);
     lease.share().await?;
     let restore = async {
         let recipe = source.pinned(work).await?;
-        let mut parts = work.divide(&[recipe], 0.0..0.1).await.map_err(of_archive)?.remove(0);
+        let mut parts = work
+            .divide(std::slice::from_ref(&recipe), 0.0..0.1)
+            .await
+            .map_err(of_archive)?
+            .remove(0);
         if planted::has(Bug::OpenAfterOneRange) {
             parts.truncate(1);
         }
         let hashes = split_evenly(parts.len() as u64).into_iter();
         let loads = parts.into_iter().map(|part| Task::Load { table: table.clone(), part });
-        let loaded = sum(loads.collect(), 0.1..0.9).await?;
+        let results = work.map::<(Totals, Totals)>(&Vec::from_iter(loads), 0.1..0.9).await;
+        let (loaded, of_snapshot) = results.map_err(of_archive)?.into_iter().unzip();
+        recipe.check_snapshot(sum(of_snapshot)).map_err(of_archive)?;
+        let loaded = sum(loaded);
         lease.unshare();
         // A copy of the cluster from before this moment must not accept the digests of the original.
         let known = lease.job.borrow().by_ranges.as_ref().and_then(|it| it.check);
         let check = known.unwrap_or_else(|| work.archive.runtime.random());
         update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
         let digests = hashes.map(|hashes| Task::Digest { table: table.clone(), hashes, check });
-        let read = sum(digests.collect(), 0.9..1.0).await?;
+        let read = sum(work.map(&Vec::from_iter(digests), 0.9..1.0).await.map_err(of_archive)?);
         if let Err(error) = compare((read.items, read.digest), loaded) {
             return work.restart().await.map_err(of_archive).and(Err(error));
         }
@@ -72,20 +76,23 @@ pub(super) async fn coordinate(
     };
     let both = async {
         let (Either::Left((result, _)) | Either::Right((result, _))) =
-            select(pin!(restore), pin!(show)).await;
+            select(Box::pin(restore), pin!(show)).await;
+        if result.as_ref().is_err_and(|it: &BackupError| it.fault == BackupFault::Corrupt) {
+            let _ = work.forget_recipes().await;
+        }
         result
     };
-    conclude(&lease, both).await?;
+    conclude(&lease, Box::pin(both)).await?;
     lease.open().await
 }
 
-/// Returns the totals of the range's items in the archive.
+/// Returns the totals of the range's items, and of its part of the snapshot.
 pub(crate) async fn load(
     archive: &Archive,
     cluster: &SystemClient,
     (name, id): &(String, u64),
     part: &Part,
-) -> Result<Totals> {
+) -> Result<(Totals, Totals)> {
     let mut items = part.items(archive).await.map_err(of_archive)?;
     let (sender, mut receiver) = mpsc::channel(1);
     let feed = async move {
@@ -98,7 +105,7 @@ pub(crate) async fn load(
             }
         }
         let _ = sender.send(Ok(batch)).await;
-        Ok(items.totals())
+        Ok((items.totals(), items.snapshot_totals()))
     };
     let batches = stream::poll_fn(|context| receiver.poll_recv(context));
     let store =
@@ -127,13 +134,14 @@ pub enum Delegated {
 }
 
 /// Has the nodes restore a large source to the table `name`, or resume that, and waits. Only a new table needs `found`.
-/// `show` gets the thousandths that are done.
+/// `show` gets the thousandths that are done, and `note` the errors that it outlasts.
 pub async fn delegate(
     cluster: &SystemClient,
     access: &Access,
     name: &str,
     (source, found): (&Source, Option<&Found>),
     mut show: impl FnMut(u64),
+    note: impl Fn(&str),
 ) -> Result<Delegated> {
     if !cluster.reaches(access).await? {
         return Ok(Delegated::Declined);
@@ -156,12 +164,7 @@ pub async fn delegate(
         }
         _ => return Ok(Delegated::Declined),
     }
-    let is_own = cluster
-        .archive_state()
-        .await?
-        .archive
-        .is_some_and(|it| it.cluster_id == source.key.cluster.0);
-    let (mut watched, mut items) = (None, None);
+    let (mut watched, mut items, mut noted) = (None, None, None);
     loop {
         let mut state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
         let stored = state
@@ -175,7 +178,8 @@ pub async fn delegate(
         let mut job = Job::of(&stored).filter(|it| it.source == *source).ok_or_else(lost)?;
         let ranges = job.by_ranges.as_mut().ok_or_else(lost)?;
         items = ranges.items;
-        show(ranges.permille);
+        let permille = ranges.permille;
+        show(permille);
         match ranges.error.take() {
             // The operator may have removed the cause of an earlier failure.
             Some(_) if watched.is_none() => {
@@ -192,14 +196,36 @@ pub async fn delegate(
             Some(error) if matches!(error.fault, BackupFault::Corrupt | BackupFault::DiskFull) => {
                 return Err(error);
             }
-            Some(error) if is_own && error.fault == BackupFault::Unavailable => return Err(error),
-            // The nodes may lack the rights or the keys that this process has.
-            Some(_) => return Ok(Delegated::Declined),
-            None if job.is_neglected(state.unix_millis) && !cluster.reaches(access).await? => {
-                return Ok(Delegated::Declined);
+            // The nodes may lack the rights, the keys or the space in the store that they need.
+            Some(error) if permille == 0 => {
+                note(&format!("the nodes cannot restore {name}, so this command does: {error}"));
+                break;
+            }
+            Some(error) if error.fault != BackupFault::Unavailable => return Err(error),
+            Some(error) => {
+                if noted.replace(error.clone()).as_ref() != Some(&error) {
+                    note(&format!("the nodes retry the restore of {name}: {error}"));
+                }
+            }
+            None if job.is_neglected(state.unix_millis)
+                && watched.is_some()
+                && permille == 0
+                && !cluster.reaches(access).await? =>
+            {
+                note(&format!("no node restores {name}, so this command does"));
+                break;
             }
             None => watched = Some(stored.table),
         }
         cluster.runtime().sleep(WATCH_INTERVAL).await;
     }
+    withdraw(cluster, name, source).await.map(|()| Delegated::Declined)
+}
+
+/// Takes an unfinished restore away from the nodes.
+pub async fn withdraw(cluster: &SystemClient, name: &str, source: &Source) -> Result<()> {
+    let mut lease = Lease::take(cluster, name, source).await?;
+    let job = lease.job.get_mut();
+    (job.is_for_nodes, job.by_ranges) = (false, None);
+    lease.renew().await
 }

@@ -92,7 +92,7 @@ pub async fn run_restores(
             // Maintenance deletes its folder.
             Some(coordinator) => {
                 let work = coordinator.work(archive, id, Owner::Restore(lease.table));
-                coordinate(lease, name, coordinator, &work).await
+                Box::pin(coordinate(lease, name, coordinator, &work)).await
             }
             None => load(lease, cluster, read(&source, job), job).await,
         };
@@ -113,7 +113,7 @@ pub async fn run_restores(
             is_stepping.set(true);
             match stored(table).and_then(|it| it.failure) {
                 Some(failure) => Err(BackupError::new(BackupFault::Corrupt, failure)),
-                None => attempt(&name, &job, coordinator.as_ref()).await,
+                None => Box::pin(attempt(&name, &job, coordinator.as_ref())).await,
             }
         };
         let work = async {

@@ -60,7 +60,7 @@ impl Rig {
             let number = kills as usize % 3;
             let (cluster, archive) = open(number);
             let work = async {
-                while let Err(error) = job(&cluster, &archive).await {
+                while let Err(error) = Box::pin(job(&cluster, &archive)).await {
                     assert!(self.is_stormy.get() && error.is_transient(), "{error}");
                 }
             };
