@@ -62,6 +62,12 @@ impl ClusterVersion {
     pub const IDENTITY: ClusterVersion = ClusterVersion(15);
     /// Tables may have [vector indexes](crate::vector).
     pub const VECTORS: ClusterVersion = ClusterVersion(15);
+    /// A region may delete the tables of its removed replicas.
+    pub const REPLICA_DELETION: ClusterVersion = ClusterVersion(15);
+    /// Tables may have their own recovery periods.
+    pub const RECOVERY_PERIODS: ClusterVersion = ClusterVersion(15);
+    /// Exports may be incremental, and transfers may use Ion and zstd.
+    pub const TRANSFER_FORMATS: ClusterVersion = ClusterVersion(15);
     /// A change's old image has only what its consumers need.
     pub const REDUCED_IMAGES: ClusterVersion = ClusterVersion(15);
     /// Shards pass on routers' reports of unreachable shards, and canaries have a second internal table.

@@ -87,7 +87,7 @@ pub use presence::Presence;
 use reassign::{CLUSTER, read_if_there, remove_if_there};
 pub use reassign::{Plan, Reassignment, origin_of};
 use sys::preallocate;
-pub use sys::{available_bytes, is_allocated};
+pub use sys::{available_bytes, files_to_fill, is_allocated};
 
 /// The newest format that this program reads and writes.
 pub const FORMAT: u32 = ClusterVersion::NEWEST.0;

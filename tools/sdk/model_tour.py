@@ -1,5 +1,7 @@
 """Requests whose responses together have every field that Forebay returns. `call` sends one, and returns its JSON."""
 
+import time
+
 from support import definition, eventually
 from test_indexes import attributes, index
 from test_vectors import numbers, vector_index
@@ -46,6 +48,11 @@ def tables(call):
     call("ListTables", Limit=1)
     call("DescribeLimits")
     call("DescribeEndpoints")
+    call("DescribeContributorInsights", **TABLE, IndexName="global")
+    call("UpdateContributorInsights", **TABLE, IndexName="global", ContributorInsightsAction="DISABLE")
+    call("ListContributorInsights")
+    call("DescribeKinesisStreamingDestination", **TABLE)
+    call("ListGlobalTables")
     return table
 
 
@@ -101,6 +108,8 @@ def transfers(call, arn, bucket):
     for prefix in ["tour", "\n"]:
         export = call("ExportTableToPointInTime", TableArn=arn, S3Prefix=prefix, ClientToken=prefix, **place)["ExportDescription"]
         eventually(lambda: "EndTime" in str(call("DescribeExport", ExportArn=export["ExportArn"])))
+    since = {"ExportType": "INCREMENTAL_EXPORT", "IncrementalExportSpecification": {"ExportFromTime": time.time() - 0.01}}
+    call("ExportTableToPointInTime", TableArn=arn, S3Prefix="changes", **since, **place)
     call("ListExports", MaxResults=1)
     csv = {"InputFormat": "CSV", "InputCompressionType": "GZIP", "InputFormatOptions": {"Csv": {"Delimiter": ";", "HeaderList": ["a"]}}}
     warm = {"WarmThroughput": {"ReadUnitsPerSecond": 12000, "WriteUnitsPerSecond": 4000}}

@@ -7,6 +7,7 @@ import time
 
 from support import Case, Dev, definition, dev_directory, forebay
 from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
+from test_indexes import attributes, index
 
 MISSING_ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/absent/backup/01700000000000-0123abcd"
 THROUGHPUT = {"ReadCapacityUnits": 3, "WriteCapacityUnits": 4}
@@ -118,10 +119,24 @@ class WithArchive(Case):
         self.fails(
             "PointInTimeRecoveryUnavailableException", "orders", restore, TargetTableName="never", UseLatestRestorableTime=True
         )
-        self.fails(
-            "ValidationException", "35", self.set_recovery, table="orders", PointInTimeRecoveryEnabled=True, RecoveryPeriodInDays=7
-        )
-        self.assertEqual(self.set_recovery("orders", PointInTimeRecoveryEnabled=True, RecoveryPeriodInDays=35), "ENABLED")
+        for days in [35, 7, 1, 35]:
+            self.assertEqual(self.set_recovery("orders", PointInTimeRecoveryEnabled=True, RecoveryPeriodInDays=days), "ENABLED")
+            self.assertEqual(self.recovery("orders")["RecoveryPeriodInDays"], days)
+
+    def test_a_restore_keeps_the_indexes_that_it_names(self):
+        kept, local = index("kept", ["color"]), index("local", ["pk", "color"])
+        indexes = {"GlobalSecondaryIndexes": [kept, index("dropped", ["sk"])], "LocalSecondaryIndexes": [local]}
+        self.client.create_table(**definition("chosen", "N", AttributeDefinitions=attributes("pk", "sk", "color"), **indexes))
+        wait_for(lambda: "EarliestRestorableDateTime" in self.recovery("chosen"))
+        names = {"SourceTableName": "chosen", "TargetTableName": "fewer", "UseLatestRestorableTime": True}
+        restore = functools.partial(self.client.restore_table_to_point_in_time, **names, LocalSecondaryIndexOverride=[local])
+        for other in [index("new", ["color"]), index("kept", ["sk"]), local]:
+            self.fails("ValidationException", "does not match", restore, GlobalSecondaryIndexOverride=[other])
+        own = {"GlobalSecondaryIndexOverride": [kept | {"ProvisionedThroughput": THROUGHPUT | {"ReadCapacityUnits": 9}}]}
+        self.fails("ValidationException", "billing mode", restore, **own)
+        table = restore(**own, BillingModeOverride="PROVISIONED", ProvisionedThroughputOverride=THROUGHPUT)["TableDescription"]
+        [found], [_] = table["GlobalSecondaryIndexes"], table["LocalSecondaryIndexes"]
+        self.assertEqual((found["IndexName"], found["ProvisionedThroughput"]["ReadCapacityUnits"]), ("kept", 9))
 
     def test_backups_and_restores_survive_kills_and_the_tables_deletion(self):
         self.client.create_table(**definition("users"))

@@ -19,6 +19,12 @@ class Habits(Case):
         self.addCleanup(client.close)
         return client
 
+    def status_of_get(self):
+        connection = HTTPConnection(urlsplit(self.dev.url).netloc)
+        self.addCleanup(connection.close)
+        connection.request("GET", "/")
+        return connection.getresponse().status
+
     def keys_after_latest(self, streams, arn, write):
         shards = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
         starts = [streams.get_shard_iterator(StreamArn=arn, ShardId=it["ShardId"], ShardIteratorType="LATEST") for it in shards]
@@ -45,6 +51,7 @@ class Habits(Case):
 
     def test_an_archive_starts_when_recovery_is_first_enabled_and_stays(self):
         self.start()
+        self.dev.client.create_table(**definition("earlier"))
         self.dev.client.create_table(**definition("kept"))
         self.dev.client.put_item(TableName="kept", Item={"pk": {"S": "a"}})
         describe = lambda: str(self.dev.client.describe_continuous_backups(TableName="kept"))
@@ -53,6 +60,9 @@ class Habits(Case):
         self.dev.kill()
         self.dev.start()
         self.assertNotIn("DISABLED", describe())
+        self.dev.client.create_table(**definition("later"))
+        for other in ["earlier", "later"]:
+            self.assertIn("RecoveryStatus': 'DISABLED", str(self.dev.client.describe_continuous_backups(TableName=other)))
         arn = self.dev.client.create_backup(TableName="kept", BackupName="first")["BackupDetails"]["BackupArn"]
         eventually(lambda: self.dev.client.describe_backup(BackupArn=arn)["BackupDescription"]["SourceTableDetails"]["ItemCount"] == 1)
 
@@ -62,13 +72,27 @@ class Habits(Case):
         created = forebay("backup", "create", "kept", "first", "--node", self.dev.node)
         self.assertEqual(created.returncode, 0, created.stderr)
 
+    def test_missing_features_are_described_as_off(self):
+        table, client = self.create(**STREAM), self.client
+        for arn in [table.table_arn, table.latest_stream_arn]:
+            self.fails("PolicyNotFoundException", "policy", client.get_resource_policy, ResourceArn=arn)
+            client.delete_resource_policy(ResourceArn=arn)
+        self.fails("ResourceNotFoundException", "not found", client.get_resource_policy, ResourceArn=table.table_arn + "x")
+        self.assertEqual(client.describe_contributor_insights(TableName=table.name)["ContributorInsightsStatus"], "DISABLED")
+        self.fails("ResourceNotFoundException", "Index", client.describe_contributor_insights, TableName=table.name, IndexName="none")
+        self.fails("ValidationException", "not support", client.update_contributor_insights, TableName=table.name, ContributorInsightsAction="ENABLE")
+        self.assertEqual(client.describe_kinesis_streaming_destination(TableName=table.name)["KinesisDataStreamDestinations"], [])
+        self.fails("GlobalTableNotFoundException", table.name, client.describe_global_table, GlobalTableName=table.name)
+
+    def test_with_a_shared_db_all_keys_see_the_same_tables(self):
+        self.start("--nodes", "1", "--shared-db")
+        self.connect("preset", "us-east-1").create_table(**definition("files"))
+        self.assertEqual((self.status_of_get(), self.connect().list_tables()["TableNames"]), (400, ["files"]))
+
     def test_like_dynamodb_local_each_key_and_region_has_its_own_tables(self):
         self.connect("other", "us-east-1").describe_table(TableName=self.create().name)
         self.start("--nodes", "1", "--like-dynamodb-local")
-        connection = HTTPConnection(urlsplit(self.dev.url).netloc)
-        self.addCleanup(connection.close)
-        connection.request("GET", "/")
-        self.assertEqual(connection.getresponse().status, 400)
+        self.assertEqual(self.status_of_get(), 400)
         users = [("a", "eu-west-1"), ("b", "eu-west-1"), ("a", "us-east-1")]
         table = definition("shop", **STREAM)
         index = {"IndexName": "again", "KeySchema": table["KeySchema"], "Projection": {"ProjectionType": "ALL"}}

@@ -7,7 +7,10 @@ from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 
 class GlobalTables(Case):
     def setUp(self):
-        self.dev = Dev("--regions", "2")
+        pass
+
+    def start(self, *options):
+        self.dev = Dev("--regions", "2", *options)
         self.addCleanup(self.dev.remove)
         self.client = self.dev.client
         second = dict(field.split("=") for field in self.dev.process.stdout.readline().split()[1:])
@@ -24,6 +27,7 @@ class GlobalTables(Case):
         def replicas():
             return self.client.describe_table(TableName="users")["Table"].get("Replicas")
 
+        self.start()
         self.client.create_table(**definition("users", **WITH_INDEX))
         self.client.get_waiter("table_exists").wait(TableName="users", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
         self.client.put_item(TableName="users", Item=TYPED_ITEM | {"pk": {"S": "ada"}})
@@ -33,6 +37,13 @@ class GlobalTables(Case):
         eventually(lambda: replicas() == [{"RegionName": "region-2", "ReplicaArn": arn, "ReplicaStatus": "ACTIVE"}])
         self.assertEqual(names(self.far), {"ada"})
         eventually(lambda: is_indexed(self.far, "users"))
+        tag = {"ResourceArn": arn, "Tags": [{"Key": "for", "Value": "region-2"}]}
+        self.fails("ValidationException", "endpoint of region-2", self.client.tag_resource, **tag)
+        self.fails("ValidationException", "endpoint of region-2", self.client.update_table, TableName=arn, DeletionProtectionEnabled=True)
+        self.far.tag_resource(**tag)
+        misnamed = boto3.client("dynamodb", "region-2", endpoint_url=self.dev.url, config=PATIENT)
+        self.addCleanup(misnamed.close)
+        self.assertEqual(misnamed.list_tags_of_resource(ResourceArn=misnamed.describe_table(TableName="users")["Table"]["TableArn"])["Tags"], [])
 
         largest = {"pk": {"S": "grace"}, "text": {"S": "x" * (400 * 1024 - len("pkgracetext"))}}
         delete = {"Delete": {"TableName": "users", "Key": {"pk": {"S": "ada"}}}}
@@ -44,3 +55,18 @@ class GlobalTables(Case):
         eventually(lambda: replicas() is None)
         self.client.delete_table(TableName="users")
         self.assertEqual(names(self.far), {"grace"})
+
+    def test_a_region_that_deletes_removed_replicas_takes_the_replica_again(self):
+        def add():
+            self.update("Create")
+            eventually(lambda: "'ReplicaStatus': 'ACTIVE'" in str(self.client.describe_table(TableName="users")))
+
+        self.start("--nodes", "1", "--delete-removed-replicas")
+        self.client.create_table(**definition("users"))
+        add()
+        self.far.put_item(TableName="users", Item={"pk": {"S": "last"}})
+        self.update("Delete")
+        eventually(lambda: self.far.list_tables()["TableNames"] == [])
+        add()
+        self.assertEqual(self.far.scan(TableName="users")["Items"], [{"pk": {"S": "last"}}])
+        self.assertNotIn("may be lost", self.dev.log())

@@ -28,6 +28,7 @@ TESTED_ELSEWHERE = {
     "tools/sdk/test_global_tables.py": "TableDescription.GlobalTableVersion TableDescription.Replicas "
     "ReplicaDescription.RegionName ReplicaDescription.ReplicaStatus ReplicaDescription.ReplicaArn",
 }
+ALWAYS_EMPTY = ("ContributorInsightsSummaries", "KinesisDataStreamDestinations", "GlobalTables")
 
 
 def listed(heading):
@@ -152,7 +153,7 @@ class Model(unittest.TestCase):
             seen.update(it for it in members.split() if f'"{it.partition(".")[2]}"' in text)
         found = [it for operation in self.served.values() for it in walk(operation.output_shape, names)]
         # The unprocessed part of a batch repeats the request.
-        found = [it for it in found if len(it[0]) == 1 or not it[0][0].startswith("Unprocessed")]
+        found = [it for it in found if len(it[0]) == 1 or not it[0][0].startswith(("Unprocessed", *ALWAYS_EMPTY))]
         absent = {field for _, field, _ in found if field not in seen}
         self.assertEqual(absent, {field for _, field, entry in found if entry})
         self.assertEqual(set(names) - {entry for _, _, entry in found}, set())

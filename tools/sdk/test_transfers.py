@@ -1,4 +1,4 @@
-"""ExportTableToPointInTime and ImportTable, with a directory as the bucket."""
+"""ExportTableToPointInTime and ImportTable, with a directory or a mock of S3 as the bucket."""
 
 import functools
 import gzip
@@ -7,7 +7,8 @@ import shutil
 import time
 from pathlib import Path
 
-from copying import contents, fill, item
+from copying import contents, fill, item, key
+from mock_s3 import MockS3
 from support import Case, Dev, definition, dev_directory, eventually, forebay
 
 
@@ -73,7 +74,7 @@ class Transfers(Case):
         self.fails("TableNotFoundException", "orders2", export, TableArn=arn + "2")
         self.fails("ValidationException", "allowed_buckets", export, S3Bucket="other")
         self.fails("ValidationException", "`..`", export, S3Prefix="a/../b")
-        self.fails("ValidationException", "does not support", export, ExportFormat="ION")
+        self.fails("ValidationException", "does not support", export, S3SseAlgorithm="KMS")
         self.fails("ExportNotFoundException", "no export", self.client.describe_export, ExportArn=begun["ExportArn"].replace("orders", "other"))
         manifest = Path(ended(self.dev, begun)["ExportManifest"])
         first = self.client.list_exports(TableArn=arn, MaxResults=1)
@@ -95,6 +96,66 @@ class Transfers(Case):
         self.assertEqual((table["TableId"], table.get("RestoreSummary")), (done["TableId"], None))
         [summary] = self.client.list_imports(TableArn=table["TableArn"])["ImportSummaryList"]
         self.assertEqual(summary["ImportArn"], begun["ImportArn"])
+
+    def lines(self, export):
+        manifest = (self.bucket / ended(self.dev, export)["ExportManifest"]).with_name("manifest-files.json")
+        files = [self.bucket / json.loads(it)["dataFileS3Key"] for it in manifest.read_text().splitlines()]
+        return [line for file in files for line in gzip.decompress(file.read_bytes()).decode().splitlines()]
+
+    def command(self, *words):
+        return forebay(*words, "--node", self.dev.node)
+
+    def test_ion_returns_unchanged_and_an_increment_has_what_differs(self):
+        arn = self.client.create_table(**ranked("events"))["TableDescription"]["TableArn"]
+        fill(self.client, "events", 30)
+        full, expected = ended(self.dev, self.export(TableArn=arn, S3Prefix="ion", ExportFormat="ION")), contents(self.client, "events")
+        self.assertTrue(self.lines(full)[0].startswith("$ion_1_0 {Item:"))
+        for table, place in [("by-nodes", f"s3://{self.bucket.name}/ion"), ("by-file", self.bucket / "ion")]:
+            self.assertIn("index ranks", self.command("import", table, place).stderr)
+            self.assertEqual(self.imported(table), expected)
+        before = time.time()
+        for number, version in [(1, 1), (1, 2), (40, 0), (41, 0)]:
+            self.client.put_item(TableName="events", Item=item(number, version))
+        for number in [2, 41]:
+            self.client.delete_item(TableName="events", Key=key(number))
+        since = {"ExportFromTime": int(before) if int(before) > full["ExportTime"].timestamp() else full["ExportTime"]}
+        changes = functools.partial(self.export, TableArn=arn, S3Prefix="changes", ExportType="INCREMENTAL_EXPORT")
+        both, new = changes(IncrementalExportSpecification=since), changes(IncrementalExportSpecification=since | {"ExportViewType": "NEW_IMAGE"}, ExportFormat="ION")
+        records = [json.loads(it) for it in self.lines(both)]
+        found = [(it["Keys"], *(it.get(image, {}).get("version") for image in ["OldImage", "NewImage"])) for it in records]
+        self.assertCountEqual(found, [(key(1), {"N": "0"}, {"N": "2"}), (key(40), None, {"N": "0"}), (key(2), {"N": "0"}, None)])
+        self.assertTrue(all(before - 1 < int(it["Metadata"]["WriteTimestampMicros"]["N"]) / 1e6 < time.time() for it in records))
+        self.assertEqual(["".join(self.lines(new)).count(it) for it in ["{Record:", "NewImage", "OldImage"]], [3, 2, 0])
+        self.fails("InvalidExportTimeException", "until now", changes, IncrementalExportSpecification={"ExportFromTime": 1})
+
+    def test_the_commands_move_a_table_in_ranges_and_notice_a_missing_file(self):
+        for file in range(3):
+            rows = "".join(f"{n // 3},{n % 3},{'x' * 100_000}\n" for n in range(70 * file, 70 * file + 71))
+            (self.bucket / f"wide-{file}.csv").write_text("pk,sk,text\n" + rows)
+        place = f"s3://{self.bucket.name}/wide"
+        self.assertIn("211 item(s) stored", self.command("import", "wide", place + "-", "--key", "pk:S", "--sort", "sk:N").stderr)
+        url = self.command("export", "wide", place).stdout.strip()
+        self.assertIn("211 item(s) stored", self.command("import", "wide-again", url).stderr)
+        self.assertTrue(self.imported("wide-again") == self.imported("wide"))
+        min(self.bucket.glob("wide/**/*.gz")).unlink()
+        self.assertIn("manifest counts 211", self.command("import", "wide-part", url).stderr)
+
+    def test_a_cancelled_job_leaves_nothing(self):
+        arn = self.client.create_table(**definition("stuck"))["TableDescription"]["TableArn"]
+        # A file where the export needs a folder is an outage.
+        (self.bucket / "stuck").write_text("x")
+        begun = self.export(TableArn=arn, S3Prefix="stuck")
+        self.assertIn("--yes", self.command("jobs", "cancel", "stuck", "export").stderr)
+        self.command("jobs", "cancel", "stuck", "export", "--yes").check_returncode()
+        self.assertEqual([ended(self.dev, begun)[it] for it in ["ExportStatus", "FailureCode"]], ["FAILED", "Cancelled"])
+        for job in ["export", "import", "restore", "backup"]:
+            self.assertIn("no such unfinished", self.command("jobs", "cancel", "stuck", job, "--yes").stderr)
+        # A hundred gigabytes of blank lines.
+        (self.bucket / "endless.zst").write_bytes(b"\x28\xb5\x2f\xfd\x00\x38" + b"\x02\x00\x10\n" * 800_000)
+        begun = self.load("endless", "endless", InputCompressionType="ZSTD")
+        self.command("jobs", "cancel", "endless", "import", "--yes").check_returncode()
+        self.assertEqual(ended(self.dev, begun)["ImportStatus"], "CANCELLED")
+        eventually(lambda: "endless" not in self.client.list_tables()["TableNames"])
 
     def test_csv_has_text_except_for_keys_and_its_indexes_are_built(self):
         (self.bucket / "rows-1.csv").write_text('a;1;7;"x;\n""y"""\r\nb;2;; 007\n')
@@ -119,3 +180,25 @@ class Transfers(Case):
         self.assertEqual(counts, ["FAILED", 6, 8, 2])
         self.assertIn("bad-1.json, line 2: invalid key", done["FailureMessage"])
         self.assertEqual(sorted(self.imported("bad")), [("a", "1"), ("b", "1")])
+
+
+class ThroughS3(Case):
+    def setUp(self):
+        self.s3 = MockS3(self)
+        self.dev = Dev("--nodes", "1", "--archive", "s3://archive/a", "--archive-endpoint", self.s3.url, "--allow-bucket", "s3://files")
+        self.addCleanup(self.dev.remove)
+
+    def command(self, *words):
+        return forebay(*words, "--node", self.dev.node).stderr
+
+    def test_a_request_outlasts_an_outage_and_a_lasting_error_fails_the_job_with_its_cause(self):
+        self.s3.objects["files/in.csv"] = b"pk\na\n"
+        statuses = iter([503] * 7 + [None] + [503] * 7)
+        self.s3.fault = lambda _, key: key.endswith((".csv", ".gz")) and next(statuses, None)
+        self.assertIn("1 item(s) stored", self.command("import", "rows", "s3://files/in", "--key", "pk:S"))
+        self.assertIn("1 item(s) of rows", self.command("export", "rows", "s3://files/out"))
+        self.assertNotRegex(self.dev.log(), "will be retried.*503")
+        self.s3.fault = lambda _, key: 403 if key.endswith(".csv") else key.endswith("manifest-summary.json") and 301
+        self.assertRegex(self.command("import", "denied", "s3://files/in", "--key", "pk:S"), "import failed: access was denied")
+        self.assertRegex(self.command("export", "rows", "s3://files/moved"), "export failed: .* region")
+        self.assertEqual(self.s3.keys("files/moved"), [])

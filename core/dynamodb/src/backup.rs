@@ -4,7 +4,8 @@
 use forebay_core::admission::Capacity;
 use serde::{Deserialize, Serialize};
 
-use crate::transfer::{Direction, Transfer, TransferAction};
+pub use crate::index_choice::{ChosenIndex, IndexChoice};
+use crate::transfer::{Direction, Place, Transfer, TransferAction};
 
 /// What a router asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,12 +54,15 @@ pub enum BackupAction {
         capacity: Option<Capacity>,
         /// That capacity is also enforced.
         enforce_capacity: bool,
-        /// The new table has none of the source's global indexes.
-        #[serde(default)]
-        without_global_indexes: bool,
+        /// Which of the source's global indexes the new table has.
+        #[serde(default, rename = "without_global_indexes")]
+        global_indexes: IndexChoice,
         /// The same for local indexes.
+        #[serde(default, rename = "without_local_indexes")]
+        local_indexes: IndexChoice,
+        /// The same for vector indexes.
         #[serde(default)]
-        without_local_indexes: bool,
+        vector_indexes: IndexChoice,
         /// Replaces the source's on-demand maxima of read and write units; 0 is none.
         #[serde(default)]
         on_demand_max: [Option<u64>; 2],
@@ -74,7 +78,9 @@ impl BackupAction {
     pub fn wants_archive(&self) -> bool {
         matches!(
             self,
-            Self::Enable | Self::Create(_) | Self::Transfer(_, TransferAction::Begin { .. })
+            Self::Enable
+                | Self::Create(_)
+                | Self::Transfer(_, TransferAction::Begin { .. } | TransferAction::Inspect(_))
         )
     }
 }
@@ -106,6 +112,9 @@ pub struct BackupReply {
     /// The same for exports and imports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transfers: Vec<Transfer>,
+    /// For [`TransferAction::Inspect`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<Box<Place>>,
 }
 
 /// A backup.

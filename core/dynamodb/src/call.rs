@@ -29,10 +29,13 @@ use crate::operations::{self, Context, IndexTable, Next, Operation};
 pub struct Options {
     /// `SSESpecification` is accepted and described: all nodes' drives are encrypted, or this is `dev`.
     pub accepts_encryption: bool,
-    /// Enabling recovery starts an archive, if the cluster has never had one. Only `dev` sets it.
+    /// Enabling recovery starts an archive, if the cluster has never had one, and a new table's recovery is described
+    /// as off. Only `dev` without `--archive` sets it.
     pub starts_archive: bool,
-    /// As in DynamoDB Local, each access key and region has its own tables, and `GET /` gets status 400.
+    /// As in DynamoDB Local, `GET /` gets status 400.
     pub is_like_local: bool,
+    /// Each access key and region has its own tables.
+    pub separates_tables: bool,
     /// The capacity that CreateTable and UpdateTable declare is enforced.
     pub enforce_capacity: bool,
     /// Every read of an index or stream sees all earlier writes, as tests written for DynamoDB Local expect.
@@ -112,7 +115,7 @@ impl Call {
     /// Validates a request that may do anything. The error is the response to an invalid one.
     pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
         let namespace =
-            if options.is_like_local { Namespace::of(&request) } else { Namespace::default() };
+            if options.separates_tables { Namespace::of(&request) } else { Namespace::default() };
         Call::parse(request, options, namespace, None).map_err(|error| namespace.hide(error))
     }
 

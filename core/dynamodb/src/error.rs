@@ -46,6 +46,8 @@ pub(crate) enum Exception {
     ExportConflict,
     ImportNotFound,
     ImportConflict,
+    PolicyNotFound,
+    GlobalTableNotFound,
     ExpiredIterator,
     TrimmedDataAccess,
     /// A write's outcome is unknown, or the fault is the server's.

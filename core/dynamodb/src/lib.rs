@@ -14,6 +14,7 @@
 //! | [`backup`] | the calls that a node serves from the archive |
 //! | [`restore`] | the commands with which it fetches those calls, and restores tables |
 //! | [`transfer`] | the calls about exports and imports |
+//! | `index_choice` | the indexes that a restore keeps |
 //! | `namespace` | separate tables for each access key, in `dev` |
 //! | `json` | request parameters, and attribute values to and from the item encoding |
 //! | `expression` | the five expression grammars |
@@ -35,6 +36,7 @@ mod call;
 mod error;
 mod expression;
 pub mod http;
+mod index_choice;
 mod json;
 mod legacy;
 mod namespace;

@@ -38,6 +38,12 @@ pub enum TransferAction {
     },
     /// Describes the transfer with this id.
     Describe(String),
+    /// Ends the export with this id, and deletes its files.
+    Cancel(String),
+    /// Looks for an export at the request's place. The reply has a [`Place`].
+    Inspect(Box<TransferRequest>),
+    /// An action that requires cluster version 15. Release 0.2.0 rejects it instead of ignoring its new members.
+    Gated(Box<TransferAction>),
     /// Lists transfers, the newest first.
     List {
         /// Only those of tables whose names begin with this.
@@ -49,8 +55,25 @@ pub enum TransferAction {
     },
 }
 
-/// A valid request.
+/// What a prefix of a bucket holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Place {
+    /// One complete export.
+    Export {
+        /// The prefix of its manifests.
+        folder: String,
+        /// The text of `manifest-summary.json`.
+        summary: String,
+        /// That of `table.json`.
+        table: Option<String>,
+    },
+    /// Other objects. This is the first one's key.
+    Files(String),
+}
+
+/// A valid request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferRequest {
     /// The table's ARN, as the client sees it.
     pub table_arn: String,
@@ -62,6 +85,49 @@ pub struct TransferRequest {
     pub unix_millis: Option<u64>,
     /// The request's members, which descriptions repeat.
     pub parameters: Value,
+    /// An export writes Ion. This and the following members need [`TransferAction::Gated`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ion: bool,
+    /// An export has only these changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub increment: Option<Increment>,
+    /// An export reads the backup with this id or name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// An import reads an export whose manifest counts so many items.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exported_items: Option<u64>,
+}
+
+impl TransferRequest {
+    /// Its `ExportFormat`.
+    #[must_use]
+    pub fn export_format(&self) -> &'static str {
+        if self.is_ion { "ION" } else { "DYNAMODB_JSON" }
+    }
+
+    /// Its `ExportType`.
+    #[must_use]
+    pub fn export_type(&self) -> &'static str {
+        if self.increment.is_some() { "INCREMENTAL_EXPORT" } else { "FULL_EXPORT" }
+    }
+}
+
+/// The changes of an incremental export, which end at the request's time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Increment {
+    /// When they begin.
+    pub from_unix_millis: u64,
+    /// Each also has the item of that time.
+    pub has_old_images: bool,
+}
+
+impl Increment {
+    /// Its `ExportViewType`.
+    #[must_use]
+    pub fn view(self) -> &'static str {
+        if self.has_old_images { "NEW_AND_OLD_IMAGES" } else { "NEW_IMAGE" }
+    }
 }
 
 /// A transfer and its progress.
@@ -93,7 +159,7 @@ impl Transfer {
     }
 }
 
-/// The failure code of an import whose table was deleted.
+/// The failure code of an import whose table was deleted, and of an export that an operator has ended.
 pub const CANCELLED: &str = "Cancelled";
 
 /// See [`Transfer::outcome`].

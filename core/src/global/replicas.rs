@@ -226,6 +226,11 @@ pub enum ReplicaChange {
     /// Ends the removal of all replicas, which have each other's writes, unless the members have changed since this
     /// [copy](Regions::copy).
     DetachAll(u64),
+    /// Ends the wait of a table that [awaits its deletion](Safeguards::awaits_deletion).
+    Dispose {
+        /// False keeps the table.
+        deletes: bool,
+    },
     /// Ends a stage of the resynchronization, unless the members have changed since this [copy](Regions::copy).
     AdvanceResync(u64),
     /// Raises this replica's [counter](super::Counters) for a peer.
@@ -388,6 +393,9 @@ impl Replicas {
             }
             &ReplicaChange::DetachAll(copy) if copy == self.regions.copy => {
                 self.regions.members.values_mut().for_each(|it| it.is_removed = true);
+            }
+            ReplicaChange::Dispose { .. } => {
+                self.safeguards.iter_mut().for_each(|it| it.awaits_deletion = false);
             }
             ReplicaChange::Merge(greeting) if self.knows(greeting) => {
                 for (region, member) in &greeting.members {

@@ -35,6 +35,10 @@ pub struct Safeguards {
     pub missing: Missing,
     /// By peer.
     pub counters: BTreeMap<u64, Counters>,
+    /// This replica was removed without a loss, and its table is deleted once the others know that. Since cluster
+    /// version 15.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_deletion: bool,
 }
 
 /// What a repair does with an old item that only some replicas have. The others have either lost it, or purged the
@@ -94,6 +98,12 @@ impl Replicas {
     #[must_use]
     pub fn has_removal(&self) -> bool {
         self.safeguards.as_ref().is_some_and(|it| !it.leaving.is_empty())
+    }
+
+    /// See [`Safeguards::awaits_deletion`].
+    #[must_use]
+    pub fn awaits_deletion(&self) -> bool {
+        self.safeguards.as_ref().is_some_and(|it| it.awaits_deletion)
     }
 
     /// See [`Safeguards::resync`].

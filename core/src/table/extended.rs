@@ -1,5 +1,5 @@
 //! The table settings of cluster version 13: on-demand maxima, warm throughput, and the KMS key that `dev` describes.
-//! Version 14 adds the stream's retention.
+//! Version 14 adds the stream's retention, and version 15 the recovery period.
 //!
 //! They are one JSON attribute of the [settings](TableSettings). Released clients omit it when they rewrite those, so
 //! the system group keeps the stored one unless a request has its own.
@@ -28,6 +28,9 @@ pub struct ExtendedSettings {
     /// How long the table's streams keep a record; None is 24 hours. Since cluster version 14.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream_retention_seconds: Option<u64>,
+    /// The table's recovery period; 0 is the cluster's. In a request, None keeps the stored one. Since cluster version 15.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery_days: Option<u32>,
 }
 
 /// Of a table or global index. Each pair has read and write units a second; 0 is not set.
@@ -75,6 +78,19 @@ impl TableSettings {
             .unwrap_or(u64::MAX)
             .saturating_mul(1_000_000)
             .clamp(RETENTION_MICROS_MIN, RETENTION_MICROS)
+    }
+
+    /// The table's own recovery period. It can only shorten the archive's retention.
+    #[must_use]
+    pub fn recovery_days(&self) -> Option<u32> {
+        self.extended.as_ref()?.recovery_days.filter(|days| *days > 0)
+    }
+
+    /// Changes it. A table that never had one stays within cluster version 14.
+    pub fn set_recovery_days(&mut self, days: Option<u32>) {
+        if self.recovery_days() != days {
+            self.extended.get_or_insert_default().recovery_days = Some(days.unwrap_or(0));
+        }
     }
 
     /// The throughput settings of an index, or of the table itself.

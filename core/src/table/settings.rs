@@ -87,6 +87,9 @@ pub struct SettingsHistory {
     /// The deleted table waits for nothing more, and its partitions may be gone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_drained: bool,
+    /// `dev` has created the table, and no request has enabled its recovery.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovery_unrequested: bool,
 }
 
 /// The origin of a restored table.

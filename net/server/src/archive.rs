@@ -30,7 +30,7 @@ pub fn bucket(
 
 /// The archive in `bucket`. Use it on one thread, inside [`block_on`].
 pub fn open(bucket: Bucket) -> Archive {
-    Archive::new(Rc::new(bucket), runtime())
+    Archive::new(Rc::new(bucket), runtime()).with_limits(host::limits())
 }
 
 /// Access with the AWS key in the environment.

@@ -180,6 +180,10 @@ pub struct NodeConfig {
     /// For overlays and page caches of all shards. The process uses
     /// [`CONSTANT_BYTES_PER_SHARD`] more for each shard.
     pub memory_bytes: u64,
+    /// For the temporary files of background jobs. None: `$TMPDIR`, or else `/var/tmp`.
+    pub scratch_dir: Option<PathBuf>,
+    /// The most that those files hold together.
+    pub scratch_bytes: u64,
     /// Memory is taken as it is needed, not at the start, and a new log is as small as a log can be by default.
     pub starts_light: bool,
     /// For `dev --throttle`: see [`Shard::set_start_allowance`](crate::shard::Shard::set_start_allowance).
@@ -282,6 +286,8 @@ impl NodeConfig {
             memory_bytes: 512 << 20,
             starts_light: false,
             has_start_allowance: false,
+            scratch_dir: None,
+            scratch_bytes: 64 << 30,
             archives_on_demand: false,
             overlay_bytes: None,
             log_segment_bytes: None,

@@ -23,6 +23,8 @@ pub struct Drive {
     pub numa_node: Option<usize>,
     /// Its free space.
     pub free_bytes: Option<u64>,
+    /// With fewer shards, their pages files end before the drive is full.
+    pub shards_min: Option<u64>,
 }
 
 /// The CPUs, memory and drives that this process may use.
@@ -63,8 +65,11 @@ impl Hardware {
     #[must_use]
     pub fn typical(cores: usize, numa_nodes: usize, drives: usize) -> Hardware {
         let core = |n| Core { cpus: vec![n, cores + n], numa_node: n * numa_nodes / cores };
-        let drive =
-            |n| Drive { numa_node: Some(n * numa_nodes / drives), free_bytes: Some(4 << 40) };
+        let drive = |n| Drive {
+            numa_node: Some(n * numa_nodes / drives),
+            free_bytes: Some(4 << 40),
+            shards_min: None,
+        };
         Hardware {
             cores: (0..cores).map(core).collect(),
             quota_cpus: None,
@@ -77,6 +82,13 @@ impl Hardware {
     #[must_use]
     pub fn cpus(&self) -> usize {
         self.cores.iter().map(|core| core.cpus.len()).sum()
+    }
+
+    /// The fewest shards that can fill all drives, which they take in turn.
+    #[must_use]
+    pub fn shards_min(&self) -> usize {
+        let per_drive = self.drives.iter().filter_map(|drive| drive.shards_min).fold(1, u64::max);
+        per_drive as usize * self.drives.len().max(1)
     }
 
     /// The cores of each NUMA node.
@@ -116,6 +128,7 @@ fn drive(sys: &Path, directory: &Path) -> Option<Drive> {
     Some(Drive {
         numa_node: numa_node_of(&sys.join(name)),
         free_bytes: forebay_storage::directory::available_bytes(existing).ok(),
+        shards_min: forebay_storage::directory::files_to_fill(existing).ok(),
     })
 }
 

@@ -106,6 +106,8 @@ pub struct Plan {
     pub shards_advised: (u16, Limit),
     /// For all shards. It exceeds the machine's if the fixed settings need that.
     pub memory_bytes: u64,
+    /// For the whole process: with the shards' buffers, the router, MemDS and the [`JobPlan`].
+    pub total_bytes: u64,
     /// The largest WAL for a new shard.
     pub wal_bytes_max: u64,
     /// The router's event loops.
@@ -118,6 +120,39 @@ pub struct Plan {
     pub service_cores: usize,
     /// A CPU for each shard, then those of all other threads. Empty if nothing can be pinned.
     pub cpus: Vec<usize>,
+}
+
+/// The memory of a node's background jobs, in addition to its `memory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JobPlan {
+    /// The sort buffer of each turn on the archive. With its transfers, a turn holds up to four times as much.
+    pub sort_bytes: u64,
+    /// For the backfills of each shard.
+    pub backfill_bytes: u64,
+    /// All together.
+    pub bytes: u64,
+}
+
+impl JobPlan {
+    /// The archive's work gets a sixth of `memory` and backfills an eighth, within fixed bounds.
+    #[must_use]
+    pub fn new(memory_bytes: u64, shards: u16) -> JobPlan {
+        // The scheduler keeps one more turn for other kinds of jobs, and archiving new writes counts as another.
+        let buffers = 4 * (JobPlan::turns(shards.into()) as u64 + 2);
+        let sort_bytes = (memory_bytes / 6 / buffers).clamp(8 << 20, 64 << 20);
+        let backfill_bytes = (memory_bytes / 8 / u64::from(shards.max(1))).min(64 << 20);
+        JobPlan {
+            sort_bytes,
+            backfill_bytes,
+            bytes: buffers * sort_bytes + u64::from(shards) * backfill_bytes,
+        }
+    }
+
+    /// The jobs of one kind that work on the archive at once.
+    #[must_use]
+    pub fn turns(shards: usize) -> usize {
+        (shards / 4).clamp(2, 8)
+    }
 }
 
 /// Divides the hardware among the threads that the settings ask for.
@@ -149,13 +184,20 @@ pub fn plan(hardware: &Hardware, settings: &Settings) -> Plan {
 
     let beside_bytes = u64::from(shards) * CONSTANT_BYTES_PER_SHARD
         + (u64::from(router_threads) + u64::from(memds_threads)) * THREAD_BYTES;
-    let memory_bytes = usable_bytes(hardware).saturating_sub(beside_bytes) >> 20 << 20;
+    let memory_bytes = usable_bytes(hardware).saturating_sub(beside_bytes);
+    // On a small machine, the jobs need more than the last quarter.
+    let others_bytes = beside_bytes + JobPlan::new(memory_bytes, shards).bytes;
+    let memory_bytes =
+        memory_bytes.min(hardware.memory_bytes.saturating_sub(others_bytes)) >> 20 << 20;
     let memory_bytes = memory_bytes.max(settings.shard_bytes_min().saturating_mul(shards.into()));
+    let memory_bytes = settings.memory_bytes.fixed().unwrap_or(memory_bytes);
     let shards_per_drive = usize::from(shards).div_ceil(hardware.drives.len().max(1));
     Plan {
         shards,
         shards_advised,
-        memory_bytes: settings.memory_bytes.fixed().unwrap_or(memory_bytes),
+        memory_bytes,
+        total_bytes: memory_bytes
+            .saturating_add(beside_bytes + JobPlan::new(memory_bytes, shards).bytes),
         wal_bytes_max: wal_bytes_per_drive(hardware) / shards_per_drive as u64,
         router_threads,
         memds_threads,
@@ -201,6 +243,7 @@ fn advise_shards(
     let own_cores = loop_cores.saturating_sub(router_cores);
     // To reach a multiple of the drives, shards may take up to a quarter of the router's cores.
     let by_cores = own_cores.next_multiple_of(drives).min(own_cores + router_cores / 4);
+    let by_cores = by_cores.max(hardware.shards_min());
     let shard_bytes = SHARD_BYTES.max(settings.shard_bytes_min());
     let by_memory = match settings.memory_bytes {
         Auto::Planned => {
@@ -298,6 +341,28 @@ mod tests {
         full.drives[0].free_bytes = Some(10 << 30);
         let full = plan(&full, &settings);
         assert_eq!((full.shards_advised, full.wal_bytes_max), ((4, Limit::Space), 256 << 20));
+    }
+
+    #[test]
+    fn a_drive_gets_the_shards_whose_files_can_fill_it() {
+        let mut hardware = Hardware::typical(4, 1, 2);
+        assert_eq!(plan(&hardware, &Settings::PLANNED).shards, 2);
+        hardware.drives[1].shards_min = Some(2);
+        assert_eq!(plan(&hardware, &Settings::PLANNED).shards, 4);
+    }
+
+    #[test]
+    fn the_jobs_fit_beside_the_planned_memory() {
+        for (cores, mib) in [2, 8, 64]
+            .into_iter()
+            .flat_map(|it| [400, 597, 1024, 4096, 1 << 19].map(|mib| (it, mib)))
+        {
+            let hardware = Hardware { memory_bytes: mib << 20, ..Hardware::typical(cores, 1, 1) };
+            assert!(
+                plan(&hardware, &Settings::PLANNED).total_bytes <= hardware.memory_bytes,
+                "{cores} {mib}"
+            );
+        }
     }
 
     #[test]

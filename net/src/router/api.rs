@@ -24,6 +24,10 @@ pub struct DynamoDbConfig {
     pub is_dev: bool,
     /// For `dev` only: see [`Options::is_like_local`](forebay_dynamodb::Options::is_like_local).
     pub is_like_local: bool,
+    /// For `dev` only: each access key and region has its own tables.
+    pub separates_tables: bool,
+    /// For `dev` only: see [`Options::starts_archive`](forebay_dynamodb::Options::starts_archive).
+    pub starts_archive: bool,
     /// Browsers let pages from these origins call the API.
     pub allowed_origins: Vec<Origin>,
     /// None: plain HTTP.

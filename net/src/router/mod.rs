@@ -203,7 +203,8 @@ impl Router {
     pub fn serve_dynamodb(&mut self, config: &DynamoDbConfig) {
         self.http.options = forebay_dynamodb::Options {
             accepts_encryption: config.is_dev,
-            starts_archive: config.is_dev,
+            starts_archive: config.starts_archive,
+            separates_tables: config.separates_tables,
             is_like_local: config.is_like_local,
             enforce_capacity: config.enforce_capacity,
             consistent_indexes: config.is_dev,

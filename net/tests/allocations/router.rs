@@ -254,6 +254,8 @@ fn api_allocations(attributes: usize) -> [u64; 2] {
         enforce_capacity: false,
         is_dev: false,
         is_like_local: false,
+        separates_tables: false,
+        starts_archive: false,
         allowed_origins: Vec::new(),
         https: None,
         drain: None,

@@ -409,8 +409,17 @@ impl Timeline {
     }
 
     pub(crate) fn plan(&self, time_micros: u64) -> Result<Plan<'_>, Error> {
+        self.plan_since(time_micros, time_micros)
+    }
+
+    /// The same from a snapshot that is no newer than `since_micros`.
+    pub(crate) fn plan_since(
+        &self,
+        since_micros: u64,
+        time_micros: u64,
+    ) -> Result<Plan<'_>, Error> {
         let Index { runs, snapshots, expired_micros, .. } = &self.index;
-        let snapshot = snapshots.iter().rfind(|it| it.name.micros <= time_micros);
+        let snapshot = snapshots.iter().rfind(|it| it.name.micros <= since_micros);
         let slices = Slices::new(runs);
         let (mut owners, mut routes) = (vec![None; slices.count()], BTreeMap::new());
         let mut oldest_first: Vec<_> =

@@ -133,3 +133,9 @@ fn file_system(path: &Path) -> io::Result<libc::statfs> {
     // SAFETY: statfs returned 0, so it has filled the structure.
     Ok(unsafe { found.assume_init() })
 }
+
+/// How many files it takes to fill the file system of `path`. A file on ext4 ends at 2³² blocks, usually 16 TiB.
+pub fn files_to_fill(path: &Path) -> io::Result<u64> {
+    let found = file_system(path)?;
+    Ok(if found.f_type == libc::EXT4_SUPER_MAGIC { found.f_blocks.div_ceil(1 << 32) } else { 1 })
+}

@@ -86,6 +86,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", conflicts_with_all = ["tls", "archive"])]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=regions::REGIONS_MAX))]
     regions: Option<u16>,
+    /// Delete the table of a replica that is removed, as DynamoDB does; later starts keep this setting
+    #[arg(long, requires = "regions")]
+    delete_removed_replicas: bool,
     /// The number of routers, which come with two MemDS and two GAC servers. They listen on ports
     /// 4500 and up, or on free ports if --native names a port other than 4700 [default: 2]
     #[arg(long, value_name = "N")]
@@ -107,6 +110,9 @@ pub(crate) struct Args {
     /// Keep separate tables for each access key and region, and respond to `GET /` with status 400
     #[arg(long, conflicts_with = "regions")]
     like_dynamodb_local: bool,
+    /// As DynamoDB Local's -sharedDb: respond to `GET /` with status 400, but keep one set of tables
+    #[arg(long)]
+    shared_db: bool,
     /// Let the DynamoDB API export to and import from s3://BUCKET/PREFIX, or a directory as the bucket of its name
     #[arg(long, value_name = "DIR_OR_URL", value_parser = bucket_url)]
     allow_bucket: Vec<String>,
@@ -365,7 +371,9 @@ impl Args {
                 may_move: given.is_none(),
                 enforce_capacity: self.throttle,
                 is_dev: true,
-                is_like_local: self.like_dynamodb_local,
+                is_like_local: self.like_dynamodb_local || self.shared_db,
+                separates_tables: self.like_dynamodb_local && !self.shared_db,
+                starts_archive: self.local_archive().is_some(),
                 allowed_origins: self.allow_origin.clone(),
                 https: None,
                 drain: None,

@@ -108,7 +108,7 @@ pub(super) fn run(args: &Args, count: u16) -> Result<(), Failure> {
         ready.extend(lines.try_iter());
         if ready.len() == regions.len() && !is_stopping {
             ready.sort();
-            result = pair(&std::mem::take(&mut ready));
+            result = pair(&std::mem::take(&mut ready), args.delete_removed_replicas);
         }
     }
     if !is_stopping {
@@ -121,7 +121,7 @@ pub(super) fn run(args: &Args, count: u16) -> Result<(), Failure> {
 }
 
 /// Pairs every two regions, and then prints their ready lines.
-fn pair(ready: &[(u16, String)]) -> Result<(), Failure> {
+fn pair(ready: &[(u16, String)], deletes_removed: bool) -> Result<(), Failure> {
     let nodes = |line: &str| -> Vec<String> {
         let list = line.split_whitespace().find_map(|field| field.strip_prefix("native="));
         list.expect("a ready line lists the nodes").split(',').map(str::to_owned).collect()
@@ -133,6 +133,9 @@ fn pair(ready: &[(u16, String)]) -> Result<(), Failure> {
             ClusterVersion::GLOBAL_TABLES,
         )?;
         cluster.change_pairings(RegionCommand::Name(name(*at)))?;
+        if deletes_removed {
+            cluster.change_pairings(RegionCommand::DeleteRemoved(true))?;
+        }
         for (other, line) in ready.iter().filter(|(other, _)| other != at) {
             cluster.change_pairings(RegionCommand::Add(
                 name(*other),

@@ -49,6 +49,7 @@ pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
 struct Findings {
     violations: Vec<String>,
     ignored: Vec<String>,
+    arn: Option<(String, String)>,
 }
 
 /// The members of an object that have not been read yet.
@@ -270,6 +271,16 @@ impl<'a> Params<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Notes that the request names a table by an ARN with this region.
+    pub(crate) fn note_arn(&self, table: &str, region: &str) {
+        self.findings.borrow_mut().arn.get_or_insert_with(|| (table.to_owned(), region.to_owned()));
+    }
+
+    /// The first table and region that were noted.
+    pub(crate) fn take_arn(&self) -> Option<(String, String)> {
+        self.findings.borrow_mut().arn.take()
     }
 
     /// The names of the first members that were ignored anywhere in the request.

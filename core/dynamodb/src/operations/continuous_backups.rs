@@ -1,5 +1,6 @@
 //! DescribeContinuousBackups and UpdateContinuousBackups. Point-in-time recovery is on for a table if the cluster has
-//! an archive and the table has not opted out.
+//! an archive and the table has not opted out. The archive that `dev` starts for one table has all tables, but the others
+//! are described as before.
 
 use serde_json::{Value, json};
 
@@ -19,12 +20,17 @@ const RECOVERY_DAYS_MAX: u32 = 35;
 #[derive(Clone, Copy, Debug)]
 struct Specification {
     is_enabled: bool,
-    days: Option<i64>,
+    /// None for the cluster's period.
+    days: Option<u32>,
 }
 
 impl Change for Specification {
     fn apply(&self, table: &mut Table) -> Result<bool> {
         table.settings.archive_disabled = !self.is_enabled;
+        if self.is_enabled {
+            table.settings.history.is_recovery_unrequested = false;
+            table.settings.set_recovery_days(self.days);
+        }
         Ok(false)
     }
 }
@@ -57,7 +63,10 @@ pub(super) fn update(params: &mut Params<'_>) -> Parsed {
         let is_enabled = given.require(ENABLED).get(ENABLED)?.unwrap_or_default();
         let days = given.integer("RecoveryPeriodInDays", 1..=RECOVERY_DAYS_MAX.into())?;
         given.reject_unread()?;
-        wanted = Some(Specification { is_enabled, days });
+        wanted = Some(Specification {
+            is_enabled,
+            days: days.filter(|_| is_enabled).map(|it| it as u32),
+        });
     }
     begin(name, wanted, params)
 }
@@ -102,14 +111,16 @@ impl ContinuousBackups {
                         archive_call::exception(error, Exception::ContinuousBackupsUnavailable)
                     })?),
                 };
-                if let Some((wanted, archive)) = self.wanted.zip(self.archive.as_ref()) {
+                if let Some((wanted, archive)) = self.wanted.as_mut().zip(self.archive.as_ref()) {
                     let days = recovery_days(archive);
-                    if wanted.days.is_some_and(|wanted| wanted != i64::from(days)) {
-                        return Err(Error::unsupported(format_args!(
-                            "a RecoveryPeriodInDays by table; this cluster's is {days}"
+                    if wanted.days > Some(days) {
+                        return Err(Error::validation(format!(
+                            "RecoveryPeriodInDays exceeds this cluster's retention of {days} day(s); raise \
+                             retention_days in [archive]"
                         )));
                     }
-                    let mut modify = modify(self.name.clone(), wanted)?;
+                    wanted.days.take_if(|it| *it == days);
+                    let mut modify = modify(self.name.clone(), *wanted)?;
                     let next = modify.start(context);
                     self.stage = Stage::Modifying(modify);
                     return next;
@@ -120,7 +131,16 @@ impl ContinuousBackups {
                 next => return Ok(next),
             },
             Stage::Describing => {
-                let description = self.description(&Table::from_reply(reply, &self.name)?);
+                let table = Table::from_reply(reply, &self.name)?;
+                // An older leader drops the period.
+                let stored = table.settings.extended.as_ref().and_then(|it| it.recovery_days);
+                if stored.is_none() && self.wanted.is_some_and(|it| it.days.is_some()) {
+                    return Err(Error::validation(
+                        "Recovery is enabled, but a RecoveryPeriodInDays by table requires cluster version 15. Run \
+                         `forebay admin finish-upgrade`",
+                    ));
+                }
+                let description = self.description(&table, context);
                 return Ok(Next::json(&json!({ "ContinuousBackupsDescription": description })));
             }
         }
@@ -128,13 +148,21 @@ impl ContinuousBackups {
         Ok(describe_request(&self.name))
     }
 
-    fn description(&self, table: &Table) -> Value {
+    fn description(&self, Table { settings, .. }: &Table, context: &Context) -> Value {
         let status = |is_enabled| if is_enabled { "ENABLED" } else { "DISABLED" };
-        let archive = self.archive.as_ref().filter(|_| table.settings.is_archived());
+        let is_hidden = context.options.starts_archive && settings.history.is_recovery_unrequested;
+        let archive = self.archive.as_ref().filter(|_| settings.is_archived() && !is_hidden);
         let mut recovery = json!({ "PointInTimeRecoveryStatus": status(archive.is_some()) });
         if let Some(archive) = archive {
-            recovery["RecoveryPeriodInDays"] = json!(recovery_days(archive));
+            let own = settings.recovery_days();
+            recovery["RecoveryPeriodInDays"] =
+                json!(recovery_days(archive).min(own.unwrap_or(u32::MAX)));
             if let Some((earliest, latest)) = archive.window {
+                let own_seconds = own.map_or(u64::MAX, |days| u64::from(days) * 86_400);
+                let earliest = (context.now_micros / 1_000_000)
+                    .saturating_sub(own_seconds)
+                    .max(earliest)
+                    .min(latest);
                 recovery["EarliestRestorableDateTime"] = json!(earliest);
                 recovery["LatestRestorableDateTime"] = json!(latest);
             }

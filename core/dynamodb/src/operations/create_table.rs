@@ -325,7 +325,8 @@ fn attributes(keys: &Named, definitions: &Named) -> Result<Vec<KeyAttribute>> {
 }
 
 impl Create {
-    fn apply_encryption(&mut self, context: &Context) -> Result<()> {
+    fn apply_options(&mut self, context: &Context) -> Result<()> {
+        self.settings.history.is_recovery_unrequested = context.options.starts_archive;
         if let Some(encryption) = &self.encryption {
             self.settings.set_kms_key(encryption.key_arn(context)?);
         }
@@ -334,7 +335,7 @@ impl Create {
 
     /// An item with the record and settings, for a node that creates the table, and gives it an id and a hash seed.
     pub(super) fn definition(&mut self, context: &Context) -> Result<Vec<u8>> {
-        self.apply_encryption(context)?;
+        self.apply_options(context)?;
         let record = TableRecord {
             id: TableId(1),
             name: self.name.clone(),
@@ -358,7 +359,7 @@ impl Operation for Create {
         if self.settling.is_some() {
             return Ok(describe_request(&self.name));
         }
-        self.apply_encryption(context)?;
+        self.apply_options(context)?;
         let KeySchema { partition, sort } = &self.schema;
         let letter = |key: &KeyAttribute| key.key_type.name().as_bytes()[0];
         let create = CreateTableRequest {

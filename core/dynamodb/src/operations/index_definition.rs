@@ -12,6 +12,7 @@ use super::create_table::{
 };
 use super::names::optional_name;
 use super::throughput::Requested;
+use crate::backup::{ChosenIndex, IndexChoice};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 
@@ -120,6 +121,37 @@ impl Definition {
             declared_capacity,
         })
     }
+}
+
+/// Reads the indexes of one kind that a restore keeps.
+pub(super) fn read_choice(
+    params: &mut Params<'_>,
+    parameter: &str,
+    is_local: bool,
+) -> Result<IndexChoice> {
+    let list =
+        params.objects(parameter, 0..=GLOBAL_INDEXES_MAX, |it| Definition::read(it, is_local))?;
+    params.check_constraints()?;
+    let list = match list {
+        Some(list) if !list.is_empty() => list,
+        other => return Ok(IndexChoice::Without(other.is_some())),
+    };
+    if let Some(name) = first_repeated(list.iter().map(|it| &it.name)) {
+        return Err(Error::invalid_parameter(format_args!("Duplicate index name: {name}")));
+    }
+    let chosen = |it: &Definition| {
+        Ok(ChosenIndex {
+            name: it.name.clone(),
+            keys: ["HASH", "RANGE"].map(|role| {
+                it.keys.iter().filter(|key| key.1 == role).map(|key| key.0.clone()).collect()
+            }),
+            projected: it.projection.projected()?,
+            provisioned: it.throughput.map(provisioned).transpose()?,
+            on_demand_max: it.limits.maxima(Some(&it.name), Capacity::OnDemand)?,
+            warm: it.limits.warm(&it.name)?,
+        })
+    };
+    list.iter().map(chosen).collect::<Result<_>>().map(IndexChoice::Only)
 }
 
 fn check_local(name: &str, index: &KeySchema, table: &KeySchema) -> Result<()> {

@@ -1,5 +1,6 @@
 //! The operations. Each module parses and validates its requests, and holds the state machines that run them.
 
+mod absent_features;
 mod archive_call;
 mod backups;
 mod batch;
@@ -19,6 +20,7 @@ mod index_read;
 mod item;
 mod key;
 mod names;
+mod own_replica;
 mod page;
 mod page_request;
 mod replicas;
@@ -243,6 +245,20 @@ pub(crate) fn parse(
             "TagResource" => (tags::tag, Some(Right::Admin)),
             "UntagResource" => (tags::untag, Some(Right::Admin)),
             "ListTagsOfResource" => (tags::list, Some(Right::Describe)),
+            "GetResourcePolicy" => (absent_features::get_policy, Some(Right::Describe)),
+            "DeleteResourcePolicy" => (absent_features::delete_policy, Some(Right::Admin)),
+            "DescribeContributorInsights" => {
+                (absent_features::describe_insights, Some(Right::Describe))
+            }
+            "UpdateContributorInsights" => (absent_features::update_insights, Some(Right::Admin)),
+            "ListContributorInsights" => (absent_features::list_insights, None),
+            "DescribeKinesisStreamingDestination" => {
+                (absent_features::describe_kinesis, Some(Right::Describe))
+            }
+            "ListGlobalTables" => (absent_features::list_legacy_global, None),
+            "DescribeGlobalTable" | "DescribeGlobalTableSettings" => {
+                (absent_features::describe_legacy_global, None)
+            }
             _ if let Some(found) = streams_operation(target) => found,
             _ => {
                 let message = match target.rsplit_once('.') {
@@ -263,8 +279,8 @@ pub(crate) fn parse(
     if may_be_mistyped {
         check_value_types(body)?;
     }
-    let operation = operation?;
+    let (operation, arn) = (operation?, params.take_arn());
     *ignored = params.into_ignored();
     let right = operation.right(right);
-    Ok((operation, right))
+    Ok((own_replica::check(operation, right, arn), right))
 }

@@ -1,4 +1,5 @@
-//! Table names and ARNs. A cluster is one account in every region: an ARN's region and account select nothing.
+//! Table names and ARNs. A cluster is one account in every region: an ARN's region and account select nothing,
+//! except among the [replicas](super::own_replica) of a global table.
 
 use forebay_core::calendar::utc;
 use forebay_core::derived;
@@ -15,7 +16,7 @@ impl Context {
     }
 
     pub(crate) fn table_arn(&self, name: &str) -> String {
-        format!("arn:aws:dynamodb:{}:000000000000:table/{name}", self.region())
+        table_arn(self.region(), name)
     }
 
     pub(super) fn backup_arn(&self, table: &str, id: &str) -> String {
@@ -30,6 +31,10 @@ impl Context {
     pub(super) fn stream_arn(&self, table: &str, created_micros: u64) -> String {
         format!("{}/stream/{}", self.table_arn(table), stream_label(created_micros))
     }
+}
+
+pub(super) fn table_arn(region: &str, name: &str) -> String {
+    format!("arn:aws:dynamodb:{region}:000000000000:table/{name}")
 }
 
 /// The time at which a stream was enabled, such as `2015-05-11T21:21:33.291`. It is unique in its table.
@@ -73,7 +78,15 @@ pub(super) fn table_name(params: &mut Params<'_>) -> Result<String> {
 pub(super) fn checked_table_name(params: &Params<'_>, parameter: &str, given: &str) -> String {
     let name = name_in_arn(given).unwrap_or(given);
     check_name(params, parameter, name);
-    qualified(params, parameter, name)
+    with_region_noted(params, qualified(params, parameter, name), given)
+}
+
+/// Returns `table`. `given` is the name or ARN that denotes it.
+pub(super) fn with_region_noted(params: &Params<'_>, table: String, given: &str) -> String {
+    if let Some(region) = given.split(':').nth(3) {
+        params.note_arn(&table, region);
+    }
+    table
 }
 
 fn qualified(params: &Params<'_>, parameter: &str, name: &str) -> String {

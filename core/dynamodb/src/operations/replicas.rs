@@ -103,7 +103,7 @@ pub(super) fn describe(replicas: &Replicas, table: &str, description: &mut Value
             true if replicas.is_resyncing(region) => "UPDATING",
             true => "ACTIVE",
         };
-        let arn = format!("arn:aws:dynamodb:{region}:000000000000:table/{table}");
+        let arn = super::names::table_arn(region, table);
         let mut replica =
             json!({ "RegionName": region, "ReplicaArn": arn, "ReplicaStatus": status });
         let peer = replicas.peers.get(region).cloned().unwrap_or_default();

@@ -6,11 +6,14 @@ use serde_json::json;
 
 use super::create_table::Declared;
 use super::encryption::Encryption;
+use super::index_definition::read_choice;
 use super::names::{backup_arn, checked_table_name, optional_table_name};
 use super::table_description::{Table, describe_request};
+use super::vector_definition::{VectorDefinition, read_list};
 use super::{Context, Next, Operation, Parsed, archive_call};
-use crate::backup::{BackupAction, RestorePoint};
+use crate::backup::{BackupAction, IndexChoice, RestorePoint};
 use crate::error::{Error, Exception, Result};
+use crate::index_choice::{ChosenIndex, key_names};
 use crate::json::Params;
 use crate::native::NativeReply;
 
@@ -27,8 +30,9 @@ struct Restore {
 struct Target {
     name: String,
     capacity: Option<Capacity>,
-    without_global_indexes: bool,
-    without_local_indexes: bool,
+    global_indexes: IndexChoice,
+    local_indexes: IndexChoice,
+    vector_indexes: IndexChoice,
     on_demand_max: [Option<u64>; 2],
     encryption: Option<Encryption>,
 }
@@ -69,28 +73,34 @@ fn read_target(params: &mut Params<'_>) -> Result<Target> {
     let name = optional_table_name(params.require("TargetTableName"), "TargetTableName")?;
     let declared = Declared::read_overrides(params)?;
     params.check_constraints()?;
-    let without_global_indexes = excludes_indexes(params, "GlobalSecondaryIndexOverride")?;
-    let without_local_indexes = excludes_indexes(params, "LocalSecondaryIndexOverride")?;
+    let global_indexes = read_choice(params, "GlobalSecondaryIndexOverride", false)?;
+    let local_indexes = read_choice(params, "LocalSecondaryIndexOverride", true)?;
+    let vector_indexes = read_vector_choice(params)?;
     params.reject_unread()?;
     let capacity = declared.has_billing().then(|| declared.capacity(false)).transpose()?;
     Ok(Target {
         name: name.unwrap_or_default(),
         capacity,
-        without_global_indexes,
-        without_local_indexes,
+        global_indexes,
+        local_indexes,
+        vector_indexes,
         on_demand_max: declared.limits.maxima(None, capacity.unwrap_or(Capacity::OnDemand))?,
         encryption: declared.encryption,
     })
 }
 
-fn excludes_indexes(params: &mut Params<'_>, parameter: &str) -> Result<bool> {
-    match params.list(parameter, 0..=usize::MAX)?.as_deref() {
-        None => Ok(false),
-        Some([]) => Ok(true),
-        Some(_) => Err(Error::unsupported(format_args!(
-            "a selection of indexes in {parameter}; omit it to restore all, or pass an empty list"
-        ))),
-    }
+fn read_vector_choice(params: &mut Params<'_>) -> Result<IndexChoice> {
+    let Some(list) = read_list(params, "VectorIndexOverride")? else {
+        return Ok(IndexChoice::default());
+    };
+    params.check_constraints()?;
+    let chosen = |it: VectorDefinition| {
+        let any_types = it.search_schema.iter().map(|(name, _)| (name.clone(), "S")).collect();
+        let (keys, projected) = (key_names(&it.schema(&any_types)?), it.projected()?);
+        let (provisioned, on_demand_max, warm) = Default::default();
+        Ok(ChosenIndex { name: it.name, keys, projected, provisioned, on_demand_max, warm })
+    };
+    list.into_iter().map(chosen).collect::<Result<_>>().map(IndexChoice::Only)
 }
 
 impl Operation for Restore {
@@ -107,8 +117,9 @@ impl Operation for Restore {
             point: self.point.clone(),
             target: self.target.name.clone(),
             capacity: self.target.capacity,
-            without_global_indexes: self.target.without_global_indexes,
-            without_local_indexes: self.target.without_local_indexes,
+            global_indexes: self.target.global_indexes.clone(),
+            local_indexes: self.target.local_indexes.clone(),
+            vector_indexes: self.target.vector_indexes.clone(),
             on_demand_max: self.target.on_demand_max,
             kms_key: self.target.encryption.as_ref().map(|it| it.key_arn(context)).transpose()?,
             enforce_capacity: context.options.enforce_capacity,

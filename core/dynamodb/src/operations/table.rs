@@ -76,7 +76,7 @@ impl Operation for DescribeTable {
 
 /// A response that needs no native request.
 #[derive(Debug)]
-struct Local(fn(&Context) -> Value);
+pub(super) struct Local(pub(super) fn(&Context) -> Value);
 
 impl Operation for Local {
     fn start(&mut self, context: &Context) -> Result<Next> {

@@ -221,7 +221,7 @@ impl Table {
             "CreationDateTime": record.created_unix_millis as f64 / 1e3,
             "DeletionProtectionEnabled": settings.deletion_protection,
             "KeySchema": key_schema_json(&record.schema.clone().into()),
-            "TableArn": context.table_arn(&record.name),
+            "TableArn": self.arn(context),
             "TableId": ([&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")),
             "TableName": record.name,
             "TableStatus": self.status(),

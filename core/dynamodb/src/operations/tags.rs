@@ -4,7 +4,7 @@ use forebay_core::table::{TableSettings, validate_table_name};
 use serde_json::{Value, json};
 
 use super::Parsed;
-use super::names::{is_internal, name_in_arn};
+use super::names::{is_internal, name_in_arn, with_region_noted};
 use super::table::Describe;
 use super::table_description::Table;
 use super::update_table::{Change, modify};
@@ -39,15 +39,25 @@ pub(super) fn add_tags(settings: &mut TableSettings, tags: &Tags) -> Result<()> 
 
 /// Reads `ResourceArn` as the last parameter, and returns the table's name.
 fn finish_with_arn(params: &mut Params<'_>) -> Result<String> {
+    finish_with_resource(params, |path| path)
+}
+
+/// The same, where `table_of` finds the table's name in the ARN's path.
+pub(super) fn finish_with_resource(
+    params: &mut Params<'_>,
+    table_of: fn(&str) -> &str,
+) -> Result<String> {
     let arn =
         params.require("ResourceArn").sized_text("ResourceArn", 1..=1283)?.unwrap_or_default();
     params.finish()?;
-    let name =
-        name_in_arn(&arn).filter(|name| validate_table_name(name).is_ok() && !is_internal(name));
+    let name = name_in_arn(&arn)
+        .map(table_of)
+        .filter(|name| validate_table_name(name).is_ok() && !is_internal(name));
     let invalid = || {
         Error::validation(format!("Invalid TableArn: Invalid ResourceArn provided as input {arn}"))
     };
-    name.map(|name| params.namespace.qualify(name)).ok_or_else(invalid)
+    name.map(|name| with_region_noted(params, params.namespace.qualify(name), &arn))
+        .ok_or_else(invalid)
 }
 
 #[derive(Debug)]

@@ -103,6 +103,16 @@ impl Requested {
         Ok([maximum(0)?, maximum(1)?])
     }
 
+    /// The warm throughput of a restored index.
+    pub(super) fn warm(&self, index: &str) -> Result<[Option<u64>; 2]> {
+        let units = |at: usize| {
+            self.warm[at]
+                .map(|it| checked_units(it, &subject(WARM_MEMBERS[at], WARM, Some(index))))
+                .transpose()
+        };
+        Ok([units(0)?, units(1)?])
+    }
+
     /// Changes the settings of an index, or of the table, whose capacity is `billing`.
     pub(super) fn apply(
         &self,

@@ -14,8 +14,9 @@ use crate::error::{Error, Exception, Result};
 use crate::json::{Params, parse};
 use crate::native::{NativeReply, unreadable};
 use crate::transfer::Direction::{self, Export, Import};
-use crate::transfer::{CANCELLED, Transfer, TransferAction, TransferRequest};
+use crate::transfer::{CANCELLED, Increment, Transfer, TransferAction, TransferRequest};
 
+const INCREMENT: &str = "IncrementalExportSpecification";
 const PAGE_MAX: i64 = 25;
 /// Stands for all tables, so that only a key whose pattern is `*` has the right.
 const ALL_TABLES: &str = "*";
@@ -37,26 +38,61 @@ pub(super) fn export(params: &mut Params<'_>) -> Parsed {
     let repeated = "ClientToken S3Bucket S3BucketOwner S3Prefix S3SseAlgorithm";
     let parameters = peek_all(params, repeated)?;
     let table = table_arn(params.require("TableArn"))?;
-    let unix_millis = params.unix_millis("ExportTime")?;
+    let mut unix_millis = params.unix_millis("ExportTime")?;
     let (bucket, prefix) = location(params, "S3Prefix")?;
     params.sized_text("ClientToken", 1..=1024)?;
     let format = params.choice("ExportFormat", &["DYNAMODB_JSON", "ION"])?;
     let kind = params.choice("ExportType", &["FULL_EXPORT", "INCREMENTAL_EXPORT"])?;
     let encryption = params.choice("S3SseAlgorithm", &["AES256", "KMS"])?;
+    let period = params.object(INCREMENT)?.map(|mut it| read_increment(&mut it)).transpose()?;
     params.check_constraints()?;
-    reject("ExportFormat", format, "ION")?;
-    reject("ExportType", kind, "INCREMENTAL_EXPORT")?;
-    reject("S3SseAlgorithm", encryption, "KMS")?;
-    for name in ["S3SseKmsKeyId", "IncrementalExportSpecification", "FilterSpecification"] {
+    if encryption == Some("KMS") {
+        return Err(Error::unsupported("the S3SseAlgorithm KMS"));
+    }
+    for name in ["S3SseKmsKeyId", "FilterSpecification"] {
         if params.raw(name).is_some() {
             return Err(Error::unsupported(format_args!("the parameter {name}")));
         }
     }
     params.finish()?;
-    let request =
-        TransferRequest { table_arn: String::new(), bucket, prefix, unix_millis, parameters };
+    let is_incremental = kind == Some("INCREMENTAL_EXPORT");
+    if is_incremental != period.is_some() || is_incremental && unix_millis.is_some() {
+        return Err(Error::validation(format!(
+            "The ExportType INCREMENTAL_EXPORT and an {INCREMENT} require each other, and exclude ExportTime"
+        )));
+    }
+    if let Some((increment, to)) = period {
+        if to.is_some_and(|to| to <= increment.from_unix_millis) {
+            return Err(Error::new(
+                Exception::InvalidExportTime,
+                "ExportFromTime must precede ExportToTime",
+            ));
+        }
+        unix_millis = to;
+    }
+    let (is_ion, increment) = (format == Some("ION"), period.map(|it| it.0));
+    let request = TransferRequest {
+        bucket,
+        prefix,
+        unix_millis,
+        parameters,
+        is_ion,
+        increment,
+        ..Default::default()
+    };
     let action = TransferAction::Begin { request: request.into(), table: Vec::new() };
     Ok(Box::new(TransferCall { direction: Export, table, action, new_table: None }))
+}
+
+/// Also returns `ExportToTime`.
+fn read_increment(params: &mut Params<'_>) -> Result<(Increment, Option<u64>)> {
+    let from = params.require("ExportFromTime").unix_millis("ExportFromTime")?;
+    let view = params.choice("ExportViewType", &["NEW_IMAGE", "NEW_AND_OLD_IMAGES"])?;
+    let increment = Increment {
+        from_unix_millis: from.unwrap_or_default(),
+        has_old_images: view != Some("NEW_IMAGE"),
+    };
+    Ok((increment, params.unix_millis("ExportToTime")?))
 }
 
 pub(super) fn import(params: &mut Params<'_>) -> Parsed {
@@ -66,9 +102,8 @@ pub(super) fn import(params: &mut Params<'_>) -> Parsed {
     params.sized_text("ClientToken", 1..=1024)?;
     let source = params.require("S3BucketSource").object("S3BucketSource")?;
     let source = source.map(|mut source| location(&mut source, "S3KeyPrefix")).transpose()?;
-    let format =
-        params.require("InputFormat").choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])?;
-    let compression = params.choice("InputCompressionType", &["GZIP", "ZSTD", "NONE"])?;
+    params.require("InputFormat").choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])?;
+    params.choice("InputCompressionType", &["GZIP", "ZSTD", "NONE"])?;
     if let Some(mut options) = params.object("InputFormatOptions")?
         && let Some(mut csv) = options.object("Csv")?
     {
@@ -79,12 +114,9 @@ pub(super) fn import(params: &mut Params<'_>) -> Parsed {
     }
     let table = params.require("TableCreationParameters").object("TableCreationParameters")?;
     params.finish()?;
-    reject("InputFormat", format, "ION")?;
-    reject("InputCompressionType", compression, "ZSTD")?;
     let new_table = create_table::read(&mut table.expect("it is required"))?;
     let (table, (bucket, prefix)) = (new_table.resources()[0].clone(), source.unwrap_or_default());
-    let request =
-        TransferRequest { table_arn: String::new(), bucket, prefix, unix_millis: None, parameters };
+    let request = TransferRequest { bucket, prefix, parameters, ..Default::default() };
     let action = TransferAction::Begin { request: request.into(), table: Vec::new() };
     Ok(Box::new(TransferCall { direction: Import, table, action, new_table: Some(new_table) }))
 }
@@ -137,11 +169,13 @@ fn location(params: &mut Params<'_>, prefix: &str) -> Result<(String, String)> {
     Ok((bucket.into(), params.sized_text(prefix, 0..=1024)?.unwrap_or_default().into()))
 }
 
-fn reject(parameter: &str, given: Option<&str>, missing: &str) -> Result<()> {
-    match given == Some(missing) {
-        true => Err(Error::unsupported(format_args!("the {parameter} {missing}"))),
-        false => Ok(()),
-    }
+fn needs_version_15(
+    TransferRequest { is_ion, increment, parameters, .. }: &TransferRequest,
+) -> bool {
+    *is_ion
+        || increment.is_some()
+        || parameters["InputFormat"] == "ION"
+        || parameters["InputCompressionType"] == "ZSTD"
 }
 
 impl Operation for TransferCall {
@@ -165,7 +199,11 @@ impl Operation for TransferCall {
             }
         }
         let table = if self.table == ALL_TABLES { "" } else { &self.table };
-        Ok(archive_call::send(table, BackupAction::Transfer(self.direction, self.action.clone())))
+        let mut action = self.action.clone();
+        if matches!(&action, TransferAction::Begin { request, .. } if needs_version_15(request)) {
+            action = TransferAction::Gated(action.into());
+        }
+        Ok(archive_call::send(table, BackupAction::Transfer(self.direction, action)))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
@@ -233,7 +271,7 @@ impl TransferCall {
         let status = match (ended_unix_millis, code.as_deref()) {
             (None, _) => "IN_PROGRESS",
             (_, None) => "COMPLETED",
-            (_, Some(CANCELLED)) => "CANCELLED",
+            (_, Some(CANCELLED)) if self.direction == Import => "CANCELLED",
             (_, Some(_)) => "FAILED",
         };
         let seconds = |millis: u64| millis as f64 / 1e3;
@@ -247,13 +285,21 @@ impl TransferCall {
             "FailureCode": code,
             "FailureMessage": message,
         });
+        let time = seconds(
+            outcome.unix_millis.or(request.unix_millis).unwrap_or(transfer.begun_unix_millis),
+        );
         let own = match self.direction {
             Export => json!({
                 "ExportArn": arn,
                 "ExportStatus": status,
-                "ExportFormat": "DYNAMODB_JSON",
-                "ExportType": "FULL_EXPORT",
-                "ExportTime": seconds(outcome.unix_millis.or(request.unix_millis).unwrap_or(transfer.begun_unix_millis)),
+                "ExportFormat": request.export_format(),
+                "ExportType": request.export_type(),
+                "ExportTime": request.increment.is_none().then_some(time),
+                INCREMENT: request.increment.map(|it| json!({
+                    "ExportFromTime": seconds(it.from_unix_millis),
+                    "ExportToTime": time,
+                    "ExportViewType": it.view(),
+                })),
                 "ExportManifest": (status == "COMPLETED").then(|| transfer.folder() + "/manifest-summary.json"),
                 "ItemCount": outcome.items,
                 "BilledSizeBytes": outcome.bytes,

@@ -171,6 +171,7 @@ fn a_change_of_settings_that_loses_a_race_is_applied_to_the_winners() {
     let mut script = Script::new("TagResource", &tag);
     script
         .reply(0, settings(&TableSettings::default()))
+        .reply(0, settings(&TableSettings::default()))
         .reply(0, error(ErrorCode::ConditionFailed, ""));
     let tags = [("theirs".to_owned(), String::new())].into();
     script.reply(0, settings(&TableSettings { revision: 1, tags, ..TableSettings::default() }));

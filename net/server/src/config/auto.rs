@@ -121,7 +121,14 @@ impl Planned {
     pub fn advice(&self) -> Option<String> {
         let Plan { shards, shards_advised: (advised, limit), .. } = self.plan;
         let cpus = self.hardware.quota_cpus.unwrap_or(self.hardware.cpus());
+        let (shards_min, drives) = (self.hardware.shards_min(), self.hardware.drives.len().max(1));
         let remedy = match limit {
+            _ if (drives..shards_min).contains(&shards.into()) => {
+                return Some(format!(
+                    "{shards} shard(s) cannot fill the drives, because a file on ext4 ends at 16 TiB: use \
+                     `shards = {shards_min}`, or XFS"
+                ));
+            }
             _ if usize::from(shards) > cpus => {
                 return Some(format!(
                     "{shards} shards share {cpus} CPU(s), which adds latency: give the node more CPUs, \
@@ -192,6 +199,9 @@ mod tests {
         let smaller = on(Hardware::typical(2, 1, 1), Some(32), ALL);
         assert_eq!((smaller.node.shards, smaller.node.validate()), (Some(32), Ok(())));
         assert!(smaller.planned.advice().unwrap().contains("32 shards share 4 CPU(s)"));
+        let mut huge = Hardware::typical(2, 1, 1);
+        huge.drives[0].shards_min = Some(2);
+        assert!(on(huge, Some(1), ALL).planned.advice().unwrap().contains("16 TiB"));
         let tiny = Hardware { memory_bytes: 512 << 20, ..Hardware::typical(2, 1, 1) };
         let error = on(tiny, Some(32), ALL).planned.check().unwrap_err();
         assert!(error.contains("32 shard(s) need at least 1 GiB"), "{error}");

@@ -62,6 +62,8 @@ impl FileDynamoDb {
             enforce_capacity,
             is_dev: false,
             is_like_local: false,
+            separates_tables: false,
+            starts_archive: false,
             allowed_origins,
             https,
             drain: self.drain_seconds.map(|it| Duration::from_secs(it.into())),

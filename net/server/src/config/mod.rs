@@ -59,6 +59,8 @@ struct FileConfig {
     #[serde(default, deserialize_with = "auto::read")]
     memory: Option<Auto<ByteSize>>,
     overlay_bytes: Option<ByteSize>,
+    scratch: Option<PathBuf>,
+    scratch_bytes: Option<ByteSize>,
     log_segment_bytes: Option<ByteSize>,
     log_segments: Option<u32>,
     batches_in_flight: Option<u32>,
@@ -298,6 +300,8 @@ impl FileConfig {
         let bytes = |size: Option<ByteSize>| size.map(|ByteSize(bytes)| bytes);
         config.shards = self.shards.and_then(Auto::fixed);
         config.overlay_bytes = bytes(self.overlay_bytes);
+        config.scratch_dir = self.scratch;
+        set(&mut config.scratch_bytes, bytes(self.scratch_bytes));
         config.log_segment_bytes = bytes(self.log_segment_bytes);
         config.log_segments = self.log_segments;
         set(&mut config.native, self.native);

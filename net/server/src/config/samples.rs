@@ -43,6 +43,10 @@ memory = "auto"
 # share, at most 4GiB.
 # overlay_bytes = "128MiB"
 
+# Where background jobs sort, and how much they may store there. Default: $TMPDIR or /var/tmp, and 64GiB.
+# scratch = "/var/tmp"
+# scratch_bytes = "64GiB"
+
 # Each shard's write-ahead log (WAL). Fixed when the directory is created. Default: twice overlay_bytes, but at
 # least 256MiB and at most 4GiB, in segments of 16MiB.
 # log_segment_bytes = "16MiB"

@@ -22,6 +22,7 @@ use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, log_span};
 use forebay_net::replication::Topology;
 use forebay_net::router::DynamoDbEndpoint;
+use forebay_services::host;
 use forebay_storage::directory::DataDirectory;
 
 use crate::admin_client::{reload_node_certificate, use_node_certificate};
@@ -172,6 +173,7 @@ fn open_all(configs: Vec<NodeConfig>) -> Result<Vec<(NodeConfig, DataDirectory)>
         threads.into_iter().map(join).collect::<Result<Vec<_>, Failure>>()
     })?;
     drop(bar);
+    host::limit(preflight::job_resources(&opened[0].0));
     for (verb, is_new) in [("created", true), ("opening", false)] {
         let directories = opened.iter().map(|(_, directory)| directory);
         let directories: Vec<_> = directories.filter(|it| it.was_created() == is_new).collect();

@@ -2,7 +2,9 @@
 
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::{CONSTANT_BYTES_PER_SHARD, NodeConfig};
+use forebay_net::node::plan::JobPlan;
 use forebay_net::ring::{self, Memory};
+use forebay_services::host::Resources;
 
 use crate::exit::{Exit, Failure};
 
@@ -13,10 +15,23 @@ pub(crate) fn check(configs: &[NodeConfig]) -> Result<(), Failure> {
         ring::check()?;
     }
     configs.iter().try_for_each(check_ports)?;
+    for config in configs.iter().filter(|it| it.scratch_dir.is_some()) {
+        job_resources(config).check().map_err(|problem| Failure::new(Exit::Usage, problem))?;
+    }
     if let Some(warning) = memory(configs)? {
         tracing::warn!("{warning}");
     }
     Ok(())
+}
+
+/// What the node's background jobs may use.
+pub fn job_resources(config: &NodeConfig) -> Resources {
+    let shards = config.shards.unwrap_or(NodeConfig::NEW_DIRECTORY.shards);
+    Resources {
+        sort_bytes: JobPlan::new(config.memory_bytes, shards).sort_bytes as usize,
+        scratch_dir: config.scratch_dir.clone(),
+        scratch_bytes: config.scratch_bytes,
+    }
 }
 
 /// Finds a taken port before a new directory's log is written. An existing directory is opened first: if another

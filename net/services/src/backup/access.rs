@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::Result;
 use super::detached::Detached;
-use crate::host::{block_on, runtime};
+use crate::host::{block_on, limits, runtime};
 use crate::scheduler::Job;
 
 /// What any thread needs to open an archive.
@@ -43,7 +43,7 @@ impl Access {
         let unavailable =
             |error: ObjectError| BackupError::new(BackupFault::Unavailable, error.to_string());
         let bucket = Rc::new(self.bucket().map_err(unavailable)?);
-        Ok(Archive::new(bucket, runtime()).with_keys(self.keys.clone()))
+        Ok(Archive::new(bucket, runtime()).with_limits(limits()).with_keys(self.keys.clone()))
     }
 }
 
@@ -96,7 +96,9 @@ fn open_detached(access: &Access) -> Result<Archive> {
     let bucket = access.bucket().map_err(|it| unavailable(it.to_string()))?;
     let objects = Detached::start(bucket)
         .map_err(|it| unavailable(format!("cannot start a thread: {it}")))?;
-    Ok(Archive::new(Rc::new(objects), runtime()).with_keys(access.keys.clone()))
+    Ok(Archive::new(Rc::new(objects), runtime())
+        .with_limits(limits())
+        .with_keys(access.keys.clone()))
 }
 
 /// Where the archive with these settings is.

@@ -3,7 +3,7 @@
 
 use forebay_archive::{ArchivedTable, Backup};
 use forebay_core::admission::Capacity;
-use forebay_core::table::{TableSettings, TableStatus};
+use forebay_core::table::{Index, TableSettings, TableStatus};
 use forebay_dynamodb::backup::{
     BackupAction, BackupCall, BackupError, BackupFault, BackupInfo, BackupReply, RestorePoint,
 };
@@ -60,8 +60,9 @@ impl Catalog {
                 target,
                 capacity,
                 enforce_capacity,
-                without_global_indexes,
-                without_local_indexes,
+                global_indexes,
+                local_indexes,
+                vector_indexes,
                 on_demand_max,
                 kms_key,
             } => {
@@ -73,24 +74,33 @@ impl Catalog {
                         format!("point-in-time recovery is not enabled for table {table}");
                     return Err(BackupError::new(BackupFault::NotArchived, message));
                 }
-                // As on DynamoDB, the new table has no stream.
+                let is_global = |index: &Index| !index.is_local && !index.is_vector();
                 let features = &mut definition.settings.features;
+                // As on DynamoDB, the new table has no stream.
                 features.stream_view = None;
-                features.indexes.retain(|index| match index.is_local {
-                    true => !without_local_indexes,
-                    false => !without_global_indexes,
-                });
                 if capacity.is_some() {
-                    for index in features.indexes.iter_mut().filter(|index| !index.is_local) {
+                    for index in features.indexes.iter_mut().filter(|index| is_global(index)) {
                         index.declared_capacity = capacity;
                     }
                     definition.settings.declared_capacity = capacity;
                     definition.record.capacity = capacity.filter(|_| enforce_capacity);
                 }
                 let billing = definition.settings.declared_capacity.or(definition.record.capacity);
-                if matches!(billing, Some(Capacity::Provisioned { .. }))
-                    && on_demand_max.iter().flatten().any(|units| *units > 0)
+                let is_provisioned = matches!(billing, Some(Capacity::Provisioned { .. }));
+                let settings = &mut definition.settings;
+                global_indexes
+                    .apply(settings, is_provisioned, is_global)
+                    .and_then(|()| vector_indexes.apply(settings, is_provisioned, Index::is_vector))
+                    .and_then(|()| local_indexes.apply(settings, is_provisioned, |it| it.is_local))
+                    .map_err(|message| BackupError::new(BackupFault::Invalid, message))?;
+                if is_provisioned
+                    && capacity.is_some()
+                    && settings.features.indexes.iter().any(Index::is_vector)
                 {
+                    let words = "vector indexes require PAY_PER_REQUEST; an empty VectorIndexOverride leaves them out";
+                    return Err(BackupError::new(BackupFault::Invalid, words));
+                }
+                if is_provisioned && on_demand_max.iter().flatten().any(|units| *units > 0) {
                     let message = format!(
                         "table {table} is provisioned, so OnDemandThroughputOverride needs the BillingModeOverride PAY_PER_REQUEST"
                     );

@@ -15,7 +15,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::access::on_job_thread;
-use super::transfer::Runner;
+use super::transfer::{Buckets, Runner};
 use super::{Access, Catalog, Result, SystemClient, of_archive};
 use crate::archiver::{claiming, copy_backup, secure_backup};
 use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
@@ -53,7 +53,10 @@ pub async fn serve_calls(
 ) {
     let cluster = connect();
     let worker = Rc::new(Worker {
-        transfers: Runner::new((cluster.clone(), id), access.clone(), allowed_buckets),
+        transfers: Runner::new(
+            (cluster.clone(), id),
+            Buckets { access: access.clone(), allowed: allowed_buckets },
+        ),
         access,
         cluster,
         id,

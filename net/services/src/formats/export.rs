@@ -14,10 +14,13 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use forebay_core::item::{Item, ItemRef, Value};
+use forebay_dynamodb::item_to_json;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 
 use super::definition::{Definition, Described};
+use super::ion;
 
 pub const SUMMARY: &str = "manifest-summary.json";
 pub const FILES: &str = "manifest-files.json";
@@ -25,6 +28,7 @@ pub const TABLE: &str = "table.json";
 /// The version of the manifests' form.
 const VERSION: &str = "2020-06-30";
 pub const JSON: &str = "DYNAMODB_JSON";
+pub const ION: &str = "ION";
 pub const ARN_PREFIX: &str = "forebay:table/";
 
 /// What the summary says. Further fields of DynamoDB's are passed over.
@@ -69,6 +73,15 @@ impl Summary {
             export_time,
             item_count: files.iter().map(|file| file.item_count).sum(),
             manifest_files: format!("{prefix}{FILES}"),
+        }
+    }
+
+    /// The error says why an import cannot read the export.
+    pub fn check_importable(&self) -> Result<(), &'static str> {
+        match (&*self.output_format, self.export_type.as_deref()) {
+            (JSON | ION, None | Some("FULL_EXPORT")) => Ok(()),
+            (JSON | ION, _) => Err("it is an incremental export: make a full export"),
+            _ => Err("its format is unknown: export it again as DynamoDB JSON"),
         }
     }
 
@@ -145,6 +158,32 @@ impl<W: Write> DataEncoder<W> {
         self.items += 1;
         self.json_bytes += item.len() as u64;
         self.out.write_all(format!("{{\"Item\":{item}}}\n").as_bytes())
+    }
+
+    /// Adds an item in Ion.
+    pub(crate) fn add_ion(&mut self, item: ItemRef<'_>) -> io::Result<()> {
+        self.add_line(ion::line("Item", Item::from(item).0))
+    }
+
+    /// Adds a record of an incremental export, whose members are `Metadata`, `Keys` and the images.
+    pub(crate) fn add_change(
+        &mut self,
+        members: &[(&str, ItemRef<'_>)],
+        is_ion: bool,
+    ) -> io::Result<()> {
+        if is_ion {
+            let members =
+                members.iter().map(|&(name, it)| (name.to_owned(), Value::M(Item::from(it).0)));
+            return self.add_line(ion::line("Record", members.collect()));
+        }
+        let members = members.iter().map(|&(name, it)| format!("\"{name}\":{}", item_to_json(it)));
+        self.add_line(format!("{{{}}}", Vec::from_iter(members).join(",")))
+    }
+
+    fn add_line(&mut self, line: String) -> io::Result<()> {
+        self.items += 1;
+        self.json_bytes += line.len() as u64;
+        self.out.write_all((line + "\n").as_bytes())
     }
 
     /// Also returns the manifest's entry for the file with this key.

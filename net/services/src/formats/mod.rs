@@ -4,14 +4,18 @@
 //! |---|---|
 //! | `export` | an export's data files and manifests |
 //! | `definition` | a table's key, capacity and settings in a folder |
-//! | `text` | gzip, encodings and line numbers |
+//! | `text` | compression, encodings and line numbers |
+//! | `zstd` | reads all frames of a zstd file |
+//! | `ion` | items in Amazon Ion's text form |
 //! | `rows` | splits CSV into rows and cells |
 #![allow(missing_docs, reason = "most fields have the names that the files give them")]
 
 pub mod definition;
 pub mod export;
+pub mod ion;
 pub mod rows;
 pub mod text;
+mod zstd;
 
 use std::fmt;
 

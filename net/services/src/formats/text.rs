@@ -10,13 +10,15 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 
+use super::zstd::{Frames, is_zstd};
+
 const CHUNK_BYTES: u64 = 1 << 16;
 
 /// Files that are brought by mistake, by their first bytes.
 const UNSUPPORTED: [(&[u8], &str); 4] = [
     (b"PK\x03\x04", "this is a workbook or a ZIP archive: save it as CSV, or unpack it"),
     (b"\xd0\xcf\x11\xe0", "this is a workbook: save it as CSV"),
-    (b"\x28\xb5\x2f\xfd", "this is compressed with zstd: pipe `zstdcat FILE` into the import"),
+    (b"\xe0\x01\x00\xea", "this is binary Ion: convert it to Ion's text form"),
     (b"PAR1\x15", "this is a Parquet file: convert it to CSV or JSON"),
 ];
 
@@ -27,8 +29,10 @@ pub fn invalid(name: &str, line: u64, message: impl Display) -> BackupError {
 
 /// An open input.
 pub struct Text {
-    pub(super) name: String,
+    pub(crate) name: String,
     encoding: Option<&'static Encoding>,
+    /// Messages may advise the options of `forebay import`.
+    pub(crate) has_options: bool,
     bytes: Box<dyn Read>,
     /// Chosen by the first chunk.
     decoder: Option<Decoder>,
@@ -46,10 +50,20 @@ impl Text {
         encoding: Option<&'static Encoding>,
     ) -> io::Result<Text> {
         let mut file = BufReader::new(file);
-        let is_gzip = file.fill_buf()?.starts_with(&[0x1f, 0x8b]);
-        let bytes: Box<dyn Read> =
-            if is_gzip { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) };
-        Ok(Text { name, encoding, bytes, decoder: None, is_ascii: true, end: None })
+        let bytes: Box<dyn Read> = match file.fill_buf()? {
+            [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(file)),
+            start if is_zstd(start) => Box::new(Frames::new(file)),
+            _ => Box::new(file),
+        };
+        Ok(Text {
+            name,
+            encoding,
+            has_options: true,
+            bytes,
+            decoder: None,
+            is_ascii: true,
+            end: None,
+        })
     }
 
     /// Appends more text, and returns false at the end. `line` gives the line on which `out` ends.
@@ -106,6 +120,9 @@ impl Text {
         match decoder.decode_to_string_without_replacement(chunk, out, is_last).0 {
             _ if is_mislabelled => Err(format!("this is UTF-8, not {name}: omit --encoding")),
             DecoderResult::InputEmpty => Ok(()),
+            _ if !self.has_options => {
+                Err(format!("this is not valid {name}: save the file as UTF-8"))
+            }
             _ => Err(format!(
                 "this is not valid {name}: save the file as UTF-8, or name its encoding; Excel in western \
                  countries needs --encoding windows-1252"

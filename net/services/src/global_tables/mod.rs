@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `shipper` | on every node: sends the writes and the copies of the partitions that it leads |
 //! | `overseer` | on the system leader's node: greets the peers, and raises the floor |
+//! | `greeting` | sends a table's definition to a peer |
 //! | `round` | what one round of the overseer has found, and what follows from it |
 //! | `drain` | decides when a replica that is being removed can go |
+//! | `disposal` | deletes the table of a removed replica, in a region that is set to do so |
 //! | `expiry` | on every node: pauses a shared TTL unless the peers confirm it |
 //! | `verify` | compares two replicas while both change |
 //! | `prune` | deletes the items whose deletes a replica has lost |
@@ -13,8 +15,10 @@
 
 mod contacts;
 pub(crate) mod copies;
+mod disposal;
 mod drain;
 mod expiry;
+mod greeting;
 mod overseer;
 mod prune;
 mod round;

@@ -19,25 +19,25 @@ use forebay_core::global::{Coverage, Greeting, Observed, PeerState, ReplicaChang
 use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
 use forebay_core::planted::{self, Bug};
-use forebay_core::table::{from_json, to_json};
+use forebay_core::table::to_json;
 use futures_util::StreamExt;
-use futures_util::future::{join, join_all, join3};
+use futures_util::future::{join, join_all, join4};
 use futures_util::stream::FuturesUnordered;
 
-use super::Remotes;
 use super::contacts::Contacts;
 use super::drain::{Drains, End};
 use super::prune::{prune, ranges};
 use super::round::{Peer, Round, backlog_bytes, changed_micros, needs_tick, watermark};
 use super::turns::{Finding, Turns};
 use super::verify::Side;
+use super::{Remotes, disposal, greeting};
 use crate::CoordinatorOptions;
+use crate::runtime::ClusterError;
 use crate::runtime::catalog::{Catalog, Table};
 use crate::runtime::client::{Client, Result, Rows};
 use crate::runtime::cluster::cover_all;
 use crate::runtime::led::Inbox;
 use crate::runtime::scheduler::{Budget, Job, JobKind, JobSet, JobSpec, bytes_of};
-use crate::runtime::{ClusterError, Reply, Request};
 use crate::verification::{STARTS_MAX, run_pass};
 
 /// A table gets so many times more rounds while a replica is leaving, because that replica rejects writes.
@@ -117,7 +117,13 @@ impl<'a> Overseer<'a> {
 
     /// Never returns. `changed` gets the tables whose definitions or partitions change.
     pub(crate) async fn run(&self, changed: &Inbox) {
-        join3(self.run_rounds(changed), self.run_verifications(), self.run_resyncs()).await;
+        join4(
+            self.run_rounds(changed),
+            self.run_verifications(),
+            self.run_resyncs(),
+            self.run_disposals(),
+        )
+        .await;
     }
 
     /// Each table has its own rounds, so that a silent region delays only the tables that it has a replica of.
@@ -175,44 +181,8 @@ impl<'a> Overseer<'a> {
         is_gone: &mut bool,
     ) -> Result<Greeting> {
         let (id, remote) = (table.record.id.0, self.remotes.get(self.client, region));
-        let greeted = async {
-            let (remote, mut refusal) = (remote.clone()?, ClusterError::Stale);
-            if remote.cluster.all_shards().is_empty() {
-                return Err(ClusterError::Failed(format!("no node of {region} has responded yet")));
-            }
-            let mut settings = table.settings.clone();
-            // Every release responds to a table that it does not know, and takes over nothing from it.
-            if let Some(it) = settings.feature_state.replicas.as_mut().filter(|_| !has_contact) {
-                it.regions.table = 0;
-            }
-            let definition = settings
-                .add_to(table.record.to_item())
-                .to_bytes()
-                .expect("it was read from an item");
-            let request =
-                ChangeRequest::Catalog(CatalogRequest::Greet { to: region.to_owned(), definition });
-            // Only the shard that leads the system group does more than redirect.
-            let calls = remote
-                .cluster
-                .all_shards()
-                .into_iter()
-                .map(|shard| remote.call_shard(shard, Request::Change(&request)));
-            let mut calls: FuturesUnordered<_> = calls.collect();
-            while let Some(called) = calls.next().await {
-                match called {
-                    Ok(Reply::Change(reply)) => {
-                        return Ok(reply.definitions.first().and_then(|json| from_json(json)));
-                    }
-                    Err(error) if refusal == ClusterError::Stale || error.is_replica_gone() => {
-                        *is_gone = error.is_replica_gone();
-                        refusal = error.into();
-                    }
-                    _ => {}
-                }
-            }
-            Err(refusal)
-        };
-        let greeted = greeted.await;
+        let greeted =
+            async { greeting::send(&*remote?, region, table, has_contact, is_gone).await }.await;
         *is_gone &= greeted.is_err();
         let silent_rounds = self.remember(id, |it| {
             let rounds = it.silent_rounds.entry(region.to_owned()).or_default();
@@ -417,6 +387,26 @@ impl<'a> Overseer<'a> {
         replicas.resync().is_some_and(|it| it.is_copying)
             && replicas.regions.floor_micros > 0
             && self.watermark(replicas).is_some()
+    }
+
+    async fn run_disposals(&self) {
+        let set = JobSet::default();
+        let look = async {
+            loop {
+                self.client.runtime.sleep(self.options.check_interval / 2).await;
+                let catalog = self.catalog.borrow();
+                let due = global_tables(&catalog).filter(|(_, it)| it.awaits_deletion());
+                due.for_each(|(table, _)| set.start(table.record.id.0));
+            }
+        };
+        // The next look repeats what fails.
+        let dispose = |id: u64| async move {
+            let Some(table) = self.catalog.borrow().get(id).cloned() else { return };
+            if let Some(deletes) = disposal::ask_peers(self.client, &self.remotes, &table).await {
+                let _ = self.change(id, ReplicaChange::Dispose { deletes }).await;
+            }
+        };
+        let _: ((), ()) = join(look, set.run(dispose)).await;
     }
 
     async fn run_resyncs(&self) {

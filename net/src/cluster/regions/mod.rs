@@ -57,7 +57,10 @@ impl SystemState {
         if next == self.credentials.pairings {
             return Ok(());
         }
-        self.context.check_version(ClusterVersion::GLOBAL_TABLES)?;
+        self.context.check_version(match next.deletes_removed {
+            true => ClusterVersion::REPLICA_DELETION,
+            false => ClusterVersion::GLOBAL_TABLES,
+        })?;
         self.credentials
             .store_pairings(&mut self.context, next, self.credentials.access_keys.cluster_key)
             .map_err(NotStored::Invalid)
@@ -91,6 +94,7 @@ impl SystemState {
                 }
                 pairings.peers.remove(&region);
             }
+            RegionCommand::DeleteRemoved(deletes) => pairings.deletes_removed = deletes,
             RegionCommand::List | RegionCommand::Fetch => {}
         }
         Ok(())

@@ -16,6 +16,8 @@ pub enum RegionCommand {
     Add(String, Pairing),
     /// End the pairing with this region.
     Remove(String),
+    /// Set [`Pairings::deletes_removed`].
+    DeleteRemoved(bool),
     /// Change nothing.
     List,
     /// The same, and the only one whose response has the private keys. Only for a node's certificate.
@@ -29,6 +31,9 @@ pub struct Pairings {
     pub name: Option<String>,
     /// By their names.
     pub peers: BTreeMap<String, Pairing>,
+    /// The table of a replica that is removed from this region is deleted. Since cluster version 15.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deletes_removed: bool,
 }
 
 /// How to reach another region.

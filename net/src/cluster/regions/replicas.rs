@@ -2,13 +2,19 @@
 
 use forebay_core::global::{Greeting, LOST_TABLE, ReplicaChange, Replicas, Safeguards};
 use forebay_core::ids::TableId;
-use forebay_core::table::{TableRecord, TableSettings};
+use forebay_core::table::{ExtendedSettings, TableRecord, TableSettings};
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Chosen, NewTable, NotStored, SystemState};
 
 /// No greeting waits longer for its changes to be chosen. One that seems older shows that the clock has fallen.
 const GREETING_MICROS_MAX: u64 = 30_000_000;
+
+/// Whether the change removes the own replica, and that has no write which the others lack.
+fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -> bool {
+    let is_drained = matches!(change, ReplicaChange::Detach { region, lost_after_micros: None, .. } if *region == new.regions.region);
+    !old.regions.is_detached() && new.regions.is_detached() && (is_drained || new.is_filling())
+}
 
 impl SystemState {
     /// Notes that this paired region's addresses for the cluster lead here.
@@ -39,6 +45,7 @@ impl SystemState {
         } else {
             ClusterVersion::NEWEST
         };
+        let deletes_removed = self.credentials.pairings.deletes_removed;
         let table = self.changeable(id)?;
         NotStored::check_not_home(&table.record.name)?;
         if table.settings.derived.is_some() {
@@ -54,6 +61,19 @@ impl SystemState {
             .feature_state
             .change_replicas(id.0, change, version, now_micros)
             .map_err(NotStored::Invalid)?;
+        let may_delete = deletes_removed && !table.settings.deletion_protection;
+        let replicas = before.replicas.as_ref().zip(table.settings.feature_state.replicas.as_mut());
+        if let Some((old, new)) = replicas.filter(|_| may_delete) {
+            if old.awaits_deletion() && *change == (ReplicaChange::Dispose { deletes: true }) {
+                tracing::info!("deleting table {}, whose replica was removed", table.record.name);
+                self.date_deletion(id, now_micros / 1000);
+                self.delete(id);
+                return Ok(());
+            }
+            if leaves_without_loss(old, change, new) {
+                new.safeguards.get_or_insert_default().awaits_deletion = true;
+            }
+        }
         if table.settings.feature_state != before {
             let then = (was_closed && !table.settings.is_closed()).then_some(Chosen::Opened(id));
             let record = table.record.clone();
@@ -143,7 +163,10 @@ impl SystemState {
             declared_capacity,
             infrequent_access,
             features,
-            extended: settings.extended.filter(|_| is_extended),
+            extended: settings
+                .extended
+                .filter(|_| is_extended)
+                .map(|it| ExtendedSettings { recovery_days: None, ..it }),
             ..TableSettings::default()
         };
         let (name, schema) = (source.name.clone(), source.schema.clone());

@@ -54,6 +54,9 @@ impl SystemState {
         if settings.features.indexes.iter().any(|it| it.is_vector()) {
             return self.context.check_version(ClusterVersion::VECTORS);
         }
+        if settings.recovery_days().is_some() {
+            return self.context.check_version(ClusterVersion::RECOVERY_PERIODS);
+        }
         if settings.extended.as_ref().is_some_and(|it| it.stream_retention_seconds.is_some()) {
             return self.context.check_version(ClusterVersion::CHANGE_LOG);
         }
@@ -135,6 +138,9 @@ impl SystemState {
         settings.restore.clone_from(&table.settings.restore);
         if settings.extended.is_none() {
             settings.extended.clone_from(&table.settings.extended);
+        }
+        if let Some((new, old)) = settings.extended.as_mut().zip(table.settings.extended.as_ref()) {
+            new.recovery_days = new.recovery_days.or(old.recovery_days);
         }
         settings.prune_throughput();
         if table.settings == settings {

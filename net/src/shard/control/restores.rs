@@ -17,6 +17,7 @@ use forebay_core::table::{SETTINGS_BYTES_MAX, TableRecord, TableSettings};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
+use forebay_dynamodb::transfer::TransferAction;
 
 use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
@@ -129,14 +130,21 @@ impl Control {
         groups: &mut Groups,
         requests: &mut Requests,
         caller: Caller,
-        call: BackupCall,
+        mut call: BackupCall,
     ) -> Result<Outcome, Refusal> {
+        let mut required = ClusterVersion::TRANSFERS;
+        if let BackupAction::Transfer(direction, TransferAction::Gated(action)) = call.action {
+            (call.action, required) =
+                (BackupAction::Transfer(direction, *action), ClusterVersion::TRANSFER_FORMATS);
+        }
         let may_start = self.relay.archives_on_demand && call.action.wants_archive();
         let (lead, _) = self.leads_system(groups, requests)?;
         if let BackupAction::Transfer(..) = call.action
-            && lead.context.check_version(ClusterVersion::TRANSFERS).is_err()
+            && lead.context.check_version(required).is_err()
         {
-            let words = "exports and imports require cluster version 13; run `forebay admin finish-upgrade`";
+            let words = format!(
+                "such exports and imports require cluster version {required}; run `forebay admin finish-upgrade`"
+            );
             let error = BackupError::new(BackupFault::Invalid, words);
             return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(Err(error))));
         }
@@ -256,10 +264,10 @@ impl Control {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
         }
         let max = lead.partitions_max();
-        if settings.restore.as_ref().is_some_and(|it| it.is_import())
-            && let Some(extended) = &mut settings.extended
-        {
-            extended.count_partitions(caps, max.into()).map_err(NotStored::Invalid)?;
+        let counted = settings.extended.as_mut().map(|it| it.count_partitions(caps, max.into()));
+        // A restore must also succeed in a cluster that is too small for its warm throughput.
+        if settings.restore.as_ref().is_some_and(|it| it.is_import()) {
+            counted.transpose().map_err(NotStored::Invalid)?;
         }
         let for_size = for_size.min(max.into()) as u32;
         let partitions_min = partitions_for(source.capacity, caps, max)?.max(for_size);

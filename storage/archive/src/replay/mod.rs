@@ -10,6 +10,7 @@
 //! code shares nothing with the storage engine, so it can serve as the reference replica. [`Work`](crate::Work)
 //! spreads the same steps over key ranges and nodes.
 
+mod differences;
 mod recipe;
 mod scan;
 mod trace;
@@ -24,6 +25,7 @@ use crate::format::Batch;
 use crate::snapshot::{Snapshot, Stored, Totals};
 use crate::sort::{Merger, Sorted};
 use crate::timeline::Timeline;
+pub use differences::Difference;
 pub use recipe::Recipe;
 pub(crate) use scan::{Piece, Scan, Scanned, Seen, sort_base};
 
@@ -164,8 +166,7 @@ impl Items {
         let (mut batch, mut key, mut item) = (Batch::default(), Vec::new(), Vec::new());
         while batch.bytes().len() < self.batch_bytes {
             self.snapshot.fill().await?;
-            let next = [self.snapshot.peek().map(|it| it.0), self.writes.peek().map(|it| it.key)];
-            let Some(least) = next.into_iter().flatten().min() else { break };
+            let Some(least) = self.next_key() else { break };
             least.clone_into(&mut key);
             self.merge_key(&key, &mut item)?;
             let value = if self.is_plain { item_of(&item) } else { Some(&item[..]) };
@@ -182,8 +183,18 @@ impl Items {
         if self.is_plain { self.plain_totals } else { self.totals }
     }
 
-    /// Consumes all versions of `key`, and leaves the last in `item`: empty if the key is absent.
-    fn merge_key(&mut self, key: &[u8], item: &mut Vec<u8>) -> Result<(), Error> {
+    /// The snapshot's reader must be filled.
+    fn next_key(&self) -> Option<&[u8]> {
+        self.snapshot
+            .peek()
+            .map(|it| it.0)
+            .into_iter()
+            .chain(self.writes.peek().map(|it| it.key))
+            .min()
+    }
+
+    /// Consumes all versions of `key`, and leaves the last in `item`: empty if the key is absent. Returns its write's time.
+    fn merge_key(&mut self, key: &[u8], item: &mut Vec<u8>) -> Result<Option<u64>, Error> {
         let starts_by = |(piece, _): &(Piece, Digest)| piece.range.first().as_bytes() <= key;
         while self.pieces.get(self.piece + 1).is_some_and(starts_by) {
             self.piece += 1;
@@ -196,7 +207,7 @@ impl Items {
             }
             self.snapshot.advance();
         }
-        let mut at_live_slot = None;
+        let (mut at_live_slot, mut written_micros) = (None, None);
         while let Some(write) = self.writes.peek().filter(|write| write.key == key) {
             if at_live_slot.is_none() && piece.live.is_some_and(|(_, live)| write.slot > live.slot)
             {
@@ -204,6 +215,7 @@ impl Items {
                     Some(if item.is_empty() { Digest::EMPTY } else { Digest::of(key, item) });
             }
             write.item.unwrap_or_default().clone_into(item);
+            written_micros = Some(write.time_micros);
             self.writes.advance()?;
         }
         let last = if item.is_empty() { Digest::EMPTY } else { self.totals.add(key, item) };
@@ -213,7 +225,7 @@ impl Items {
             Some(plain) => _ = self.plain_totals.add(key, plain),
             None => {}
         }
-        Ok(())
+        Ok(written_micros)
     }
 
     /// Of the items that it has read from its snapshot or base.

@@ -59,7 +59,12 @@ pub(crate) struct Start {
 impl Timeline {
     /// Fails with [`Error::NotRestorable`] unless the time is restorable.
     pub fn recipe(&self, time_micros: u64) -> Result<Recipe, Error> {
-        let plan = self.plan(time_micros)?;
+        self.recipe_since(time_micros, time_micros)
+    }
+
+    /// The same with the records of all writes after `since_micros`.
+    pub fn recipe_since(&self, since_micros: u64, time_micros: u64) -> Result<Recipe, Error> {
+        let plan = self.plan_since(since_micros, time_micros)?;
         let (mut starts, mut from_micros) = (BTreeMap::new(), time_micros);
         for leg in plan.pieces.iter().flat_map(|(_, route)| &route.legs) {
             let anchored = plan.snapshot.and_then(|it| Some((it.name.micros, it.anchor(leg.run)?)));

@@ -12,10 +12,12 @@
 //! |---|---|
 //! | `divide` | chooses a table's key ranges, and coordinates the regrouping of its log |
 //! | `regroup` | the tasks that move each write to its range, and [`Part`], which reads one range |
+//! | `shuffle` | moves an import's items to their ranges |
 //! | `tasks` | all tasks that need only the archive |
 
 mod divide;
 mod regroup;
+mod shuffle;
 pub(crate) mod tasks;
 
 use std::cell::Cell;
@@ -38,6 +40,7 @@ use crate::layout::ClusterId;
 use crate::replay::Recipe;
 use crate::transfers::{Downloads, Uploads};
 pub use regroup::Part;
+pub use shuffle::{Shuffle, Shuffled, ShuffledRange};
 pub use tasks::ArchiveTask;
 
 /// Tasks in one object.

@@ -18,7 +18,9 @@ use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::message::ScanRequest;
 use forebay_core::table::TableDescription;
-use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, RestorePoint};
+use forebay_dynamodb::backup::{
+    BackupAction, BackupCall, BackupError, BackupFault, IndexChoice, RestorePoint,
+};
 use forebay_net::frame;
 use forebay_services::archiver::{copy_backup, secure_backup};
 use forebay_services::backup::restore::{Occupant, Reader, Selection, When, run_restores};
@@ -189,8 +191,9 @@ impl Operator {
             target: FROM_BACKUP.to_owned(),
             capacity: None,
             enforce_capacity: false,
-            without_global_indexes: true,
-            without_local_indexes: true,
+            global_indexes: IndexChoice::Without(true),
+            local_indexes: IndexChoice::Without(true),
+            vector_indexes: IndexChoice::Without(true),
         };
         match self.cluster.occupant(FROM_BACKUP).await? {
             Occupant::None => _ = call(restore).await?,

@@ -68,6 +68,12 @@ enum Command {
         /// The other region's name
         region: String,
     },
+    /// Choose what happens to the table of a replica that is removed from this region
+    RemovedReplicas {
+        /// DynamoDB deletes it; a new cluster keeps it
+        #[arg(value_parser = ["keep", "delete"])]
+        action: String,
+    },
     /// Show this cluster's name and its pairings
     List {
         /// Print JSON
@@ -109,6 +115,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
             return Err(usage(format!("this cluster is not paired with {region}")));
         }
         Command::Remove { region } => RegionCommand::Remove(region.clone()),
+        Command::RemovedReplicas { action } => RegionCommand::DeleteRemoved(action == "delete"),
         Command::List { json } => {
             console::print(&if *json { as_json(&before) } else { as_table(&before) });
             return Ok(());
@@ -159,7 +166,7 @@ fn as_json(pairings: &Pairings) -> String {
     });
     format!(
         "{:#}\n",
-        serde_json::json!({ "name": pairings.name, "peers": peers.collect::<Vec<_>>() })
+        serde_json::json!({ "name": pairings.name, "peers": peers.collect::<Vec<_>>(), "deletes_removed": pairings.deletes_removed })
     )
 }
 
@@ -174,6 +181,9 @@ fn as_table(pairings: &Pairings) -> String {
         vec![region.clone(), nodes.join(","), ends.unwrap_or("(plain text)".to_owned())]
     };
     let mut text = format!("this cluster is the region {name}\n");
+    text.extend(
+        pairings.deletes_removed.then_some("it deletes the tables of its removed replicas\n"),
+    );
     block(
         &mut text,
         "paired with",

@@ -90,6 +90,15 @@ impl Moment {
             || archive.settings().is_some()
     }
 
+    /// The time, unless it is the present, and the backup. None if other options select the table.
+    pub(crate) fn of_own_cluster(&self) -> Option<(Option<u64>, Option<String>)> {
+        let is_own = self.table_id.is_none()
+            && self.cluster_id.is_none()
+            && self.archive.settings().is_none();
+        let time = self.time.filter(|it| *it != Time::Ago(Duration::ZERO));
+        is_own.then(|| (time.map(Time::unix_millis), self.backup.clone()))
+    }
+
     /// The time for a restore of all tables.
     pub(super) fn when(&self) -> When {
         match self.time {

@@ -4,10 +4,11 @@ use forebay_core::size::ByteSize;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::cores::{self, Unpinned};
 use forebay_server::config::auto::Planned;
+use forebay_server::node::preflight::job_resources;
 
-use super::{Found, good, improve};
+use super::{Found, bad, good, improve};
 
-pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, Found); 4] {
+pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, Found); 6] {
     let Planned { hardware, plan, .. } = planned;
     let quota =
         hardware.quota_cpus.map_or_else(String::new, |cpus| format!(" (a quota of {cpus})"));
@@ -32,9 +33,39 @@ pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, 
     [
         ("machine", good(machine)),
         ("plan", summary),
+        ("total memory", total_memory(planned)),
+        ("scratch", scratch(config)),
         ("services", good(services)),
         ("cores", pinning),
     ]
+}
+
+fn total_memory(Planned { hardware, plan, .. }: &Planned) -> Found {
+    let total = format!("{} with the router and the background jobs", ByteSize(plan.total_bytes));
+    match plan.total_bytes <= hardware.memory_bytes {
+        true => good(total),
+        false => improve(format!(
+            "{total}, but the process may use {}: lower `memory`",
+            ByteSize(hardware.memory_bytes)
+        )),
+    }
+}
+
+fn scratch(config: &NodeConfig) -> Found {
+    let resources = job_resources(config);
+    let place = format!(
+        "jobs sort in up to {} in {}",
+        ByteSize(config.scratch_bytes),
+        resources.directory().display()
+    );
+    match resources.check() {
+        Ok(Some(free)) => good(format!("{place}, which has {} to spare", ByteSize(free))),
+        Ok(None) => {
+            improve(format!("{place}, which is in memory: set `scratch` to a directory on a drive"))
+        }
+        Err(problem) if config.scratch_dir.is_some() => bad(problem),
+        Err(problem) => improve(problem),
+    }
 }
 
 fn pinning(config: &NodeConfig, shards: usize) -> Found {

@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use forebay_core::calendar;
-use forebay_core::message::ReplicaAction;
+use forebay_core::message::{ErrorCode, ReplicaAction};
 use forebay_core::size::ByteSize;
+use forebay_core::table::TableStatus;
 use forebay_net::client::{ReplicaDescription, Table};
 use forebay_server::availability::printable;
 use forebay_server::console;
@@ -77,7 +78,7 @@ enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Stop replicating with a region, which keeps its items as an ordinary table
+    /// Stop replicating with a region, which by default keeps its items as an ordinary table
     ///
     /// The replica rejects writes until its earlier ones have arrived in the other regions. A region that is
     /// unreachable for 20 seconds is given up. The removal continues if you interrupt the command.
@@ -139,10 +140,17 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
             }
             Command::Remove { region, yes: true, .. } => {
                 table.begin_replica_removal(region).await.map_err(failed)?;
-                wait_for(&table, "draining", |it| it.region == *region && it.is_leaving).await?;
-                // This only waits until a detached table takes writes again.
-                table.remove_replica(region).await.map_err(failed)?;
-                if let Some(time) = table.replica_loss(region).await.map_err(failed)? {
+                let removal = async {
+                    wait_for(&table, "draining", |it| it.region == *region && it.is_leaving)
+                        .await?;
+                    // This only waits until a detached table takes writes again.
+                    table.remove_replica(region).await.map_err(failed)?;
+                    table.replica_loss(region).await.map_err(failed)
+                };
+                let loss = removal.await;
+                if loss.is_err() && is_deleted(&table).await {
+                    console::note(&format!("table {} was deleted in this region", table.name()));
+                } else if let Some(time) = loss? {
                     let since = if time > SystemTime::UNIX_EPOCH {
                         format!(" after {}", utc(time))
                     } else {
@@ -162,6 +170,13 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         }
         Ok(())
     })
+}
+
+async fn is_deleted(table: &Table) -> bool {
+    match table.settings().await {
+        Ok((record, _)) => record.status == TableStatus::Deleting,
+        Err(error) => error.code() == Some(ErrorCode::UnknownTable),
+    }
 }
 
 async fn verify(table: &Table, advice: &str) -> Result<(), Failure> {

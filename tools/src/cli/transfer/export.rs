@@ -9,6 +9,7 @@ use forebay_core::admission::Capacity;
 use forebay_core::calendar::utc;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::size::ByteSize;
+use forebay_dynamodb::transfer::TransferRequest;
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::client::{Resume, Table};
 use forebay_server::archive::block_on;
@@ -20,7 +21,7 @@ use forebay_services::formats::export::Summary;
 use super::definition::Definition;
 use super::folder::{DataWriter, Folder, Unfinished};
 use super::output::{Conversion, Format};
-use super::{capacity, csv, settings, with_suffix};
+use super::{capacity, csv, on_nodes, settings, with_suffix};
 use crate::cli::backup::moment::{Moment, reading_progress};
 use crate::cli::data::json::{self, Form};
 use crate::cli::data::retry::Retries;
@@ -35,6 +36,7 @@ const EXAMPLES: &str = "Examples:
   forebay export users users.csv --spreadsheet    CSV to edit in a spreadsheet and import again
   forebay export users - | jq .Item               JSON lines on standard output
   forebay export users users.csv --time '1h ago'  one moment, from the archive; see also --backup
+  forebay export users s3://my-exports/users      one moment, written by all nodes to an allowed bucket
 
 `forebay import` reads all of these back unchanged. CSV without --types loses the types other than text.
 To resume a killed export, repeat the command.";
@@ -45,7 +47,7 @@ To resume a killed export, repeat the command.";
 pub(crate) struct Args {
     /// The table
     table: String,
-    /// A new folder; a new .csv, .tsv, .json or .jsonl file, optionally with .gz; or - for standard output
+    /// A new folder; a new .csv, .tsv, .json or .jsonl file, optionally with .gz; s3://BUCKET/PREFIX; or - for standard output
     #[arg(value_name = "FOLDER|FILE|-")]
     to: PathBuf,
     /// The format [default: by the file's extension]
@@ -68,6 +70,16 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let usage = |message: String| Err(Failure::new(Exit::Usage, message));
     if !format.is_csv() && (args.csv.types || args.csv.bom || args.csv.spreadsheet) {
         return usage("--types, --bom and --spreadsheet apply only to CSV and TSV".to_owned());
+    }
+    if let Some(request) = on_nodes::request_for(&args.to) {
+        let Some((unix_millis, backup)) =
+            args.moment.of_own_cluster().filter(|_| matches!(format, Format::Folder))
+        else {
+            return usage("the nodes write only folders, of their own cluster's tables: omit the file's extension, --format, \
+                 --archive, --cluster-id and --table-id".to_owned());
+        };
+        let request = TransferRequest { unix_millis, backup, ..request };
+        return block_on(on_nodes::export(&args.connection, &args.table, request));
     }
     let folder = Folder::new(args.to.clone());
     let summary = match format {

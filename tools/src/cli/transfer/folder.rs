@@ -12,7 +12,7 @@ use forebay_server::exit::{Exit, Failure, of_file};
 use forebay_services::backup::Source;
 use forebay_services::formats::definition::{Definition, Described};
 use forebay_services::formats::export::{
-    ARN_PREFIX, DataEncoder, DataFile, FILES, JSON, SUMMARY, Summary, TABLE, json, manifests,
+    ARN_PREFIX, DataEncoder, DataFile, FILES, SUMMARY, Summary, TABLE, json, manifests,
 };
 use forebay_services::formats::without_position;
 use md5::{Digest as _, Md5};
@@ -128,16 +128,8 @@ impl Folder {
     /// The summary of an export that this program can read.
     pub(crate) fn summary(&self) -> Result<Summary, Failure> {
         let summary: Summary = self.read(SUMMARY)?;
-        let refused = |why: &str| {
-            let message = format!("{}: {why}", self.path.display());
-            Err(Failure::new(Exit::Usage, message))
-        };
-        if summary.output_format != JSON {
-            return refused("it is in Amazon Ion: export it again as DynamoDB JSON");
-        }
-        if summary.export_type.as_deref().is_some_and(|kind| kind != "FULL_EXPORT") {
-            return refused("it is an incremental export: make a full export");
-        }
+        let refused = |why| Failure::new(Exit::Usage, format!("{}: {why}", self.path.display()));
+        summary.check_importable().map_err(refused)?;
         Ok(summary)
     }
 

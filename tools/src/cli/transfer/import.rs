@@ -9,6 +9,7 @@ use forebay_core::admission::Capacity;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{KeyAttribute, KeySchema, TableDescription, TableSettings};
 use forebay_net::client::{Client, Table};
+use forebay_server::archive::block_on;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use tokio::runtime::Runtime;
@@ -17,7 +18,7 @@ use super::definition::Definition;
 use super::folder::Folder;
 use super::source::Source;
 use super::store::{Checkpoint, store};
-use super::{capacity, csv, key_attributes, settings, with_suffix};
+use super::{capacity, csv, key_attributes, on_nodes, settings, with_suffix};
 use crate::cli::data::{Connection, attribute, failed, runtime, show};
 
 const EXAMPLES: &str = "Examples:
@@ -25,12 +26,13 @@ const EXAMPLES: &str = "Examples:
   forebay import users users.csv --key name:S     creates the table if it does not exist
   forebay import orders orders.csv --types total:N,paid:BOOL
   forebay scan users --dynamodb | forebay import copies - --key name:S
+  forebay import users s3://my-exports/users      a new table, loaded by all nodes from an allowed bucket
 
 JSON can be lines or an array of items, plain or in DynamoDB JSON, the output of `aws dynamodb scan`, or a NoSQL
 Workbench model. A CSV header must name the table's key; columns are text unless --types or the header (total:N)
-gives a type. The format, gzip, the separator and UTF-16 are detected.
+gives a type. The format, Amazon Ion, gzip, zstd, the separator and UTF-16 are detected.
 
-The whole input is checked first: an invalid or ambiguous line is reported, and nothing is stored. An imported item
+A local input is checked first: an invalid or ambiguous line is reported, and nothing is stored. An imported item
 replaces the item with its key; other items stay. To resume a killed import, repeat the command.";
 
 /// Long, because a timeout leaves it unknown whose table exists, and such a table is never deleted.
@@ -42,7 +44,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Args {
     /// The table
     table: String,
-    /// An export's folder, a CSV or JSON file, or - for standard input
+    /// An export's folder, a CSV, JSON or Ion file, s3://BUCKET/PREFIX, or - for standard input
     #[arg(value_name = "FOLDER|FILE|-")]
     from: PathBuf,
     /// The partition key, if the table must be created; types are S (text), N (number) and B (binary)
@@ -72,6 +74,21 @@ fn encoding(name: &str) -> Result<&'static Encoding, String> {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    if let Some(request) = on_nodes::request_for(&args.from) {
+        if args.encoding.is_some() || args.keep_last || args.csv != csv::ReadOptions::default() {
+            let message = "the nodes read a bucket by ImportTable's rules; download the files to use --encoding, \
+                           --keep-last or the CSV options";
+            return Err(Failure::new(Exit::Usage, message));
+        }
+        let key = args.key.clone().map(|key| KeySchema { partition: key, sort: args.sort.clone() });
+        return block_on(on_nodes::import(
+            &args.connection,
+            &args.table,
+            request,
+            key,
+            !args.no_settings,
+        ));
+    }
     let nothing_stored = |failure| with_outcome(failure, "nothing was stored");
     let source = Source::open(&args.from, &args.table, args.encoding, &args.csv);
     let source = source.map_err(nothing_stored)?;

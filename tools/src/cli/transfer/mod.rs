@@ -8,6 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | `export`, `import` | the commands |
+//! | `on_nodes` | has the nodes export to a bucket, or import from one |
 //! | `folder`, `input` | an export's folder; a file that is imported |
 //! | `output` | converts a folder to one file |
 //! | `source` | what is imported; the check that precedes the first write |
@@ -27,6 +28,7 @@ mod folder;
 mod import;
 mod input;
 mod json;
+pub(super) mod on_nodes;
 mod output;
 mod settings;
 mod source;

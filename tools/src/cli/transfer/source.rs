@@ -11,11 +11,12 @@ use forebay_core::key::KeyBuf;
 use forebay_core::table::KeySchema;
 use forebay_net::client::availability::unix_seconds;
 use forebay_server::exit::{Exit, Failure};
+use forebay_services::formats::ion;
 
 use super::duplicates::{Keys, Position};
 use super::folder::Folder;
 use super::input::Input;
-use super::{csv, json, settings};
+use super::{Sink, csv, json, settings};
 use crate::cli::data::{check_item, of_file};
 use crate::cli::progress::Progress;
 
@@ -38,6 +39,7 @@ pub(super) struct Source {
 enum Format {
     /// With the number of items that the manifest gives for each file.
     Folder(Folder, Vec<u64>),
+    /// Or Ion.
     Json,
     Csv(csv::ReadOptions),
 }
@@ -76,7 +78,7 @@ impl Source {
             input.path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
         }
         input.encoding = encoding;
-        let is_json = is_empty_export(&input)? || json::is_json(&input)?;
+        let is_json = is_empty_export(&input)? || is_ion(&input)? || json::is_json(&input)?;
         let format = if is_json { Format::Json } else { Format::Csv(options.clone()) };
         Ok(Source { table, format, files: vec![input], copy })
     }
@@ -103,6 +105,7 @@ impl Source {
     pub(super) fn schema(&self) -> Result<Option<KeySchema>, Failure> {
         match &self.format {
             Format::Folder(folder, _) => Ok(folder.table()?.map(|it| it.schema)),
+            Format::Json if is_ion(&self.files[0])? => Ok(None),
             Format::Json => json::schema(&self.files[0], &self.table),
             Format::Csv(_) => Ok(None),
         }
@@ -172,6 +175,7 @@ impl Source {
             };
             notes.extend(match &self.format {
                 Format::Csv(options) => csv::read(file, schema, options, sink)?,
+                _ if is_ion(file)? => read_ion(file, sink).map(|()| Vec::new())?,
                 _ => json::read(file, &self.table, schema, sink)?,
             });
             if let Format::Folder(_, counts) = &self.format
@@ -200,6 +204,19 @@ impl Source {
         );
         file(later).invalid(later.line, message)
     }
+}
+
+fn is_ion(input: &Input) -> Result<bool, Failure> {
+    let mut start = String::new();
+    Ok(input.open()?.read(&mut start, |_| 1)? && ion::is_ion(&start))
+}
+
+fn read_ion(input: &Input, sink: &mut Sink<'_>) -> Result<(), Failure> {
+    let mut records = ion::Records::new(input.open()?);
+    while let Some((line, record)) = records.next_record()? {
+        sink(line, ion::item(record).map_err(|why| input.invalid(line, why))?)?;
+    }
+    Ok(())
 }
 
 fn copy(mut pipe: impl Read, name: &str) -> Result<File, Failure> {

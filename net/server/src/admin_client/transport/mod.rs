@@ -13,6 +13,7 @@ use forebay_archive::LocalBoxFuture;
 use forebay_core::identity::ClusterId;
 use forebay_core::ids::ShardId;
 use forebay_core::liveness::Peer;
+use forebay_net::node::plan::JobPlan;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription};
 use forebay_services::archiver::Shards;
 use forebay_services::backup::{self, SystemClient};
@@ -180,7 +181,7 @@ pub fn archived_cluster(id: forebay_archive::ClusterId, shards: Vec<SocketAddr>)
 /// The scheduler that the threads of the node with these shards share.
 pub(crate) fn scheduler_of(shards: &[SocketAddr]) -> Scheduler {
     static BY_NODE: Mutex<BTreeMap<Option<SocketAddr>, Scheduler>> = Mutex::new(BTreeMap::new());
-    let node_steps_max = (shards.len() / 4).clamp(2, 8);
+    let node_steps_max = JobPlan::turns(shards.len());
     let new = || Scheduler::new(SchedulerOptions { node_steps_max, ..SchedulerOptions::default() });
     let mut by_node = BY_NODE.lock().unwrap_or_else(PoisonError::into_inner);
     by_node.entry(shards.first().copied()).or_insert_with(new).clone()

@@ -82,7 +82,7 @@ impl Workers {
                 let target = Arc::clone(&shared);
                 tokio::select! {
                     () = serve_restores(&cluster, (&archive, shared.id()), &shared.access) => {}
-                    () = serve_tasks(&own, Arc::new(move || target.connect()), &shared.access) => {}
+                    () = serve_tasks(&own, Arc::new(move || target.connect()), &shared.access, &shared.allowed_buckets) => {}
                     _ = &mut stopped => {}
                 }
                 Ok(())

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::config::NodeConfig;
+use forebay_net::node::plan::JobPlan;
 use forebay_net::node::{Node, cores, log_span};
 use forebay_net::ring;
 use forebay_services::host::runtime;
@@ -39,8 +40,6 @@ use report::Report;
 use shards::Shards;
 
 const SHARDS_PER_THREAD: usize = 4;
-/// Backfills sort in at most this fraction of the node's `memory`.
-const BACKFILL_MEMORY_DIVISOR: u64 = 8;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a task that has not started looks for work.
 const START_INTERVAL: Duration = Duration::from_millis(100);
@@ -83,9 +82,8 @@ fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
     let spare_cores = cores::spare(config, natives.len());
     let threads_max = spare_cores.as_ref().map_or(usize::MAX, |cores| cores.len().max(1));
     let count = natives.len().div_ceil(threads_max).max(SHARDS_PER_THREAD);
-    let mut options = PumpOptions::default();
-    let shard_bytes = config.memory_bytes / natives.len() as u64;
-    options.backfill_bytes = options.backfill_bytes.min(shard_bytes / BACKFILL_MEMORY_DIVISOR);
+    let JobPlan { backfill_bytes, .. } = JobPlan::new(config.memory_bytes, natives.len() as u16);
+    let options = PumpOptions { backfill_bytes, ..PumpOptions::default() };
     let report = Arc::<Report>::default();
     node.show_roles(vec![report.clone()]);
     let _span = log_span(node.native_addrs()[0]).entered();

@@ -17,8 +17,9 @@ const DEADLINE: Duration = Duration::from_secs(12 * 3600);
 const COORDINATED_MAX: usize = 2;
 
 impl MaintenanceOptions {
-    pub(super) fn retention_of(&self, _table: &ArchivedTable) -> Duration {
-        self.retention
+    pub(super) fn retention_of(&self, table: &ArchivedTable) -> Duration {
+        let days = table.definition.settings.recovery_days().unwrap_or(u32::MAX);
+        self.retention.min(Duration::from_secs(u64::from(days) * 86_400))
     }
 
     fn snapshot_age_max(&self) -> Duration {

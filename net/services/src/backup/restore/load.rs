@@ -43,11 +43,6 @@ impl Batch {
         Batch { prefix, ..Batch::default() }
     }
 
-    /// The same items, with the progress that storing them makes.
-    pub(crate) fn reaching(self, prefix: Prefix) -> Batch {
-        Batch { prefix, ..self }
-    }
-
     /// Returns the batch if it is full, and begins the next one.
     pub(crate) fn add(&mut self, key: KeyRef<'_>, item: &[u8]) -> Option<Batch> {
         self.items.push((key.hash(), self.bytes.len()..self.bytes.len() + item.len()));

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::access::on_job_thread;
 use super::restore::ranges;
+use super::transfer::{Buckets, ExportTask, ImportTask};
 use super::worker::Connect;
 use super::{Access, Result, SystemClient, of_archive};
 pub use crate::archiver::Coordinator;
@@ -24,16 +25,26 @@ pub(crate) enum Task {
     Load { table: (String, u64), part: Part },
     /// Reads the count and digest of that table's items. `check` tells one verification from another.
     Digest { table: (String, u64), hashes: (u64, u64), check: u64 },
+    /// Writes a range's data files.
+    Export(Box<ExportTask>),
+    /// Sorts or loads an import's items.
+    Import(Box<ImportTask>),
     #[serde(untagged)]
     Archive(ArchiveTask),
 }
 
 /// Runs a node's tasks on a real archive, each on a thread of its own. Never returns.
-pub async fn serve_tasks(own: &Shards, connect: Connect, access: &Access) {
+pub async fn serve_tasks(
+    own: &Shards,
+    connect: Connect,
+    access: &Access,
+    allowed_buckets: &[String],
+) {
     let run = async |folder: String, number: u32, job: Job| {
         let connect = Arc::clone(&connect);
-        let work = async move |archive: Archive, _: Job| {
-            perform(&archive, &connect(), &folder, number).await
+        let buckets = Buckets { access: access.clone(), allowed: allowed_buckets.to_vec() };
+        let work = async move |archive: Archive, job: Job| {
+            perform(&archive, &connect(), Some((&buckets, &job)), &folder, number).await
         };
         on_job_thread(access, &job, work).await.map_err(failure)
     };
@@ -43,7 +54,7 @@ pub async fn serve_tasks(own: &Shards, connect: Connect, access: &Access) {
 /// The same on this thread, for tests and the simulator.
 pub async fn run_tasks(own: &Shards, cluster: &SystemClient, archive: &Archive) {
     let run = async |folder: String, number: u32, _: Job| {
-        perform(archive, cluster, &folder, number).await.map_err(failure)
+        perform(archive, cluster, None, &folder, number).await.map_err(failure)
     };
     take_tasks(own, u64::MAX, run).await;
 }
@@ -52,13 +63,19 @@ pub async fn run_tasks(own: &Shards, cluster: &SystemClient, archive: &Archive) 
 pub(crate) async fn perform(
     archive: &Archive,
     cluster: &SystemClient,
+    node: Option<(&Buckets, &Job)>,
     folder: &str,
     number: u32,
 ) -> Result<()> {
     let archive = &archive.patient();
+    let node = || node.expect("only a real node has exports and imports");
     let result = match archive.task(folder, number).await.map_err(of_archive)? {
         None => return Ok(()),
         Some(Task::Archive(task)) => task.perform(archive).await.map_err(of_archive)?,
+        Some(Task::Export(task)) => Box::pin(task.perform(archive, node().0)).await?,
+        Some(Task::Import(task)) => {
+            Box::pin(task.perform(archive, cluster, node().0, node().1)).await?
+        }
         Some(Task::Load { table, part }) => {
             json!(ranges::load(archive, cluster, &table, &part).await?)
         }

@@ -6,9 +6,27 @@ use forebay_dynamodb::transfer::{Direction, TransferRequest};
 
 use crate::backup::{Access, Result, location};
 
+/// The places that a node may use.
+#[derive(Clone)]
+pub(crate) struct Buckets {
+    /// The archive.
+    pub(crate) access: Access,
+    /// Its `allowed_buckets`.
+    pub(crate) allowed: Vec<String>,
+}
+
+/// [`open`] for a task, which another node may be able to run.
+pub(super) fn open_for_task(
+    buckets: &Buckets,
+    direction: Direction,
+    request: &TransferRequest,
+) -> Result<Bucket> {
+    open(buckets, direction, request)
+        .map_err(|error| BackupError { fault: BackupFault::Unavailable, ..error })
+}
+
 pub(super) fn open(
-    access: &Access,
-    allowed: &[String],
+    Buckets { access, allowed }: &Buckets,
     direction: Direction,
     request: &TransferRequest,
 ) -> Result<Bucket> {

@@ -1,78 +1,87 @@
-//! Runs the DynamoDB API's exports and imports, beside the [backups](super::worker).
+//! Exports and imports. The system leader's node serves their calls and coordinates them; all nodes run their
+//! [tasks](super::tasks).
 //!
 //! | module | job |
 //! |---|---|
 //! | `buckets` | opens a request's bucket, if the operator has allowed it |
 //! | `export` | writes a state in the archive as DynamoDB's export files |
-//! | `read`, `import` | reads objects as items; loads them into a closed table |
+//! | `import` | reads objects as items, and loads them into a closed table |
+//! | `pipe` | overlaps a task's requests with its computation |
 //! | `records` | each transfer's record in the archive |
 
 mod buckets;
 mod export;
 mod import;
-mod read;
+mod pipe;
 mod records;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Bucket, ClusterId};
+use forebay_archive::{ClusterId, Owner, Work};
 use forebay_dynamodb::backup::{BackupError, BackupFault, BackupReply};
-use forebay_dynamodb::transfer::{Direction, Outcome, Transfer, TransferAction, TransferRequest};
-use tokio::sync::{Mutex, watch};
+use forebay_dynamodb::transfer::{CANCELLED, Direction, Transfer, TransferAction};
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::access::on_job_thread;
-use super::{Access, Catalog, Result, SystemClient};
-use crate::scheduler::{Job, JobKind, JobSet};
+use super::tasks::Coordinator;
+use super::{Catalog, Result, SystemClient};
+use crate::scheduler::{JobKind, JobSet};
+pub(super) use buckets::Buckets;
+pub(super) use export::ExportTask;
+pub(super) use import::ImportTask;
 use records::Transfers;
 
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The exports and imports that this node is running.
+/// The exports and imports that this node coordinates.
 pub(super) struct Runner {
-    access: Access,
-    allowed_buckets: Vec<String>,
+    buckets: Buckets,
     own: (SystemClient, ClusterId),
     /// Held while a transfer begins, so that a token is used once and no import runs before its table exists.
     beginning: Mutex<()>,
-    /// By id, each with an export's progress and the error of the last attempt.
-    running: RefCell<BTreeMap<String, watch::Receiver<Outcome>>>,
-    /// Each with its table's name and its id.
-    jobs: JobSet<(JobKind, String, String)>,
+    /// By id, each with the error of its last attempt.
+    running: RefCell<BTreeMap<String, Option<String>>>,
+    jobs: JobSet<JobKey>,
+}
+
+/// With the table's name and the transfer's id.
+type JobKey = (JobKind, String, String);
+
+fn key_of(direction: Direction, transfer: &Transfer) -> JobKey {
+    let kind = if direction == Direction::Export { JobKind::Export } else { JobKind::Import };
+    (kind, transfer.table.clone(), transfer.id.clone())
+}
+
+/// One run of a transfer's coordinator.
+struct Attempt<'a> {
+    all: &'a Transfers,
+    buckets: &'a Buckets,
+    transfer: &'a Transfer,
+    work: &'a Work,
+    /// Otherwise this node does all the work.
+    shares_tasks: bool,
 }
 
 impl Runner {
-    pub(super) fn new(
-        own: (SystemClient, ClusterId),
-        access: Access,
-        allowed_buckets: Vec<String>,
-    ) -> Runner {
+    pub(super) fn new(own: (SystemClient, ClusterId), buckets: Buckets) -> Runner {
         let (beginning, running, jobs) = Default::default();
-        Runner { access, allowed_buckets, own, beginning, running, jobs }
+        Runner { buckets, own, beginning, running, jobs }
     }
 
     /// Never returns. It also resumes the transfers that other nodes, or earlier runs of this one, have begun.
     pub(super) async fn run(&self) {
-        tokio::join!(
-            self.resume(),
-            self.jobs.run(|(kind, table, id)| self.finish(kind, table, id))
-        );
+        tokio::join!(self.resume(), self.jobs.run(|key| self.finish(key)));
     }
 
     fn start(&self, direction: Direction, transfer: &Transfer) {
-        let kind = if direction == Direction::Export { JobKind::Export } else { JobKind::Import };
-        self.jobs.start((kind, transfer.table.clone(), transfer.id.clone()));
+        self.jobs.start(key_of(direction, transfer));
     }
 
     fn transfers(&self, direction: Direction) -> Result<Transfers> {
-        let (archive, own) = (self.access.open()?, Some(self.own.clone()));
+        let (archive, own) = (self.buckets.access.open()?, Some(self.own.clone()));
         Ok(Transfers::new(Catalog { archive, own, only: None }, direction))
-    }
-
-    fn bucket(&self, direction: Direction, request: &TransferRequest) -> Result<Bucket> {
-        buckets::open(&self.access, &self.allowed_buckets, direction, request)
     }
 
     pub(super) async fn serve(
@@ -81,15 +90,13 @@ impl Runner {
         direction: Direction,
         action: TransferAction,
     ) -> Result<BackupReply> {
-        let all = self.transfers(direction)?;
+        let (all, runtime) = (self.transfers(direction)?, self.own.0.runtime());
         let transfers = match action {
             TransferAction::Begin { request, table: definition } => {
-                let bucket = self.bucket(direction, &request)?;
+                let bucket = buckets::open(&self.buckets, direction, &request)?;
                 let bytes = match direction {
                     Direction::Export => 0,
-                    Direction::Import => {
-                        read::objects(&bucket, &request).await?.iter().map(|it| it.1).sum()
-                    }
+                    Direction::Import => import::estimate(runtime, &bucket, &request).await?,
                 };
                 let _beginning = self.beginning.lock().await;
                 let transfer = all.begin(table, *request, (&definition, bytes)).await?;
@@ -98,13 +105,31 @@ impl Runner {
             }
             TransferAction::Describe(id) => {
                 let mut transfer = all.describe(&table, &id).await?;
-                let local = self.running.borrow().get(&id).map(|it| it.borrow().clone());
-                match local.filter(|_| transfer.ended_unix_millis.is_none()) {
-                    Some(local) if direction == Direction::Export => transfer.outcome = local,
-                    Some(local) => transfer.outcome.failure = local.failure,
-                    None => {}
+                let error = self.running.borrow().get(&id).cloned().flatten();
+                if let Some(error) = error.filter(|_| transfer.ended_unix_millis.is_none()) {
+                    transfer.outcome.failure.get_or_insert(("Retrying".to_owned(), error));
                 }
                 vec![transfer]
+            }
+            TransferAction::Cancel(id) if direction == Direction::Export => {
+                let export = all
+                    .fail(
+                        all.describe(&table, &id).await?,
+                        CANCELLED,
+                        "an operator has cancelled it",
+                    )
+                    .await?;
+                self.jobs.cancel(&key_of(direction, &export));
+                self.start(direction, &export);
+                vec![export]
+            }
+            TransferAction::Inspect(request) => {
+                let bucket = buckets::open(&self.buckets, Direction::Import, &request)?;
+                let place = Some(import::inspect(runtime, &bucket, &request).await?.into());
+                return Ok(BackupReply { place, ..BackupReply::default() });
+            }
+            TransferAction::Cancel(_) | TransferAction::Gated(_) => {
+                return Err(BackupError::new(BackupFault::Invalid, "there is no such call"));
             }
             TransferAction::List { prefix, before, limit } => {
                 let is_wanted =
@@ -131,7 +156,7 @@ impl Runner {
                 }
             }
             // One search lets other nodes' transfers report that this node does not allow their buckets.
-            if is_listed && self.allowed_buckets.is_empty() {
+            if is_listed && self.buckets.allowed.is_empty() {
                 return;
             }
             sleep(SEARCH_INTERVAL).await;
@@ -139,97 +164,55 @@ impl Runner {
     }
 
     /// Tries until the transfer has an outcome.
-    async fn finish(&self, kind: JobKind, table: String, id: String) {
+    async fn finish(&self, (kind, table, id): JobKey) {
         let direction = if kind == JobKind::Export { Direction::Export } else { Direction::Import };
-        let (progress, shown) = watch::channel(Outcome::default());
-        self.running.borrow_mut().insert(id.clone(), shown);
-        let job = self.own.0.job(kind, &table, &id);
+        self.running.borrow_mut().insert(id.clone(), None);
+        let coordinator = self.own.0.coordinator(kind, &table, &id);
         if direction == Direction::Export {
             // The first attempt reports what fails here.
-            let _ = self.fix_time(&id).await;
+            let _ = self.prepare_export(&id).await;
         }
-        while let Err(error) = job.step(self.attempt(direction, &id, &progress, &job)).await {
+        while let Err(error) =
+            coordinator.job.step(self.attempt(direction, &id, &coordinator)).await
+        {
             tracing::warn!("{} {id} will be retried: {}", direction.name(), error.message);
-            progress.send_modify(|it| it.failure = Some(("Retrying".to_owned(), error.message)));
+            self.running.borrow_mut().insert(id.clone(), Some(error.message));
         }
         self.running.borrow_mut().remove(&id);
     }
 
-    /// Fixes the state that an export writes, before it waits for its turn.
-    async fn fix_time(&self, id: &str) -> Result<()> {
+    /// Does what must not wait for a turn: fixes the state that the export writes, or ends a cancelled one.
+    async fn prepare_export(&self, id: &str) -> Result<()> {
         let all = self.transfers(Direction::Export)?;
-        let transfer = all.get(id).await?;
-        if transfer.ended_unix_millis.is_none() {
-            let bucket = self.bucket(Direction::Export, &transfer.request)?;
-            export::Export::resume(&all, transfer, bucket).await?;
+        let export = all.get(id).await?;
+        match export.outcome.failure.is_some() || export.ended_unix_millis.is_some() {
+            true => export::abandon(&all, &self.buckets, export).await,
+            false => export::fixed_source(&all, &export).await.map(drop),
         }
-        Ok(())
     }
 
     async fn attempt(
         &self,
         direction: Direction,
         id: &str,
-        progress: &watch::Sender<Outcome>,
-        job: &Job,
+        coordinator: &Coordinator,
     ) -> Result<()> {
-        let all = self.transfers(direction)?;
-        let transfer = all.get(id).await?;
-        if transfer.ended_unix_millis.is_some() {
-            return Ok(());
-        }
-        progress.send_modify(|it| it.failure = None);
-        let ended = match self.work(direction, &all, transfer.clone(), progress.clone(), job).await
-        {
-            // An import goes on until its table is deleted, so that no table stays closed without a job.
-            Err(error)
-                if direction == Direction::Export && error.fault != BackupFault::Unavailable =>
-            {
-                let failure = Some((format!("{:?}", error.fault), error.message));
-                Transfer { outcome: Outcome { failure, ..Outcome::default() }, ..transfer }
+        let all = &self.transfers(direction)?;
+        let transfer = &all.get(id).await?;
+        let owner = if direction == Direction::Export { Owner::Export } else { Owner::Import }(
+            id.to_owned(),
+        );
+        let work = &coordinator.work(&all.catalog.archive, all.cluster_id, owner.clone());
+        if transfer.ended_unix_millis.is_none() {
+            let shares_tasks = all.cluster.archive_state().await?.shares_tasks;
+            let attempt = Attempt { all, buckets: &self.buckets, transfer, work, shares_tasks };
+            match direction {
+                Direction::Export => export::run(&attempt).await?,
+                Direction::Import => all.end(import::run(&attempt).await?).await?,
             }
-            ended => ended?,
-        };
-        let (name, Transfer { table, outcome, .. }) = (direction.name(), &ended);
-        match &outcome.failure {
-            Some((_, why)) => tracing::warn!("{name} {id} of table {table} failed: {why}"),
-            None => tracing::info!(
-                "{name} {id} of table {table} is complete: {} item(s)",
-                outcome.items
-            ),
         }
-        all.end(ended).await
+        // Maintenance deletes what stays.
+        let _ = work.archive.end_work(all.cluster_id, &owner).await;
+        Ok(())
     }
-
-    async fn work(
-        &self,
-        direction: Direction,
-        all: &Transfers,
-        transfer: Transfer,
-        progress: watch::Sender<Outcome>,
-        job: &Job,
-    ) -> Result<Transfer> {
-        let request = transfer.request.clone();
-        let bucket = self.bucket(direction, &request);
-        if direction == Direction::Import {
-            let read = |table, cursor, chunks| {
-                on_job_thread(&self.access, job, async move |archive: Archive, job| {
-                    read::read(&archive.runtime, &bucket?, &request, table, cursor, chunks, job)
-                        .await
-                })
-            };
-            return all.import(transfer, read).await;
-        }
-        let export = export::Export::resume(all, transfer, bucket?).await?;
-        let cluster = self.own.1;
-        on_job_thread(&self.access, job, async move |archive, job| {
-            export.write(&archive, cluster, &progress, &job).await
-        })
-        .await
-    }
-}
-
-/// The error for a temporary file.
-fn of_scratch(error: impl std::fmt::Display) -> BackupError {
-    BackupError::new(BackupFault::Unavailable, format!("cannot use a temporary file: {error}"))
 }

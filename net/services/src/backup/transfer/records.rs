@@ -87,8 +87,16 @@ impl Transfers {
             let definition = Definition::from_bytes(definition).ok_or_else(unexpected)?;
             return self.begin_import(transfer, definition, bytes).await;
         }
-        let table = self.archived(&transfer.table).await?;
-        if let Some(unix_millis) = transfer.request.unix_millis {
+        let request = &transfer.request;
+        let table = match request.backup.clone() {
+            Some(backup) => {
+                self.catalog.find(&transfer.table, None, &RestorePoint::Backup(backup)).await?.table
+            }
+            None => self.archived(&transfer.table).await?,
+        };
+        for unix_millis in
+            request.increment.map(|it| it.from_unix_millis).into_iter().chain(request.unix_millis)
+        {
             self.check_time(&table, unix_millis).await?;
         }
         transfer.record = record_of(table.definition);
@@ -122,6 +130,13 @@ impl Transfers {
 
     /// The state that an export writes. It waits for the archive to have that.
     pub(super) async fn source(&self, export: &Transfer) -> Result<Source> {
+        if let Some(backup) = export.request.backup.clone() {
+            return Ok(self
+                .catalog
+                .find(&export.table, None, &RestorePoint::Backup(backup))
+                .await?
+                .source);
+        }
         let id = Definition::from_bytes(&export.record).ok_or_else(unexpected)?.record.id.0;
         let find = async |millis| {
             let point = RestorePoint::UnixMillis(millis);
@@ -154,12 +169,12 @@ impl Transfers {
         )
     }
 
-    /// The same with an import's progress, if it is of this table: the caller has a right only to that.
+    /// The same with an import's new table, if it is of this table: the caller has a right only to that.
     pub(super) async fn describe(&self, table: &str, id: &str) -> Result<Transfer> {
         match self.get(id).await? {
             other if other.table != table => Err(self.unknown(id)),
             import if self.direction == Direction::Import && import.ended_unix_millis.is_none() => {
-                self.with_progress(import).await
+                self.with_table(import).await
             }
             transfer => Ok(transfer),
         }
@@ -190,10 +205,32 @@ impl Transfers {
         Ok(ids.into_keys().collect())
     }
 
+    /// Stores that an export has failed, so that its files are deleted under any leader. Returns its last record.
+    pub(super) async fn fail(
+        &self,
+        mut export: Transfer,
+        code: &str,
+        why: &str,
+    ) -> Result<Transfer> {
+        if export.ended_unix_millis.is_none() && export.outcome.failure.is_none() {
+            export.outcome.failure = Some((code.to_owned(), why.to_owned()));
+            self.records.begin(&export.id, &export).await.map_err(of_archive)?;
+        }
+        self.get(&export.id).await
+    }
+
     /// Stores a transfer's outcome, unless another node has done so.
     pub(super) async fn end(&self, mut transfer: Transfer) -> Result<()> {
         if self.get(&transfer.id).await?.ended_unix_millis.is_some() {
             return Ok(());
+        }
+        let (name, Transfer { id, table, outcome, .. }) = (self.direction.name(), &transfer);
+        match &outcome.failure {
+            Some((_, why)) => tracing::warn!("{name} {id} of table {table} failed: {why}"),
+            None => tracing::info!(
+                "{name} {id} of table {table} is complete: {} item(s)",
+                outcome.items
+            ),
         }
         transfer.ended_unix_millis = Some(self.now_millis());
         self.records.end(&transfer.id, &transfer).await.map_err(of_archive)

@@ -5,6 +5,7 @@
 //! - The next turn goes to the table, and within it to the job, that has been ready longest.
 //! - The rate of a job that is behind doubles at intervals. It spends no more time, so other tables lose nothing.
 //! - A job that fails backs off without a turn, and one that hangs stops counting against its shard's limit.
+//! - The kinds on the node's budget also share its memory. The next turn goes to the kind that has the fewest.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -72,6 +73,8 @@ struct Entry {
 /// The jobs of one budget.
 #[derive(Debug, Default)]
 struct Pool {
+    /// When its last step began.
+    stepped_at: Duration,
     paid_until: Duration,
     tables: BTreeMap<String, Share>,
     /// With the start of each step.
@@ -219,6 +222,7 @@ impl Schedule {
         pool.share(job).ready_at = pool.share(job).ready_at.max(now);
         pool.share(job).queue.retain(|it| *it != id);
         pool.stepping.insert(id, now);
+        pool.stepped_at = now;
         (job.is_queued, job.step_bytes) = (false, 0);
         job.trying_since.get_or_insert(now);
         Turn::Now
@@ -230,7 +234,21 @@ impl Schedule {
     }
 
     fn next(&self, beside: JobId) -> Option<JobId> {
-        let pool = &self.pools[&self.jobs[&beside].pool()];
+        let (key, steps_max) = (self.jobs[&beside].pool(), self.options.node_steps_max);
+        let is_on_node = |(budget, _): &PoolKey| matches!(budget, Budget::Node { .. });
+        if !is_on_node(&key) {
+            return self.next_in(&self.pools[&key]);
+        }
+        let pools = self.pools.iter().filter(|(key, _)| is_on_node(key)).map(|(_, pool)| pool);
+        if pools.clone().map(|pool| pool.stepping.len()).sum::<usize>() > steps_max {
+            return None;
+        }
+        let waiting =
+            pools.filter_map(|it| Some((it.stepping.len(), it.stepped_at, self.next_in(it)?)));
+        waiting.min().map(|(_, _, id)| id)
+    }
+
+    fn next_in(&self, pool: &Pool) -> Option<JobId> {
         let target = |id: &JobId| {
             let JobSpec { kind, table, target, .. } = &self.jobs[id].spec;
             (kind, table, target)

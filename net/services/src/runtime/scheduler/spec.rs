@@ -15,7 +15,7 @@ pub struct SchedulerOptions {
     pub sweep_bytes_per_second: u64,
     /// The same for verifications.
     pub verify_bytes_per_second: u64,
-    /// The jobs of one kind that run at once on [`Budget::Node`]. Each holds a replay's memory.
+    /// The jobs of one kind that run at once on [`Budget::Node`]. All kinds together get one more.
     pub node_steps_max: usize,
     /// The rate of a node's backups, restores, exports or imports, for each of its shards.
     pub transfer_bytes_per_second: u64,

@@ -148,6 +148,25 @@ fn a_job_that_would_miss_its_deadline_speeds_up_at_no_other_tables_cost() {
 }
 
 #[test]
+fn all_kinds_share_the_turns_that_the_nodes_memory_allows() {
+    let (mut node, running) = (Node::default(), Rc::new(Cell::new(0)));
+    let kinds = [JobKind::Backup, JobKind::Restore, JobKind::Export, JobKind::Import];
+    for kind in kinds.repeat(3) {
+        let (running, budget) = (Rc::clone(&running), Budget::Node { bytes_per_second: u64::MAX });
+        node.add(JobSpec::new(kind, kind.name(), budget), async move |job: &Job| {
+            assert!(running.replace(running.get() + 1) < 3);
+            job.runtime.sleep(Duration::from_secs(1)).await;
+            job.charge(1);
+            running.update(|count| count - 1);
+            Ok(())
+        });
+    }
+    node.run(40);
+    let steps = kinds.map(|kind| node.status(kind.name()).bytes);
+    assert!(steps.iter().all(|it| *it >= 15) && steps.iter().sum::<u64>() >= 110, "{steps:?}");
+}
+
+#[test]
 fn long_steps_queue_by_kind_and_neither_waiting_nor_rereading_counts_wrongly() {
     let mut node = Node::default();
     let spec = |kind, table| JobSpec::new(kind, table, Budget::Node { bytes_per_second: 8 * MIB });

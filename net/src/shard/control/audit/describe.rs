@@ -120,6 +120,7 @@ fn differences(old: &TableSettings, new: &TableSettings) -> String {
         [
             ("deletion protection", it.deletion_protection.to_string()),
             ("archived", (!it.archive_disabled).to_string()),
+            ("recovery days", it.recovery_days().map(|it| it.to_string()).unwrap_or_default()),
             ("TTL", it.features.ttl_attribute.clone().unwrap_or_default()),
             ("stream", it.features.stream_view.map(|it| format!("{it:?}")).unwrap_or_default()),
             ("capacity", it.declared_capacity.map(|it| format!("{it:?}")).unwrap_or_default()),
@@ -146,7 +147,16 @@ fn backup(BackupCall { table, action }: BackupCall) -> Described {
             let place = format!("s3://{}/{}", request.bucket, request.prefix);
             always(&format!("{direction:?}Table"), &table, &place)
         }
-        BackupAction::Transfer(_, TransferAction::Describe(_) | TransferAction::List { .. })
+        BackupAction::Transfer(_, TransferAction::Cancel(id)) => {
+            always("CancelExport", &table, &id)
+        }
+        BackupAction::Transfer(direction, TransferAction::Gated(action)) => {
+            backup(BackupCall { table, action: BackupAction::Transfer(direction, *action) })
+        }
+        BackupAction::Transfer(
+            _,
+            TransferAction::Describe(_) | TransferAction::Inspect(_) | TransferAction::List { .. },
+        )
         | BackupAction::Window
         | BackupAction::Enable
         | BackupAction::Describe(_)
@@ -284,6 +294,9 @@ impl Names<'_> {
                     change("AddRegion", "", &format!("{name} at {}", pairing.nodes.join(",")))
                 }
                 RegionCommand::Remove(name) => change("RemoveRegion", "", &name),
+                RegionCommand::DeleteRemoved(deletes) => {
+                    change("SetRemovedReplicas", "", if deletes { "delete" } else { "keep" })
+                }
                 RegionCommand::List | RegionCommand::Fetch => None,
             },
             AdminCommand::ReplaceTransactions => change("DeleteTable", HOME_TABLE, "forced"),

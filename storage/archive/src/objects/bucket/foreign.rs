@@ -1,15 +1,15 @@
 //! Objects that other programs write or read: their keys are used as they are, and they may be of any size.
 
-use std::io::Write;
+use std::future::ready;
+use std::ops::Range;
 
-use futures_util::TryStreamExt as _;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _};
+use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, PutPayload};
 
 use super::{Bucket, ObjectError, failure, is_absent};
-
-/// One request must end within the client's timeout.
-const RANGE_BYTES: u64 = 16 << 20;
+use crate::retries::Retries;
+use crate::runtime::Runtime;
 
 /// It rejects `..`, so no key leaves a directory.
 fn parse(key: &str) -> Result<Path, ObjectError> {
@@ -17,54 +17,66 @@ fn parse(key: &str) -> Result<Path, ObjectError> {
 }
 
 impl Bucket {
-    /// The keys and sizes of the objects whose keys begin with `prefix`, sorted, without empty ones.
+    /// The keys and sizes of the objects whose keys begin with `prefix`, in any order, without empty ones.
     pub async fn find(
         &self,
         prefix: &str,
-        count_max: usize,
-    ) -> Result<Vec<(String, u64)>, ObjectError> {
-        let folder = parse(prefix.rsplit_once('/').map_or("", |(folder, _)| folder))?;
-        let listed = self.store.list_with_delimiter(Some(&folder)).await.map_err(failure)?;
-        let (mut objects, matches) = (listed.objects, |it: &Path| it.as_ref().starts_with(prefix));
-        objects.retain(|object| matches(&object.location) && object.size > 0);
-        for folder in listed.common_prefixes.iter().filter(|it| matches(it)) {
-            let mut below = self.store.list(Some(folder));
-            while objects.len() <= count_max
-                && let Some(object) = below.try_next().await.map_err(failure)?
-            {
-                objects.extend((object.size > 0).then_some(object));
-            }
+    ) -> Result<impl Stream<Item = Result<(String, u64), ObjectError>>, ObjectError> {
+        let (folder, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+        let (mut objects, mut folders) = (Vec::new(), vec![parse(folder)?]);
+        if !name.is_empty() {
+            let listed = self.store.list_with_delimiter(folders.first()).await.map_err(failure)?;
+            (objects, folders) = (listed.objects, listed.common_prefixes);
+            objects.retain(|it| it.location.as_ref().starts_with(prefix));
+            folders.retain(|it| it.as_ref().starts_with(prefix));
         }
-        if objects.len() > count_max {
-            let message = format!("more than {count_max} objects have the prefix '{prefix}'");
-            return Err(ObjectError::Configuration(message));
-        }
-        let mut found = Vec::from_iter(objects.into_iter().map(|it| (it.location.into(), it.size)));
-        found.sort();
-        Ok(found)
+        let below = stream::iter(folders).flat_map(|folder| self.store.list(Some(&folder)));
+        let all = stream::iter(objects).map(Ok).chain(below).try_filter(|it| ready(it.size > 0));
+        Ok(all.map_ok(|it| (it.location.into(), it.size)).map_err(failure))
     }
 
-    /// Writes one version of an object to `out`.
-    pub async fn download(&self, key: &str, out: &mut dyn Write) -> Result<(), ObjectError> {
-        let path = parse(key)?;
-        let object = match self.store.head(&path).await {
-            Err(error) if is_absent(&error) => return Err(ObjectError::NotFound),
-            found => found.map_err(failure)?,
+    /// Reads an object or a part of it, through a short outage. Also returns the object's size and ETag.
+    pub async fn download(
+        &self,
+        runtime: &dyn Runtime,
+        key: &str,
+        part: Option<Range<u64>>,
+    ) -> Result<(Vec<u8>, u64, Option<String>), ObjectError> {
+        let (path, options) =
+            (parse(key)?, GetOptions { range: part.map(Into::into), ..Default::default() });
+        let get = || async {
+            let found = match self.store.get_opts(&path, options.clone()).await {
+                Err(error) if is_absent(&error) => return Err(ObjectError::NotFound),
+                found => found.map_err(failure)?,
+            };
+            let (size, tag) = (found.meta.size, found.meta.e_tag.clone());
+            Ok((found.bytes().await.map_err(failure)?.into(), size, tag))
         };
-        for from in (0..object.size).step_by(RANGE_BYTES as usize) {
-            let range = Some((from..object.size.min(from + RANGE_BYTES)).into());
-            let options =
-                GetOptions { range, if_match: object.e_tag.clone(), ..Default::default() };
-            let part = self.store.get_opts(&path, options).await.map_err(failure)?;
-            out.write_all(&part.bytes().await.map_err(failure)?).map_err(|error| {
-                ObjectError::Unavailable(format!("cannot write a temporary file: {error}"))
-            })?;
-        }
-        Ok(())
+        Retries::PATIENT.run(runtime, get).await
     }
 
-    /// Stores an object.
-    pub async fn upload(&self, key: &str, bytes: Vec<u8>) -> Result<(), ObjectError> {
-        self.store.put(&parse(key)?, bytes.into()).await.map(drop).map_err(failure)
+    /// Stores an object, through a short outage.
+    pub async fn upload(
+        &self,
+        runtime: &dyn Runtime,
+        key: &str,
+        bytes: Vec<u8>,
+    ) -> Result<(), ObjectError> {
+        let (path, payload) = (parse(key)?, PutPayload::from(bytes));
+        let put =
+            || async { self.store.put(&path, payload.clone()).await.map(drop).map_err(failure) };
+        Retries::PATIENT.run(runtime, put).await
+    }
+
+    /// Deletes an object if it exists, through a short outage.
+    pub async fn remove(&self, runtime: &dyn Runtime, key: &str) -> Result<(), ObjectError> {
+        let path = parse(key)?;
+        let delete = || async {
+            match self.store.delete(&path).await {
+                Err(error) if is_absent(&error) => Ok(()),
+                deleted => deleted.map_err(failure),
+            }
+        };
+        Retries::PATIENT.run(runtime, delete).await
     }
 }

@@ -1,5 +1,7 @@
 //! The [`Runtime`] of real processes: tokio's timers, the system's clocks, and temporary files.
 
+mod resources;
+
 use std::io;
 use std::rc::Rc;
 use std::sync::LazyLock;
@@ -7,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use forebay_archive::{LocalBoxFuture, Runtime, Scratch};
 
-const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+pub use resources::{Resources, limit, limits};
 
 /// The clocks and timers of the thread that runs [`block_on`].
 pub fn runtime() -> Rc<dyn Runtime> {
@@ -47,22 +49,10 @@ impl Runtime for Tokio {
     }
 
     fn scratch(&self) -> io::Result<Box<dyn Scratch>> {
-        Ok(Box::new(scratch_file()?))
+        resources::scratch()
     }
 
-    /// All but the last tenth of the file system, unless that is in memory.
     fn spare_scratch_bytes(&self) -> u64 {
-        match scratch_file().map(rustix::fs::fstatfs) {
-            Ok(Ok(it)) if it.f_type != TMPFS_MAGIC => {
-                it.f_bavail.saturating_sub(it.f_blocks / 10) * it.f_bsize as u64
-            }
-            _ => 0,
-        }
+        resources::spare_scratch_bytes()
     }
-}
-
-/// `/tmp` is often in memory, which a large file would exhaust.
-fn scratch_file() -> io::Result<std::fs::File> {
-    let on_disk = std::env::var_os("TMPDIR").is_none().then(|| tempfile::tempfile_in("/var/tmp"));
-    on_disk.and_then(Result::ok).map_or_else(tempfile::tempfile, Ok)
 }

@@ -1,9 +1,12 @@
 //! `jobs`: the background jobs of all nodes.
 
+mod cancel;
+
 use std::path::PathBuf;
 
 use forebay_server::admin_client::survey::take_survey;
 use forebay_server::admin_client::{resolve, use_operator_certificate};
+use forebay_server::archive::block_on;
 use forebay_server::availability::printable;
 use forebay_server::console;
 use forebay_server::exit::Failure;
@@ -15,14 +18,17 @@ use crate::cli::nodes::AnyNode;
 const EXAMPLES: &str = "Examples:
   forebay jobs                      the jobs of the local node's cluster
   forebay jobs 10.0.0.1:4700 --json | jq '.jobs[] | select(.stalled_seconds > 60)'
+  forebay jobs cancel orders export --yes
 
 Jobs are backfills, TTL sweeps, purges, copies, verifications, backups, restores, exports and imports. A job is
 listed until it is complete.";
 
 /// Show the background jobs, with their progress and time left
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     #[command(flatten)]
     node: AnyNode,
     /// Print JSON
@@ -33,8 +39,16 @@ pub(crate) struct Args {
     certificates: Option<PathBuf>,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    Cancel(cancel::Args),
+}
+
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    if let Some(Command::Cancel(args)) = &args.command {
+        return block_on(cancel::run(args));
+    }
     args.certificates.as_deref().map(use_operator_certificate).transpose()?;
     let jobs = Jobs::gather(&take_survey(&[resolve(&args.node.choose())?])?);
     console::print(&match args.json {

@@ -1,0 +1,275 @@
+//! Coordinates an export: a state in the archive, in the [form](crate::formats::export) of `forebay export`.
+//!
+//! ```text
+//!   fix the time ─► pin the state ─► divide it into key ranges ─► a task writes each range's files ─► manifests
+//! ```
+//!
+//! A file's name determines its contents, so a task that runs twice, or under a deposed leader, does no harm.
+
+mod files;
+
+use std::collections::BTreeSet;
+use std::future::ready;
+
+use forebay_archive::{Bucket, ObjectError, Recipe, Runtime};
+use forebay_core::digest::Digest;
+use forebay_dynamodb::backup::BackupFault;
+use forebay_dynamodb::transfer::{Direction, Outcome, Transfer};
+use futures_util::TryStreamExt as _;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::buckets::{self, of_bucket};
+use super::import::OBJECTS_MAX;
+use super::records::Transfers;
+use super::{Attempt, Buckets};
+use crate::backup::access::on_job_thread;
+use crate::backup::tasks::Task;
+use crate::backup::{Result, Source, of_archive, time};
+use crate::formats::definition::Definition;
+use crate::formats::export::{DataFile, Summary, manifests};
+use crate::scheduler::JobKind;
+pub(crate) use files::ExportTask;
+use files::{Files, STARTED, Written};
+
+/// Release 0.2.0 cuts and names its files like this, and may take an export over before cluster version 15.
+const RELEASED_FILE_BYTES: u64 = 64 << 20;
+/// How much larger than its items a table's text can be, but for tables of numbers such as 1e-130.
+const TEXT_FACTOR: u64 = 8;
+const DELETIONS_MAX: usize = 32;
+
+/// Fixes the state. Release 0.2.0 needs the other members, and adds a step for each file.
+#[derive(Serialize, Deserialize)]
+struct Step {
+    source: Source,
+    number: usize,
+    last_key: Vec<u8>,
+    outcome: Outcome,
+}
+
+/// The state that the export writes under every leader.
+pub(super) async fn fixed_source(all: &Transfers, export: &Transfer) -> Result<Source> {
+    if let Some(first) =
+        all.records.steps::<Step>(&export.id).await.map_err(of_archive)?.into_iter().next()
+    {
+        return Ok(first.source);
+    }
+    let source = all.source(export).await?;
+    let outcome = Outcome { unix_millis: Some(source.time_micros / 1000), ..Outcome::default() };
+    let (name, step) = (
+        format!("{:020}-0000000", source.time_micros),
+        Step { source, number: 0, last_key: Vec::new(), outcome },
+    );
+    all.records.add_step(&export.id, &name, &step).await.map_err(of_archive)?;
+    Ok(step.source)
+}
+
+/// Ends the export, unless it returns an error that may pass.
+pub(super) async fn run(attempt: &Attempt<'_>) -> Result<()> {
+    let (all, mut export) = (attempt.all, attempt.transfer.clone());
+    if export.outcome.failure.is_none() {
+        export = match write(attempt).await {
+            Ok(outcome) => return all.end(Transfer { outcome, ..export }).await,
+            Err(error)
+                if matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull) =>
+            {
+                return Err(error);
+            }
+            Err(error) => all.fail(export, &format!("{:?}", error.fault), &error.message).await?,
+        };
+    }
+    abandon(all, attempt.buckets, export).await
+}
+
+/// Deletes the files of an export that has [failed](Transfers::fail), and ends it.
+pub(super) async fn abandon(
+    all: &Transfers,
+    buckets: &Buckets,
+    mut export: Transfer,
+) -> Result<()> {
+    if export.ended_unix_millis.is_some() {
+        return Ok(());
+    }
+    let delete = async {
+        let (bucket, runtime) =
+            (buckets::open(buckets, Direction::Export, &export.request)?, all.cluster.runtime());
+        for prefix in [export.folder() + "/manifest-", export.folder() + "/", data_prefix(&export)]
+        {
+            delete_except(runtime, &bucket, &prefix, &[]).await.map_err(of_bucket)?;
+        }
+        bucket.remove(runtime, &format!("{}/{STARTED}", export.folder())).await.map_err(of_bucket)
+    };
+    let (deleted, prefix): (Result<()>, _) = (delete.await, data_prefix(&export));
+    if let (Err(_), Some((_, why))) = (deleted, &mut export.outcome.failure) {
+        *why += &format!("; any files with the prefix {prefix} could not be deleted");
+    }
+    all.end(export).await
+}
+
+/// As in DynamoDB, the incremental exports of a prefix share one folder.
+fn data_prefix(export: &Transfer) -> String {
+    match export.request.increment {
+        Some(_) => format!("{}data/{}-", export.folder().trim_end_matches(&export.id), export.id),
+        None => export.folder() + "/data/",
+    }
+}
+
+async fn delete_except(
+    runtime: &dyn Runtime,
+    bucket: &Bucket,
+    prefix: &str,
+    kept: &[DataFile],
+) -> std::result::Result<(), ObjectError> {
+    let kept = BTreeSet::from_iter(kept.iter().map(|file| &file.key));
+    let others = bucket.find(prefix).await?.try_filter(|(key, _)| ready(!kept.contains(key)));
+    others
+        .try_for_each_concurrent(DELETIONS_MAX, |(key, _)| async move {
+            bucket.remove(runtime, &key).await
+        })
+        .await
+}
+
+async fn write(attempt: &Attempt<'_>) -> Result<Outcome> {
+    let (export, runtime) = (attempt.transfer, attempt.all.cluster.runtime());
+    let bucket = buckets::open(attempt.buckets, Direction::Export, &export.request)?;
+    bucket
+        .upload(runtime, &format!("{}/{STARTED}", export.folder()), Vec::new())
+        .await
+        .map_err(of_bucket)?;
+    let source = fixed_source(attempt.all, export).await?;
+    let written = write_data(attempt, &source).await?;
+    let bytes = written.iter().map(|it| it.text_bytes).sum();
+    let files = Vec::from_iter(written.into_iter().flat_map(|it| it.files));
+    // A run that had to begin again may have cut other ranges. A bucket may permit only uploads.
+    if let Err(error @ ObjectError::Unavailable(_)) =
+        delete_except(runtime, &bucket, &data_prefix(export), &files).await
+    {
+        return Err(of_bucket(error));
+    }
+    let archived = source.table(&attempt.work.archive).await?.definition;
+    let capacity = archived.record.capacity.unwrap_or_default();
+    let definition = Definition::new(archived.record.schema, capacity, archived.settings);
+    let summary = summary(export, &files, bytes, [runtime.now_micros(), source.time_micros]);
+    for (name, text) in manifests(&export.table, &definition, &files, &summary) {
+        bucket
+            .upload(runtime, &format!("{}/{name}", export.folder()), text.into())
+            .await
+            .map_err(of_bucket)?;
+    }
+    let items = files.iter().map(|file| file.item_count).sum();
+    Ok(Outcome { items, bytes, unix_millis: Some(source.time_micros / 1000), ..Outcome::default() })
+}
+
+async fn write_data(attempt: &Attempt<'_>, source: &Source) -> Result<Vec<Written>> {
+    let Attempt { transfer: export, work, .. } = *attempt;
+    let files = Files {
+        cluster: attempt.all.cluster_id,
+        export: export.clone(),
+        time_micros: source.time_micros,
+        stem: format!("{}{:020}", data_prefix(export), source.time_micros),
+        file_bytes: RELEASED_FILE_BYTES,
+        needs_one: true,
+    };
+    if !attempt.shares_tasks {
+        return write_here(attempt, files, source.clone()).await;
+    }
+    let recipes = pinned(attempt, source).await?;
+    let (bytes, limits) = (recipes[0].estimated_bytes(), work.archive.limits);
+    if recipes.len() == 1 && bytes <= limits.small_bytes() {
+        return write_here(attempt, files, source.clone()).await;
+    }
+    let file_bytes = ready(Ok(file_bytes(bytes, limits.sort_bytes)));
+    let file_bytes: u64 = work.remember("file-bytes", file_bytes).await.map_err(of_archive)?;
+    let mut states = work.divide(&recipes, 0.0..0.3).await.map_err(of_archive)?.into_iter();
+    let (parts, mut earlier) = (states.next().unwrap_or_default(), states.flatten());
+    let tasks = Vec::from_iter(parts.into_iter().enumerate().map(|(at, part)| {
+        let cut =
+            Digest::of(format!("{:?}", part.keys()).as_bytes(), &file_bytes.to_be_bytes()).0 as u64;
+        let stem = format!("{}-{at:07}-{cut:016x}", files.stem);
+        let files = Files { stem, file_bytes, needs_one: at == 0, ..files.clone() };
+        Task::Export(ExportTask { files, part, earlier: earlier.next() }.into())
+    }));
+    work.map(&tasks, 0.3..1.0).await.map_err(of_archive)
+}
+
+/// The text in one file, which is built in memory. The files must also be few enough for an import.
+fn file_bytes(table_bytes: u64, sort_bytes: usize) -> u64 {
+    (table_bytes / (OBJECTS_MAX as u64 / 2) * TEXT_FACTOR).max(sort_bytes as u64 / 2)
+}
+
+/// The exported state, and that at the beginning of an increment.
+async fn pinned(
+    Attempt { transfer, work, .. }: &Attempt<'_>,
+    source: &Source,
+) -> Result<Vec<Recipe>> {
+    let Some(increment) = transfer.request.increment else {
+        return Ok(vec![source.pinned(work).await?]);
+    };
+    let (from_micros, mut recipes) =
+        (source.time_micros.min(increment.from_unix_millis * 1000), Vec::new());
+    for (name, micros) in [("to", source.time_micros), ("from", from_micros)] {
+        let find =
+            async { work.archive.timeline(source.key).await?.recipe_since(from_micros, micros) };
+        recipes.push(work.pinned(name, find).await.map_err(of_archive)?);
+    }
+    Ok(recipes)
+}
+
+async fn write_here(
+    Attempt { all, buckets, transfer, .. }: &Attempt<'_>,
+    files: Files,
+    source: Source,
+) -> Result<Vec<Written>> {
+    let (job, own) =
+        (all.cluster.job(JobKind::Export, &transfer.table, &transfer.id), Buckets::clone(buckets));
+    let write = async move |archive, _| {
+        let items = source.replay(&archive, |_| {}).await?.items(None).await.map_err(of_archive)?;
+        Ok(vec![files.write(&archive, &own, items, None).await?])
+    };
+    job.step(async { on_job_thread(&buckets.access, &job, write).await }).await
+}
+
+fn summary(
+    export: &Transfer,
+    files: &[DataFile],
+    bytes: u64,
+    [now_micros, time_micros]: [u64; 2],
+) -> serde_json::Value {
+    let Transfer { id, request, begun_unix_millis, .. } = export;
+    let times = [begun_unix_millis * 1000, now_micros, time_micros].map(time);
+    let mut summary =
+        json!(Summary::new(request.table_arn.clone(), &(export.folder() + "/"), files, times));
+    summary["exportArn"] = json!(format!("{}/export/{id}", request.table_arn));
+    summary["s3Bucket"] = json!(request.bucket);
+    summary["s3Prefix"] = request.parameters["S3Prefix"].clone();
+    summary["billedSizeBytes"] = json!(bytes);
+    summary["outputFormat"] = json!(request.export_format());
+    summary["exportType"] = json!(request.export_type());
+    if let Some(increment) = request.increment {
+        summary["version"] = json!("2023-08-01");
+        summary["exportFromTime"] = json!(time(increment.from_unix_millis * 1000));
+        summary["exportToTime"] =
+            json!(summary.as_object_mut().and_then(|it| it.remove("exportTime")));
+        summary["outputView"] = json!(increment.view());
+    }
+    summary
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_step_is_read() {
+        let golden = r#"{"source":{"name":"orders","key":{"cluster":"01010101010101010101010101010101","id":7},"time_micros":5,"backup":null},"number":1,"file":{"itemCount":3,"md5Checksum":"m","dataFileS3Key":"k"},"last_key":[1,2],"outcome":{"items":3,"read_items":0,"errors":0,"bytes":9,"unix_millis":4,"failure":null}}"#;
+        let step: Step = serde_json::from_str(golden).unwrap();
+        assert_eq!(step.source.time_micros, 5);
+    }
+
+    #[test]
+    fn an_import_takes_the_files_of_a_hundred_terabytes_from_the_smallest_nodes() {
+        let (table_bytes, limits) = (100 << 40, forebay_archive::Limits::default());
+        let full_files = table_bytes * TEXT_FACTOR / file_bytes(table_bytes, 8 << 20);
+        assert!(full_files + 2 * table_bytes / limits.range_bytes < OBJECTS_MAX as u64);
+    }
+}

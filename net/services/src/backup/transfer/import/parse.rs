@@ -1,0 +1,251 @@
+//! Reads an import's objects as items, by DynamoDB's rules rather than the guesses of `forebay import`.
+//!
+//! An invalid item is counted and skipped, and so is the rest of an unreadable object. The import then ends as failed.
+
+use std::collections::BTreeSet;
+
+use forebay_archive::Definition;
+use forebay_core::derived::index::check_item;
+use forebay_core::item::ItemRef;
+use forebay_core::key::KeyBuf;
+use forebay_core::table::TableRecord;
+use forebay_dynamodb::backup::{BackupError, BackupFault};
+use forebay_dynamodb::item_from_json;
+use forebay_dynamodb::transfer::{Outcome, TransferRequest};
+use serde::Deserialize;
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
+
+use crate::backup::Result;
+use crate::formats::rows::{Row, Rows, SEPARATORS};
+use crate::formats::text::{Text, invalid};
+use crate::formats::{RECORD_BYTES_MAX, ion, without_position};
+
+/// The job stores the first error.
+const ERROR_BYTES_MAX: usize = 600;
+
+/// An encoded item, or why there is none.
+type Parsed = std::result::Result<Vec<u8>, String>;
+/// Takes an encoded key and its item.
+type Sink<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
+
+pub(super) struct Parser {
+    table: Definition,
+    request: TransferRequest,
+    /// The current object's key.
+    object: String,
+    pub(super) outcome: Outcome,
+}
+
+impl Parser {
+    pub(super) fn new(table: Definition, request: TransferRequest) -> Parser {
+        Parser { table, request, object: String::new(), outcome: Outcome::default() }
+    }
+
+    /// Reads one object. It fails only if the sink is unavailable.
+    pub(super) fn read(&mut self, mut text: Text, sink: &mut Sink<'_>) -> Result<()> {
+        (self.object, text.has_options) = (text.name.clone(), false);
+        let read = match self.request.parameters["InputFormat"].as_str() {
+            Some("CSV") => self.read_csv(text, sink),
+            Some("ION") => self.read_ion(text, sink),
+            _ => self.read_json(text, sink),
+        };
+        match read {
+            Err(error) if error.fault != BackupFault::Unavailable => self.count_error(error),
+            read => read?,
+        }
+        Ok(())
+    }
+
+    fn read_json(&mut self, mut text: Text, sink: &mut Sink<'_>) -> Result<()> {
+        let (mut buffer, mut line, mut has_more) = (String::new(), 1, true);
+        while has_more {
+            let searched = buffer.len();
+            has_more = text.read(&mut buffer, |_| line)?;
+            let complete = buffer[searched..].rfind('\n').map_or(0, |at| searched + at + 1);
+            let end = if has_more { complete } else { buffer.len() };
+            for json in buffer[..end].lines() {
+                if !json.trim().is_empty() {
+                    self.add((line, json.len() + 1), json_item(json), sink)?;
+                }
+                line += 1;
+            }
+            buffer.drain(..end);
+            if buffer.len() > RECORD_BYTES_MAX {
+                return Err(invalid(&self.object, line, "the line does not end"));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_ion(&mut self, text: Text, sink: &mut Sink<'_>) -> Result<()> {
+        let mut records = ion::Records::new(text);
+        while let Some((line, record)) = records.next_record()? {
+            let item = ion::item(record)
+                .and_then(|it| it.to_bytes().map_err(|why| format!("invalid item: {why}")));
+            self.add((line, record.len()), item, sink)?;
+        }
+        Ok(())
+    }
+
+    fn read_csv(&mut self, text: Text, sink: &mut Sink<'_>) -> Result<()> {
+        let options = &self.request.parameters["InputFormatOptions"]["Csv"];
+        let separator = options["Delimiter"].as_str().and_then(|it| it.bytes().next());
+        let mut rows = Rows::new(text, separator.unwrap_or(b','));
+        rows.skips_spaces = false;
+        let header = match Vec::<String>::deserialize(&options["HeaderList"]) {
+            Ok(cells) => Row { line: 1, cells, ..Row::default() },
+            Err(_) => rows.next_row()?.unwrap_or_default(),
+        };
+        let Definition { record, settings } = &self.table;
+        let (names, advice) =
+            (&header.cells, record.schema.keys().find_map(|key| lacks(&header.cells, &key.name)));
+        if let Some(error) = header.error {
+            return Err(invalid(&self.object, header.line, advice.unwrap_or(error)));
+        }
+        if BTreeSet::from_iter(names).len() < names.len() {
+            return Err(invalid(&self.object, header.line, "the header repeats a name"));
+        }
+        // Only the keys of the table and its indexes are not text.
+        let columns = Vec::from_iter(names.iter().map(|name| {
+            let mut keys = record
+                .schema
+                .keys()
+                .chain(settings.features.indexes.iter().flat_map(|it| it.schema.keys()));
+            (
+                name.as_str(),
+                keys.find(|key| key.name == *name).map_or("S", |key| key.key_type.name()),
+            )
+        }));
+        while let Some(row) = rows.next_row()? {
+            let place = (row.line, row.cells.iter().map(|cell| cell.len() + 1).sum());
+            self.add(place, advice.clone().map_or_else(|| csv_item(row, &columns), Err), sink)?;
+        }
+        Ok(())
+    }
+
+    fn add(
+        &mut self,
+        (line, bytes): (u64, usize),
+        item: Parsed,
+        sink: &mut Sink<'_>,
+    ) -> Result<()> {
+        let (TableRecord { schema, hash_seed, .. }, mut key) = (&self.table.record, KeyBuf::new());
+        let checked = item.and_then(|item| {
+            let valid = ItemRef::validate_new(&item).map_err(|it| format!("invalid item: {it}"))?;
+            schema
+                .extract_from_item(hash_seed, valid, &mut key)
+                .map_err(|it| format!("invalid key: {it}"))?;
+            // An exported item may be older than an index whose key it does not fit.
+            if self.request.exported_items.is_none() {
+                for index in &self.table.settings.features.indexes {
+                    check_item(&index.name, &index.schema, valid)?;
+                }
+            }
+            Ok(item)
+        });
+        self.outcome.read_items += 1;
+        self.outcome.bytes += bytes as u64;
+        match checked {
+            Ok(item) => sink(key.as_bytes(), &item)?,
+            Err(why) => self.count_error(invalid(&self.object, line, why)),
+        }
+        Ok(())
+    }
+
+    fn count_error(&mut self, BackupError { mut message, .. }: BackupError) {
+        message.truncate(message.floor_char_boundary(ERROR_BYTES_MAX));
+        self.outcome.errors += 1;
+        self.outcome.failure.get_or_insert_with(|| {
+            (
+                "ItemValidationError".to_owned(),
+                format!("Some items were skipped. The first: {message}"),
+            )
+        });
+    }
+}
+
+/// If the header lacks a key attribute: the likely cause.
+fn lacks(header: &[String], key: &str) -> Option<String> {
+    if header.iter().any(|name| name == key) {
+        return None;
+    }
+    let is_near = |name: &str| name.trim().trim_matches('"').eq_ignore_ascii_case(key);
+    let separates = |it: &char| header.iter().any(|name| name.split(*it).any(is_near));
+    let advice = if let Some(near) = header.iter().find(|name| is_near(name)) {
+        format!("it has '{near}', and names must match exactly")
+    } else if let Some(separator) =
+        SEPARATORS.into_iter().chain([b':']).map(char::from).find(separates)
+    {
+        format!("set ImportTable's InputFormatOptions.Csv.Delimiter to {separator:?}")
+    } else {
+        "if the file has no header, set ImportTable's InputFormatOptions.Csv.HeaderList".to_owned()
+    };
+    Some(format!("the header lacks the key '{key}': {advice}"))
+}
+
+fn json_item(line: &str) -> Parsed {
+    #[derive(Deserialize)]
+    struct Line<'a> {
+        #[serde(borrow, rename = "Item")]
+        item: &'a RawValue,
+    }
+    item_from_json(serde_json::from_str::<Line<'_>>(line).map_err(without_position)?.item)
+}
+
+/// `columns` has names and types. An empty cell is an absent attribute.
+fn csv_item(row: Row, columns: &[(&str, &str)]) -> Parsed {
+    row.error.map_or(Ok(()), Err)?;
+    if row.cells.len() != columns.len() {
+        return Err(format!(
+            "the row has {} cell(s), but the header has {}",
+            row.cells.len(),
+            columns.len()
+        ));
+    }
+    let cells = columns.iter().zip(row.cells).filter(|(_, cell)| !cell.is_empty());
+    let item: Value = cells.map(|(&(name, kind), cell)| (name, json!({ kind: cell }))).collect();
+    item_from_json(&to_raw_value(&item).expect("plain data serializes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::ids::TableId;
+    use forebay_core::table::{KeySchema, KeyType, TableStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_csv_file_in_another_dialect_gets_advice_that_import_table_can_follow() {
+        let record = TableRecord {
+            id: TableId(1),
+            name: "orders".to_owned(),
+            schema: KeySchema::partition_only("id", KeyType::S),
+            hash_seed: [7; 16],
+            status: TableStatus::Active,
+            created_unix_millis: 1,
+            founded: true,
+            capacity: None,
+        };
+        let table = Definition { record, settings: Default::default() };
+        let request =
+            TransferRequest { parameters: json!({ "InputFormat": "CSV" }), ..Default::default() };
+        for (file, advice) in [
+            (&b"id;n\n1;2,5"[..], "Delimiter to ';'"),
+            (b"\"id\";\"n\"\n1;2", "Delimiter to ';'"),
+            (b"n\tid\n1\t2", "Delimiter to '\\t'"),
+            (b"ID,n\n1,2", "it has 'ID', and names must match exactly"),
+            (b"1,2\n3,4", "HeaderList"),
+            (b"id,n\n1,caf\xe9\n", "save the file as UTF-8"),
+        ] {
+            let mut parser = Parser::new(table.clone(), request.clone());
+            parser
+                .read(Text::new("a.csv".to_owned(), Box::new(file), None).unwrap(), &mut |_, _| {
+                    Ok(())
+                })
+                .unwrap();
+            let (_, message) = parser.outcome.failure.unwrap();
+            assert!(message.ends_with(advice), "{message}");
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Items in Amazon Ion's text form, as DynamoDB exports them: `$ion_1_0 {Item:{id:"ada",tags:$dynamodb_SS::["a"]}}`.
+//!
+//! `ion-rs` parses and prints. Its parser recurses and buffers without a limit, so [`Records`] first cuts the text into
+//! top-level values of bounded depth and size.
+
+use std::collections::BTreeSet;
+
+use forebay_core::item::{Item, Map, Number, Value};
+use forebay_dynamodb::backup::BackupError;
+use ion_rs::{Decimal, Element, IonType, List, Sequence, Struct, Value as Ion};
+
+use super::text::{Lines, Text, invalid};
+
+const MARKER: &str = "$ion_1_0";
+/// DynamoDB's 32 levels, the record around them, and a set of blobs.
+const DEPTH_MAX: usize = 36;
+/// No item of 400 KB has a longer text. The parsed form is many times larger.
+const RECORD_BYTES_MAX: usize = 4 << 20;
+const SETS: [&str; 3] = ["$dynamodb_SS", "$dynamodb_NS", "$dynamodb_BS"];
+
+/// A line of an export, with one field.
+pub(crate) fn line(field: &str, map: Map) -> String {
+    format!("{MARKER} {}", Struct::from_iter([(field, element(Value::M(map)))]))
+}
+
+fn element(value: Value) -> Element {
+    fn list(values: impl Iterator<Item = Value>) -> Element {
+        List::from_iter(values.map(element)).into()
+    }
+    match value {
+        Value::S(text) => Element::string(text),
+        Value::N(number) => decimal(&number).into(),
+        Value::B(bytes) => Element::blob(bytes),
+        Value::Bool(truth) => truth.into(),
+        Value::Null => Element::null(IonType::Null),
+        Value::M(map) => {
+            Struct::from_iter(map.into_iter().map(|(name, it)| (name, element(it)))).into()
+        }
+        Value::L(values) => list(values.into_iter()),
+        Value::Ss(set) => list(set.into_iter().map(Value::S)).with_annotations([SETS[0]]),
+        Value::Ns(set) => list(set.into_iter().map(Value::N)).with_annotations([SETS[1]]),
+        Value::Bs(set) => list(set.into_iter().map(Value::B)).with_annotations([SETS[2]]),
+    }
+}
+
+fn decimal(number: &Number) -> Decimal {
+    let text = number.to_string();
+    let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
+    let digits = format!("{whole}{fraction}");
+    // Readers show 1d2 as 1E+2, so an integer keeps its zeros if they fit.
+    let kept = if digits.parse::<i64>().is_ok() { &digits } else { digits.trim_end_matches('0') };
+    let coefficient: i128 = kept.parse().expect("a number has 38 significant digits");
+    Decimal::new(coefficient, (digits.len() - kept.len()) as i64 - fraction.len() as i64)
+}
+
+/// Parses one of [`Records`].
+pub fn item(record: &str) -> Result<Item, String> {
+    let wrong = || "an item must be written as {Item:{…}}".to_owned();
+    let record = record.trim_start().trim_start_matches(MARKER).trim_start();
+    if !record.starts_with('{') {
+        return Err(wrong());
+    }
+    let record = Element::read_one(record).map_err(|error| {
+        format!("invalid Ion: {:.200}", error.to_string().lines().next().unwrap_or_default())
+    })?;
+    let fields = record.as_struct().and_then(|it| it.get("Item")?.as_struct());
+    map(fields.ok_or_else(wrong)?).map(Item)
+}
+
+fn map(fields: &Struct) -> Result<Map, String> {
+    let mut map = Map::new();
+    for (name, field) in fields {
+        let name = name.text().ok_or("an attribute has no name")?;
+        if map.insert(name.to_owned(), value(field)?).is_some() {
+            return Err(format!("the attribute {name} is repeated"));
+        }
+    }
+    Ok(map)
+}
+
+fn value(element: &Element) -> Result<Value, String> {
+    let number = |text: String| text.parse().map(Value::N).map_err(|error| format!("{error}"));
+    Ok(match element.value() {
+        Ion::String(text) => Value::S(text.text().to_owned()),
+        Ion::Int(integer) => number(integer.to_string())?,
+        Ion::Decimal(it) => {
+            let sign = if it.is_less_than_zero() { "-" } else { "" };
+            number(format!("{sign}{}e{}", it.coefficient().magnitude(), it.exponent()))?
+        }
+        Ion::Blob(bytes) => Value::B(bytes.as_ref().to_vec()),
+        Ion::Bool(truth) => Value::Bool(*truth),
+        Ion::Null(_) => Value::Null,
+        Ion::Struct(fields) => Value::M(map(fields)?),
+        Ion::List(list) => match SETS.iter().position(|it| element.annotations().contains(it)) {
+            None => Value::L(list.iter().map(value).collect::<Result<_, _>>()?),
+            Some(0) => {
+                Value::Ss(set(list, |it| if let Value::S(it) = it { Some(it) } else { None })?)
+            }
+            Some(1) => {
+                Value::Ns(set(list, |it| if let Value::N(it) = it { Some(it) } else { None })?)
+            }
+            Some(_) => {
+                Value::Bs(set(list, |it| if let Value::B(it) = it { Some(it) } else { None })?)
+            }
+        },
+        other => return Err(format!("DynamoDB has no type for Ion's {}", other.ion_type())),
+    })
+}
+
+fn set<T: Ord>(list: &Sequence, member: fn(Value) -> Option<T>) -> Result<BTreeSet<T>, String> {
+    let values = list.iter().map(value).collect::<Result<Vec<_>, _>>()?;
+    let set = BTreeSet::from_iter(values.into_iter().filter_map(member));
+    match !set.is_empty() && set.len() == list.len() {
+        true => Ok(set),
+        false => Err("a set must have one or more distinct members of its type".to_owned()),
+    }
+}
+
+/// Whether a file begins as DynamoDB's Ion does.
+pub fn is_ion(start: &str) -> bool {
+    start.trim_start().starts_with(MARKER)
+}
+
+/// The top-level values of a file, without comments.
+pub struct Records {
+    text: Text,
+    buffer: String,
+    consumed: usize,
+    lines: Lines,
+    record: Vec<u8>,
+}
+
+impl Records {
+    pub fn new(text: Text) -> Records {
+        Records {
+            text,
+            buffer: String::new(),
+            consumed: 0,
+            lines: Lines::FIRST,
+            record: Vec::new(),
+        }
+    }
+
+    /// The next one, with the line on which it begins.
+    pub fn next_record(&mut self) -> Result<Option<(u64, &str)>, BackupError> {
+        self.record.clear();
+        let (mut depth, mut line, mut is_in_blob) = (0, None, false);
+        while line.is_none() || depth > 0 {
+            match self.ahead()? {
+                [] => {
+                    let is_complete = [b"", MARKER.as_bytes()].contains(&self.record.trim_ascii());
+                    return if is_complete {
+                        Ok(None)
+                    } else {
+                        Err(self.invalid("the last item does not end"))
+                    };
+                }
+                [b'"', ..] => self.take_quoted(b"\"")?,
+                [b'\'', b'\'', b'\'', ..] => self.take_quoted(b"'''")?,
+                [b'\'', ..] => self.take_quoted(b"'")?,
+                [b'/', b'/', ..] if !is_in_blob => self.skip_comment(b"\n")?,
+                [b'/', b'*', ..] if !is_in_blob => self.skip_comment(b"*/")?,
+                [b'(', ..] => return Err(self.invalid("DynamoDB has no type for an S-expression")),
+                [b'{' | b'[', ..] if depth == DEPTH_MAX => {
+                    return Err(self.invalid("the item is nested too deeply"));
+                }
+                ahead @ [b'{' | b'[', ..] => {
+                    is_in_blob |= ahead.starts_with(b"{{");
+                    (depth, line) = (depth + 1, line.or(Some(self.lines.current)));
+                    self.take(1);
+                }
+                [b'}' | b']', ..] => {
+                    (depth, is_in_blob) = (depth.saturating_sub(1), false);
+                    self.take(1);
+                }
+                _ => self.take(1),
+            }
+        }
+        Ok(line.zip(Some(str::from_utf8(&self.record).expect("UTF-8 is cut at ASCII characters"))))
+    }
+
+    /// At least three bytes, unless the file ends before.
+    fn ahead(&mut self) -> Result<&[u8], BackupError> {
+        if self.record.len() > RECORD_BYTES_MAX {
+            return Err(self.invalid("the item does not end"));
+        }
+        while self.buffer.len() < self.consumed + 3 {
+            let done = self.buffer.floor_char_boundary(self.consumed);
+            self.buffer.drain(..done);
+            self.consumed -= done;
+            if !self.text.read(&mut self.buffer, |_| self.lines.current)? {
+                break;
+            }
+        }
+        Ok(&self.buffer.as_bytes()[self.consumed..])
+    }
+
+    fn take(&mut self, count: usize) {
+        for byte in self.buffer.as_bytes()[self.consumed..].iter().take(count) {
+            self.lines.count(*byte);
+            self.record.push(*byte);
+            self.consumed += 1;
+        }
+    }
+
+    fn take_quoted(&mut self, quote: &[u8]) -> Result<(), BackupError> {
+        self.take(quote.len());
+        self.take_through(quote, true)
+    }
+
+    fn skip_comment(&mut self, end: &[u8]) -> Result<(), BackupError> {
+        let before = self.record.len();
+        self.take(2);
+        self.take_through(end, false)?;
+        if end != b"\n" && !self.record.ends_with(end) {
+            return Err(self.invalid("a comment does not end"));
+        }
+        self.record.truncate(before);
+        self.record.push(b' ');
+        Ok(())
+    }
+
+    fn take_through(&mut self, end: &[u8], has_escapes: bool) -> Result<(), BackupError> {
+        loop {
+            match self.ahead()? {
+                ahead if ahead.is_empty() || ahead.starts_with(end) => break,
+                [b'\\', ..] if has_escapes => self.take(2),
+                _ => self.take(1),
+            }
+        }
+        self.take(end.len());
+        Ok(())
+    }
+
+    fn invalid(&self, message: &str) -> BackupError {
+        invalid(&self.text.name, self.lines.current, message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(file: &str) -> Result<Vec<(u64, Item)>, String> {
+        let text =
+            Text::new("a.ion".to_owned(), Box::new(std::io::Cursor::new(file.to_owned())), None);
+        let (mut records, mut items) = (Records::new(text.unwrap()), Vec::new());
+        while let Some((line, record)) = records.next_record().map_err(|it| it.message)? {
+            items.push((line, item(record)?));
+        }
+        Ok(items)
+    }
+
+    #[test]
+    fn every_type_name_and_number_returns_from_one_line() {
+        let nines = "9".repeat(38);
+        let numbers = format!("0 100 -0.5 1e-130 -1e125 1234567 {nines} -0.{nines} {nines}e88");
+        let mut item = Item::new()
+            .with("numbers", Value::Ns(numbers.split(' ').map(|it| it.parse().unwrap()).collect()))
+            .with("texts", Value::Ss([String::new(), "é".repeat(70_000)].into()))
+            .with("list", Value::L(vec![Value::Null, Value::Bool(true), Value::M(Map::new())]));
+        let blobs = Value::Bs([vec![], vec![255; 9]].into());
+        item =
+            item.with("deep", (0..31).fold(blobs, |it, _| Value::M([("a".to_owned(), it)].into())));
+        let odd = ('\0'..='\u{a0}').chain(['\u{2028}', '😀']).map(|it| format!("{it}{it}{it}"));
+        for name in
+            odd.chain(["null", "true", "nan", "$0", "$10", MARKER, "a b", "/*"].map(String::from))
+        {
+            item = item.with(&name, name.as_str());
+        }
+        let line = line("Item", item.0.clone());
+        assert!(line.contains(" 100.,") && line.lines().count() == 1);
+        assert!(read(&format!("{line}\n{line}\n")).unwrap() == [(1, item.clone()), (2, item)]);
+    }
+
+    #[test]
+    fn written_forms_are_read_and_invalid_ones_are_named() {
+        let file = "// {\n$ion_1_0 {Item:{ /* ] */ a:6d2,\n'b':'''x'}''', c:7}}";
+        assert_eq!(
+            read(file),
+            Ok(vec![(2, Item::new().with("a", 600_u64).with("b", "x'}").with("c", 7_u64))])
+        );
+        for (value, words) in [
+            (&*"[".repeat(100_000), "nested too deeply"),
+            ("(a)", "S-expression"),
+            ("2020T", "no type"),
+            ("1,a:2", "repeated"),
+            ("$dynamodb_SS::[1]", "of its type"),
+            ("\"open", "does not end"),
+            ("1 2", "invalid Ion"),
+        ] {
+            let error = read(&format!("{{Item:{{a:{value}}}}}")).unwrap_err();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}

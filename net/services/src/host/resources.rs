@@ -1,0 +1,160 @@
+//! The memory and the temporary files of a process's jobs. A node limits both; a command keeps the defaults.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use forebay_archive::{Limits, Scratch};
+use forebay_core::size::ByteSize;
+use rustix::fs::Access;
+
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+
+static RESOURCES: OnceLock<Resources> = OnceLock::new();
+/// The size of all temporary files.
+static USED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// What the jobs of a process may use.
+#[derive(Clone, Debug)]
+pub struct Resources {
+    /// See [`Limits::sort_bytes`].
+    pub sort_bytes: usize,
+    /// None for the default [directory](Resources::directory).
+    pub scratch_dir: Option<PathBuf>,
+    /// For all temporary files together.
+    pub scratch_bytes: u64,
+}
+
+impl Resources {
+    fn current() -> Resources {
+        let sort_bytes = Limits::default().sort_bytes;
+        RESOURCES.get().cloned().unwrap_or(Resources {
+            sort_bytes,
+            scratch_dir: None,
+            scratch_bytes: u64::MAX,
+        })
+    }
+
+    /// Where the temporary files are. `/tmp` comes last, because it is often in memory.
+    #[must_use]
+    pub fn directory(&self) -> PathBuf {
+        let named = || std::env::var_os("TMPDIR").filter(|it| !it.is_empty()).map(PathBuf::from);
+        let usual = || {
+            rustix::fs::access("/var/tmp", Access::WRITE_OK).map_or("/tmp", |()| "/var/tmp").into()
+        };
+        self.scratch_dir.clone().or_else(named).unwrap_or_else(usual)
+    }
+
+    fn create(&self) -> Result<File, String> {
+        let directory = self.directory();
+        tempfile::tempfile_in(&directory).map_err(|error| {
+            format!(
+                "cannot create a temporary file in {} ({}); make it writable, or name another directory in a node's \
+                 `scratch` or in TMPDIR",
+                directory.display(),
+                error.kind()
+            )
+        })
+    }
+
+    /// Creates a file. Returns the free space above a tenth of its file system, or None if that is in memory.
+    pub fn check(&self) -> Result<Option<u64>, String> {
+        let found = rustix::fs::fstatfs(self.create()?).map_err(|error| error.to_string())?;
+        let spare_bytes = found.f_bavail.saturating_sub(found.f_blocks / 10) * found.f_bsize as u64;
+        Ok((found.f_type != TMPFS_MAGIC).then_some(spare_bytes))
+    }
+}
+
+/// Limits the jobs of this process. Only the first call counts.
+pub fn limit(resources: Resources) {
+    let _ = RESOURCES.set(resources);
+}
+
+/// For each archive that this process opens.
+#[must_use]
+pub fn limits() -> Limits {
+    Limits { sort_bytes: Resources::current().sort_bytes, ..Limits::default() }
+}
+
+pub(super) fn scratch() -> io::Result<Box<dyn Scratch>> {
+    let resources = Resources::current();
+    let (file, bytes_max) =
+        (resources.create().map_err(io::Error::other)?, resources.scratch_bytes);
+    Ok(Box::new(Counted { file, bytes: 0, used_bytes: &USED_BYTES, bytes_max }))
+}
+
+pub(super) fn spare_scratch_bytes() -> u64 {
+    let resources = Resources::current();
+    let unused_bytes = resources.scratch_bytes.saturating_sub(USED_BYTES.load(Ordering::Relaxed));
+    resources.check().ok().flatten().unwrap_or(0).min(unused_bytes)
+}
+
+/// A temporary file whose size counts towards a limit.
+struct Counted<'a> {
+    file: File,
+    bytes: u64,
+    used_bytes: &'a AtomicU64,
+    bytes_max: u64,
+}
+
+impl Write for Counted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let growth = (self.file.stream_position()? + bytes.len() as u64).saturating_sub(self.bytes);
+        if self.used_bytes.fetch_add(growth, Ordering::Relaxed) + growth > self.bytes_max {
+            self.used_bytes.fetch_sub(growth, Ordering::Relaxed);
+            let limit = ByteSize(self.bytes_max);
+            return Err(io::Error::other(format!(
+                "the node's jobs need more than {limit}; raise its `scratch_bytes`"
+            )));
+        }
+        self.bytes += growth;
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Read for Counted<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read(buffer)
+    }
+}
+
+impl Seek for Counted<'_> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.file.seek(position)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn temporary_files_share_one_limit_and_free_their_part() {
+        let used_bytes = &AtomicU64::new(0);
+        let open = || Counted {
+            file: tempfile::tempfile().unwrap(),
+            bytes: 0,
+            used_bytes,
+            bytes_max: 100,
+        };
+        let (mut first, mut second) = (open(), open());
+        for _ in 0..2 {
+            first.rewind().and_then(|()| first.write_all(&[1; 60])).unwrap();
+        }
+        assert!(second.write_all(&[2; 41]).unwrap_err().to_string().contains("scratch_bytes"));
+        drop(first);
+        second.write_all(&[2; 100]).unwrap();
+    }
+}
