@@ -140,7 +140,7 @@ class Transfers(Case):
         min(self.bucket.glob("wide/**/*.gz")).unlink()
         self.assertIn("manifest counts 211", self.command("import", "wide-part", url).stderr)
 
-    def test_a_cancelled_job_leaves_nothing(self):
+    def test_only_an_unfinished_job_is_cancelled(self):
         arn = self.client.create_table(**definition("stuck"))["TableDescription"]["TableArn"]
         # A file where the export needs a folder is an outage.
         (self.bucket / "stuck").write_text("x")
@@ -202,3 +202,8 @@ class ThroughS3(Case):
         self.assertRegex(self.command("import", "denied", "s3://files/in", "--key", "pk:S"), "import failed: access was denied")
         self.assertRegex(self.command("export", "rows", "s3://files/moved"), "export failed: .* region")
         self.assertEqual(self.s3.keys("files/moved"), [])
+        self.s3.fault = lambda method, key: method == "PUT" and key.endswith("manifest-summary.json") and 503
+        self.dev.client.export_table_to_point_in_time(TableArn="rows", S3Bucket="files", S3Prefix="stuck")
+        eventually(lambda: "manifest-summary.md5" in str(self.s3.keys("files/stuck")))
+        self.assertIn("cancelled it", self.command("jobs", "cancel", "rows", "export", "--yes"))
+        self.assertEqual(self.s3.keys("files/stuck/AWSDynamoDB"), [])

@@ -32,7 +32,7 @@ class Node:
         self.file, self.native, self.peak_mib = directory / f"node-{zone}.toml", free_address(), 0
         self.file.write_text(
             f'data = "{directory}/{zone}"\nnative = "{self.native}"\nhttp = "off"\nmemory = "256MiB"\nlog_segments = 8\n'
-            f'pin_cores = false\nscratch = "{directory}"\nscratch_bytes = "256MiB"\n[cluster]\npeer = "{free_address()}"\naz = {zone}\n'
+            f'insecure = true\npin_cores = false\nscratch = "{directory}"\nscratch_bytes = "256MiB"\n[cluster]\npeer = "{free_address()}"\naz = {zone}\n'
             f'[archive]\nurl = "s3://archive/a"\nendpoint = "{s3.url}"\nallowed_buckets = ["s3://files"]\nverify_seconds = 86400\n'
         )
         self.total_mib = int(re.search(r"(\d+) MiB with the router", forebay("check", "--config", self.file).stdout)[1])
@@ -96,7 +96,9 @@ class MigrationFaults(unittest.TestCase):
         lines = sorted(json.dumps(item(n), separators=",:").encode() for n in range(100 * MEGABYTES))
         for file in range(50):
             self.s3.objects[f"files/in/{file}.json"] = b"\n".join(lines[file::50])
-        self.assertLess(self.transfer("import", "wide", "s3://files/in/", "--key", "pk:S", is_calm=False), 2 * 3 * MEGABYTES * 10**6)
+        calm = self.transfer("import", "calm", "s3://files/in/", "--key", "pk:S", is_calm=True)
+        forebay("archive", "exclude", "calm", "--node", self.all).check_returncode()
+        self.assertLess(self.transfer("import", "wide", "s3://files/in/", "--key", "pk:S", is_calm=False), 2 * calm)
         forebay("backup", "create", "wide", "archived", "--node", self.all).check_returncode()
         eventually(lambda: "no job" in forebay("jobs", self.all).stdout or time.sleep(1))
         calm, stormy = (self.transfer("export", "wide", f"s3://files/{it}", is_calm=it) for it in [True, False])
@@ -104,4 +106,5 @@ class MigrationFaults(unittest.TestCase):
         for prefix in ["files/True", "files/False"]:
             files = [gzip.decompress(self.s3.objects[key]) for key in self.s3.keys(prefix) if "/data/" in key]
             self.assertTrue(sorted(b"".join(files).splitlines()) == lines)
+        self.transfer("restore", "wide", "--backup", "archived", "--to", "again", is_calm=True)
         eventually(lambda: not any(re.search("(work|pins)/.*port-", key) for key in self.s3.keys("archive")))

@@ -32,14 +32,15 @@ struct Checked {
     operation: Box<dyn Operation>,
 }
 
-/// Operations on items stay unchecked: all replicas have the same items.
+/// Operations on items, restores and exports stay unchecked: all replicas have the same items.
 pub(super) fn check(
     operation: Box<dyn Operation>,
     right: Option<Right>,
     arn: Option<(String, String)>,
 ) -> Box<dyn Operation> {
-    let is_on_table =
-        matches!(right, Some(Right::Admin | Right::Describe)) && operation.table_names().is_empty();
+    let is_on_table = matches!(right, Some(Right::Admin | Right::Describe))
+        && operation.table_names().is_empty()
+        && operation.copied_table().is_none();
     if is_on_table && arn.is_some() { Box::new(Checked { arn, operation }) } else { operation }
 }
 

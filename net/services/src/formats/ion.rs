@@ -16,6 +16,10 @@ const MARKER: &str = "$ion_1_0";
 const DEPTH_MAX: usize = 36;
 /// No item of 400 KB has a longer text. The parsed form is many times larger.
 const RECORD_BYTES_MAX: usize = 4 << 20;
+/// No item has more values.
+const COMMAS_MAX: usize = 205_000;
+/// `ion-rs` keeps a decimal's length in 16 bits.
+const NUMBER_BYTES_MAX: usize = 1000;
 const SETS: [&str; 3] = ["$dynamodb_SS", "$dynamodb_NS", "$dynamodb_BS"];
 
 /// A line of an export, with one field.
@@ -144,7 +148,7 @@ impl Records {
     /// The next one, with the line on which it begins.
     pub fn next_record(&mut self) -> Result<Option<(u64, &str)>, BackupError> {
         self.record.clear();
-        let (mut depth, mut line, mut is_in_blob) = (0, None, false);
+        let (mut depth, mut line, mut is_in_blob, mut commas) = (0, None, false, 0);
         while line.is_none() || depth > 0 {
             match self.ahead()? {
                 [] => {
@@ -160,6 +164,15 @@ impl Records {
                 [b'\'', ..] => self.take_quoted(b"'")?,
                 [b'/', b'/', ..] if !is_in_blob => self.skip_comment(b"\n")?,
                 [b'/', b'*', ..] if !is_in_blob => self.skip_comment(b"*/")?,
+                [b',', ..] if commas == COMMAS_MAX => {
+                    return Err(self.invalid("the item is too large"));
+                }
+                [b',', ..] => {
+                    commas += 1;
+                    self.take(1);
+                }
+                [b'0'..=b'9', ..] if !is_in_blob => self.take_word(NUMBER_BYTES_MAX)?,
+                [b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'$', ..] => self.take_word(usize::MAX)?,
                 [b'(', ..] => return Err(self.invalid("DynamoDB has no type for an S-expression")),
                 [b'{' | b'[', ..] if depth == DEPTH_MAX => {
                     return Err(self.invalid("the item is nested too deeply"));
@@ -201,6 +214,16 @@ impl Records {
             self.record.push(*byte);
             self.consumed += 1;
         }
+    }
+
+    fn take_word(&mut self, bytes_max: usize) -> Result<(), BackupError> {
+        for _ in 0..bytes_max {
+            match self.ahead()? {
+                [byte, ..] if byte.is_ascii_alphanumeric() || b"_$.".contains(byte) => self.take(1),
+                _ => return Ok(()),
+            }
+        }
+        Err(self.invalid("a number has too many digits"))
     }
 
     fn take_quoted(&mut self, quote: &[u8]) -> Result<(), BackupError> {
@@ -282,6 +305,8 @@ mod tests {
         );
         for (value, words) in [
             (&*"[".repeat(100_000), "nested too deeply"),
+            (&("1".repeat(65_537) + "."), "too many digits"),
+            (&format!("[{}]", "0,".repeat(300_000)), "too large"),
             ("(a)", "S-expression"),
             ("2020T", "no type"),
             ("1,a:2", "repeated"),

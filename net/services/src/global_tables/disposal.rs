@@ -1,7 +1,7 @@
 //! Decides whether the table of a removed replica is deleted.
 //!
 //! The table stays until its former peers have learned of the removal from it; they would otherwise report lost writes. It
-//! stays for good if they have all left too, so that the items remain somewhere.
+//! stays for good unless one of them confirms soon that it has the items.
 
 use forebay_core::global::{Greeting, Replicas};
 
@@ -9,9 +9,20 @@ use super::{Remotes, greeting};
 use crate::runtime::catalog::Table;
 use crate::runtime::client::Client;
 
+/// The table takes writes meanwhile, so a later deletion could destroy an application's data.
+const WAIT_MICROS_MAX: u64 = 60_000_000;
+
 /// Whether to delete the table. None if that is not known yet.
 pub(super) async fn ask_peers(client: &Client, remotes: &Remotes, table: &Table) -> Option<bool> {
     let replicas = table.settings.feature_state.replicas.as_ref()?;
+    // The removal was the last change of the members.
+    if client.runtime.now_micros().abs_diff(replicas.regions.copy) > WAIT_MICROS_MAX {
+        tracing::warn!(
+            "keeping table {}: not all regions have confirmed its replica's removal",
+            table.record.name
+        );
+        return Some(false);
+    }
     let mut responses = Vec::new();
     for (region, member) in &replicas.regions.members {
         if !member.is_removed && member.table.is_some() && *region != replicas.regions.region {
@@ -27,7 +38,7 @@ pub(super) async fn ask_peers(client: &Client, remotes: &Remotes, table: &Table)
     deletes(replicas, &responses)
 }
 
-/// A response is None if the peer's table was deleted, which it can be only after the removal.
+/// A response is None if the peer has no replica any more.
 fn deletes(replicas: &Replicas, responses: &[Option<Greeting>]) -> Option<bool> {
     let regions = &replicas.regions;
     let takes_part = |view: &Greeting, region: &String, table: u64| {
@@ -37,7 +48,7 @@ fn deletes(replicas: &Replicas, responses: &[Option<Greeting>]) -> Option<bool> 
     if staying.clone().any(|it| takes_part(it, &regions.region, regions.table)) {
         return None;
     }
-    Some(staying.any(|it| it.filled.contains(&it.table)) || responses.contains(&None))
+    Some(staying.any(|it| it.filled.contains(&it.table) && !it.is_resyncing()))
 }
 
 #[cfg(test)]
@@ -57,6 +68,6 @@ mod tests {
             [verdict(&["2"], 2), verdict(&["1", "2"], 2), verdict(&["1"], 1)],
             [Some(false); 3]
         );
-        assert_eq!(deletes(&replica(1, 2), &[None]), Some(true));
+        assert_eq!(deletes(&replica(1, 2), &[None]), Some(false));
     }
 }

@@ -19,6 +19,7 @@ mod divide;
 mod regroup;
 mod shuffle;
 pub(crate) mod tasks;
+mod watch;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -118,8 +118,11 @@ async fn cancel_load(args: &Args, calls: &Calls<'_>) -> Result<(), Failure> {
     let origin = calls.cluster.definition(&args.table).await?.and_then(|it| it.settings.restore);
     let unfinished =
         origin.filter(|it| it.job.is_some() && it.is_import() == (args.job == "import"));
-    args.choose(unfinished.map(|it| it.backup.unwrap_or_default()), "the new table")?;
+    let id = args.choose(unfinished.map(|it| it.backup.unwrap_or_default()), "the new table")?;
     client.delete_table(&args.table).await.map_err(failed)?;
+    if args.job == "import" {
+        calls.wait(Direction::Import, &id).await?;
+    }
     console::note(&format!("deleted the unfinished table {}", args.table));
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use forebay_core::admission::Capacity;
+use forebay_core::digest::Digest;
 use forebay_core::ids::TableId;
 use forebay_core::table::{
     KeySchema, TableRecord, TableSettings, TableStatus, validate_table_name,
@@ -79,16 +80,34 @@ impl Calls<'_> {
     ) -> Result<Transfer, Failure> {
         let (table, name) = (self.table, direction.name());
         request.table_arn = format!("{ARN_PREFIX}{table}");
-        // A call is sent again after a lost response.
-        request.parameters["ClientToken"] = json!(format!("{:016x}", runtime().random()));
+        // A call is sent again after a lost response. The token also tells imports with other definitions apart.
+        let stem = format!("{}-", Digest::of(&[], &definition));
+        request.parameters["ClientToken"] = json!(format!("{stem}{:016x}", runtime().random()));
+        // An earlier export of the present would lack the latest writes.
+        let is_repeatable = direction == Direction::Import
+            || request.unix_millis.is_some()
+            || request.backup.is_some();
         let is_same = |it: &Transfer| {
-            TransferRequest { parameters: request.parameters.clone(), ..it.request.clone() }
-                == request
+            is_repeatable
+                && it.request.parameters["ClientToken"]
+                    .as_str()
+                    .is_some_and(|it| it.starts_with(&stem))
+                && TransferRequest { parameters: request.parameters.clone(), ..it.request.clone() }
+                    == request
         };
-        // Without an archive, the next call makes `dev` start one, or fails likewise.
-        let begun = self.unfinished(direction).await.unwrap_or_default().into_iter().find(is_same);
+        let begun = match self.unfinished(direction).await {
+            // Without an archive, the next call makes `dev` start one, or fails likewise.
+            Err(failure) if failure.exit == Exit::Usage => None,
+            listed => listed?.into_iter().find(is_same),
+        };
         let id = match begun {
-            Some(begun) => begun.id,
+            Some(begun) => {
+                console::note(&format!(
+                    "joining the {name} that began at {}",
+                    time(begun.begun_unix_millis * 1000)
+                ));
+                begun.id
+            }
             None => {
                 let begin = TransferAction::Begin { request: request.into(), table: definition };
                 self.transfer(direction, begin).await?.transfers.pop().ok_or_else(unexpected)?.id
@@ -213,6 +232,12 @@ fn complete(request: &mut TransferRequest, place: Place) -> Result<Option<Defini
             let format = match extension {
                 Some("csv") => "CSV",
                 Some("ion") => ION,
+                Some("tsv") => {
+                    return Err(Failure::new(
+                        Exit::Usage,
+                        "download a TSV file, or use ImportTable with its Delimiter",
+                    ));
+                }
                 _ => JSON,
             };
             (format.to_owned(), None)

@@ -72,6 +72,12 @@ pub(super) fn fit(
     if std::mem::take(&mut definition.settings.deletion_protection) {
         definition.omissions.push("deletion protection; UpdateTable turns it on".to_owned());
     }
+    let days = definition.settings.extended.as_mut().and_then(|it| it.recovery_days.take());
+    if days.is_some_and(|days| days > 0) {
+        definition
+            .omissions
+            .push("the shorter recovery period; UpdateContinuousBackups sets it".to_owned());
+    }
     if std::mem::take(&mut definition.settings.archive_disabled) {
         definition.omissions.push(format!(
             "the opt-out from the archive; `forebay archive exclude {table}` sets it"

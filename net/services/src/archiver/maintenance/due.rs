@@ -17,8 +17,14 @@ const DEADLINE: Duration = Duration::from_secs(12 * 3600);
 const COORDINATED_MAX: usize = 2;
 
 impl MaintenanceOptions {
-    pub(super) fn retention_of(&self, table: &ArchivedTable) -> Duration {
-        let days = table.definition.settings.recovery_days().unwrap_or(u32::MAX);
+    pub(in crate::archiver) fn retention_of(&self, table: &ArchivedTable) -> Duration {
+        // A deletion may be noticed only after days.
+        let days = table
+            .definition
+            .settings
+            .recovery_days()
+            .filter(|_| table.deleted_micros.is_none())
+            .unwrap_or(u32::MAX);
         self.retention.min(Duration::from_secs(u64::from(days) * 86_400))
     }
 

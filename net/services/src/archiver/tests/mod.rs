@@ -6,6 +6,7 @@ mod corruption;
 mod features;
 mod histories;
 mod idle;
+mod increments;
 mod large;
 mod maintenance;
 mod model;

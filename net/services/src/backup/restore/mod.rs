@@ -65,6 +65,7 @@ pub async fn create_closed(
     let Definition { record, mut settings } = table.definition;
     settings.features.ttl_attribute = None;
     settings.history.deleted_unix_millis = None;
+    settings.extended.iter_mut().for_each(|it| it.recovery_days = None);
     let by_ranges = is_for_nodes && cluster.restores_by_ranges(bytes).await?;
     let restore = Restore {
         source_table: source.name.clone(),

@@ -21,19 +21,23 @@ use std::time::Duration;
 
 use forebay_archive::{ClusterId, Owner, Work};
 use forebay_dynamodb::backup::{BackupError, BackupFault, BackupReply};
-use forebay_dynamodb::transfer::{CANCELLED, Direction, Transfer, TransferAction};
-use tokio::sync::Mutex;
+use forebay_dynamodb::transfer::{CANCELLED, Direction, Outcome, Transfer, TransferAction};
+use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use super::tasks::Coordinator;
 use super::{Catalog, Result, SystemClient};
-use crate::scheduler::{JobKind, JobSet};
+use crate::scheduler::{Job, JobKind, JobSet};
 pub(super) use buckets::Buckets;
 pub(super) use export::ExportTask;
 pub(super) use import::ImportTask;
 use records::Transfers;
 
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+const LIFE_SIGN_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the description of an unfinished transfer shows.
+type Progress = watch::Sender<Outcome>;
 
 /// The exports and imports that this node coordinates.
 pub(super) struct Runner {
@@ -41,8 +45,8 @@ pub(super) struct Runner {
     own: (SystemClient, ClusterId),
     /// Held while a transfer begins, so that a token is used once and no import runs before its table exists.
     beginning: Mutex<()>,
-    /// By id, each with the error of its last attempt.
-    running: RefCell<BTreeMap<String, Option<String>>>,
+    /// By id, each with its counts and the error of its last attempt.
+    running: RefCell<BTreeMap<String, Progress>>,
     jobs: JobSet<JobKey>,
 }
 
@@ -62,6 +66,21 @@ struct Attempt<'a> {
     work: &'a Work,
     /// Otherwise this node does all the work.
     shares_tasks: bool,
+    job: &'a Job,
+    progress: Progress,
+}
+
+impl Attempt<'_> {
+    /// Awaits tasks that may take hours. Their own jobs report a stall, so the coordinator's must not.
+    async fn without_stall<T>(&self, tasks: impl Future<Output = T>) -> T {
+        let mut tasks = Box::pin(tasks);
+        loop {
+            match tokio::time::timeout(LIFE_SIGN_INTERVAL, &mut tasks).await {
+                Ok(result) => return result,
+                Err(_) => self.job.charge(1),
+            }
+        }
+    }
 }
 
 impl Runner {
@@ -105,9 +124,11 @@ impl Runner {
             }
             TransferAction::Describe(id) => {
                 let mut transfer = all.describe(&table, &id).await?;
-                let error = self.running.borrow().get(&id).cloned().flatten();
-                if let Some(error) = error.filter(|_| transfer.ended_unix_millis.is_none()) {
-                    transfer.outcome.failure.get_or_insert(("Retrying".to_owned(), error));
+                if let Some(progress) = self.running.borrow().get(&id)
+                    && transfer.ended_unix_millis.is_none()
+                    && transfer.outcome.failure.is_none()
+                {
+                    transfer.outcome = progress.borrow().clone();
                 }
                 vec![transfer]
             }
@@ -166,7 +187,8 @@ impl Runner {
     /// Tries until the transfer has an outcome.
     async fn finish(&self, (kind, table, id): JobKey) {
         let direction = if kind == JobKind::Export { Direction::Export } else { Direction::Import };
-        self.running.borrow_mut().insert(id.clone(), None);
+        let progress = Progress::default();
+        self.running.borrow_mut().insert(id.clone(), progress.clone());
         let coordinator = self.own.0.coordinator(kind, &table, &id);
         if direction == Direction::Export {
             // The first attempt reports what fails here.
@@ -176,7 +198,7 @@ impl Runner {
             coordinator.job.step(self.attempt(direction, &id, &coordinator)).await
         {
             tracing::warn!("{} {id} will be retried: {}", direction.name(), error.message);
-            self.running.borrow_mut().insert(id.clone(), Some(error.message));
+            progress.send_modify(|it| it.failure = Some(("Retrying".to_owned(), error.message)));
         }
         self.running.borrow_mut().remove(&id);
     }
@@ -205,7 +227,17 @@ impl Runner {
         let work = &coordinator.work(&all.catalog.archive, all.cluster_id, owner.clone());
         if transfer.ended_unix_millis.is_none() {
             let shares_tasks = all.cluster.archive_state().await?.shares_tasks;
-            let attempt = Attempt { all, buckets: &self.buckets, transfer, work, shares_tasks };
+            let (job, progress) = (&coordinator.job, self.running.borrow()[id].clone());
+            progress.send_replace(Outcome::default());
+            let attempt = Attempt {
+                all,
+                buckets: &self.buckets,
+                transfer,
+                work,
+                shares_tasks,
+                job,
+                progress,
+            };
             match direction {
                 Direction::Export => export::run(&attempt).await?,
                 Direction::Import => all.end(import::run(&attempt).await?).await?,

@@ -220,10 +220,15 @@ impl Transfers {
     }
 
     /// Stores a transfer's outcome, unless another node has done so.
-    pub(super) async fn end(&self, mut transfer: Transfer) -> Result<()> {
+    pub(super) async fn end(&self, transfer: Transfer) -> Result<()> {
         if self.get(&transfer.id).await?.ended_unix_millis.is_some() {
             return Ok(());
         }
+        self.store_end(transfer).await
+    }
+
+    /// The same, even if it has an outcome.
+    pub(super) async fn store_end(&self, mut transfer: Transfer) -> Result<()> {
         let (name, Transfer { id, table, outcome, .. }) = (self.direction.name(), &transfer);
         match &outcome.failure {
             Some((_, why)) => tracing::warn!("{name} {id} of table {table} failed: {why}"),

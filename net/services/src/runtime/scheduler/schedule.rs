@@ -239,10 +239,14 @@ impl Schedule {
         if !is_on_node(&key) {
             return self.next_in(&self.pools[&key]);
         }
-        let pools = self.pools.iter().filter(|(key, _)| is_on_node(key)).map(|(_, pool)| pool);
-        if pools.clone().map(|pool| pool.stepping.len()).sum::<usize>() > steps_max {
-            return None;
-        }
+        let pools = self.pools.iter().filter(|(key, _)| is_on_node(key));
+        let is_full = pools.clone().map(|(_, pool)| pool.stepping.len()).sum::<usize>() > steps_max;
+        // Before cluster version 15 a turn is a whole job, for which a restore must not wait.
+        let pools = pools
+            .filter(|((_, kind), pool)| {
+                !is_full || *kind == Some(JobKind::Restore) && pool.stepping.is_empty()
+            })
+            .map(|(_, pool)| pool);
         let waiting =
             pools.filter_map(|it| Some((it.stepping.len(), it.stepped_at, self.next_in(it)?)));
         waiting.min().map(|(_, _, id)| id)

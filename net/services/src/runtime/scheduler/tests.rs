@@ -150,7 +150,7 @@ fn a_job_that_would_miss_its_deadline_speeds_up_at_no_other_tables_cost() {
 #[test]
 fn all_kinds_share_the_turns_that_the_nodes_memory_allows() {
     let (mut node, running) = (Node::default(), Rc::new(Cell::new(0)));
-    let kinds = [JobKind::Backup, JobKind::Restore, JobKind::Export, JobKind::Import];
+    let kinds = [JobKind::Backup, JobKind::VerifyArchive, JobKind::Export, JobKind::Import];
     for kind in kinds.repeat(3) {
         let (running, budget) = (Rc::clone(&running), Budget::Node { bytes_per_second: u64::MAX });
         node.add(JobSpec::new(kind, kind.name(), budget), async move |job: &Job| {

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::{Receiver, Sender};
 
 use crate::backup::system::unexpected;
+use crate::backup::transfer::Progress;
 use crate::backup::transfer::buckets::{Buckets, of_bucket, open_for_task};
 use crate::backup::transfer::pipe::{abandoned, pipe};
 use crate::backup::{Result, of_archive};
@@ -47,7 +48,9 @@ impl ExportTask {
             None => None,
         };
         let items = self.part.items(archive).await.map_err(of_archive)?;
-        Ok(serde_json::json!(self.files.write(archive, buckets, items, earlier).await?))
+        Ok(serde_json::json!(
+            self.files.write(archive, buckets, items, earlier, Progress::default()).await?
+        ))
     }
 }
 
@@ -71,6 +74,16 @@ pub(super) struct Written {
     pub(super) text_bytes: u64,
 }
 
+pub(super) fn count(progress: &Progress, files: &[DataFile], text_bytes: u64) {
+    progress.send_modify(|it| {
+        it.items += files.iter().map(|file| file.item_count).sum::<u64>();
+        it.bytes += text_bytes;
+    });
+}
+
+/// A file's entry, its bytes, and the size of its text.
+type Finished = (DataFile, Vec<u8>, u64);
+
 enum Lines {
     Items(Batch),
     Changes(Vec<Difference>),
@@ -84,6 +97,7 @@ impl Files {
         buckets: &Buckets,
         mut items: Items,
         mut earlier: Option<Items>,
+        progress: Progress,
     ) -> Result<Written> {
         let (bucket, runtime) =
             (&open_for_task(buckets, Direction::Export, &self.export.request)?, &*archive.runtime);
@@ -106,8 +120,11 @@ impl Files {
             }
         };
         let records = &JobRecords::new(archive, self.cluster, Direction::Export.name());
-        let upload = |(key, bytes): (String, Vec<u8>)| async move {
+        let progress = &progress;
+        let upload = |(file, bytes, text_bytes): Finished| async move {
+            let key = file.key.clone();
             bucket.upload(runtime, &key, bytes).await.map_err(of_bucket)?;
+            count(progress, &[file], text_bytes);
             // The coordinator stores a failure before it lists the files, so one of the two deletes this file.
             let export = records.get::<Transfer>(&self.export.id).await.map_err(of_archive)?;
             match export.is_some_and(|it| it.outcome.failure.is_some()) {
@@ -120,12 +137,7 @@ impl Files {
         Ok(pipe(read, encode, async |files| files.map(Ok).try_for_each(upload).await).await?.0)
     }
 
-    /// Sends each file's key and bytes.
-    fn encode(
-        &self,
-        mut input: Receiver<Lines>,
-        output: &Sender<(String, Vec<u8>)>,
-    ) -> Result<Written> {
+    fn encode(&self, mut input: Receiver<Lines>, output: &Sender<Finished>) -> Result<Written> {
         let schema =
             Definition::from_bytes(&self.export.record).ok_or_else(unexpected)?.record.schema;
         let corrupt = |error| {
@@ -159,18 +171,14 @@ impl Files {
         Ok(written)
     }
 
-    fn send(
-        &self,
-        file: Encoder,
-        written: &mut Written,
-        output: &Sender<(String, Vec<u8>)>,
-    ) -> Result<()> {
+    fn send(&self, file: Encoder, written: &mut Written, output: &Sender<Finished>) -> Result<()> {
         let extension = if self.export.request.is_ion { "ion" } else { "json" };
         let key = format!("{}-{:07}.{extension}.gz", self.stem, written.files.len() + 1);
-        written.text_bytes += file.json_bytes;
-        let (bytes, entry) = file.finish(key.clone()).expect("memory takes any bytes");
-        written.files.push(entry);
-        output.blocking_send((key, bytes)).map_err(abandoned)
+        let text_bytes = file.json_bytes;
+        written.text_bytes += text_bytes;
+        let (bytes, entry) = file.finish(key).expect("memory takes any bytes");
+        written.files.push(entry.clone());
+        output.blocking_send((entry, bytes, text_bytes)).map_err(abandoned)
     }
 
     fn add_item(&self, item: &[u8], file: &mut Encoder) -> io::Result<()> {
@@ -193,7 +201,8 @@ impl Files {
             .filter_map(|key| Some((key.name.clone(), new.or(old)?.get(&key.name)?.to_value())));
         // A write during a gap of the archive has no time, and a transaction's record may follow its commit.
         let period = increment.from_unix_millis * 1000..self.time_micros;
-        let micros = change.written_micros.filter(|it| period.contains(it)).unwrap_or(period.end);
+        let micros =
+            change.written_micros.filter(|it| period.contains(it)).unwrap_or(period.end - 1);
         let metadata = Item::new()
             .with("WriteTimestampMicros", micros)
             .to_bytes()

@@ -13,7 +13,7 @@ use std::future::ready;
 
 use forebay_archive::{Bucket, ObjectError, Recipe, Runtime};
 use forebay_core::digest::Digest;
-use forebay_dynamodb::backup::BackupFault;
+use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer};
 use futures_util::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ use crate::formats::definition::Definition;
 use crate::formats::export::{DataFile, Summary, manifests};
 use crate::scheduler::JobKind;
 pub(crate) use files::ExportTask;
-use files::{Files, STARTED, Written};
+use files::{Files, STARTED, Written, count};
 
 /// Release 0.2.0 cuts and names its files like this, and may take an export over before cluster version 15.
 const RELEASED_FILE_BYTES: u64 = 64 << 20;
@@ -69,7 +69,10 @@ pub(super) async fn run(attempt: &Attempt<'_>) -> Result<()> {
     let (all, mut export) = (attempt.all, attempt.transfer.clone());
     if export.outcome.failure.is_none() {
         export = match write(attempt).await {
-            Ok(outcome) => return all.end(Transfer { outcome, ..export }).await,
+            Ok(outcome) => match all.get(&export.id).await? {
+                cancelled if cancelled.outcome.failure.is_some() => cancelled,
+                _ => return all.end(Transfer { outcome, ..export }).await,
+            },
             Err(error)
                 if matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull) =>
             {
@@ -103,7 +106,8 @@ pub(super) async fn abandon(
     if let (Err(_), Some((_, why))) = (deleted, &mut export.outcome.failure) {
         *why += &format!("; any files with the prefix {prefix} could not be deleted");
     }
-    all.end(export).await
+    // A success that was stored meanwhile has no files any more.
+    all.store_end(export).await
 }
 
 /// As in DynamoDB, the incremental exports of a prefix share one folder.
@@ -137,12 +141,15 @@ async fn write(attempt: &Attempt<'_>) -> Result<Outcome> {
         .await
         .map_err(of_bucket)?;
     let source = fixed_source(attempt.all, export).await?;
+    attempt.progress.send_modify(|it| it.unix_millis = Some(source.time_micros / 1000));
     let written = write_data(attempt, &source).await?;
     let bytes = written.iter().map(|it| it.text_bytes).sum();
     let files = Vec::from_iter(written.into_iter().flat_map(|it| it.files));
-    // A run that had to begin again may have cut other ranges. A bucket may permit only uploads.
-    if let Err(error @ ObjectError::Unavailable(_)) =
-        delete_except(runtime, &bucket, &data_prefix(export), &files).await
+    // A run that had to begin again may have cut other ranges. A bucket may permit only uploads, and the shared
+    // folder of increments is read only by their manifests.
+    if export.request.increment.is_none()
+        && let Err(error @ ObjectError::Unavailable(_)) =
+            delete_except(runtime, &bucket, &data_prefix(export), &files).await
     {
         return Err(of_bucket(error));
     }
@@ -189,7 +196,8 @@ async fn write_data(attempt: &Attempt<'_>, source: &Source) -> Result<Vec<Writte
         let files = Files { stem, file_bytes, needs_one: at == 0, ..files.clone() };
         Task::Export(ExportTask { files, part, earlier: earlier.next() }.into())
     }));
-    work.map(&tasks, 0.3..1.0).await.map_err(of_archive)
+    let show = |it: Written| count(&attempt.progress, &it.files, it.text_bytes);
+    work.map_shown(&tasks, 0.3..1.0, show).await.map_err(of_archive)
 }
 
 /// The text in one file, which is built in memory. The files must also be few enough for an import.
@@ -215,18 +223,26 @@ async fn pinned(
     Ok(recipes)
 }
 
-async fn write_here(
-    Attempt { all, buckets, transfer, .. }: &Attempt<'_>,
-    files: Files,
-    source: Source,
-) -> Result<Vec<Written>> {
-    let (job, own) =
-        (all.cluster.job(JobKind::Export, &transfer.table, &transfer.id), Buckets::clone(buckets));
+async fn write_here(attempt: &Attempt<'_>, files: Files, source: Source) -> Result<Vec<Written>> {
+    let Attempt { all, buckets, transfer, .. } = *attempt;
+    let job = all.cluster.job(JobKind::Export, &transfer.table, &transfer.id);
+    let (own, progress) = (buckets.clone(), attempt.progress.clone());
     let write = async move |archive, _| {
-        let items = source.replay(&archive, |_| {}).await?.items(None).await.map_err(of_archive)?;
-        Ok(vec![files.write(&archive, &own, items, None).await?])
+        let replay = source.replay(&archive, |_| {}).await?;
+        let items = replay.items(None).await.map_err(of_archive)?;
+        let written = files.write(&archive, &own, items, None, progress).await?;
+        let (found, total) =
+            (written.files.iter().map(|it| it.item_count).sum::<u64>(), replay.totals().items);
+        let message = format!("the files have {found} item(s), but the archive has {total}");
+        if found == total {
+            Ok(vec![written])
+        } else {
+            Err(BackupError::new(BackupFault::Corrupt, message))
+        }
     };
-    job.step(async { on_job_thread(&buckets.access, &job, write).await }).await
+    attempt
+        .without_stall(job.step(async { on_job_thread(&buckets.access, &job, write).await }))
+        .await
 }
 
 fn summary(
@@ -263,7 +279,8 @@ mod tests {
     fn a_stored_step_is_read() {
         let golden = r#"{"source":{"name":"orders","key":{"cluster":"01010101010101010101010101010101","id":7},"time_micros":5,"backup":null},"number":1,"file":{"itemCount":3,"md5Checksum":"m","dataFileS3Key":"k"},"last_key":[1,2],"outcome":{"items":3,"read_items":0,"errors":0,"bytes":9,"unix_millis":4,"failure":null}}"#;
         let step: Step = serde_json::from_str(golden).unwrap();
-        assert_eq!(step.source.time_micros, 5);
+        let optional = r#""file":{"itemCount":3,"md5Checksum":"m","dataFileS3Key":"k"},"#;
+        assert_eq!(serde_json::to_string(&step).unwrap(), golden.replace(optional, ""));
     }
 
     #[test]

@@ -17,10 +17,9 @@ mod parse;
 mod sort;
 mod tasks;
 
-use std::future::ready;
 use std::pin::pin;
 
-use forebay_archive::{ALL_HASHES, ArchivedTable, Definition, Shuffled, TableKey};
+use forebay_archive::{ALL_HASHES, ArchivedTable, Definition, Error, Shuffled, TableKey};
 use forebay_core::table::{TableStatus, split_evenly};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{CANCELLED, Direction, Outcome, Transfer};
@@ -31,7 +30,7 @@ use super::{Attempt, buckets};
 use crate::backup::restore::create_closed;
 use crate::backup::restore::job::Lease;
 use crate::backup::restore::load::Loader;
-use crate::backup::tasks::Task;
+use crate::backup::tasks::{Task, failure};
 use crate::backup::{Found, Result, Source, of_archive};
 use crate::scheduler::JobKind;
 use objects::Object;
@@ -115,7 +114,7 @@ pub(super) async fn run(attempt: &Attempt<'_>) -> Result<Transfer> {
         lease.share().await?;
     }
     let work = async {
-        let outcome = load(attempt, &lease, &table, plan).await?;
+        let outcome = attempt.without_stall(load(attempt, &lease, &table, plan)).await?;
         let loaded = Transfer { record: record_of(table.clone()), outcome, ..import };
         all.records.add_step(&loaded.id, "loaded", &loaded).await.map_err(of_archive)?;
         Ok::<_, BackupError>(loaded)
@@ -131,15 +130,24 @@ pub(super) async fn run(attempt: &Attempt<'_>) -> Result<Transfer> {
 type Plan = (usize, Vec<Vec<Object>>);
 
 async fn plan(Attempt { buckets, transfer, work, shares_tasks, .. }: &Attempt<'_>) -> Result<Plan> {
-    let (request, mut objects) = (&transfer.request, Vec::new());
-    objects::list(&buckets::open(buckets, Direction::Import, request)?, request, &mut objects)
-        .await?;
+    let request = &transfer.request;
+    let compute = async {
+        let (bucket, mut objects) =
+            (buckets::open_for_task(buckets, Direction::Import, request)?, Vec::new());
+        objects::list(&bucket, request, &mut objects).await?;
+        let weight = |it: &Object| objects::item_bytes(request, it).max(OBJECT_BYTES_MIN);
+        Ok(divide(
+            objects,
+            weight,
+            if *shares_tasks { work.archive.limits.small_bytes() } else { u64::MAX },
+        ))
+    };
     if !shares_tasks {
-        return Ok((1, vec![objects]));
+        return compute.await;
     }
-    let weight = |it: &Object| objects::item_bytes(request, it).max(OBJECT_BYTES_MIN);
-    let plan = divide(objects, weight, work.archive.limits.small_bytes());
-    work.remember("objects", ready(Ok(plan))).await.map_err(of_archive)
+    let compute =
+        async { compute.await.map_err(failure).map_err(|(fault, why)| Error::Task(fault, why)) };
+    work.remember("objects", compute).await.map_err(of_archive)
 }
 
 /// Less than `small_bytes` make one range.
@@ -168,8 +176,14 @@ async fn load(
     let loaded = match plan {
         Ok((1, groups)) => {
             let job = &all.cluster.job(JobKind::Import, &import.table, &import.id);
-            let reader =
-                Reader { cluster: &all.cluster, buckets, job, table, request: &import.request };
+            let reader = Reader {
+                cluster: &all.cluster,
+                buckets,
+                job,
+                table,
+                request: &import.request,
+                progress: &attempt.progress,
+            };
             job.step(
                 reader.read(&groups.concat(), async |sorted| tasks::load(&loader, sorted).await),
             )
@@ -212,7 +226,7 @@ async fn load(
 
 /// Returns what was parsed, and the number of the table's items.
 async fn load_on_all_nodes(
-    Attempt { transfer, work, .. }: &Attempt<'_>,
+    Attempt { transfer, work, progress, .. }: &Attempt<'_>,
     table: u64,
     (ranges, groups): Plan,
 ) -> Result<(Outcome, u64)> {
@@ -230,21 +244,29 @@ async fn load_on_all_nodes(
     let shuffle = work.shuffle(ranges);
     let sorts =
         Vec::from_iter(groups.into_iter().map(|it| task(Action::Sort(it, shuffle.clone()))));
-    let sorted = work.map::<(Outcome, Shuffled)>(&sorts, 0.0..0.4).await.map_err(of_archive)?;
+    let show =
+        |(parsed, _): (Outcome, Shuffled)| progress.send_modify(|it| add_counts(it, &parsed));
+    // The next coordinator must offer the loads again before their workers give them up.
+    let sorted = work
+        .remember("sorted", work.map_shown(&sorts, 0.0..0.4, show))
+        .await
+        .map_err(of_archive)?;
     let (parsed, shuffled): (Vec<_>, Vec<_>) = sorted.into_iter().unzip();
+    let mut outcome = Outcome::default();
+    parsed.iter().for_each(|it| add_counts(&mut outcome, it));
+    progress.send_replace(outcome.clone());
     let loads = Vec::from_iter(shuffle.ranges(&shuffled).map(Action::Load).map(task));
     work.map::<()>(&loads, 0.4..0.95).await.map_err(of_archive)?;
     let counts =
         Vec::from_iter(split_evenly(ranges as u64).into_iter().map(Action::Count).map(task));
     let items = work.map::<u64>(&counts, 0.95..1.0).await.map_err(of_archive)?.iter().sum();
-    let add = |sum: Outcome, it: Outcome| Outcome {
-        read_items: sum.read_items + it.read_items,
-        errors: sum.errors + it.errors,
-        bytes: sum.bytes + it.bytes,
-        failure: sum.failure.or(it.failure),
-        ..sum
-    };
-    Ok((parsed.into_iter().fold(Outcome::default(), add), items))
+    Ok((Outcome { failure: parsed.into_iter().find_map(|it| it.failure), ..outcome }, items))
+}
+
+fn add_counts(sum: &mut Outcome, parsed: &Outcome) {
+    sum.read_items += parsed.read_items;
+    sum.errors += parsed.errors;
+    sum.bytes += parsed.bytes;
 }
 
 #[cfg(test)]

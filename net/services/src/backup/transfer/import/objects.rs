@@ -123,6 +123,9 @@ pub(in crate::backup::transfer) async fn inspect(
         });
     }
     match found.first() {
+        Some((key, _)) if *key == request.prefix && found.len() > 1 => {
+            Err(invalid(format!("{key} is also the prefix of {}: move one of them", found[1].0)))
+        }
         Some((key, _)) if !found.iter().any(is_of_export) => Ok(Place::Files(key.clone())),
         _ => Err(invalid(format!(
             "there is no {own}{SUMMARY}: name the folder of a complete export"

@@ -17,12 +17,14 @@ use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use crate::backup::Result;
+use crate::backup::transfer::Progress;
 use crate::formats::rows::{Row, Rows, SEPARATORS};
 use crate::formats::text::{Text, invalid};
 use crate::formats::{RECORD_BYTES_MAX, ion, without_position};
 
 /// The job stores the first error.
 const ERROR_BYTES_MAX: usize = 600;
+const PROGRESS_ITEMS: u64 = 256;
 
 /// An encoded item, or why there is none.
 type Parsed = std::result::Result<Vec<u8>, String>;
@@ -35,11 +37,12 @@ pub(super) struct Parser {
     /// The current object's key.
     object: String,
     pub(super) outcome: Outcome,
+    progress: Progress,
 }
 
 impl Parser {
-    pub(super) fn new(table: Definition, request: TransferRequest) -> Parser {
-        Parser { table, request, object: String::new(), outcome: Outcome::default() }
+    pub(super) fn new(table: Definition, request: TransferRequest, progress: Progress) -> Parser {
+        Parser { table, request, object: String::new(), outcome: Outcome::default(), progress }
     }
 
     /// Reads one object. It fails only if the sink is unavailable.
@@ -146,6 +149,9 @@ impl Parser {
         });
         self.outcome.read_items += 1;
         self.outcome.bytes += bytes as u64;
+        if self.outcome.read_items.is_multiple_of(PROGRESS_ITEMS) {
+            self.progress.send_replace(Outcome { failure: None, ..self.outcome });
+        }
         match checked {
             Ok(item) => sink(key.as_bytes(), &item)?,
             Err(why) => self.count_error(invalid(&self.object, line, why)),
@@ -238,7 +244,7 @@ mod tests {
             (b"1,2\n3,4", "HeaderList"),
             (b"id,n\n1,caf\xe9\n", "save the file as UTF-8"),
         ] {
-            let mut parser = Parser::new(table.clone(), request.clone());
+            let mut parser = Parser::new(table.clone(), request.clone(), Progress::default());
             parser
                 .read(Text::new("a.csv".to_owned(), Box::new(file), None).unwrap(), &mut |_, _| {
                     Ok(())

@@ -15,6 +15,7 @@ use super::objects::{Object, download};
 use super::parse::Parser;
 use super::sort::{Input, piece_bytes, sort};
 use crate::backup::restore::load::{Batch, Loader, under_shared_lease};
+use crate::backup::transfer::Progress;
 use crate::backup::transfer::buckets::{Buckets, open_for_task};
 use crate::backup::transfer::pipe::{abandoned, pipe};
 use crate::backup::{Result, SystemClient, of_archive};
@@ -53,7 +54,14 @@ impl ImportTask {
     ) -> Result<Value> {
         let table = cluster.definition(&self.name).await?.filter(|it| it.record.id.0 == self.table);
         let (table, archive) = (&table.ok_or_else(|| abandoned(()))?, &archive.patient());
-        let reader = Reader { cluster, buckets, job, table, request: &self.request };
+        let reader = Reader {
+            cluster,
+            buckets,
+            job,
+            table,
+            request: &self.request,
+            progress: &Progress::default(),
+        };
         match &self.action {
             Action::Sort(objects, shuffle) => {
                 let store = async |sorted| shuffle.write(archive, sorted).await.map_err(of_archive);
@@ -92,6 +100,7 @@ pub(super) struct Reader<'a> {
     pub(super) job: &'a Job,
     pub(super) table: &'a Definition,
     pub(super) request: &'a TransferRequest,
+    pub(super) progress: &'a Progress,
 }
 
 impl Reader<'_> {
@@ -117,7 +126,7 @@ impl Reader<'_> {
         read: impl AsyncFnOnce(Sender<Input>) -> Result<()>,
         store: impl AsyncFnOnce(Sorted) -> Result<T>,
     ) -> Result<(Outcome, T)> {
-        let parser = Parser::new(self.table.clone(), self.request.clone());
+        let parser = Parser::new(self.table.clone(), self.request.clone(), self.progress.clone());
         pipe(read, |inputs, output| sort(parser, inputs, output), store).await
     }
 }
