@@ -240,7 +240,7 @@ impl Runner {
             };
             match direction {
                 Direction::Export => export::run(&attempt).await?,
-                Direction::Import => all.end(import::run(&attempt).await?).await?,
+                Direction::Import => all.end(Box::pin(import::run(&attempt)).await?).await?,
             }
         }
         // Maintenance deletes what stays.

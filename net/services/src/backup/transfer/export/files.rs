@@ -3,7 +3,8 @@
 use std::io;
 
 use forebay_archive::{
-    Archive, Batch, ClusterId, Definition, Difference, Items, JobRecords, Limits, ObjectError, Part,
+    Archive, Batch, ClusterId, Definition, Difference, Items, JobRecords, Limits, ObjectError,
+    Part, Totals,
 };
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::table::KeySchema;
@@ -72,6 +73,8 @@ pub(super) struct Files {
 pub(super) struct Written {
     pub(super) files: Vec<DataFile>,
     pub(super) text_bytes: u64,
+    /// What the task has read of the exported state's snapshot.
+    pub(super) snapshot_totals: Totals,
 }
 
 pub(super) fn count(progress: &Progress, files: &[DataFile], text_bytes: u64) {
@@ -134,7 +137,9 @@ impl Files {
         };
         let own = self.clone();
         let encode = move |lines, files| own.encode(lines, &files);
-        Ok(pipe(read, encode, async |files| files.map(Ok).try_for_each(upload).await).await?.0)
+        let (written, ()) =
+            pipe(read, encode, async |files| files.map(Ok).try_for_each(upload).await).await?;
+        Ok(Written { snapshot_totals: items.snapshot_totals(), ..written })
     }
 
     fn encode(&self, mut input: Receiver<Lines>, output: &Sender<Finished>) -> Result<Written> {

@@ -11,7 +11,7 @@ mod files;
 use std::collections::BTreeSet;
 use std::future::ready;
 
-use forebay_archive::{Bucket, ObjectError, Recipe, Runtime};
+use forebay_archive::{Bucket, ObjectError, Recipe, Runtime, Totals};
 use forebay_core::digest::Digest;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer};
@@ -68,7 +68,7 @@ pub(super) async fn fixed_source(all: &Transfers, export: &Transfer) -> Result<S
 pub(super) async fn run(attempt: &Attempt<'_>) -> Result<()> {
     let (all, mut export) = (attempt.all, attempt.transfer.clone());
     if export.outcome.failure.is_none() {
-        export = match write(attempt).await {
+        export = match Box::pin(write(attempt)).await {
             Ok(outcome) => match all.get(&export.id).await? {
                 cancelled if cancelled.outcome.failure.is_some() => cancelled,
                 _ => return all.end(Transfer { outcome, ..export }).await,
@@ -197,7 +197,10 @@ async fn write_data(attempt: &Attempt<'_>, source: &Source) -> Result<Vec<Writte
         Task::Export(ExportTask { files, part, earlier: earlier.next() }.into())
     }));
     let show = |it: Written| count(&attempt.progress, &it.files, it.text_bytes);
-    work.map_shown(&tasks, 0.3..1.0, show).await.map_err(of_archive)
+    let written = work.map_shown(&tasks, 0.3..1.0, show).await.map_err(of_archive)?;
+    let read = written.iter().fold(Totals::default(), |sum, it| sum + it.snapshot_totals);
+    recipes[0].check_snapshot(read).map_err(of_archive)?;
+    Ok(written)
 }
 
 /// The text in one file, which is built in memory. The files must also be few enough for an import.
