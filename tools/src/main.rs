@@ -103,17 +103,17 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
-    let memory_bytes = match &cli.command {
+    let is_little = match &cli.command {
         // Without --memory, `dev` wants a small heap rather than a fast one.
-        Command::Dev(args) => Some(args.memory.map_or(0, |memory| memory.0)),
-        Command::Node(args) => match args.memory_bytes() {
-            Ok(bytes) => bytes,
+        Command::Dev(args) => Some(args.memory.is_none_or(|it| huge_pages::is_little(it.0, false))),
+        Command::Node(args) => match args.has_little_memory() {
+            Ok(is_little) => is_little,
             Err(failure) => return report(&failure),
         },
         _ => None,
     };
-    if let Some(memory_bytes) = memory_bytes {
-        huge_pages::prefer(memory_bytes);
+    if let Some(is_little) = is_little {
+        huge_pages::prefer(is_little);
     }
     match run(cli) {
         Ok(()) => {

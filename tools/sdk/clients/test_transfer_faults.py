@@ -17,6 +17,7 @@ from pathlib import Path
 from mock_s3 import MockS3
 from support import CLIENTS, FOREBAY, eventually, forebay
 
+# Below 160, an import has too few tasks for three nodes.
 MEGABYTES = int(os.environ.get("FOREBAY_TRANSFER_MEGABYTES", 300))
 # The first kill comes early, so that it falls into the job.
 KILL_SECONDS = (8, 60)
@@ -46,7 +47,9 @@ class Node:
 
     def peak(self) -> int:
         status = Path(f"/proc/{self.process.pid}/status").read_text()
-        self.peak_mib = max(self.peak_mib, int(re.search(r"VmHWM:\s*(\d+)", status)[1]) >> 10)
+        # The kernel can evict the program's own pages.
+        resident, program = (int(re.search(it + r":\s*(\d+)", status)[1]) >> 10 for it in ["VmHWM", "RssFile"])
+        self.peak_mib = max(self.peak_mib, resident - program)
         return self.peak_mib
 
     def kill(self) -> None:
@@ -81,9 +84,10 @@ class MigrationFaults(unittest.TestCase):
         self.assertEqual((command.returncode, kills == 0), (0, is_calm))
         traffic, peaks = self.s3.traffic.copy(), [it.peak() for it in self.nodes]
         print(f"{words[0]}: {time.monotonic() - began:.0f} s, {kills} kill(s), MB {[it // 10**6 for it in traffic.values()]}, peak MiB {peaks}", flush=True)
-        self.assertLessEqual(max(peaks), self.nodes[0].total_mib)
-        if is_calm:
-            self.assertLess(max(traffic.values()), traffic.total() / 2)
+        with self.subTest(words):
+            self.assertLessEqual(max(peaks), self.nodes[0].total_mib)
+            if is_calm:
+                self.assertGreater(min(traffic[it.file.stem] for it in self.nodes), traffic.total() / 10)
         self.s3.latency, self.s3.fault = 0, lambda *_: None
         return traffic.total()
 

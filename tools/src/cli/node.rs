@@ -38,15 +38,17 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// The memory that the configuration names, if it can be read; [`run`] says why not. The only error is a
+    /// None if the configuration cannot be read; [`run`] says why. The only error is a
     /// name that does not resolve in time.
-    pub(crate) fn memory_bytes(&self) -> Result<Option<u64>, Failure> {
+    pub(crate) fn has_little_memory(&self) -> Result<Option<bool>, Failure> {
         let Some(path) = self.config.as_ref().filter(|_| self.print_sample_config.is_none()) else {
             return Ok(None);
         };
         match await_names(|| config::read(path)) {
             Err(failure) if failure.message.contains(UNRESOLVED) => Err(failure),
-            read => Ok(read.ok().map(|file| file.node.memory_bytes)),
+            read => Ok(read.ok().map(|file| {
+                node::huge_pages::is_little(file.node.memory_bytes, file.archive.settings.is_some())
+            })),
         }
     }
 }

@@ -27,15 +27,23 @@ const TUNABLES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=26214
 
 /// Less configured memory than this is little.
 const LITTLE_BYTES: u64 = 128 << 20;
+/// The same with an archive. Its jobs run on many threads, and each thread's heap keeps up to 32 MiB that were freed.
+const LITTLE_BYTES_WITH_ARCHIVE: u64 = 4 << 30;
 /// What is larger gets a mapping of its own, which goes when it is freed.
 const TUNABLES_LITTLE: &str = "glibc.malloc.mmap_threshold=262144";
 
+/// Whether a node with so much configured memory needs a small heap rather than a fast one.
+#[must_use]
+pub fn is_little(memory_bytes: u64, has_archive: bool) -> bool {
+    memory_bytes < if has_archive { LITTLE_BYTES_WITH_ARCHIVE } else { LITTLE_BYTES }
+}
+
 /// The tunables to start again with; None if there is nothing to add, or it was tried.
-fn wanted(present: Option<&str>, has_tried: bool, memory_bytes: u64) -> Option<String> {
+fn wanted(present: Option<&str>, has_tried: bool, is_little: bool) -> Option<String> {
     if has_tried {
         return None;
     }
-    let tunables = if memory_bytes < LITTLE_BYTES { TUNABLES_LITTLE } else { TUNABLES };
+    let tunables = if is_little { TUNABLES_LITTLE } else { TUNABLES };
     match present {
         None | Some("") => Some(tunables.to_owned()),
         Some(set) if set.contains("glibc.malloc.") => None,
@@ -44,15 +52,15 @@ fn wanted(present: Option<&str>, has_tried: bool, memory_bytes: u64) -> Option<S
 }
 
 /// Starts the program again, in the same process, unless it already has its tunables. To be called
-/// before there are threads or open files, with the memory that is configured.
+/// before there are threads or open files.
 #[cfg(target_env = "gnu")]
-pub fn prefer(memory_bytes: u64) {
+pub fn prefer(is_little: bool) {
     use std::os::unix::process::CommandExt;
 
     let present = std::env::var_os(VARIABLE);
     let present = present.as_ref().map(|set| set.to_str().unwrap_or("glibc.malloc."));
     let has_tried = std::env::var_os(STARTED_AGAIN).is_some();
-    let Some(tunables) = wanted(present, has_tried, memory_bytes) else { return };
+    let Some(tunables) = wanted(present, has_tried, is_little) else { return };
     let Ok(program) = std::env::current_exe() else { return };
     let mut arguments = std::env::args_os();
     let mut again = std::process::Command::new(program);
@@ -65,7 +73,7 @@ pub fn prefer(memory_bytes: u64) {
 
 /// Other C libraries have no such setting.
 #[cfg(not(target_env = "gnu"))]
-pub fn prefer(_memory_bytes: u64) {}
+pub fn prefer(_is_little: bool) {}
 
 #[cfg(test)]
 mod tests {
@@ -73,7 +81,7 @@ mod tests {
 
     #[test]
     fn what_the_operator_set_stands() {
-        let wanted = |present| wanted(present, false, 512 << 20);
+        let wanted = |present| wanted(present, false, false);
         assert_eq!(wanted(None).as_deref(), Some(TUNABLES));
         assert_eq!(wanted(Some("")).as_deref(), Some(TUNABLES));
         assert_eq!(wanted(Some("glibc.malloc.hugetlb=0")), None);
@@ -84,9 +92,11 @@ mod tests {
 
     #[test]
     fn little_memory_is_given_back() {
-        assert_eq!(wanted(None, false, 32 << 20).as_deref(), Some(TUNABLES_LITTLE));
+        assert!(is_little(32 << 20, false) && is_little(512 << 20, true));
+        assert!(!is_little(512 << 20, false) && !is_little(4 << 30, true));
+        assert_eq!(wanted(None, false, true).as_deref(), Some(TUNABLES_LITTLE));
         assert_eq!(
-            wanted(Some(TUNABLES_LITTLE), false, 32 << 20),
+            wanted(Some(TUNABLES_LITTLE), false, true),
             None,
             "so that it starts again once"
         );
@@ -94,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_variable_that_never_arrives_is_set_once() {
-        assert_eq!(wanted(None, true, 512 << 20), None);
-        assert_eq!(wanted(Some(""), true, 512 << 20), None);
+        assert_eq!(wanted(None, true, false), None);
+        assert_eq!(wanted(Some(""), true, false), None);
     }
 }
