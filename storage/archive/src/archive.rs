@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use crate::error::Error;
 use crate::format::{FormatError, Heartbeats, Keys, json};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
+use crate::objects::retries::Retries;
 use crate::objects::{Entry, ObjectError, Objects};
-use crate::retries::Retries;
 use crate::runtime::Runtime;
 use crate::sort::Sorter;
 

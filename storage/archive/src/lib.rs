@@ -45,7 +45,6 @@ mod rebuild;
 mod reference;
 mod replay;
 mod requests;
-mod retries;
 mod run;
 mod runtime;
 mod skipped;

@@ -24,7 +24,10 @@ const SETS: [&str; 3] = ["$dynamodb_SS", "$dynamodb_NS", "$dynamodb_BS"];
 
 /// A line of an export, with one field.
 pub(crate) fn line(field: &str, map: Map) -> String {
-    format!("{MARKER} {}", Struct::from_iter([(field, element(Value::M(map)))]))
+    let line = format!("{MARKER} {}", Struct::from_iter([(field, element(Value::M(map)))]));
+    // Ion forbids bare control characters between quotes, but `ion-rs` escapes only some.
+    let bare = BTreeSet::from_iter(line.bytes().filter(|it| *it < b' '));
+    bare.into_iter().fold(line, |line, it| line.replace(char::from(it), &format!("\\x{it:02x}")))
 }
 
 fn element(value: Value) -> Element {

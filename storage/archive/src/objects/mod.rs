@@ -2,6 +2,7 @@
 
 mod bucket;
 mod memory;
+pub(crate) mod retries;
 
 pub use bucket::{Bucket, Location, RenewableKey};
 use futures_util::future::LocalBoxFuture;

@@ -8,7 +8,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, PutPayload};
 
 use super::{Bucket, ObjectError, failure, is_absent};
-use crate::retries::Retries;
+use crate::objects::retries::Retries;
 use crate::runtime::Runtime;
 
 /// It rejects `..`, so no key leaves a directory.
