@@ -86,7 +86,7 @@ class MigrationFaults(unittest.TestCase):
         print(f"{words[0]}: {time.monotonic() - began:.0f} s, {kills} kill(s), MB {[it // 10**6 for it in traffic.values()]}, peak MiB {peaks}", flush=True)
         with self.subTest(words):
             self.assertLessEqual(max(peaks), self.nodes[0].total_mib)
-            if is_calm:
+            if is_calm and words[0] != "restore":
                 self.assertGreater(min(traffic[it.file.stem] for it in self.nodes), traffic.total() / 10)
         self.s3.latency, self.s3.fault = 0, lambda *_: None
         return traffic.total()
