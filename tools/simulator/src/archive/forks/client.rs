@@ -35,6 +35,7 @@ use crate::process::{Direct, Host, START_MICROS};
 pub(super) const TABLE: &str = "forked";
 pub(super) const RETENTION: Duration = Duration::from_secs(5);
 const SPLIT_PAUSE: Duration = Duration::from_secs(7);
+const PARTITIONS: u8 = 4;
 const WRITE_PAUSE: Duration = Duration::from_millis(40);
 const POLL_PAUSE: Duration = Duration::from_millis(300);
 /// No node's wall clock is further from the client's.
@@ -73,6 +74,8 @@ pub(super) struct History {
     pub(super) violation: Option<String>,
     pub(super) restores: u64,
     pub(super) pinned_restores: u64,
+    /// Including those before it was copied.
+    pub(super) splits: u64,
     /// The restorable ones: their folders, ids, and when they were requested.
     pub(super) backups: Vec<(ClusterId, String, u64)>,
 }
@@ -223,7 +226,7 @@ impl Client {
             partition_key_type: b'S',
             sort_key: "",
             sort_key_type: 0,
-            partitions: 4,
+            partitions: PARTITIONS.into(),
         };
         let delete = DeleteTableRequest { name: TABLE };
         loop {
@@ -255,6 +258,8 @@ impl Client {
                 let Some(Ok(Reply::Table(item))) = send(shard, describe).await else { continue };
                 let table =
                     TableDescription::from_item(ItemRef::trusted(&item)).expect("it is valid");
+                self.host.shared.borrow_mut().splits =
+                    table.partitions.len() as u64 - u64::from(PARTITIONS);
                 let partition = table.partition_of(self.host.random());
                 for shard in self.host.all_shards() {
                     send(

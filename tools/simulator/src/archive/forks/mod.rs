@@ -62,6 +62,7 @@ pub(crate) fn run(options: &Options, worlds: &mut Vec<World>) {
     stats.simulated_nanos = forks.now;
     stats.put_back = forks.histories.len() as u64 - 1;
     stats.pinned_restores = forks.histories.iter().map(|it| it.borrow().pinned_restores).sum();
+    stats.splits = forks.histories.iter().map(|it| it.borrow().splits).max().unwrap_or(0);
     stats.restores = forks.histories.iter().map(|it| it.borrow().restores).sum();
 }
 
