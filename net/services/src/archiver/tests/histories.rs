@@ -126,12 +126,13 @@ async fn check_ranges(setup: &Setup) {
     loop {
         setup.world.pause(500).await;
         let time = setup.world.now_micros() - setup.world.below(3_000_000);
+        // It takes no pin, so a newer snapshot may replace its own.
+        let expired = setup.paths("/expired/");
         match setup.restore_by_ranges(time).await {
             Ok(()) | Err(Error::NotRestorable { .. }) => {}
-            Err(error) => assert!(
-                error.is_transient() || time < setup.world.now_micros() - micros(RETENTION),
-                "{error}"
-            ),
+            Err(error) => {
+                assert!(error.is_transient() || expired != setup.paths("/expired/"), "{error}")
+            }
         }
     }
 }

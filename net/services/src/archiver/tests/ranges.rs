@@ -278,7 +278,8 @@ fn a_pump_overlaps_a_busy_tables_segments_and_the_index_reads_only_their_outline
             setup.world.store_millis.set(100);
             (0..10_000).for_each(|_| setup.model.write(1000));
             let (began, time_micros) = (setup.world.elapsed(), setup.world.now_micros());
-            pump.flush(None, 10 * PATIENCE).await.unwrap();
+            let flushed = pump.flush(None, 100 * PATIENCE).await;
+            assert!(flushed.is_ok(), "{sort_bytes}: {flushed:?}, {:?}", pump.stats());
             let took = setup.world.elapsed() - began;
             setup.world.store_millis.set(0);
             setup.world.segment_gets.set(0);

@@ -328,7 +328,11 @@ impl Client {
                             .ask(ArchiveCommand::Adopt { cluster_id: it.cluster_id })
                             .await
                     }
-                    None => host.shared.borrow_mut().task = None,
+                    None => {
+                        host.shared.borrow_mut().task = None;
+                        // Once the table has expired here, its id finds other clusters' tables.
+                        return std::future::pending().await;
+                    }
                 }
                 continue;
             }
