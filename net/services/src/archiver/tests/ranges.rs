@@ -278,10 +278,14 @@ fn a_pump_overlaps_a_busy_tables_segments_and_the_index_reads_only_their_outline
             setup.world.store_millis.set(100);
             (0..10_000).for_each(|_| setup.model.write(1000));
             let (began, time_micros) = (setup.world.elapsed(), setup.world.now_micros());
-            let flushed = pump.flush(None, 100 * PATIENCE).await;
-            assert!(flushed.is_ok(), "{sort_bytes}: {flushed:?}, {:?}", pump.stats());
+            // A long flush would ask for more ticks than such small segments can carry.
+            while pump.stats().tables[0].uploaded_records < 10_000 {
+                assert!(setup.world.elapsed() < began + 5 * PATIENCE);
+                setup.world.pause(50).await;
+            }
             let took = setup.world.elapsed() - began;
             setup.world.store_millis.set(0);
+            pump.flush(None, PATIENCE).await.unwrap();
             setup.world.segment_gets.set(0);
             setup
                 .archive
