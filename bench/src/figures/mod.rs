@@ -174,6 +174,9 @@ pub(crate) struct FiguresArgs {
     /// Size of the data, as a multiple of the page cache in `production` and of the memory in `sparse-puts`
     #[arg(long, value_name = "FACTOR", default_value_t = 10.0, value_parser = factor)]
     pub(crate) times_cache: f64,
+    /// Length of PutItem's rounds at peak rate in `production`, which need checkpoints [default: --duration]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) put_duration: Option<u64>,
     /// Depths at which puts and gets are compared
     #[arg(long, value_delimiter = ',', num_args = 1.., default_value = "1,16",
           value_parser = count32(1..=65_536))]

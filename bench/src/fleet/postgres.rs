@@ -58,7 +58,7 @@ impl Postgres {
     pub(crate) fn start(
         programs: &Path,
         place: &Place,
-        (memory_mib, connections): (u64, u32),
+        (memory_mib, connections, checkpoint_seconds): (u64, u32, u64),
         tls: [PathBuf; 2],
     ) -> Result<Postgres, BenchError> {
         // A standby refuses a limit below the 100 with which initdb has run.
@@ -68,7 +68,8 @@ impl Postgres {
             servers: Vec::new(),
             dir: OwnedDir::create(&place.data_dir, "postgres")?,
             settings: format!(
-                "{SETTINGS}shared_buffers = {memory_mib}MB\nmax_connections = {connections}\n"
+                "{SETTINGS}shared_buffers = {memory_mib}MB\nmax_connections = {connections}\n\
+                 checkpoint_timeout = {checkpoint_seconds}s\n"
             ),
         };
         cluster.create_directories(tls)?;

@@ -43,6 +43,7 @@ struct Round<'a> {
     args: &'a BenchArgs,
     workload: &'a str,
     seed: u64,
+    seconds: u64,
     /// Operations per second in an open loop; None for a closed loop.
     rate: Option<u64>,
 }
@@ -99,12 +100,13 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     // With the same seed, a round would find its items in the cache, and leave the index as it is.
     let mut seed = 1;
     for (workload, title) in WORKLOADS {
+        let seconds = if workload == "puts" { put_seconds(bench) } else { args.duration };
         let mut results = Vec::from_iter(stores.iter().map(|_| Vec::new()));
         for number in 1..=args.rounds {
             eprintln!("production, {title}: round {number} of {}", args.rounds);
             seed += 1;
             for ((_, measure), rounds) in stores.iter().zip(&mut results) {
-                rounds.push(measure(Round { args, workload, seed, rate: None })?);
+                rounds.push(measure(Round { args, workload, seed, seconds, rate: None })?);
             }
         }
         let mut rates = Vec::new();
@@ -119,10 +121,15 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
                 }));
             }
             if workload != "gets" && rounds.iter().any(|it| it.checkpoints < CHECKPOINTS_MIN) {
-                too_short.insert(*name);
+                too_short.insert((*name, title));
             }
-            let half =
-                measure(Round { args, workload, seed, rate: Some((rate as u64 / 2).max(1)) })?;
+            let half = measure(Round {
+                args,
+                workload,
+                seed,
+                seconds: args.duration,
+                rate: Some((rate as u64 / 2).max(1)),
+            })?;
             halves.row([
                 label,
                 whole(half.rate),
@@ -140,11 +147,15 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     bench.say(&halves.render());
     bench.say("The WAL's writes include its compaction. A binary that lacks a metric shows 0.\n");
     bench.say(&causes.render());
-    for name in too_short {
-        bench.say(&format!("**Not a steady state:** {name} completed fewer than {CHECKPOINTS_MIN} checkpoints in a round with writes. \
+    for (name, title) in too_short {
+        bench.say(&format!("**Not a steady state:** {name} completed fewer than {CHECKPOINTS_MIN} checkpoints in a round of \"{title}\". \
              Raise `--duration`.\n"));
     }
     Ok(())
+}
+
+fn put_seconds(bench: &Bench<'_>) -> u64 {
+    bench.args.put_duration.unwrap_or(bench.args.bench.duration)
 }
 
 /// A label, and a cell for each cause.
@@ -235,11 +246,10 @@ fn load(
 }
 
 fn measure(cluster: &Cluster, data: &str, round: Round<'_>) -> Result<Measured, BenchError> {
-    let Round { args, workload, seed, rate } = round;
+    let Round { workload, seed, seconds, rate, .. } = round;
     let rate = rate.map(|rate| format!(" --rate {rate}")).unwrap_or_default();
     let words = format!(
-        "run {data} --workload {workload} --distribution uniform --duration {} --warmup 0{rate}",
-        args.duration
+        "run {data} --workload {workload} --distribution uniform --duration {seconds} --warmup 0{rate}"
     );
     let counters = || {
         let router_micros = sys::named_threads_cpu_nanos(cluster.pids(), "router") / 1000;

@@ -27,7 +27,9 @@ pub(super) fn load(
     records: u64,
     tls: [PathBuf; 2],
 ) -> Result<Postgres, BenchError> {
-    let limits = (bench.args.memory_mib, bench.args.bench.connections);
+    // From PostgreSQL's minimum to its default, so that a round completes two checkpoints.
+    let checkpoint_seconds = (super::put_seconds(bench) / 3).clamp(30, 300);
+    let limits = (bench.args.memory_mib, bench.args.bench.connections, checkpoint_seconds);
     let postgres = Postgres::start(programs, &bench.cluster_place(), limits, tls)?;
     let each = |form: &str| OTHERS.map(|name| form.replace('@', name)).join(", ");
     let key = |number: &str| format!("'user' || lpad(cast({number} as text), 20, '0')");
@@ -66,7 +68,7 @@ pub(super) fn load(
 
 /// Any error ends pgbench, and so does a read that finds no item.
 pub(super) fn measure(postgres: &Postgres, round: Round<'_>) -> Result<Measured, BenchError> {
-    let Round { args, workload, seed, rate } = round;
+    let Round { args, workload, seed, seconds, rate } = round;
     let scripts = match workload {
         "gets" => &["get.sql"][..],
         "puts" => &["put.sql"],
@@ -74,8 +76,8 @@ pub(super) fn measure(postgres: &Postgres, round: Round<'_>) -> Result<Measured,
     };
     let rate = rate.map(|rate| format!(" --rate={rate}")).unwrap_or_default();
     let shown = format!(
-        "--no-vacuum --protocol=prepared --client={} --time={}{rate} --log",
-        args.connections, args.duration
+        "--no-vacuum --protocol=prepared --client={} --time={seconds}{rate} --log",
+        args.connections
     );
     let mut options = Vec::from_iter(shown.split(' ').map(str::to_owned));
     options.extend(scripts.iter().map(|it| format!("--file={}", postgres.path(it))));
