@@ -12,12 +12,10 @@
 //! A purge rewrites a leaf. So while an index is [busy](Sweeper::is_busy), its writes purge the tombstones beside them,
 //! and sweeps take only the spans that tombstones crowd, as in a queue. The others wait until the index is idle.
 //!
-//! With random keys and a long TTL, nearly every span is always due. A large partition therefore rests after each
-//! *stint* of a megabyte that deletes little, so that a pass takes a day. The stints sample the keys that have
-//! waited longest, so a wave of expiries is noticed within minutes, and swept without rests.
-//!
-//! **Rule (sweeps).** No row expires before its span is due, whether a slice has read it or a write has added it.
+//! **Rule (sweeps).** No row expires before its span is due, whether a slice has read it or a write has added it. In a large
+//! partition, a [`Deferral`] can then delay the span by up to a day.
 
+mod deferral;
 mod due;
 #[cfg(test)]
 mod tests;
@@ -26,6 +24,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use deferral::{Deferral, LARGE_PARTITION_BYTES};
 pub use due::{Due, Horizon, ttl_seconds};
 
 use crate::changes::Config;
@@ -44,12 +43,6 @@ const KEPT_PER_DELETED: u64 = 8;
 /// Passes with a low yield are spaced out until they read no faster than this, on average.
 const RESTING_BYTES_PER_SECOND: u64 = 2 << 20;
 const REST_SECONDS_MAX: u64 = 600;
-/// A partition with a TTL is swept in stints from this size on.
-const LARGE_PARTITION_BYTES: u64 = 256 << 20;
-const STINT_BYTES: u64 = 1 << 20;
-/// A stint needs no rest if it deletes at least one byte for so many that it reads.
-const READ_PER_DELETED: u64 = 30;
-const DAY_MILLIS: u64 = 86_400_000;
 /// The cursor is stored after so many bytes were read.
 const CURSOR_BYTES: u64 = 4 << 20;
 /// If the time goes back by more, a wrong clock may have made valid TTLs look too old.
@@ -69,11 +62,16 @@ struct Span {
     /// Of the keys of its tombstones, about.
     dead_bytes: u64,
     due: Due,
+    deferral: Deferral,
     /// Of the last writes. A slice does not see them until their slot is applied.
     written: (Due, Slot),
 }
 
 impl Span {
+    fn deferred_due(&self) -> Due {
+        self.deferral.applied_to(self.due)
+    }
+
     /// When it is due in a busy index.
     fn busy_due(&self) -> Due {
         let is_crowded = self.dead_bytes * KEPT_PER_DELETED > self.bytes;
@@ -81,18 +79,15 @@ impl Span {
     }
 
     fn absorb(&mut self, next: &Span) {
+        let deferrals = [&*self, next].map(|it| (it.deferral, it.bytes));
+        // The size of an unread span is unknown.
+        let is_unread = self.due.min(next.due).time_micros == Due::UNREAD.time_micros;
+        self.deferral = if is_unread { Deferral::default() } else { Deferral::joined(deferrals) };
         self.bytes += next.bytes;
         self.dead_bytes += next.dead_bytes;
         self.due = self.due.min(next.due);
         self.written = (self.written.0.min(next.written.0), self.written.1.max(next.written.1));
     }
-}
-
-/// The slices since a large partition last decided whether to rest.
-#[derive(Debug, Default)]
-struct Stint {
-    read_bytes: u64,
-    deleted_bytes: u64,
 }
 
 /// How much a partition needs a sweep.
@@ -113,6 +108,8 @@ pub struct Swept {
     pub last: Option<Vec<u8>>,
     /// The earliest of the rows that stay.
     pub due: Due,
+    /// Of those rows.
+    pub deferral: Deferral,
     /// Their size.
     pub kept_bytes: u64,
     /// That of the others.
@@ -160,9 +157,6 @@ pub struct Sweeper {
     deleted_bytes: u64,
     rest_seconds: u64,
     rests_until: Nanos,
-    stint: Stint,
-    /// The size of the partition's rows, about.
-    pub partition_bytes: u64,
     /// The memory for spans, and as much for tombstones. Less makes sweeps read more.
     pub memory_bytes: usize,
 }
@@ -186,6 +180,7 @@ impl Sweeper {
                 bytes: 0,
                 dead_bytes: 0,
                 due: Due::UNREAD,
+                deferral: Deferral::default(),
                 written,
             }],
             span_bytes: 0,
@@ -203,8 +198,6 @@ impl Sweeper {
             deleted_bytes: 0,
             rest_seconds: 0,
             rests_until: now + due::delay_micros(config) * Nanos::PER_MICRO,
-            stint: Stint::default(),
-            partition_bytes: 0,
             memory_bytes,
         })
     }
@@ -238,8 +231,15 @@ impl Sweeper {
         self.unstored_bytes = 0;
     }
 
-    /// A row was proposed in `slot`, and `applied` is the partition's last applied slot.
-    pub fn note_write(&mut self, key: &[u8], due: Due, slot: Slot, applied: Slot, now: Nanos) {
+    /// A row of `bytes` was proposed in `slot`, and `applied` is the partition's last applied slot.
+    pub fn note_write(
+        &mut self,
+        (key, bytes): (&[u8], u64),
+        due: Due,
+        slot: Slot,
+        applied: Slot,
+        now: Nanos,
+    ) {
         if due == Due::NEVER || planted::has(Bug::SweepMissesWrites) {
             return;
         }
@@ -259,16 +259,17 @@ impl Sweeper {
             }
             return;
         }
-        let written = &mut self.lower(key, due).written;
+        let written = &mut self.lower(key, bytes, due).written;
         *written = (if written.1 > applied { written.0.min(due) } else { due }, slot);
     }
 
-    fn lower(&mut self, key: &[u8], due: Due) -> &mut Span {
+    fn lower(&mut self, key: &[u8], bytes: u64, due: Due) -> &mut Span {
         let at = self.span_of(key);
         let span = &mut self.spans[at];
         span.due = span.due.min(due);
+        span.deferral.note_write(due, bytes, span.bytes);
         span.dead_bytes += due.dead_bytes(key);
-        self.earliest = self.earliest.min(due);
+        self.earliest = self.earliest.min(span.deferred_due());
         self.busy_earliest = self.busy_earliest.min(span.busy_due());
         span
     }
@@ -343,7 +344,7 @@ impl Sweeper {
         let Some((version, key)) = self.tombstones.pop_first() else { return };
         self.tombstone_bytes -= ENTRY_BYTES + key.len();
         if stays {
-            self.lower(&key, Due { version, ..Due::NEVER });
+            self.lower(&key, 0, Due { version, ..Due::NEVER });
         }
     }
 
@@ -359,8 +360,9 @@ impl Sweeper {
         now: Nanos,
     ) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
         let is_busy = self.is_busy(now);
-        let is_due =
-            |span: &Span| if is_busy { span.busy_due() } else { span.due }.is_past(horizon);
+        let is_due = |span: &Span| {
+            if is_busy { span.busy_due() } else { span.deferred_due() }.is_past(horizon)
+        };
         let ahead = &self.spans[self.span_after(&self.cursor)..];
         let Some(first) = ahead.iter().position(is_due) else {
             self.end_pass(now);
@@ -373,7 +375,7 @@ impl Sweeper {
 
     /// Takes in a slice of the state at slot `applied`.
     pub fn note_swept(&mut self, swept: Swept, applied: Slot, now: Nanos) {
-        let Swept { after, last, due, kept_bytes, deleted_bytes, dead_bytes } = swept;
+        let Swept { after, last, due, deferral, kept_bytes, deleted_bytes, dead_bytes } = swept;
         let first = self.split_after(&after);
         let end = last.as_ref().map_or(self.spans.len(), |last| self.split_after(last));
         if first < end {
@@ -381,11 +383,17 @@ impl Sweeper {
                 self.spans[first..end].iter().map(|it| it.written).filter(|it| it.1 > applied);
             let written =
                 in_flight.fold((Due::NEVER, applied), |all, it| (all.0.min(it.0), all.1.max(it.1)));
-            self.spans[first] =
-                Span { after, bytes: kept_bytes, dead_bytes, due: due.min(written.0), written };
+            self.spans[first] = Span {
+                after,
+                bytes: kept_bytes,
+                dead_bytes,
+                due: due.min(written.0),
+                deferral,
+                written,
+            };
             self.spans.drain(first + 1..end);
             self.busy_earliest = self.busy_earliest.min(self.spans[first].busy_due());
-            self.earliest = self.earliest.min(due);
+            self.earliest = self.earliest.min(self.spans[first].deferred_due());
         }
         self.kept_bytes += kept_bytes;
         self.deleted_bytes += deleted_bytes;
@@ -394,26 +402,7 @@ impl Sweeper {
             Some(last) => self.cursor = last,
             None => self.end_pass(now),
         }
-        self.count_for_stint(kept_bytes + deleted_bytes, deleted_bytes, now);
         self.fit_into_memory();
-    }
-
-    fn count_for_stint(&mut self, read_bytes: u64, deleted_bytes: u64, now: Nanos) {
-        if self.policy.0.is_none() || self.partition_bytes < LARGE_PARTITION_BYTES {
-            return;
-        }
-        self.stint.read_bytes += read_bytes;
-        self.stint.deleted_bytes += deleted_bytes;
-        if self.stint.read_bytes < STINT_BYTES {
-            return;
-        }
-        let Stint { read_bytes, deleted_bytes } = std::mem::take(&mut self.stint);
-        if read_bytes > READ_PER_DELETED * deleted_bytes {
-            let millis = DAY_MILLIS * read_bytes / self.partition_bytes;
-            self.rests_until = self.rests_until.max(now + millis * Nanos::PER_MILLI);
-            // What the pass has kept so far must not hide the high yield of a later wave.
-            (self.kept_bytes, self.deleted_bytes) = (0, 0);
-        }
     }
 
     /// Makes a span begin after this key, and returns its index.
@@ -441,13 +430,15 @@ impl Sweeper {
             let joins = span.bytes + next.bytes <= bytes_max && next.after != self.cursor;
             if joins {
                 span.absorb(next);
+                self.earliest = self.earliest.min(span.deferred_due());
             }
             joins
         });
     }
 
     fn end_pass(&mut self, now: Nanos) {
-        self.earliest = self.spans.iter().fold(Due::NEVER, |all, span| all.min(span.due));
+        self.earliest =
+            self.spans.iter().fold(Due::NEVER, |all, span| all.min(span.deferred_due()));
         self.busy_earliest =
             self.spans.iter().fold(Due::NEVER, |all, span| all.min(span.busy_due()));
         let seconds = (self.kept_bytes / RESTING_BYTES_PER_SECOND).min(REST_SECONDS_MAX);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use super::deferral::DAY_MICROS;
 use super::*;
 
 const INDEX: Config = Config::Index { floor: 1, oldest: 1 };
@@ -16,6 +17,7 @@ struct Partition {
     now: Nanos,
     rows_read: usize,
     row_bytes: u64,
+    is_large: bool,
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -36,11 +38,18 @@ impl Partition {
             now: Nanos::default(),
             rows_read: 0,
             row_bytes: ROW_BYTES,
+            is_large: false,
         }
     }
 
     fn propose(&mut self, number: u64, due: Due) {
-        self.sweeper.note_write(&key(number), due, self.applied.next(), self.applied, self.now);
+        self.sweeper.note_write(
+            (&key(number), self.row_bytes),
+            due,
+            self.applied.next(),
+            self.applied,
+            self.now,
+        );
         self.in_flight.push((key(number), due));
     }
 
@@ -53,10 +62,14 @@ impl Partition {
         let Some((after, end)) = self.sweeper.next_slice(horizon, self.now) else { return };
         let bounds =
             (Bound::Excluded(after.clone()), end.clone().map_or(Bound::Unbounded, Bound::Included));
+        let (count, mut kept) = (if self.is_large { 250 } else { 10 }, Vec::new());
         let rows: Vec<_> =
-            self.rows.range(bounds).take(10).map(|(key, due)| (key.clone(), *due)).collect();
-        let mut swept =
-            Swept { after, last: rows.get(9).map(|it| it.0.clone()).or(end), ..Swept::default() };
+            self.rows.range(bounds).take(count).map(|(key, due)| (key.clone(), *due)).collect();
+        let mut swept = Swept {
+            after,
+            last: rows.get(count - 1).map(|it| it.0.clone()).or(end),
+            ..Swept::default()
+        };
         self.rows_read += rows.len();
         for (key, due) in rows {
             if due.is_past(horizon) {
@@ -66,8 +79,10 @@ impl Partition {
                 (swept.due, swept.kept_bytes) =
                     (swept.due.min(due), swept.kept_bytes + self.row_bytes);
                 swept.dead_bytes += due.dead_bytes(&key);
+                kept.extend(self.is_large.then_some((due.time_micros, self.row_bytes)));
             }
         }
+        swept.deferral = Deferral::of(kept, horizon.now_micros);
         self.sweeper.note_swept(swept, self.applied, self.now);
     }
 
@@ -222,68 +237,43 @@ fn a_late_offer_does_not_shorten_a_streams_retention() {
     assert_eq!(short.updated(&default).unwrap().updated(&short), Some(short));
 }
 
-/// A partition with a TTL and random keys, in which every slice of 256 KiB always has an expired item.
-struct Uniform {
-    sweeper: Sweeper,
-    swept_at: Vec<Nanos>,
-    now: Nanos,
-}
+const MINUTE_MICROS: u64 = DAY_MICROS / 1_440;
+const LARGE_ROWS: u64 = 30_000;
 
-impl Uniform {
-    const SLICE_BYTES: u64 = 256 << 10;
-
-    fn new(partition_bytes: u64) -> Uniform {
-        let (policy, sweeper) = ((Some("expires".into()), 0), Partition::new(8 << 10).sweeper);
-        Uniform {
-            sweeper: Sweeper { policy, partition_bytes, is_index: false, ..sweeper },
-            swept_at: vec![Nanos(0); (partition_bytes / Uniform::SLICE_BYTES) as usize],
-            now: Nanos(0),
-        }
-    }
-
-    /// The passes within `minutes`, at 8 MiB/s, if items live for `ttl_hours`.
-    fn passes(&mut self, minutes: u64, ttl_hours: u64) -> f64 {
-        let (end, mut slices) = (self.now + minutes * 60 * Nanos::PER_SECOND, 0.0);
-        loop {
-            self.now = self.now + self.sweeper.idle_nanos(at(1), self.now) + Nanos::PER_SECOND / 32;
-            if self.now >= end {
-                return slices / self.swept_at.len() as f64;
-            }
-            let (after, _) = self.sweeper.next_slice(at(1), self.now).unwrap();
-            let number = after.first_chunk().map_or(0, |it| usize::from_be_bytes(*it));
-            let waited = self.now.since(std::mem::replace(&mut self.swept_at[number], self.now));
-            let expired = Uniform::SLICE_BYTES * (waited / Nanos::PER_SECOND) / (ttl_hours * 3_600);
-            let deleted_bytes = expired.min(Uniform::SLICE_BYTES);
-            let swept = Swept {
-                after,
-                last: (number + 1 < self.swept_at.len()).then(|| key(number as u64 + 1)),
-                due: Due::at(1),
-                kept_bytes: Uniform::SLICE_BYTES - deleted_bytes,
-                deleted_bytes,
-                dead_bytes: 0,
-            };
-            self.sweeper.note_swept(swept, Slot(1), self.now);
-            slices += 1.0;
-        }
-    }
+/// Its rows expire at random times within `ttl_days`.
+fn large(ttl_days: u64, memory_bytes: usize) -> Partition {
+    let due = |key: &[u8]| Due::at(xxhash_rust::xxh3::xxh3_64(key) % (ttl_days * DAY_MICROS));
+    let rows = (0..LARGE_ROWS).map(|number| (key(number), due(&key(number)))).collect();
+    Partition { rows, is_large: true, ..Partition::new(memory_bytes) }
 }
 
 #[test]
 fn a_large_partition_reads_thirty_times_what_it_deletes_or_once_a_day() {
-    for bytes in [256 << 20, 2 << 30] {
-        for (ttl_days, expected) in [(365, 1.0), (30, 1.0), (3, 10.0)] {
-            let mut partition = Uniform::new(bytes);
-            partition.passes(1_440, 24 * ttl_days);
-            let ratio = partition.passes(4 * 1_440, 24 * ttl_days) / 4.0 / expected;
-            assert!((0.8..1.2).contains(&ratio), "{bytes} bytes, {ttl_days} days: {ratio}");
-        }
+    for (ttl_days, memory_bytes) in
+        [365, 30, 8].into_iter().flat_map(|it| [(it, 1 << 20), (it, 2_000)])
+    {
+        let mut partition = large(ttl_days, memory_bytes);
+        partition.sweep(at(1));
+        let read: usize =
+            (1..=5 * 144).map(|it| partition.sweep_what_is_due(at(10 * it * MINUTE_MICROS))).sum();
+        let allowed = (30 * (LARGE_ROWS - partition.rows.len() as u64)).max(5 * LARGE_ROWS);
+        assert!(
+            read as u64 <= allowed * 5 / 4,
+            "{ttl_days} days, {memory_bytes} B: {read} {allowed}"
+        );
+        assert!(!partition.rows.values().any(|due| due.is_past(at(3 * DAY_MICROS))));
     }
 }
 
 #[test]
-fn a_wave_of_expiries_and_a_small_partition_do_not_wait_for_a_day() {
-    let mut large = Uniform::new(2 << 30);
-    large.passes(1_000, 24 * 365);
-    assert!(large.passes(6, 1) >= 1.0);
-    assert!(Uniform::new(64 << 20).passes(10, 24 * 365) >= 15.0);
+fn a_large_partition_defers_a_single_item_but_no_collection_that_expires_together() {
+    let mut partition = large(365, 1 << 20);
+    partition.rows.extend((20_000..20_100).map(|it| (key(it), Due::at(MINUTE_MICROS))));
+    partition.sweep(at(1));
+    (9_000..9_100).chain([77]).for_each(|it| partition.propose(it, Due::at(2 * MINUTE_MICROS)));
+    let left = [1, 2, 1_441].map(|minutes| {
+        partition.sweep_what_is_due(at(minutes * MINUTE_MICROS));
+        [20_050, 9_050, 77].map(|it| partition.rows.contains_key(&key(it)))
+    });
+    assert_eq!(left, [[false, true, true], [false, false, true], [false; 3]]);
 }

@@ -125,7 +125,7 @@ impl Partition {
         if let Some(led) = self.sweeper.as_mut().filter(|_| due != Due::NEVER) {
             let slot = log.replication.last_slot(log.group);
             led.sweeper.note_write(
-                write.key,
+                (write.key, (write.key.len() + value.len()) as u64),
                 due,
                 slot,
                 log.store.groups.applied_slot(log.group),

@@ -14,7 +14,9 @@ use crate::runtime::scheduler::{Job, JobKind, JobSpec};
 /// A new leader repeats at most so much work.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
 /// Only a verification that would take longer gets more than its share of the reads.
-const DEADLINE: Duration = Duration::from_secs(30 * 86_400);
+const INDEX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
+/// An operator may wait for that of a region, which needs no lookups.
+const REGION_DEADLINE: Duration = Duration::from_secs(86_400);
 
 /// Compares a table with an index, or with a region.
 pub(crate) trait Comparer {
@@ -100,7 +102,7 @@ impl<'a> Range<'a> {
         let job = client.job(JobSpec {
             table: order.table_name.clone(),
             target: format!("{}{side}", order.target_name),
-            deadline: Some(DEADLINE),
+            deadline: Some(if order.is_region { REGION_DEADLINE } else { INDEX_DEADLINE }),
             ..partition.job(kind)
         });
         let findings = Findings {

@@ -18,7 +18,7 @@ use forebay_core::key::KeyRef;
 use forebay_core::message::{ChangeReply, ErrorCode};
 use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
-use forebay_core::sweep::{Due, Horizon, Sweeper, Swept};
+use forebay_core::sweep::{Deferral, Due, Horizon, LARGE_PARTITION_BYTES, Sweeper, Swept};
 use forebay_core::time::Nanos;
 use forebay_core::trim::{TRIM_BYTES_MAX, Trim};
 use forebay_core::version::ClusterVersion;
@@ -163,7 +163,6 @@ impl Step<'_> {
             let swept = self.sweep_slice(after, end.as_deref())?;
             self.reply.version += swept.kept_bytes + swept.deleted_bytes;
             self.reply.next.clone_from(&swept.last);
-            self.sweeper().partition_bytes = self.groups.store.groups.stats(group).bytes;
             self.sweeper().note_swept(swept, applied, now);
         }
         if self.groups.replica(group).has_version(ClusterVersion::CHANGE_LOG)
@@ -227,6 +226,8 @@ impl Step<'_> {
 
     fn sweep_slice(&mut self, after: Vec<u8>, end: Option<&[u8]>) -> Result<Swept, NotLogged> {
         let (mut swept, mut expired, mut record) = (Swept::default(), Vec::new(), None);
+        let is_large = self.groups.store.groups.stats(self.group).bytes >= LARGE_PARTITION_BYTES;
+        let (defers, mut kept) = (is_large && self.config.base().is_some(), Vec::new());
         swept.last =
             slice_up_to(self.groups, self.caller, self.group, (&after, end), |key, value| {
                 let due = Due::of(&self.config, key, value, self.own_micros);
@@ -250,10 +251,11 @@ impl Step<'_> {
                 } else {
                     (swept.due, swept.kept_bytes) = (swept.due.min(due), swept.kept_bytes + bytes);
                     swept.dead_bytes += due.dead_bytes(key);
+                    kept.extend(defers.then_some((due.time_micros, bytes)));
                 }
                 Visit::Continue
             })?;
-        swept.after = after;
+        (swept.after, swept.deferral) = (after, Deferral::of(kept, self.own_micros));
         match (record, expired.last()) {
             (None, _) => {}
             // The next slice has the stream shard.

@@ -1,5 +1,7 @@
 //! Trees with patches against a model: reads, merges, cuts and crashes.
 
+use forebay_core::changes::rows::queue_key;
+use forebay_core::ids::GroupId;
 use forebay_core::testing::or_soak;
 
 use super::harness::{Batch, Model, Store, apply, totals_of};
@@ -121,4 +123,21 @@ fn a_page_beyond_the_boundary_is_rewritten_and_not_patched() {
     store.space.vacate_last(u64::MAX);
     let batch = (0..KEYS).step_by(16).map(|it| (key(it), Some(vec![1; 1_000]))).collect();
     assert!(merge(&mut store, &mut model, &batch).patched_pages <= 3);
+}
+
+#[test]
+fn paired_rows_beside_large_items_make_no_wide_leaf_of_their_own() {
+    let mut store = Store::create_v1(BUDGET_BYTES_MIN, 1);
+    store.cache.raise_page_version(PageVersion::V3);
+    let (mut model, mut random) = (Model::new(), SimRandom::new(1));
+    let row = |position: usize| queue_key(GroupId(1), position as u64).to_vec();
+    for round in 0..100 {
+        let keys = (5 * round..5 * round + 1 + random.below(5)).map(row).chain([vec![1], vec![2]]);
+        let sizes = [100, 1_400, 1_990, 2_300, 4_500];
+        let mut batch =
+            Batch::from_iter(keys.map(|it| (it, Some(vec![1; sizes[random.below(5)]]))));
+        batch.extend((0..2 * round).map(|it| (row(it), None)));
+        merge(&mut store, &mut model, &batch);
+        assert!(store.tree.wide_leaves_max() <= 2, "each has one of the items");
+    }
 }

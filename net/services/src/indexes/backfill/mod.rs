@@ -91,10 +91,14 @@ impl Filler<'_> {
             tables.filter(|(_, it)| it.strong_count() > 0).count() as u64
         };
         let mut up_to = Some(backfill.after.clone());
+        // The first runs are short, because only a finished one shows as the index's progress.
+        let mut scratch_bytes = options.backfill_bytes;
         while let Some(from) = up_to.clone() {
             self.job.reach(&from);
             let _held = buffer.lock().await;
-            match self.copy_run(&from, options, tables).await {
+            scratch_bytes = options.backfill_scratch_bytes.min(4 * scratch_bytes);
+            let limits = PumpOptions { backfill_scratch_bytes: scratch_bytes, ..options };
+            match self.copy_run(&from, limits, tables).await {
                 Ok(end) => up_to = end,
                 Err(error) => {
                     let table = &self.partition.table_name;

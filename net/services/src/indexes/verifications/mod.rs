@@ -139,6 +139,9 @@ impl Verifications<'_> {
             return Ok(());
         }
         let partitions = client.survey(&[table], |it| cover_all(it)).await;
+        if !cover_all(&partitions) {
+            return Err(ClusterError::Stale);
+        }
         let is_idle = (1..now_micros).contains(&key.verified_micros)
             && age(&state, now_micros) < options.idle_verify_interval
             && is_unchanged(&partitions, key.verified_micros);
