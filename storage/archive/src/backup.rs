@@ -11,10 +11,11 @@ use crate::archive::Archive;
 use crate::definition::ArchivedTable;
 use crate::error::Error;
 use crate::layout::ClusterId;
+use crate::owner::Owner;
 use crate::rebuild::Rebuild;
 use crate::replay::{Recipe, Replay};
 use crate::snapshot::{Snapshot, Stored, Totals};
-use crate::work::{Owner, Work};
+use crate::work::Work;
 
 const BEGUN: &str = "begun";
 const PINNED: &str = "pinned";

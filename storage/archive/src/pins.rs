@@ -13,8 +13,8 @@ use forebay_core::planted::{self, Bug};
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::layout::{ClusterId, Folder, TableKey};
+use crate::owner::Owner;
 use crate::replay::Recipe;
-use crate::work::Owner;
 
 /// An object's name is the entire pin.
 pub(crate) struct Pin {

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::findings::Mismatch;
 use crate::layout::Name;
 use crate::replay::{Recipe, Scanned, Source};
-use crate::snapshot::{LiveDigest, Snapshot, Totals};
+use crate::snapshot::{LiveDigest, Snapshot, Stored, Totals};
 use crate::transfers::Uploads;
 use crate::work::tasks::{Rebuilt, Task};
 use crate::work::{Part, Work, split};
@@ -136,5 +136,21 @@ impl<'a> Rebuild<'a> {
             })
         });
         Ok((snapshot, mismatches.collect()))
+    }
+}
+
+impl Stored {
+    /// Reads every chunk, and compares the totals with the manifest's.
+    pub(crate) async fn check(
+        &self,
+        archive: &Archive,
+        work: Option<&Work>,
+        span: Range<f64>,
+    ) -> Result<(), Error> {
+        let tasks = Vec::from_iter(self.slices(archive).await?.into_iter().map(Task::Check));
+        let work = work.filter(|_| self.totals.bytes > archive.limits.small_bytes());
+        let mut read = Totals::default();
+        Task::perform_all(&tasks, archive, work, span, |it: Totals| read = read + it).await?;
+        self.check_totals(read)
     }
 }

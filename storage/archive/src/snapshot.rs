@@ -1,8 +1,6 @@
 //! Snapshots: a table's items at one time, in [chunks](crate::chunks). The manifest is written last, after every chunk was
 //! read back. A backup's contents are a snapshot in another folder.
 
-use std::ops::Range;
-
 use forebay_core::digest::Digest;
 use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
@@ -12,8 +10,6 @@ use crate::chunks::Chunks;
 use crate::error::Error;
 use crate::format::{Mark, RunId, json};
 use crate::layout::Name;
-use crate::work::Work;
-use crate::work::tasks::Task;
 
 /// The size and digest of a set of items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,19 +163,5 @@ impl Stored {
 
     pub(crate) fn check_totals(&self, read: Totals) -> Result<(), Error> {
         if read == self.totals { Ok(()) } else { Err(Error::malformed(&self.folder)) }
-    }
-
-    /// Reads every chunk, and compares the totals with the manifest's.
-    pub(crate) async fn check(
-        &self,
-        archive: &Archive,
-        work: Option<&Work>,
-        span: Range<f64>,
-    ) -> Result<(), Error> {
-        let tasks = Vec::from_iter(self.slices(archive).await?.into_iter().map(Task::Check));
-        let work = work.filter(|_| self.totals.bytes > archive.limits.small_bytes());
-        let mut read = Totals::default();
-        Task::perform_all(&tasks, archive, work, span, |it: Totals| read = read + it).await?;
-        self.check_totals(read)
     }
 }

@@ -23,7 +23,6 @@ mod watch;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -38,6 +37,7 @@ use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::json;
 use crate::layout::ClusterId;
+use crate::owner::Owner;
 use crate::replay::Recipe;
 use crate::transfers::{Downloads, Uploads};
 pub use regroup::Part;
@@ -46,60 +46,6 @@ pub use tasks::ArchiveTask;
 
 /// Tasks in one object.
 const PAGE_TASKS: usize = 8;
-
-/// The job that a work folder or a pin belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Owner {
-    /// The verification of the table with this id.
-    Verification(u64),
-    /// The check before that table's objects expire.
-    Expiry(u64),
-    /// A command, with a random number.
-    Command(u64),
-    /// The restore into the table with this id.
-    Restore(u64),
-    /// The backup with this id.
-    Backup(String),
-    /// The export with this id.
-    Export(String),
-    /// The import with this id.
-    Import(String),
-}
-
-impl Owner {
-    pub(crate) fn parse(name: &str) -> Option<Owner> {
-        Some(match name.split_once('-')? {
-            ("verification", id) => Owner::Verification(id.parse().ok()?),
-            ("expiry", id) => Owner::Expiry(id.parse().ok()?),
-            ("command", id) => Owner::Command(id.parse().ok()?),
-            ("restore", id) => Owner::Restore(id.parse().ok()?),
-            ("backup", id) => Owner::Backup(id.to_owned()),
-            ("export", id) => Owner::Export(id.to_owned()),
-            ("import", id) => Owner::Import(id.to_owned()),
-            _ => return None,
-        })
-    }
-
-    /// Its work folder.
-    #[must_use]
-    pub fn folder(&self, cluster: ClusterId) -> String {
-        format!("{cluster}/work/{self}")
-    }
-}
-
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Owner::Verification(id) => write!(f, "verification-{id}"),
-            Owner::Expiry(id) => write!(f, "expiry-{id}"),
-            Owner::Command(id) => write!(f, "command-{id}"),
-            Owner::Restore(id) => write!(f, "restore-{id}"),
-            Owner::Backup(id) => write!(f, "backup-{id}"),
-            Owner::Export(id) => write!(f, "export-{id}"),
-            Owner::Import(id) => write!(f, "import-{id}"),
-        }
-    }
-}
 
 /// Numbered tasks in the archive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
