@@ -89,7 +89,7 @@ fn backup_name(name: &str) -> Result<String, &'static str> {
 /// Who serves the calls.
 enum Server {
     Nodes(SystemClient),
-    Here(Catalog),
+    Here(Box<Catalog>),
 }
 
 impl Server {
@@ -98,11 +98,11 @@ impl Server {
         archive: Option<&ArchiveArgs>,
     ) -> Result<Server, Failure> {
         Ok(match archive.and_then(ArchiveArgs::settings).zip(archive) {
-            Some((settings, archive)) => Server::Here(Catalog {
+            Some((settings, archive)) => Server::Here(Box::new(Catalog {
                 archive: access(settings, archive.keys()?).open()?,
                 own: None,
                 only: None,
-            }),
+            })),
             None => Server::Nodes(connection.connect_as_operator().await?),
         })
     }

@@ -117,8 +117,9 @@ pub(super) async fn run(
             "access keys are not archived without a cluster key: create them again with `forebay admin keys create`",
         ),
     }
-    let backups =
-        Server::Here(Catalog { archive, own: None, only: Some(cluster) }).list("").await?;
+    let backups = Server::Here(Box::new(Catalog { archive, own: None, only: Some(cluster) }))
+        .list("")
+        .await?;
     if backups.is_empty() {
         console::note(&format!(
             "cluster {cluster} has no backups; `forebay backup list --archive {}` also lists those from before a fork",
