@@ -114,7 +114,7 @@ impl Calls<'_> {
             }
         };
         console::note(&format!(
-            "the nodes run {name} {id}, also if this command ends; `forebay jobs cancel {table} {name}` ends it"
+            "the nodes run {name} {id}, also if this command ends; `forebay jobs cancel {table} {name} {id}` ends it"
         ));
         let ended = self.wait(direction, &id).await?;
         match &ended.outcome.failure {

@@ -116,8 +116,9 @@ fn fault_in(status: u16, body: &str, batch: &[Pending]) -> Option<Fault> {
     };
     let position =
         |it: &Value| batch.iter().position(|record| it["itemIdentifier"] == record.sequence_number);
+    let has_text = |name: &str| response[name].as_str().is_some_and(|it| !it.is_empty());
     match &response["batchItemFailures"] {
-        _ if response["errorType"].as_str().is_some_and(|it| !it.is_empty()) => Some(Fault::Batch),
+        _ if has_text("errorType") || has_text("errorMessage") => Some(Fault::Batch),
         Value::Null => None,
         // An unknown identifier sorts first.
         Value::Array(failures) => {
@@ -140,7 +141,9 @@ mod tests {
                 r#"{{"batchItemFailures":[{{"itemIdentifier":"{a}"}},{{"itemIdentifier":"{b}"}}]}}"#
             )
         };
-        for body in ["", "OK", "null", "{}", r#"{"batchItemFailures":[]}"#] {
+        for body in
+            ["", "OK", "null", "{}", r#"{"errorMessage":""}"#, r#"{"batchItemFailures":[]}"#]
+        {
             let expected = [None, Some(Fault::Unavailable), Some(Fault::Batch)];
             assert_eq!([200, 404, 500].map(|status| fault_in(status, body, &batch)), expected);
         }
@@ -149,6 +152,7 @@ mod tests {
             &naming(9, 1),
             &naming(9, 8)[..30],
             r#"{"errorType":"E"}"#,
+            r#"{"errorMessage":"Task timed out"}"#,
             "Task timed out after 3.00 seconds",
         ] {
             assert_eq!(fault_in(200, body, &batch), Some(Fault::Batch), "{body}");
