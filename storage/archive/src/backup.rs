@@ -14,7 +14,8 @@ use crate::layout::ClusterId;
 use crate::owner::Owner;
 use crate::rebuild::Rebuild;
 use crate::replay::{Recipe, Replay};
-use crate::snapshot::{Snapshot, Stored, Totals};
+use crate::snapshot::{Snapshot, Stored};
+use crate::totals::Totals;
 use crate::work::Work;
 
 const BEGUN: &str = "begun";

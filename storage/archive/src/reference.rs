@@ -16,8 +16,8 @@ use crate::layout::{Folder, Name, TableKey};
 use crate::rebuild::Rebuild;
 use crate::replay::Recipe;
 use crate::run::{Break, GapCause, Run};
-use crate::snapshot::Totals;
 use crate::timeline::Timeline;
+use crate::totals::Totals;
 use crate::work::tasks::Task;
 use crate::work::{Work, split};
 

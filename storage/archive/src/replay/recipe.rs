@@ -9,8 +9,9 @@ use crate::error::Error;
 use crate::format::{Mark, RunId, json};
 use crate::layout::{Folder, TableKey};
 use crate::owner::Owner;
-use crate::snapshot::{Comparable, Snapshot, Stored, Totals};
+use crate::snapshot::{Comparable, Snapshot, Stored};
 use crate::timeline::{Leg, Timeline};
+use crate::totals::Totals;
 
 /// The snapshot and the records that give a table's items at one time. Later releases must read it.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::format::json;
 use crate::layout::Name;
 use crate::replay::{Piece, Recipe, Scan, Scanned, Seen};
-use crate::snapshot::Totals;
+use crate::totals::Totals;
 
 /// A table gets at least about so many ranges, unless they would be small, so that all nodes have work.
 const RANGES_MIN: u64 = 32;

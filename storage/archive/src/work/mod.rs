@@ -20,6 +20,7 @@ mod regroup;
 mod shuffle;
 pub(crate) mod tasks;
 mod watch;
+mod write;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

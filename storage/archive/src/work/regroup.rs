@@ -16,8 +16,8 @@ use crate::error::Error;
 use crate::format::{Batch, json};
 use crate::layout::Name;
 use crate::replay::{Items, Piece, Recipe, Scan, Seen, sort_base};
-use crate::snapshot::Totals;
 use crate::sort::{Change, Merger, Sorter};
+use crate::totals::Totals;
 use crate::transfers::{Downloads, Uploads};
 
 /// Of a key's writes that are older by this than the recipe, only the last is kept, or a hot key would swell its range.

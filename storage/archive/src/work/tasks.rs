@@ -10,13 +10,14 @@ use serde_json::{Value, json};
 
 use super::Work;
 use super::regroup::{Bin, Packer, Part};
+use super::write::write_chunks;
 use crate::archive::Archive;
 use crate::chunks::{Chunks, Reader};
 use crate::error::Error;
 use crate::format::json::digest;
 use crate::index::Index;
 use crate::layout::{Name, TableKey};
-use crate::snapshot::Totals;
+use crate::totals::Totals;
 
 /// A task that a coordinator in this crate has stored.
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,7 +93,7 @@ impl Task {
                     let mut items = part.stored_items(archive).await?;
                     let (ranges, stored_bytes) = match folder {
                         Some(folder) => {
-                            Chunks::write(archive, &mut items, part.keys(), folder, 2 * range_bytes)
+                            write_chunks(archive, &mut items, part.keys(), folder, 2 * range_bytes)
                                 .await?
                         }
                         None => Default::default(),
