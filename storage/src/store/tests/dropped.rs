@@ -153,6 +153,8 @@ fn a_full_disk_gets_a_dropped_trees_space_without_pauses() {
     rig.disk.set_bytes_max(ShardFile::Pages, rig.disk.file_bytes(ShardFile::Pages));
     full::fill(&mut rig, goes, 900);
     rig.settle();
+    // Dropping unmerged entries would release their reservations, and the disk would no longer be full.
+    checkpoint_now(&mut rig);
     let Store { checkpointer, memtable, pages, .. } = &mut rig.store;
     checkpointer.occupy_free_space(0, memtable, pages);
     assert!(matches!(rig.put(stays, &key(2), 100), Err(Refused::DiskFull { .. })));
