@@ -21,7 +21,7 @@ class Runtime(BaseHTTPRequestHandler):
     def do_POST(self):
         event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         status, result = self.server.status, None
-        if "crash" in str(event):
+        if "crash" in str(event) or self.server.needs_records and not event["Records"]:
             return
         try:
             if status == 200 and event["Records"]:
@@ -41,6 +41,7 @@ class Runtime(BaseHTTPRequestHandler):
 
 class Function(ThreadingHTTPServer):
     request_queue_size = 64
+    needs_records = False
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Runtime)
@@ -142,15 +143,24 @@ class Triggers(Case):
         first = self.start("--latest")
         first.terminate()
         first.wait(120)
-        self.put("a", 0)
-        for stream in [{"StreamEnabled": False}, {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}]:
-            self.table.update(StreamSpecification=stream)
-            eventually(lambda: self.client.describe_table(TableName=self.table.name)["Table"]["TableStatus"] == "ACTIVE")
+        for version in -1, 0:
+            self.put("a", version)
+            for stream in [{"StreamEnabled": False}, {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}]:
+                self.table.update(StreamSpecification=stream)
+                eventually(lambda: self.client.describe_table(TableName=self.table.name)["Table"]["TableStatus"] == "ACTIVE")
         self.put("a", 1, crash=True)
         self.put("a", 2)
         self.start("--latest", "--retries", "0")
-        eventually(lambda: self.function.seen == {"a": [0, 2]})
-        self.assertEqual(sorted("record" in it for it in self.failures()), [False, True])
+        eventually(lambda: self.function.seen == {"a": [-1, 0, 2]})
+        self.assertEqual(sorted("record" in it for it in self.failures()), [False, False, True])
+
+    def test_a_handler_that_crashes_on_an_empty_event_gets_its_records_after_an_outage(self):
+        self.function.status, self.function.needs_records = 502, True
+        process = self.start()
+        self.put("a", 0)
+        eventually(lambda: metric(process, "errors_total"))
+        self.function.status = 200
+        eventually(lambda: self.function.seen == {"a": [0]})
 
     def test_a_frozen_process_delivers_nothing_stale_and_expired_records_are_reported(self):
         unread = self.start("--name", "unread")

@@ -25,7 +25,8 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 /// A clock that is further from the server's is corrected.
 pub(crate) const SKEW_SECONDS_MAX: u64 = 5;
 
-const STREAM_OPERATIONS: [&str; 3] = ["DescribeStream", "GetShardIterator", "GetRecords"];
+const STREAM_OPERATIONS: [&str; 4] =
+    ["ListStreams", "DescribeStream", "GetShardIterator", "GetRecords"];
 const TRANSIENT: [&str; 6] = [
     "ProvisionedThroughputExceeded",
     "Throttling",

@@ -60,6 +60,20 @@ pub(crate) struct Page<R> {
     pub(crate) has_expired: bool,
 }
 
+/// The labels of a table's readable streams. A label is a time, and sorts as one.
+pub(crate) async fn stream_labels(endpoint: &Endpoint, table: &str) -> Sent<Vec<String>> {
+    let (mut request, mut labels) = (json!({ "TableName": table }), Vec::new());
+    loop {
+        let page = endpoint.ask("ListStreams", &request).await?;
+        labels.extend(
+            elements(&page["Streams"])
+                .filter_map(|it| Some(it["StreamLabel"].as_str()?.to_owned())),
+        );
+        let Some(last) = page["LastEvaluatedStreamArn"].as_str() else { return Ok(labels) };
+        request["ExclusiveStartStreamArn"] = json!(last);
+    }
+}
+
 /// One stream of a table.
 #[derive(Clone, Copy)]
 pub(crate) struct Stream<'a> {

@@ -134,6 +134,8 @@ impl Rounds<'_> {
                         self.state.repairs
                     ));
                     (self.has_compared, self.may_repair) = (false, false);
+                    // A slow writer would not show in a short comparison.
+                    tokio::time::sleep(Duration::from_secs(self.args.stream_delay.into())).await;
                 }
                 if self.must_compare() {
                     self.has_compared = true;

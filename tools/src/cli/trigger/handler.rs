@@ -57,16 +57,13 @@ impl Handler {
     /// A proxy reports a handler that is down like one that a record has crashed. So after such a failure, which
     /// `is_doubtful` remembers, the batch is blamed only if the handler has just responded to an empty event.
     pub(super) async fn invoke(&self, batch: &[Pending], is_doubtful: &mut bool) -> Invoked {
-        if *is_doubtful
-            && let down @ Err((Fault::Unavailable | Fault::NoResponse, _)) = self.post(&[]).await
-        {
-            return down;
-        }
+        let was_up = *is_doubtful
+            && !matches!(self.post(&[]).await, Err((Fault::Unavailable | Fault::NoResponse, _)));
+        // Lambda sends no empty events, so a handler that crashes on one may still take the batch.
         let invoked = self.post(batch).await;
-        let was_probed =
-            std::mem::replace(is_doubtful, matches!(invoked, Err((Fault::NoResponse, _))));
+        *is_doubtful = matches!(invoked, Err((Fault::NoResponse, _)));
         invoked.map_err(|(fault, problem)| {
-            (if was_probed && *is_doubtful { Fault::Batch } else { fault }, problem)
+            (if was_up && *is_doubtful { Fault::Batch } else { fault }, problem)
         })
     }
 

@@ -37,7 +37,7 @@ use reqwest::Url;
 use serde_json::json;
 
 use super::api::endpoint::{self, Endpoint};
-use super::api::stream::Stream;
+use super::api::stream::{Stream, stream_labels};
 use super::api::{Result, usage};
 use crate::common::parse_seconds;
 use filter::Pattern;
@@ -135,7 +135,7 @@ impl Trigger {
         Ok(())
     }
 
-    /// After a stream's end, moves on to the table's latest one. False if there is no other.
+    /// After a stream's end, moves on to the table's next one. False if there is no other.
     async fn advance(&self) -> Result<bool> {
         let (_, label) = latest_stream(&self.store.endpoint, &self.args.table).await?;
         if label == self.store.stream {
@@ -147,7 +147,9 @@ impl Trigger {
             "this stream has ended or is gone; changes before the next one may be missing",
         )
         .await?;
-        self.store.advance(&label).await.map(|()| true)
+        let labels = stream_labels(&self.store.endpoint, &self.args.table).await?;
+        let next = labels.into_iter().filter(|it| *it > self.store.stream).min();
+        self.store.advance(&next.unwrap_or(label)).await.map(|()| true)
     }
 }
 
