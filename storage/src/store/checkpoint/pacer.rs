@@ -28,6 +28,8 @@ const OVERDRAFT_MAX: f64 = 0.25;
 const TICK_NANOS: u64 = Nanos::PER_MILLI;
 /// Under a slow merge, a tick lasts for so many entries, or most batches would be padding.
 const TICK_ENTRIES: f64 = 64.0;
+/// A short merge keeps short ticks, or writes would wait for much of it.
+const TICKS_MIN: f64 = 64.0;
 const TICK_NANOS_MAX: u64 = 8 * Nanos::PER_MILLI;
 /// The previous checkpoint's rate weighs as much as this part of the current one.
 const PREVIOUS_WEIGHT: f64 = 0.1;
@@ -102,7 +104,8 @@ impl Pacer {
 
     /// When [`Pacer::tick`] is due.
     pub(super) fn next_tick(&self) -> Nanos {
-        let nanos = (TICK_ENTRIES * self.previous.nanos_per_entry) as u64;
+        let entries = TICK_ENTRIES.min(self.entries / TICKS_MIN);
+        let nanos = (entries * self.previous.nanos_per_entry) as u64;
         self.ticked_at + nanos.clamp(TICK_NANOS, TICK_NANOS_MAX)
     }
 
@@ -216,5 +219,16 @@ mod tests {
         saturate(&mut pacer, &mut now, steady);
         now = now + Nanos::PER_SECOND;
         assert_eq!(saturate(&mut pacer, &mut now, steady)[0], HEAD_START);
+    }
+
+    #[test]
+    fn only_a_long_and_slow_merge_has_long_ticks() {
+        let millis = [(4_096.0, 100e3), (100.0, 100e3), (1e6, 2e3), (1e6, 1e6)].map(
+            |(entries, nanos_per_entry)| {
+                let previous = Measured { nanos_per_entry, ..Measured::default() };
+                Pacer { entries, previous, ..Pacer::default() }.next_tick().0 / Nanos::PER_MILLI
+            },
+        );
+        assert_eq!(millis, [6, 1, 1, 8]);
     }
 }
