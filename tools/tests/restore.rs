@@ -14,8 +14,8 @@ use crate::support::process::{
 use crate::support::writers::{create, delete, put_patiently};
 use crate::support::{scratch, text};
 
-/// Of 10 KB each, so that a backup has three chunks.
-const ITEMS: usize = 1000;
+/// Of 10 KB each, so that a backup has two chunks, and their writes and a base together are still a small table.
+const ITEMS: usize = 600;
 
 #[track_caller]
 fn well(output: Output) -> Output {
@@ -196,13 +196,13 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     delete(&client, "orders").await;
     assert!(stdout(&well(run("export orders - --backup monday"))) == backed_up);
 
-    let chunk = only(&only(&archive).join("backup-chunks").join(&id)).join("00000002");
+    let chunk = only(&only(&archive).join("backup-chunks").join(&id)).join("00000001");
     let aside = dir.path().join("aside");
     fs::rename(&chunk, &aside).unwrap();
     refused_with(
         run("restore orders --to orders --backup monday"),
         17,
-        &["00000002 is missing", "forebay ttl orders 'expires'"],
+        &["00000001 is missing", "forebay ttl orders 'expires'"],
     );
     refused_with(run("scan orders"), 1, &["closed until its restore is complete"]);
     refused_with(run("restore orders --to orders --time now"), 2, &["an unfinished restore"]);

@@ -391,13 +391,15 @@ fn a_full_disk_does_not_make_the_creation_of_an_index_flood_the_log() {
 #[test]
 fn only_the_reference_replica_finds_a_merge_that_is_wrong_on_all_replicas() {
     let planted = Some(Bug::MergeLosesItem);
-    let outcome = run(&Options { archive: true, gray: true, planted, ..Options::new(0, 3) });
-    let failure = outcome.failure.expect("it is found");
-    assert!(failure.message.starts_with("the reference replica differs"), "{failure:?}");
-    assert!(
-        outcome.stats.comparisons > 0,
-        "the replicas were compared with each other, and are equal"
-    );
+    let catches = |seed| {
+        let outcome = run(&Options { archive: true, gray: true, planted, ..Options::new(seed, 3) });
+        // The replicas were compared with each other, and are equal. In some seeds, a restore shows the loss first.
+        outcome.stats.comparisons > 0
+            && outcome
+                .failure
+                .is_some_and(|it| it.message.starts_with("the reference replica differs"))
+    };
+    assert!(forebay_core::testing::catching_seed("MergeLosesItem", 1, 16, &catches).is_some());
 }
 
 #[test]
