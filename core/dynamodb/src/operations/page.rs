@@ -33,7 +33,7 @@ const SEGMENTS_MAX: i64 = 1_000_000;
 
 /// What the next reply is about.
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+pub(super) enum Stage {
     /// The table's settings: MemDS has no such index, or none that is ready, and may be behind.
     Describing,
     /// The delivery of the table's earlier writes to the index, in the partition of this hash.

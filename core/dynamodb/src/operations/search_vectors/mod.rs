@@ -24,6 +24,7 @@ use super::capacity::Report;
 use super::index_definition::index_name;
 use super::index_read::{IndexRead, await_route};
 use super::names::table_name;
+use super::page::Stage;
 use super::page_request::PageRequest;
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
@@ -38,18 +39,6 @@ const SLICES: u64 = 64;
 /// A search that has begun waits for capacity, because a retry would pay for the same rows again.
 const THROTTLE_PAUSE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const THROTTLE_PAUSES_MAX: u32 = 200;
-
-/// What the next reply is about.
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    /// The table's settings: MemDS has no such index that is ready, and may be behind.
-    Describing,
-    /// The delivery of the table's earlier writes, in the partition of this hash.
-    Barrier {
-        hash_first: u64,
-    },
-    Reading,
-}
 
 /// Rows by the hash of their partition key or, within one partition key, by their sort key, which is a hash too.
 #[derive(Debug, Default)]
