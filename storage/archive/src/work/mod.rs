@@ -135,7 +135,7 @@ impl Work {
         .await
     }
 
-    /// Has the next run find its recipes anew, which may then avoid a corrupt snapshot.
+    /// Deletes the job's recipes, so that its next run plans again and can avoid a corrupt snapshot.
     pub async fn forget_recipes(&self) -> Result<(), Error> {
         self.archive.clear(&(self.owner.folder(self.cluster) + "/recipes")).await
     }

@@ -250,7 +250,7 @@ impl Rounds<'_> {
         Ok(())
     }
 
-    /// Starts a broken stream anew at its present end. The comparison that follows covers everything before that.
+    /// Restarts reading a broken stream at its current end. The comparison that follows covers everything before that.
     async fn mend_stream(&mut self) -> Result<()> {
         let Some(old) = self.state.shards.as_ref().filter(|it| !it.is_unbroken) else {
             return Ok(());

@@ -212,7 +212,7 @@ impl Tasks {
             trigger
                 .report_gap(
                     &new[0].id,
-                    "the stream begins anew, as after a recovery, and may lack writes",
+                    "the stream has restarted, as after a recovery, and may lack writes",
                 )
                 .await?;
         }
