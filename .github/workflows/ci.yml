@@ -1,4 +1,4 @@
-# Only calls the scripts that tools/docs/contributing.md describes. It publishes no release.
+# Only calls the scripts that tools/docs/internals/contributing.md describes. It publishes no release.
 name: CI
 
 on:

@@ -33,7 +33,7 @@ ALWAYS_EMPTY = ("ContributorInsightsSummaries", "KinesisDataStreamDestinations",
 
 def listed(heading):
     """The names in the first column of one of the manual's tables, with their reasons."""
-    section = (ROOT / "tools/docs/dynamodb-coverage.md").read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
+    section = (ROOT / "tools/docs/reference/dynamodb-coverage.md").read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
     rows = re.findall(r"^\| (`.+?) \| (.+) \|$", section, re.MULTILINE)
     return {name: reason for names, reason in rows for name in re.findall("`(.+?)`", names)}
 

@@ -136,7 +136,8 @@ fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
             | Command::Recover(_),
             Some(_),
         ) => {
-            let message = "this command does not take --expect-cluster; see docs/identity.md";
+            let message =
+                "this command does not take --expect-cluster; see docs/operate/identity.md";
             return Err(Failure::new(Exit::Usage, message));
         }
         _ => identity::expect(expect_cluster)?,

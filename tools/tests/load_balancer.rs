@@ -73,7 +73,8 @@ async fn a_rolling_restart_behind_haproxy_fails_no_request_of_a_client_without_r
     let _alone = SATURATING.lock().await;
     let mut nodes = Layout::of(3).secured().with_roles().waits_at_stop().start(dir.path());
     let (ports, authority) = (free_addresses(4), nodes.certificates().join("authority.pem"));
-    let (_, page) = include_str!("../docs/load-balancer.md").split_once("```haproxy\n").unwrap();
+    let (_, page) =
+        include_str!("../docs/operate/load-balancer.md").split_once("```haproxy\n").unwrap();
     let mut config = page.split_once("```").unwrap().0.to_owned();
     let mut adapt = |old: &str, new: &str| {
         assert!(config.contains(old), "the manual has no {old}");

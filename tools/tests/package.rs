@@ -163,7 +163,7 @@ fn the_image_runs_the_packages_service_on_its_data() {
 #[test]
 fn the_profile_for_containers_allows_rings_and_what_was_allowed_before() {
     let Some(dir) = scratch() else { return };
-    let page = fs::read_to_string(format!("{PACKAGE}/../docs/install.md")).unwrap();
+    let page = fs::read_to_string(format!("{PACKAGE}/../docs/start/install.md")).unwrap();
     let (_, rest) = page.split_once("\njq ").expect("a command that makes it");
     let (command, _) = rest.split_once("\npodman run ").unwrap();
     let own = "/usr/share/containers/seccomp.json";
@@ -193,7 +193,7 @@ fn the_profile_for_containers_allows_rings_and_what_was_allowed_before() {
 #[test]
 fn applications_on_pages_are_those_that_compile() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    for (page, example) in [("README.md", "people"), ("tools/docs/install.md", "orders")] {
+    for (page, example) in [("README.md", "people"), ("tools/docs/start/install.md", "orders")] {
         let example =
             fs::read_to_string(root.join(format!("net/client/examples/{example}.rs"))).unwrap();
         let (_, code) = example.split_once("\n\n").unwrap();

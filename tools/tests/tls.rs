@@ -226,7 +226,7 @@ fn a_node_of_a_cluster_without_certificates_says_what_to_do() {
 
 /// Between ```LANGUAGE and the next fence, the block that holds `word`.
 fn manual_block(language: &str, word: &str) -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operate.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operate/cluster.md");
     let page = std::fs::read_to_string(page).unwrap();
     let mark = format!("```{language}\n");
     let mut blocks = page.split(&mark).skip(1).filter_map(|rest| rest.split("```").next());

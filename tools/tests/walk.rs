@@ -18,7 +18,10 @@ fn root() -> &'static Path {
 /// Every page beside the code, with its text.
 fn pages() -> Vec<(PathBuf, String)> {
     let folders = [".", "core", "storage", "net", "net/client", "bench", "tools", "tools/docs"];
-    let files = folders.iter().flat_map(|folder| fs::read_dir(root().join(folder)).unwrap());
+    let manual = fs::read_dir(root().join("tools/docs")).unwrap().map(|part| part.unwrap().path());
+    let folders =
+        folders.iter().map(|folder| root().join(folder)).chain(manual.filter(|part| part.is_dir()));
+    let files = folders.flat_map(|folder| fs::read_dir(folder).unwrap());
     let paths = files.map(|file| file.unwrap().path());
     let pages = paths.filter(|path| path.extension().is_some_and(|end| end == "md"));
     pages.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
@@ -157,7 +160,7 @@ fn exit_codes_are_on_their_page() {
 
 #[test]
 fn every_key_of_the_configuration_is_on_its_page() {
-    let page = fs::read_to_string(root().join("tools/docs/configuration.md")).unwrap();
+    let page = fs::read_to_string(root().join("tools/docs/reference/configuration.md")).unwrap();
     let sample = stdout(&forebay(&["node", "--print-sample-config"]));
     let settings =
         sample.lines().filter_map(|line| line.trim_start_matches("# ").split_once(" = "));

@@ -55,7 +55,7 @@ pub(super) fn show(node: &str, as_json: bool) -> Result<(), Failure> {
             if encryption.key.is_some_and(|key| !report.keys.contains(&key)) {
                 problems.push(format!(
                     "{at} lacks the active key; copy the key file there, and restart the node. If the key is lost, \
-                     see docs/encryption.md"
+                     see docs/operate/encryption.md"
                 ));
             } else if reports
                 .iter()

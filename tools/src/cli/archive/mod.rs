@@ -382,7 +382,7 @@ fn name_of((key, table): &FoundTable) -> String {
 /// The result of a command that found `tables` tables with a mismatch or a bad object.
 fn verdict(tables: usize) -> Result<(), Failure> {
     let message = format!(
-        "{tables} table(s) have a mismatch, or missing or corrupt objects; docs/archive.md says what to do"
+        "{tables} table(s) have a mismatch, or missing or corrupt objects; docs/operate/archive.md says what to do"
     );
     if tables == 0 { Ok(()) } else { Err(Failure::new(Exit::Damage, message)) }
 }

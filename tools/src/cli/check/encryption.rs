@@ -15,7 +15,7 @@ pub(super) fn points(section: &FileEncryption, dirs: &[PathBuf], root: &Path) ->
             good("declared by drives_encrypted, and not verified")
         }
         Some(dir) => improve(format!(
-            "found no dm-crypt below {}, so its drive may reveal the items: see docs/encryption.md",
+            "found no dm-crypt below {}, so its drive may reveal the items: see docs/operate/encryption.md",
             dir.display()
         )),
     };
@@ -37,7 +37,7 @@ fn key(section: &FileEncryption) -> Found {
     {
         (Err(failure), _) => bad(failure.message),
         (Ok(None), _) => improve(
-            "none, so the archive and the access keys' secrets are unencrypted: see docs/encryption.md",
+            "none, so the archive and the access keys' secrets are unencrypted: see docs/operate/encryption.md",
         ),
         (_, Some(path)) => improve(format!("open to all users: `chmod 600 {}`", path.display())),
         (Ok(Some(id)), None) => good(format!("the newest is {id}")),
