@@ -45,6 +45,7 @@ mod portable;
 mod readiness;
 mod reboot;
 mod recover;
+mod references;
 mod region_faults;
 mod regions;
 mod repair;

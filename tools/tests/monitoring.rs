@@ -14,7 +14,7 @@ use crate::support::process::{
 };
 use crate::support::{http, scratch, skip, text};
 
-fn generated(what: &[&str]) -> String {
+pub(crate) fn generated(what: &[&str]) -> String {
     let output = forebay(&[&["generate"], what].concat());
     assert_eq!(code(&output), 0, "{}", stderr(&output));
     stdout(&output)
@@ -93,12 +93,19 @@ fn metrics_with_indexer(data: &Path) -> String {
     text
 }
 
+/// Scrapes of two nodes, which together have every family of metrics.
+pub(crate) fn all_metrics(dir: &Path) -> String {
+    let node = node(dir);
+    let of_indexer = metrics_with_indexer(&dir.join("indexed"));
+    let text = http::get(node.http(), "/metrics").body + &of_indexer;
+    node.stop();
+    text
+}
+
 #[test]
 fn every_metric_that_is_asked_for_is_there() {
     let Some(dir) = scratch() else { return };
-    let node = node(dir.path());
-    let of_indexer = metrics_with_indexer(&dir.path().join("indexed"));
-    let there = names(&(http::get(node.http(), "/metrics").body + &of_indexer));
+    let there = names(&all_metrics(dir.path()));
     let asked = names(&(queries().join("\n") + &generated(&["alerts"])));
     // The job's rules are in a file of this name.
     assert!(asked.len() > 30, "{asked:?}");
@@ -106,7 +113,6 @@ fn every_metric_that_is_asked_for_is_there() {
     let is_empty_family = |name: &String| there.contains(name.trim_end_matches("_total"));
     let missing: Vec<_> = asked.difference(&there).filter(|name| !is_empty_family(name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
-    node.stop();
 }
 
 /// For each alert a series that calls somebody after its time, and not before it rises.

@@ -9,7 +9,7 @@ use forebay_server::logging::Format;
 use forebay_server::{config, console, node};
 
 const EXAMPLES: &str = "Examples:
-  forebay node --print-sample-config > forebay.toml    every key, with its default and meaning
+  forebay node --print-sample-config > forebay.toml    every key, with its meaning
   forebay probe-disk /var/lib/forebay                  once, before the first start
   forebay node --config forebay.toml
 

@@ -12,7 +12,8 @@ pub enum RoleName {
 }
 
 /// A node's configuration, without the sections `[archive]` and `[dynamodb]`.
-pub(super) const NODE: &str = r#"# Configuration of `forebay node`. Values that are commented out show their defaults.
+pub(super) const NODE: &str = r#"# Configuration of `forebay node`. A value that is commented out is the default, unless it is an example (a path, a
+# URL, an id, the peer address) or its comment names another default.
 
 # What runs here. For a separate router, MemDS or GAC server: `forebay node --print-sample-config router`.
 # role = "node"
@@ -60,7 +61,7 @@ memory = "auto"
 # Pin each shard to a core, if there are more cores than shards.
 # pin_cores = true
 
-# One core for each shard, then one for all other threads. Give each node on a server its own cores. Default: the
+# One core for each shard, then more for all other threads. Give each node on a server its own cores. Default: the
 # lowest cores that the process may use, or with any "auto" a physical core near each shard's drive. Under a CPU
 # quota, nothing is pinned.
 # cores = []
@@ -86,6 +87,7 @@ memory = "auto"
 # checkpoint_rest_microseconds = 4000
 
 # In a cluster, the most that the node sends and receives per second, in total, to rebuild or move replicas.
+# Default: 512MiB, or no limit if snapshot_bytes_per_second is set.
 # rebuild_bytes_per_second = "512MiB"
 
 # In a cluster, the most that each shard sends, and receives, per second to rebuild or move replicas. Default: the
@@ -148,17 +150,18 @@ split_by_load = true
 # An id that clients can expect, if it is set before `forebay admin init`; `openssl rand -hex 16` makes one. An empty
 # node rejoins no other cluster automatically. Default: none.
 # id = "0123456789abcdef0123456789abcdef"
-# The peer address of shard 0, for the other nodes; shard n listens on this port plus n.
+# The peer address of shard 0, for the other nodes; shard n listens on this port plus n. Required.
 # peer = "0.0.0.0:4800"
 # The address at which other nodes reach that port, behind NAT or a port mapping. Default: peer, with 0.0.0.0
 # replaced by the IP address given to `forebay admin init` or `join`.
 # advertise = "192.0.2.1:4800"
 # The availability zone. A group's replicas are placed in different zones if there are enough.
 # az = 0
-# After a node has been unreachable for this long, log replicas on other nodes vote in place of its replicas. If you
-# set this without the next key, its data is copied at the same time. Use the same values on all nodes.
+# After a node has been unreachable for this long, log replicas on other nodes vote in place of its replicas. Use the
+# same values on all nodes. Caution: setting this key without the next, even to 5, removes the rebuild delay.
 # replace_after_seconds = 5
-# After this long, its data is copied too (but see `forebay admin maintenance`).
+# After this long, its data is copied too (but see `forebay admin maintenance`). Default: 600, or no delay if
+# replace_after_seconds is set.
 # rebuild_after_seconds = 600
 # Rebalance replicas and leadership across the nodes automatically, so that a new node gets its share.
 # rebuild_bytes_per_second limits the transfers. Use the same value on all nodes.
@@ -176,22 +179,23 @@ split_by_load = true
 # native = "127.0.0.1:4500"
 # Event loops. Default: 1.
 threads = "auto"
+# As for a shard, but per thread.
 # connections_max = 4096
 # busy_poll_microseconds = 0
 
-# The MemDS server tells routers which shard serves a key.
+# The MemDS (in-memory metadata service) server tells routers which shard serves a key.
 [memds]
 # Default: the node's port minus 100. Keep that distance the same on all nodes: routers find the servers by it.
 # native = "127.0.0.1:4600"
 # Event loops, which share that port. Default: 1.
 threads = "auto"
 
-# The GAC server distributes each table's capacity among the shards.
+# The GAC (global admission control) server distributes each table's capacity among the shards.
 [gac]
 # Default: the node's port minus 50.
 # native = "127.0.0.1:4650"
 # Only so many of the cluster's nodes have an active server, in different zones; the others are on standby. Then
-# every node needs this section. Default: this server is always active.
+# every node needs this section, with the same value. Default: this server is always active.
 servers = 3
 
 # The canary probes every node, and each node's router and DynamoDB API, as a client in this zone. It raises alarms,
@@ -218,22 +222,23 @@ pub(super) const ARCHIVE: &str = r#"
 # credentials = "/etc/forebay/aws-credentials"
 # Without other credentials, use those of the EC2 instance's role.
 # instance_credentials = false
-# How often each table's writes are uploaded. The loss of the whole cluster loses about this much.
+# How often each table's writes are uploaded: 0.1 to 120. The loss of the whole cluster loses about this much.
 # interval_seconds = 10
 # How far back a table can be restored.
 # retention_days = 35
 # While the archive is unreachable, each partition keeps this much for it. Beyond that, the archive gets a gap.
+# A change applies to new tables, and after a gap.
 # backlog_bytes = "4GiB"
 # The rate at which each node copies existing items into the archive.
 # copy_bytes_per_second = "16MiB"
-# How often each table is rebuilt from the archive and compared with the live replicas, and at what rate.
+# How often at most each table is rebuilt from the archive and compared with the live replicas, and at what rate.
 # verify_seconds = 3600
 # verify_bytes_per_second = "32MiB"
 # Where the DynamoDB API may export and import tables. Each node needs this list. Default: nowhere.
 # allowed_buckets = ["s3://my-exports", "s3://my-bucket/imports"]
 "#;
 
-const ROUTER: &str = r#"# A router in a process of its own. Values that are commented out show their defaults.
+const ROUTER: &str = r#"# A router in a process of its own. Commented values are defaults or examples.
 role = "router"
 
 # All MemDS servers; the router uses two at a time. Required.
@@ -265,6 +270,7 @@ threads = "auto"
 const DYNAMODB: &str = r#"
 # With this section the router serves the DynamoDB API, to requests signed with a key of `forebay admin keys create`.
 # [dynamodb]
+# One port for all threads of the router.
 # listen = "127.0.0.1:8000"
 # For HTTPS. Default: those of [tls], which must name the host that clients use (`forebay certs --host`).
 # certificate = "/etc/forebay/https.pem"
@@ -298,7 +304,7 @@ fn server(role: &str, title: &str, port: u16) -> String {
         _ => "",
     };
     format!(
-        r#"# A {title} server in a process of its own. Values that are commented out show their defaults.
+        r#"# A {title} server in a process of its own. Commented values are defaults or examples.
 role = "{role}"
 
 # Some nodes of the cluster; the server learns the others from them. Required.
