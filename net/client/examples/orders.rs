@@ -1,4 +1,4 @@
-//! An application of its own structs, as `tools/docs/install.md` shows it. Its cluster speaks TLS.
+//! An application of its own structs, as `tools/docs/start/install.md` shows it. Its cluster speaks TLS.
 
 use forebay_client::{Client, ClientConfig, ClientTls, Item, from_item, to_item};
 

@@ -97,7 +97,7 @@ impl Check {
         let message = format!(
             "`forebay recover` has split this node's cluster from the one that runs at {address}, but both list \
              {shared}, so clients would write to both. Stop all nodes of one cluster, or give the recovered cluster's \
-             nodes other addresses, with explicit IP addresses; see \"Keep the two clusters apart\" in docs/recovery.md"
+             nodes other addresses, with explicit IP addresses; see \"Keep the two clusters apart\" in docs/operate/recovery.md"
         );
         Err(Failure::new(Exit::Usage, message))
     }
