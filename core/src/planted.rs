@@ -180,6 +180,8 @@ bugs! {
         RemoveNeeded,
         /// A learner is promoted while another shard of its node still has a vote.
         TwoVotesOnNode,
+        /// A forced member leads without the other survivors' promises.
+        ForceWithoutSurvivors,
         /// A move within a node removes the old voter, whether or not the others respond.
         MoveWhileUnhealthy,
         /// A learner is counted for a quorum.

@@ -74,6 +74,8 @@ impl ClusterVersion {
     pub const REACHABILITY: ClusterVersion = ClusterVersion(15);
     /// The archive has snapshots in key ranges and pins, and all nodes share the tasks of its jobs.
     pub const RANGES: ClusterVersion = ClusterVersion(15);
+    /// An operator can continue groups without a quorum, and their last replicas publish their routes.
+    pub const FORCED_RECOVERY: ClusterVersion = ClusterVersion(15);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDENTITY;
 

@@ -20,7 +20,7 @@ mod refusal_log;
 mod tables;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 
 use forebay_client::availability::TableCounts;
 use forebay_core::ids::ShardId;
@@ -30,6 +30,7 @@ pub use partition::PartitionStatus;
 pub use refusal_log::{Line, ShardsLog};
 pub(crate) use tables::{TableCounter, table_of};
 
+use crate::definitions::Definitions;
 use crate::link::handshake::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::rejections::RefusalDetails;
@@ -219,6 +220,7 @@ macro_rules! shard_metrics {
             nodes_down: Mutex<Vec<[u8; 16]>>,
             heat: Mutex<Vec<TableHeat>>,
             jobs_json: Mutex<String>,
+            definitions: Mutex<Arc<Definitions>>,
             leave: Mutex<LeaveNote>,
             moves: Mutex<Option<MovesStatus>>,
             copies: Mutex<Vec<CopyStatus>>,
@@ -246,6 +248,7 @@ macro_rules! shard_metrics {
                     nodes_down: Mutex::default(),
                     heat: Mutex::default(),
                     jobs_json: Mutex::default(),
+                    definitions: Mutex::default(),
                     leave: Mutex::default(),
                     moves: Mutex::default(),
                     copies: Mutex::default(),
@@ -698,6 +701,16 @@ impl ShardMetrics {
     /// None while they are being published.
     pub(crate) fn published_jobs(&self) -> Option<String> {
         self.jobs_json.try_lock().ok().map(|json| json.clone())
+    }
+
+    /// Gives the shard the node's copy of the tables' definitions. It blocks, so no shard calls it.
+    pub fn publish_definitions(&self, definitions: Definitions) {
+        *self.definitions.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(definitions);
+    }
+
+    /// None while they are being published.
+    pub(crate) fn published_definitions(&self) -> Option<Arc<Definitions>> {
+        self.definitions.try_lock().ok().map(|it| Arc::clone(&it))
     }
 
     /// Publishes what was used of tables in the last second. Never blocks, like the others.

@@ -21,8 +21,7 @@ pub(crate) const NO_CLUSTER: &str = "this node is in no cluster yet; create one 
      existing cluster with `forebay admin join`";
 /// The message of a group that has permanently lost its quorum.
 pub(crate) const QUORUM_LOST: &str = "this group has lost most of its members and their data, so acknowledged writes may be \
-     missing; it is unavailable until a node with its data returns, or an operator runs `forebay \
-     recover` or replaces the table (docs/recovery.md)";
+     missing; it is unavailable until a node with its data returns, or an operator runs `forebay admin recover`";
 
 /// The message for a key whose partition has no replica on this shard.
 const NOT_HERE: &str = "this shard does not hold the key's partition; describe the table again";

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use forebay_core::table::{KeySchema, KeyType, Projected, StreamView};
 use forebay_net::client::{Client, ClientConfig, Item, StreamStart};
-use forebay_net::node::definitions::Definitions;
+use forebay_net::definitions::Definitions;
 
 use crate::archive::{run_well, wait_until_archived};
 use crate::support::nodes::{Layout, PATIENCE, wait_for};

@@ -193,11 +193,11 @@ async fn a_group_whose_other_members_lost_their_data_stops_and_says_what_to_do()
     (0..3).for_each(|place| nodes.restart(place));
     let native = nodes.natives[2].to_string();
     wait_for("said by `admin groups`", || {
-        stdout(&nodes.admin(&["groups", &native])).matches("forebay recover").count() == 2
+        stdout(&nodes.admin(&["groups", &native])).matches("forebay admin recover").count() == 2
     });
     let client = nodes.connect_to(2..3).await;
     let error = client.table("ledger").await.expect_err("nobody leads").to_string();
-    assert!(error.contains("forebay recover"), "{error}");
+    assert!(error.contains("forebay admin recover"), "{error}");
     let said = nodes.stop();
     assert!(said[2].1.contains("group(s) have lost their quorum"), "{}", said[2].1);
 }

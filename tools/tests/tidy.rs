@@ -25,7 +25,7 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 13] = [
+const RANKS: [(&str, u8); 14] = [
     ("tools/features", 0),
     ("core", 1),
     ("bench/peers", 1),
@@ -34,11 +34,12 @@ const RANKS: [(&str, u8); 13] = [
     ("storage/archive", 2),
     ("net/services", 3),
     ("net", 3),
-    ("net/server", 4),
-    ("tools/simulator", 4),
-    ("tools/launcher", 4),
-    ("bench", 5),
-    ("tools", 5),
+    ("net/recovery", 4),
+    ("net/server", 5),
+    ("tools/simulator", 5),
+    ("tools/launcher", 5),
+    ("bench", 6),
+    ("tools", 6),
 ];
 
 /// The only files with unsafe code, and what for.

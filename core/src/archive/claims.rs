@@ -3,7 +3,7 @@
 //! The system group numbers the claims, and each of its leaders adds a random token. A copy of the cluster's data
 //! knows the claims from before the copy, and none that another history has made since (**Rule (fork)**).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,16 @@ impl Claims {
             && (self.terms[1].0 <= self.checked.number || self.terms.len() > TERMS_KEPT.1)
         {
             self.terms.remove(0);
+        }
+    }
+
+    /// Takes the later ones of the listed claims as its own, after the system group has lost their entries.
+    pub fn adopt(&mut self, listed: &[Claim]) {
+        for claim in BTreeSet::from_iter(listed) {
+            if claim.number > self.last.number {
+                self.last.number = claim.number - 1;
+                self.draw(claim.token, claim.micros, Claim::default());
+            }
         }
     }
 

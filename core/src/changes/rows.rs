@@ -5,7 +5,7 @@
 //! | 0 | 10 | zero: no item has a partition key of length 0 |
 //! | 10 | 8 | the group, big-endian |
 //! | 18 | 1 | the tree: 1 the feed's state, 2 the feed's own records, 3 the queue's configuration, 4 its state, 5 the queue; 6 to 8 [transactions](TransactionRow) |
-//! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row, except for [`retired_key`] |
+//! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row, except for [`retired_key`] and [`seal_key`] |
 //!
 //! Reserved keys sort before every item, and each tree is a contiguous range in an order of its own. They share the
 //! group's B-tree, so checkpoints, snapshots, rebuilds, scrubbing and replica comparison cover them with the items, at
@@ -67,6 +67,12 @@ pub fn state_key(group: GroupId) -> RowKey {
 #[must_use]
 pub fn retired_key(group: GroupId) -> RowKey {
     key(group, STATE, 1)
+}
+
+/// The key of a row, beside the state, that describes a partition's last forced recovery. Since cluster version 15.
+#[must_use]
+pub fn seal_key(group: GroupId) -> RowKey {
+    key(group, STATE, 2)
 }
 
 /// The key of the record at `position`.

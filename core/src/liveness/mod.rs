@@ -50,13 +50,17 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::ids::ShardId;
 use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// The cluster-wide id of one shard of one node, assigned by the system group. Liveness is tracked
 /// per shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Peer(pub u32);
 
 impl Peer {

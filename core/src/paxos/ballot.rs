@@ -23,6 +23,8 @@ use crate::ids::Ballot;
 pub struct MemberNumber(pub u32);
 
 const NUMBER_BITS: u32 = 20;
+/// An era has 2^28 rounds.
+const ERA_SHIFT: u32 = NUMBER_BITS + 28;
 
 impl MemberNumber {
     /// The largest number that fits a ballot.
@@ -66,6 +68,17 @@ impl Ballot {
     #[must_use]
     pub fn number(self) -> MemberNumber {
         MemberNumber((self.0 & u64::from(MemberNumber::MAX.0)) as u32)
+    }
+
+    /// Counts the group's forced recoveries. Slots and epochs may fall at one, so a later era outranks both.
+    #[must_use]
+    pub fn era(self) -> u64 {
+        self.0 >> ERA_SHIFT
+    }
+
+    /// The start of the next era, above every ballot that a lost member can have used.
+    pub(super) fn next_era(self) -> Ballot {
+        Ballot((self.era() + 1).min((HEARSAY >> ERA_SHIFT) - 1) << ERA_SHIFT)
     }
 
     /// A ballot of member `number` that is higher than this one.

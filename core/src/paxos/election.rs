@@ -137,7 +137,8 @@ impl Replica {
         if planted::has(Bug::LogReplicaLeads) {
             return self.my_role().is_some() && self.was_member;
         }
-        self.my_role() == Some(MemberRole::Storage)
+        let is_forced = self.forced.is_some() && self.keeps_state();
+        self.my_role().is_some_and(|role| role == MemberRole::Storage || is_forced)
             && self.was_member
             && !self.damaged
             && !self.stateless
@@ -233,7 +234,7 @@ impl Replica {
             self.election_at = Some(again);
             return;
         }
-        self.canvass(at, effects);
+        if self.forced.is_some() { self.prepare(at, effects) } else { self.canvass(at, effects) }
     }
 
     /// Counts an attempt, and returns how long to wait for its responses; see [`backoff`].
@@ -431,6 +432,7 @@ impl Replica {
             .flat_map(|(_, report)| &report.configurations)
             .flat_map(|known| known.configuration.members())
             .map(|member| member.id)
+            .chain(self.survivors().unwrap_or_default().iter().copied())
             .collect();
         self.ask_all(&message, &except, effects);
         for known in self.configurations.relevant() {
@@ -633,7 +635,7 @@ impl Replica {
                     && !candidacy.asked.contains(&member.id)
                     && promises.iter().all(|(id, _)| *id != member.id)
             });
-        if promised {
+        if self.forced.as_ref().map_or(promised, |it| own_promise && it.have_promised(promises)) {
             self.learn(max_chosen, at, effects);
         } else if at.now >= candidacy.give_up_at {
             self.back_off(at, effects);

@@ -68,6 +68,7 @@ impl Replica {
         self.owner.incarnation = incarnation;
         self.highest_seen = self.highest_seen.max(ballot);
         self.leader = Some(leader);
+        self.forced = None;
         self.election_at = None;
         self.acceptor.begin_stream(ballot, effects);
         true

@@ -186,7 +186,7 @@ impl Replica {
         let Role::Learning(learning) = core::mem::replace(&mut self.role, Role::Following) else {
             unreachable!("a leader has learned first");
         };
-        assert!(self.my_role() == Some(MemberRole::Storage) || planted::has(Bug::LogReplicaLeads));
+        assert!(self.may_campaign());
         let (stream, chosen) = (self.acceptor.stream_slot(), self.acceptor.chosen());
         assert_eq!(learning.ballot, self.acceptor.stream());
         let unchosen_bytes = self.acceptor.journal().bytes(chosen.next(), stream);
@@ -326,7 +326,11 @@ impl Replica {
         }
     }
 
-    fn propose_own(&mut self, kind: EntryKind, configuration: Option<&Configuration>) -> Slot {
+    pub(super) fn propose_own(
+        &mut self,
+        kind: EntryKind,
+        configuration: Option<&Configuration>,
+    ) -> Slot {
         let ballot = self.acceptor.stream();
         let (origin, handle) = (ballot, Handle::NONE);
         self.acceptor.accept(Held { ballot, origin, handle, bytes: 0, kind });
@@ -408,6 +412,7 @@ impl Replica {
             // The change is chosen and announced, so the remaining members can elect a leader.
             return self.relinquish(None, effects);
         }
+        self.settle_release();
         self.begin_serving(effects);
         self.choose_trim(effects);
         self.replicate(at, effects);
@@ -427,6 +432,9 @@ impl Replica {
                 leadership.progress(member.id).map_or(Slot(0), |progress| progress.durable)
             };
             let reached = |configuration: &Configuration| {
+                if self.forced.as_ref().is_some_and(|it| it.overrides(configuration)) {
+                    return own;
+                }
                 if planted::has(Bug::AcceptQuorumTooSmall) {
                     let best = configuration.members().iter().map(durable).max();
                     return best.unwrap_or_default();
@@ -469,7 +477,9 @@ impl Replica {
         let done = leadership.no_op.is_some_and(|slot| chosen >= slot && applied >= slot);
         if done && !leadership.serving {
             leadership.serving = true;
-            effects.push(Effect::Leads { ballot: leadership.ballot });
+            if self.forced.is_none() {
+                effects.push(Effect::Leads { ballot: leadership.ballot });
+            }
         }
     }
 
@@ -488,7 +498,8 @@ impl Replica {
             second = second.max(first.min(checkpoint));
             first = first.max(checkpoint);
         }
-        let safe = if members.len() == 1 { first } else { second };
+        let is_alone = members.len() == 1 || self.survivors() == Some(&[self.id]);
+        let safe = if is_alone { first } else { second };
         self.may_trim = self.may_trim.max(safe.min(self.acceptor.chosen()));
         self.tell_trim(effects);
     }
@@ -512,7 +523,7 @@ impl Replica {
 
     /// Relinquishes leadership after too long without a lease.
     fn settle_lease(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
-        let held = self.holds_lease(at);
+        let held = self.forced.is_some() || self.holds_lease(at);
         let give_up_nanos = self.stretched(self.settings.give_up_nanos);
         let Role::Leading(leadership) = &mut self.role else { return };
         if held {
@@ -520,6 +531,9 @@ impl Replica {
             return;
         }
         let lost_at = *leadership.lease_lost_at.get_or_insert(at.now);
+        if leadership.serving {
+            self.lease_lost_at = Some(lost_at);
+        }
         leadership.give_up_nanos = give_up_nanos;
         if at.now.since(lost_at) >= give_up_nanos {
             self.relinquish(None, effects);

@@ -137,7 +137,8 @@ impl Replica {
         let Role::Leading(leadership) = &self.role else {
             return Err(NotServed::NotLeading { leader: self.leader() });
         };
-        if !leadership.serving && !planted::has(Bug::ServeBeforeOwnBallot) {
+        if !leadership.serving && !planted::has(Bug::ServeBeforeOwnBallot) || self.forced.is_some()
+        {
             return Err(NotServed::NotYet);
         }
         if !self.holds_lease(at) {

@@ -45,6 +45,7 @@
 //! share one, with two exceptions: a promoted learner and the member that it is about to replace,
 //! and a member whose node has moved.
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::ballot::MemberNumber;
@@ -55,7 +56,9 @@ use crate::planted::{self, Bug};
 pub const MEMBERS_MAX: usize = 7;
 
 /// A member's identity. It is random, is stored with the member's data, and is lost with that data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct MemberId(pub u64);
 
 /// An availability zone.
@@ -259,6 +262,20 @@ impl Configuration {
         let mut new = *self;
         while new.learners != 0 {
             new.remove(new.learners.trailing_zeros() as usize);
+        }
+        new
+    }
+
+    /// Only the `survivors`, with `leader` as a storage replica. The others keep their roles.
+    pub(super) fn of_survivors(&self, survivors: &[MemberId], leader: MemberId) -> Configuration {
+        let mut new = self.changed(Change::Promote { id: leader }, 1).unwrap_or(*self);
+        let displaced = self.displaced_by(leader).map(|it| it.id);
+        for (place, member) in self.members().iter().enumerate().rev() {
+            if member.id != leader
+                && (!survivors.contains(&member.id) || displaced == Some(member.id))
+            {
+                new.remove(place);
+            }
         }
         new
     }

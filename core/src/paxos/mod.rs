@@ -71,6 +71,7 @@
 //! | After proposing a split, a leader proposes no write and serves no strong read for the upper half | `split` |
 //! | A split for another epoch or other members has no effect, on any member | `split` |
 //! | One split at a time, and none while a replica is missing or lacks its own checkpoint | `split` |
+//! | A forced member needs all survivors' promises, and serves nothing until its release | `forced` |
 //! | A failed WAL write is final: the member steps down | [`Input::LogFailed`] |
 //! | A member stops if the leader contradicts its chosen entries | `contradiction` |
 //!
@@ -87,6 +88,7 @@ mod effect;
 mod election;
 mod encoding;
 mod follower;
+mod forced;
 mod input;
 mod journal;
 mod leader;

@@ -18,6 +18,7 @@ use super::acceptor::Acceptor;
 use super::configurations::Configurations;
 use super::effect::Effect;
 use super::election::{Candidacy, Canvass};
+use super::forced::Forced;
 use super::input::{At, Figures, Input, Recovered, RoleName};
 use super::journal::Held;
 use super::leader::Leadership;
@@ -104,6 +105,9 @@ pub struct Replica {
     pub(super) damaged: bool,
     /// See [`Replica::drop_state`].
     pub(super) stateless: bool,
+    pub(super) forced: Option<Box<Forced>>,
+    /// See [`Replica::lease_lost_at`].
+    pub(super) lease_lost_at: Option<Nanos>,
     pub(super) role: Role,
     pub(super) election_at: Option<Nanos>,
     /// Election attempts since a leader was last heard.
@@ -213,6 +217,8 @@ impl Replica {
             failed: false,
             damaged: false,
             stateless: false,
+            forced: None,
+            lease_lost_at: None,
             role: Role::Following,
             election_at: None,
             attempts: 0,
@@ -246,6 +252,24 @@ impl Replica {
     #[must_use]
     pub fn configuration(&self) -> Option<&ConfigurationAt> {
         self.configurations.active()
+    }
+
+    /// The active configuration, and the pending ones.
+    #[must_use]
+    pub fn configurations(&self) -> &[ConfigurationAt] {
+        self.configurations.relevant()
+    }
+
+    /// Whether its elections keep failing.
+    #[must_use]
+    pub fn is_leaderless(&self) -> bool {
+        self.attempts > 1 && !matches!(self.role, Role::Leading(_))
+    }
+
+    /// When it last lost its lease as a serving leader.
+    #[must_use]
+    pub fn lease_lost_at(&self) -> Option<Nanos> {
+        self.lease_lost_at
     }
 
     /// Whether it has accepted a membership change that it does not know to be chosen.

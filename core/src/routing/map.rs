@@ -86,7 +86,11 @@ impl RouteMap {
     /// Records that `by` leads the group whose record is in these bare bytes. Returns the group, or
     /// None if the bytes are invalid.
     pub fn claim(&mut self, by: Peer, bytes: &[u8]) -> Option<GroupId> {
-        let group = PartitionRecord::from_bare_bytes(bytes)?.group;
+        let record = PartitionRecord::from_bare_bytes(bytes)?;
+        let group = record.group;
+        if record.ballot.era() > 0 {
+            self.forget_within(&record);
+        }
         let Some(at) = self.groups.get(&group).copied() else {
             let at = self.free.pop().unwrap_or_else(|| {
                 self.entries.push(Entry::default());
@@ -159,6 +163,18 @@ impl RouteMap {
         let places =
             places.flat_map(move |places| places.range::<[u8], _>((behind, Bound::Unbounded)));
         places.map(|(_, at)| self.entries[*at as usize].route())
+    }
+
+    /// Forgets the unclaimed partitions that start inside a recovered one. Their splits were lost with its quorum.
+    fn forget_within(&mut self, recovered: &PartitionRecord) {
+        let later = self.partitions(recovered.table, Some(recovered.range.first().as_bytes()));
+        let later = later
+            .map(|it| (it.leader, PartitionRecord::from_bare_bytes(it.record).expect(A_RECORD)));
+        let within =
+            later.take_while(|(_, it)| recovered.range.contains(it.range.first().as_bytes()));
+        for (_, lost) in Vec::from_iter(within.filter(|(leader, _)| leader.is_none())) {
+            self.remove(lost.group, self.groups[&lost.group]);
+        }
     }
 
     /// Replaces the current claim with the newest competing one. Returns false if there is none.

@@ -254,6 +254,12 @@ impl KeyRange {
         self.first.as_bytes() <= key && self.end.as_ref().is_none_or(|end| key < end.as_bytes())
     }
 
+    /// Whether both ranges have a key in common.
+    #[must_use]
+    pub fn overlaps(&self, other: &KeyRange) -> bool {
+        self.contains(other.first().as_bytes()) || other.contains(self.first().as_bytes())
+    }
+
     /// The lowest and highest hash of its keys, both inclusive. Adjacent ranges share a hash if
     /// their boundary lies within it.
     #[must_use]
@@ -291,7 +297,9 @@ impl PartitionRecord {
     /// Whether this record supersedes `other`, which must be of the same group.
     #[must_use]
     pub fn is_newer_than(&self, other: &PartitionRecord) -> bool {
-        let order = |record: &PartitionRecord| (record.epoch, record.members.slot, record.ballot);
+        let order = |record: &PartitionRecord| {
+            (record.ballot.era(), record.epoch, record.members.slot, record.ballot)
+        };
         order(self) > order(other)
     }
 
@@ -308,7 +316,8 @@ impl PartitionRecord {
         // A record written by a standalone node has no id for its member.
         let is_nameless = |at: &ConfigurationAt| at.configuration.members()[0].id.0 == 0;
         let is_named = is_nameless(&self.members) && !is_nameless(at);
-        let is_news = at.slot > self.members.slot || (is_named && at.slot == self.members.slot);
+        let is_news = (ballot.era(), at.slot) > (self.ballot.era(), self.members.slot)
+            || (is_named && at.slot == self.members.slot);
         if is_news {
             (self.ballot, self.members) = (ballot, *at);
             self.addresses.clear();

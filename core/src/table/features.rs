@@ -370,6 +370,30 @@ impl FeatureState {
         true
     }
 
+    /// Disables the stream and enables a new one, by which consumers learn that records may be lost or undone.
+    pub fn restart_stream(&mut self, now_micros: u64) {
+        let Some(old) = self.stream() else { return };
+        let created = self.next_revision(now_micros);
+        self.streams.iter_mut().for_each(|it| _ = it.disabled.get_or_insert(created));
+        self.streams.push(Stream { created, ..old });
+    }
+
+    /// The table with this id may have lost writes that its indexes, its stream or other regions have.
+    pub fn resync(&mut self, table: u64, now_micros: u64) {
+        if self.revision == 0 {
+            return;
+        }
+        self.rebuild(None, now_micros);
+        self.restart_stream(now_micros);
+        if let Some(replicas) = self.replicas.as_ref().filter(|it| it.regions.has_peers()) {
+            let change =
+                ReplicaChange::Resync { after: replicas.regions.copy, has_lost_values: true };
+            let changed =
+                self.change_replicas(table, &change, ClusterVersion::FORCED_RECOVERY, now_micros);
+            changed.expect("the table has replicas");
+        }
+    }
+
     /// Changes the replicas of the table with this id. The error is a message for the user.
     pub fn change_replicas(
         &mut self,

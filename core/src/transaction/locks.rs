@@ -127,6 +127,11 @@ impl Locks {
         self.by_key.get(key).map(|(number, at)| (&self.attempts[number].identity, *at))
     }
 
+    /// The keys that an attempt has locked.
+    pub fn keys_of(&self, attempt: Attempt) -> impl Iterator<Item = &Vec<u8>> {
+        self.held(attempt).into_iter().flat_map(|it| it.keys.values())
+    }
+
     /// Whether a transaction has locked the key.
     #[inline]
     #[must_use]

@@ -114,6 +114,7 @@ impl From<DirectoryError> for Failure {
             | DirectoryError::NodeFileMissing { .. }
             | DirectoryError::FileMissing { .. }
             | DirectoryError::DriveMissing { .. }
+            | DirectoryError::DriveBarred { .. }
             | DirectoryError::Unfinished { .. }
             | DirectoryError::LogLength { .. } => Exit::Damage,
             DirectoryError::NoDirectIo { .. } | DirectoryError::MemoryOnly { .. } => {

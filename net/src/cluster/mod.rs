@@ -18,7 +18,7 @@
 //! | `archive` | the archive's settings and claims; tables that are being restored, or wait for the archive |
 //! | `regions` | pairings with other regions, and the replicas of global tables |
 //! | `security` | access keys, the cluster key, rights, the audit log |
-//! | `items`, `loading` | the stored format, and how a new leader loads it |
+//! | `items`, `loading`, `image` | the stored format, and how a new leader and a recovery read it |
 //! | `context` | what all parts share: the nodes, the version, the queued writes and orders |
 //!
 //! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So
@@ -35,6 +35,7 @@
 pub(crate) mod archive;
 mod balance;
 mod context;
+pub(crate) mod image;
 mod items;
 mod loading;
 mod nodes;
@@ -88,7 +89,7 @@ use tables::changes::{Changes, Creation};
 use tables::compat::InlineTables;
 use tables::features::Deriving;
 pub(crate) use tables::homes::HEALTHY_HOME;
-pub(crate) use tables::members::{exact_range, with_boundaries};
+pub(crate) use tables::members::{exact_range, member_payload, with_boundaries};
 pub(crate) use tables::settings::NotStored;
 pub(crate) use tables::splits::Heard;
 

@@ -366,6 +366,7 @@ impl Placement {
         let Some(group) = self.groups.get_mut(&report.group) else { return };
         let order = |report: &GroupReport| (report.ballot, report.at.slot);
         if let Some((_, known)) = &group.report
+            && known.ballot.era() >= report.ballot.era()
             && (order(known) > order(&report) || known.at.slot > report.at.slot)
         {
             return;

@@ -127,10 +127,14 @@ impl Directory {
         let keeps = |table| table == SYSTEM || !knows_tables || tables.contains_key(&table);
         lists.entry(by).or_default().partitions.take(reply, |id, record| {
             let Some(record) = record else { return map.withdraw(by, GroupId(id), keeps) };
-            let is_it = PartitionRecord::from_bare_bytes(record).is_some_and(|it| it.group.0 == id);
-            match is_it {
-                true => _ = map.claim(by, record),
-                false => *refused += 1,
+            let Some(read) = PartitionRecord::from_bare_bytes(record).filter(|it| it.group.0 == id)
+            else {
+                return *refused += 1;
+            };
+            map.claim(by, record);
+            // A replica without a leader has sent it, and serves eventually consistent reads.
+            if read.ballot.0 == 0 {
+                map.withdraw(by, read.group, keeps);
             }
         })?;
         Ok(())

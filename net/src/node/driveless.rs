@@ -8,7 +8,7 @@
 //! takes no members, and tells the leaders of its former members that those are gone, so they are rebuilt elsewhere.
 //!
 //! **Rule (failed drive).** It leaves the drive's files alone, and peers keep what they know of the WAL there. So if
-//! the drive is back at a later start, the members that were not replaced continue.
+//! the drive is back at a later start, the members that were not replaced continue, unless a recovery has barred it.
 
 use std::fmt::Display;
 
@@ -22,6 +22,8 @@ use super::config::MEMORY_BYTES_PER_SHARD_MIN;
 use super::shard_thread::ShardPlan;
 use crate::metrics::ShardMetrics;
 use crate::operator::boottime_nanos;
+use crate::recover::Drive;
+use crate::shard::Shard;
 
 /// Records that the shard's drive has failed. A running shard stops using it in its next turn.
 pub(super) fn mark(metrics: &ShardMetrics) {
@@ -73,6 +75,26 @@ pub(super) fn open_files(
     }
     let files = ShardFiles::in_memory(SEGMENT_BYTES_MIN * u64::from(SEGMENTS_MIN));
     Ok((files.map_err(NodeError::Thread)?, true))
+}
+
+/// What the node has stored of the shard's drive.
+pub(super) fn describe(directory: &DataDirectory, shard: ShardId) -> Drive {
+    Drive {
+        path: directory.drive_path(shard).display().to_string(),
+        is_barred: directory.is_barred(shard),
+    }
+}
+
+/// Bars the drive if a recovery has asked for that. The shard has no replicas, so it may block.
+pub(super) fn bar_if_asked(shard: &mut Shard, number: ShardId, directory: &DataDirectory) {
+    if shard.take_drive_to_bar() {
+        match directory.bar_shard(number) {
+            Ok(()) => shard.set_drive_state(describe(directory, number)),
+            Err(error) => {
+                tracing::error!("cannot store that shard {number} has lost its drive: {error}")
+            }
+        }
+    }
 }
 
 /// The smallest sizes, for a store that stays empty.

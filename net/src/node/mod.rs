@@ -15,7 +15,7 @@
 mod clock_file;
 pub mod config;
 pub mod cores;
-pub mod definitions;
+
 mod directory_watch;
 mod driveless;
 pub mod hardware;

@@ -40,12 +40,12 @@ use forebay_storage::store::{
 
 use super::NodeError;
 use super::config::NodeConfig;
-use super::definitions::Definitions;
 use super::shard_thread::store_config;
 use crate::cluster::{
     self, ARCHIVE_KEY, Known, NODES_KEY, archive_item, exact_range, is_partition, items_of,
     read_definition, read_tables, system_key, with_boundaries,
 };
+use crate::definitions::Definitions;
 use crate::operator::boottime_nanos;
 use crate::replication::{ClusterArchive, Lineage, Topology, TopologyNode, peer_of};
 

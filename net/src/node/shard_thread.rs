@@ -205,6 +205,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
     loop {
         // The verifier's open file would keep a failed drive from being unmounted.
         machine.maintenance.take_if(|_| plan.is_driveless);
+        machine.shard.set_drive_state(driveless::describe(&plan.directory, plan.shard));
         ring.run(&mut machine)?;
         let store = machine.shard.store();
         let is_rolled_back = matches!(store.failure(), Some(StoreFailure::Forgotten { .. }));
@@ -575,6 +576,7 @@ impl Machine for Hosted {
             file.follow(self.shard.policy());
         }
         fx.stop |= driveless::is_due(self.shard.store(), &self.metrics, &self.directory);
+        driveless::bar_if_asked(&mut self.shard, self.metrics.shard(), &self.directory);
         if let Some(joined) = self.shard.take_joined() {
             // The receiver is gone only while the node stops.
             let _ = self.joined.send(joined);

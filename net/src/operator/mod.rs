@@ -37,7 +37,7 @@ mod tests;
 pub use exposition::set_commit;
 pub use pages::{Family, Labelled, RoleSource};
 pub use server::{
-    ControlConfig, ControlCounters, ControlError, ControlServer, Overview, Readiness,
+    ClusterPage, ControlConfig, ControlCounters, ControlError, ControlServer, Overview, Readiness,
 };
 pub use source::{NodeSource, boottime_nanos};
 

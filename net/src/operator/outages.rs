@@ -156,7 +156,7 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
             let advice = format!(
                 "no leader is known: too few members respond, or this node cannot reach them ({up} of {peers} \
                  links to other shards are up); run `forebay admin nodes`, and start the nodes that are down; if they \
-                 are permanently lost, see docs/recovery.md"
+                 are permanently lost, run `forebay admin recover`"
             );
             (strong, advice)
         }

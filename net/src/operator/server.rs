@@ -132,8 +132,17 @@ impl ControlCounters {
     }
 }
 
-/// Returns the HTML of `/overview`. It runs on a control thread, and may block for a moment.
-pub type Overview = Box<dyn Fn() -> String + Send + Sync>;
+/// A page for which a node asks its whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterPage {
+    /// The HTML of `/overview`.
+    Overview,
+    /// The text of `/quorums`.
+    Quorums,
+}
+
+/// Returns such a page. It runs on a control thread, and may block for a moment.
+pub type Overview = Box<dyn Fn(ClusterPage) -> String + Send + Sync>;
 
 /// Says why a node's replicas are not ready. It runs on a control thread, and may block for a moment.
 pub type Readiness = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
@@ -220,7 +229,7 @@ impl ControlServer {
         &self.service.counters
     }
 
-    /// Serves `/overview` from now on. Only the first call has an effect.
+    /// Serves `/overview` and `/quorums` from now on. Only the first call has an effect.
     pub fn show_overview(&self, overview: impl FnOnce() -> Overview) {
         self.service.overview.get_or_init(overview);
     }
@@ -308,7 +317,7 @@ async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
 const PATHS: &str = "/health   whether the server is serving\n/ready    whether its replicas have caught up too\n\
     /metrics  metrics for Prometheus\n/status   the full \
     status, as JSON\n/heat     a node's load by table and partition in the last second, as JSON\n\
-    /overview a node's cluster, for a browser\n";
+    /overview a node's cluster, for a browser\n/quorums  its partitions without a quorum\n";
 const NO_PAGE: &str = "no such page; see /\n";
 
 impl Service {
@@ -330,6 +339,7 @@ impl Service {
             "/status" => self.ask(Service::status).await,
             "/heat" => self.ask(Service::heat).await,
             "/overview" => self.ask(Service::overview).await,
+            "/quorums" => self.ask(Service::quorums).await,
             _ => text(StatusCode::NOT_FOUND, NO_PAGE),
         }
     }
@@ -378,11 +388,26 @@ impl Service {
         self.pages.heat().unwrap_or_else(|| text(StatusCode::NOT_FOUND, NO_PAGE))
     }
 
+    fn quorums(&self) -> Response<Full<Bytes>> {
+        match self.overview.get() {
+            Some(page) => typed(
+                StatusCode::OK,
+                "text/plain; charset=utf-8",
+                page(ClusterPage::Quorums).into(),
+            ),
+            None => text(StatusCode::NOT_FOUND, NO_PAGE),
+        }
+    }
+
     fn overview(&self) -> Response<Full<Bytes>> {
         let Some(overview) = self.overview.get() else {
             return text(StatusCode::NOT_FOUND, NO_PAGE);
         };
-        let mut response = typed(StatusCode::OK, "text/html; charset=utf-8", overview().into());
+        let mut response = typed(
+            StatusCode::OK,
+            "text/html; charset=utf-8",
+            overview(ClusterPage::Overview).into(),
+        );
         // The page shows users' keys: the browser may run no script, and load nothing.
         let policy = HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'");
         response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);

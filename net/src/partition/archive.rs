@@ -43,7 +43,11 @@ impl Partition {
         let range = log.replica().unfenced_range().ok_or_else(Refusal::not_here)?;
         let (update, mut stamp) = (make(&self.changes.feed, range), self.stamp(log, Cause::Client));
         // The record follows every prepare time, so its closed time shows whether a lock is open.
-        stamp.now_micros = stamp.now_micros.max(least_micros).max(self.locks.time_micros() + 1);
+        stamp.now_micros = stamp
+            .now_micros
+            .max(least_micros)
+            .max(self.floor_micros)
+            .max(self.locks.time_micros() + 1);
         let mut bytes = Vec::new();
         let record = self.changes.feed.control(stamp, &update, items, &mut bytes);
         let mark = self.append(log, Compound::Feed(record))?;

@@ -12,6 +12,7 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::Visit;
 
 use super::{Blocked, Log, Mark, Partition, ReplicaView, compat, completed};
+use crate::recover::{Seal, Source};
 use crate::refusal::Refusal;
 use crate::replication::Proposal;
 
@@ -19,7 +20,13 @@ impl Partition {
     /// Loads the locks and the archive's run. The child of a split begins its own run here.
     pub(crate) fn load(log: &mut Log<'_>) -> Result<Partition, Blocked> {
         let locks = stored_locks(log).map_err(|it| log.prefetch(it))?;
-        let feed = stored_feed(log, locks.is_used()).map_err(|it| log.prefetch(it))?;
+        let seal: Option<Seal> = match log.store.has_records(log.group) {
+            true => log.replica().json_row(rows::seal_key).map_err(|it| log.prefetch(it))?,
+            false => None,
+        };
+        let is_refilled = seal.is_some_and(|it| it.source == Source::Archive);
+        let feed =
+            stored_feed(log, locks.is_used() && !is_refilled).map_err(|it| log.prefetch(it))?;
         let mut partition = Partition {
             id: log.replica().id(),
             changes: ChangeLog { feed, phase: QueuePhase::Unloaded },
@@ -29,6 +36,7 @@ impl Partition {
             is_watched: true,
             begun_slot: Slot(0),
             recording_since: log.now,
+            floor_micros: seal.map_or(0, |it| it.floor_micros),
             trimming: Default::default(),
         };
         let inherited = log.replica().lineage().and_then(Lineage::inherited_feed);
@@ -79,7 +87,7 @@ impl Partition {
             (&QueuePhase::Unconfigured { trimmed, tail, .. }, _) => {
                 let state = State { trimmed, ..State::default() };
                 let queue = Queue::resume(id, tail, state, config.clone());
-                let record = queue.configure(config, epoch, now_micros, to);
+                let record = queue.configure(config, epoch, now_micros.max(self.floor_micros), to);
                 (queue, record)
             }
             (_, Some((parent, inheritance))) if inheritance.admits(config) => {

@@ -64,6 +64,8 @@ pub(crate) struct Partition {
     begun_slot: Slot,
     /// When this term loaded the partition, or began that run. No later commit lacks a record.
     recording_since: Nanos,
+    /// See [`Seal::floor_micros`](crate::recover::Seal::floor_micros).
+    floor_micros: u64,
     trimming: trims::Trimming,
 }
 

@@ -21,10 +21,11 @@ use serde::{Deserialize, Serialize};
 use super::{ArchiveCommand, ArchiveState, ComparisonStatus, CopyStatus, Topology, TopologyNode};
 use crate::audit::{AuditCommand, Record};
 use crate::frame::{self, Frame, SendBuf};
+use crate::recover::{RecoverAnswer, RecoverCommand};
 use crate::rights::{Policy, RightsCommand};
 
-/// Bytes of a command or an answer, at most.
-pub const ADMIN_BYTES_MAX: usize = 1 << 20;
+/// Bytes of a command, at most. A recovery's can have the largest item, in Base64.
+pub const ADMIN_BYTES_MAX: usize = 6 << 20;
 
 /// A question or an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +149,8 @@ pub enum AdminCommand {
     Rights(RightsCommand),
     /// About the audit log.
     Audit(AuditCommand),
+    /// A part of `forebay admin recover`.
+    Recover(Box<RecoverCommand>),
 }
 
 impl AdminCommand {
@@ -687,6 +690,8 @@ pub enum AdminAnswer {
     Restore(Box<super::RestoreState>),
     /// To [`AdminCommand::Backup`].
     Backup(BackupResult),
+    /// To [`AdminCommand::Recover`].
+    Recover(Box<RecoverAnswer>),
     /// It is not done, for this reason.
     Refused(String),
 }

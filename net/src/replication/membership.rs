@@ -25,6 +25,7 @@ use super::member::{A_MEMBER, Member, Members};
 use super::mesh::Mesh;
 use super::roster::Watcher;
 use crate::cluster::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
+use crate::recover::is_unreleased;
 
 /// An unacknowledged report is sent again after this.
 const REPORT_AGAIN_NANOS: u64 = 300 * Nanos::PER_MILLI;
@@ -381,7 +382,9 @@ impl Members {
             }
             let forgotten = self.is_forgotten(GroupOrdinal(index as u32), now);
             let member = self.list[index].as_deref().expect("just looked");
-            if member.watched.contradicted {
+            let is_new =
+                member.replica.configuration().is_some_and(|it| is_unreleased(&it.configuration));
+            if member.watched.contradicted || is_new || member.replica.survivors().is_some() {
                 // What it has may be all that is left of acknowledged writes.
                 continue;
             }

@@ -24,7 +24,7 @@
 //! | `Comparisons` | finds diverged replicas | `compare` |
 //! | `WalCheck`, `Shutdown` | safe restarts | `wal_check`, `shutdown` |
 //! | `Handoffs` | moves between a node's shards | `within_node` |
-//! | `BrokenLinks`, `Risks`, `QuorumLoss` | unreachable and lost members | `broken_links`, `risks`, `quorum_loss` |
+//! | `BrokenLinks`, `Risks`, `QuorumLoss` | unreachable and lost members | `broken_links`, `risks`, `quorum_loss`, `forced` |
 //!
 //! # The order of a turn
 //! 1. Events, such as [`Replication::received`]. Their effects on the store happen at once, because the next
@@ -71,6 +71,7 @@ mod dispatch;
 mod elections;
 mod flow;
 mod followers;
+mod forced;
 mod full_disks;
 mod halves;
 mod identity;

@@ -79,8 +79,7 @@ impl QuorumLoss {
             tracing::warn!(
                 "shard {}: {groups} group(s) have lost their quorum, because most of their members lost \
                  their data; they stop, since acknowledged writes may be missing. Start any node that \
-                 still has its data; if only this node is left, `forebay recover` makes a new cluster \
-                 from its directory; otherwise see docs/recovery.md",
+                 still has its data, or run `forebay admin recover`",
                 mesh.me.shard().0
             );
         }

@@ -149,6 +149,11 @@ impl Roster {
         self.watcher.map(|watcher| watcher.peer)
     }
 
+    /// That leader's ballot.
+    pub(crate) fn watcher_ballot(&self) -> Ballot {
+        self.watcher.map_or(Ballot(0), |watcher| watcher.ballot)
+    }
+
     /// Whether this node's shard 0 has missed the node of `peer` for [`DOWN_NANOS`].
     pub(super) fn backbone_misses(
         &self,

@@ -93,7 +93,11 @@ impl Route {
     fn outlives(&self, other: &Route) -> bool {
         match self.record.group == other.record.group {
             true => self.record.is_newer_than(&other.record),
-            false => self.record.epoch > other.record.epoch,
+            // A forced recovery may have undone the split.
+            false => {
+                self.record.epoch > other.record.epoch
+                    && self.record.ballot.era() >= other.record.ballot.era()
+            }
         }
     }
 }

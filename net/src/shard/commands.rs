@@ -13,6 +13,7 @@ use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
 use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::machine::ConnId;
+use crate::recover::Drive;
 use crate::replication::state_transfer::CopyBudget;
 use crate::replication::{Joined, NodeDescription, NotDivided, Replication, TopologyNode};
 use crate::rights::Policy;
@@ -96,6 +97,16 @@ impl Shard {
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.control.settings.is_held
+    }
+
+    /// Sets what `forebay admin recover` learns of the shard's drive.
+    pub fn set_drive_state(&mut self, drive: Drive) {
+        self.control.recovering.drive = drive;
+    }
+
+    /// Whether the node is to store that the shard's drive is barred, and then to call [`Shard::set_drive_state`].
+    pub fn take_drive_to_bar(&mut self) -> bool {
+        std::mem::take(&mut self.control.recovering.must_bar_drive)
     }
 
     /// Takes a new or changed topology, which the node must persist.

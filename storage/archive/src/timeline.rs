@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::planted::{self, Bug};
-use forebay_core::routing::KeyRange;
+use forebay_core::routing::{KeyRange, Separator};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
@@ -190,18 +190,44 @@ impl Timeline {
     /// Records outrank a heartbeat. They contradict one if all nodes have restarted with clocks that had fallen.
     fn admits(&self, idle: &Idle, by_start: &[&Run]) -> bool {
         let Idle { mark, range, until_micros, .. } = idle;
-        let reaches = |a: &KeyRange, b: &KeyRange| a.end().is_none_or(|end| end > b.first());
+
         let later =
             &by_start[by_start.partition_point(|it| it.start_micros() < mark.time_micros)..];
         let is_replaced = (later.iter().take_while(|it| it.start_micros() < *until_micros))
             .flat_map(|run| &run.coverage)
-            .any(|it| reaches(&it.range, range) && reaches(range, &it.range));
+            .any(|it| it.range.overlaps(range));
         !is_replaced
             && match self.index.run(idle.run).and_then(Run::end) {
                 Some(end) if end.position > mark.position => end.time_micros > *until_micros,
                 Some(end) if end.position == mark.position => end == *mark,
                 _ => mark.time_micros >= self.index.expired_micros,
             }
+    }
+
+    /// The timeline of only these keys. A replay from it may also yield other keys, with wrong items.
+    #[must_use]
+    pub fn narrowed(&self, range: &KeyRange) -> Timeline {
+        let mut narrowed = self.clone();
+        narrowed.index.runs.retain_mut(|run| {
+            run.coverage.retain(|it| it.range.overlaps(range));
+            for coverage in &mut run.coverage {
+                let is_inside =
+                    |key: &&Separator| *key > range.first() && range.contains(key.as_bytes());
+                let [first, end] = [Some(coverage.range.first()), coverage.range.end()]
+                    .map(|it| it.filter(is_inside).cloned());
+                coverage.range = KeyRange::new(first.unwrap_or(Separator::START), end)
+                    .expect("it has only grown");
+            }
+            !run.coverage.is_empty()
+        });
+        narrowed.windows = narrowed.find_windows();
+        narrowed
+    }
+
+    /// The time of the newest record that is no tick.
+    #[must_use]
+    pub fn written_micros(&self) -> u64 {
+        self.index.runs.iter().map(|run| run.written_micros).max().unwrap_or(0)
     }
 
     /// The restorable times, oldest first.

@@ -141,7 +141,10 @@ fn examine(path: &Path) -> Result<Option<(File, Mirror)>, DirectoryError> {
             let (drive, set) = (new_id()?, new_id()?);
             let count =
                 node.as_ref().filter(|it| it.state == State::Ready).map_or(0, |it| it.shards);
-            let shards = vec![ShardEntry { drive: drive.clone(), incarnation: 0 }; count.into()];
+            let shards = vec![
+                ShardEntry { drive: drive.clone(), incarnation: 0, is_barred: false };
+                count.into()
+            ];
             let paths = BTreeMap::from([(drive.clone(), path.to_owned())]);
             Layout { drive, set, generation: 1, paths, shards }
         }
@@ -315,10 +318,16 @@ impl Drives {
         path.unwrap_or(&self.newest).clone()
     }
 
-    /// Whether the shard's drive or folder is missing.
+    pub(super) fn is_barred(&self, shard: u16) -> bool {
+        held(&self.mirror).layout.shards.get(usize::from(shard)).is_some_and(|it| it.is_barred)
+    }
+
+    /// Whether the shard's drive or folder is missing, or barred.
     pub(super) fn is_lost(&self, shard: u16) -> bool {
-        self.drive_of(shard)
-            .is_none_or(|it| matches!(folder(&it.path, shard).try_exists(), Ok(false)))
+        self.is_barred(shard)
+            || self
+                .drive_of(shard)
+                .is_none_or(|it| matches!(folder(&it.path, shard).try_exists(), Ok(false)))
     }
 
     /// Gives each of these new shards the drive that still has its folder, or else the one with the fewest shards.
@@ -332,7 +341,9 @@ impl Drives {
                 let drive = best.expect("an open node has a drive").id.clone();
                 match layout.shards.get_mut(usize::from(shard)) {
                     Some(entry) => entry.drive = drive,
-                    None => layout.shards.push(ShardEntry { drive, incarnation: 0 }),
+                    None => {
+                        layout.shards.push(ShardEntry { drive, incarnation: 0, is_barred: false })
+                    }
                 }
             }
         })
@@ -382,8 +393,7 @@ impl Drives {
         self.change(|layout| {
             for shard in shards {
                 let entry = &mut layout.shards[usize::from(*shard)];
-                *entry =
-                    ShardEntry { drive: drive.id.clone(), incarnation: entry.incarnation.max(1) };
+                (entry.drive, entry.incarnation) = (drive.id.clone(), entry.incarnation.max(1));
             }
             for (id, _) in missing {
                 if layout.shards_on(&id).is_empty() {
@@ -395,12 +405,15 @@ impl Drives {
         for shard in shards.iter().filter(|shard| self.is_lost(**shard)) {
             let path = folder(&drive.path, *shard);
             let unfinished = path.with_extension("new");
-            if unfinished.exists() {
-                fs::remove_dir_all(&unfinished).map_err(at(&unfinished))?;
+            for old in [&unfinished, &path].into_iter().filter(|it| it.exists()) {
+                fs::remove_dir_all(old).map_err(at(old))?;
             }
             create(*shard, &unfinished)?;
             fs::rename(&unfinished, &path).map_err(at(&path))?;
             sync_directory(&drive.path)?;
+            if self.is_barred(*shard) {
+                self.change(|layout| layout.shards[usize::from(*shard)].is_barred = false)?;
+            }
         }
         remove_if_there(&drive.path.join(REPLACEMENT))?;
         Ok(sync_directory(&drive.path)?)

@@ -263,6 +263,12 @@ pub enum DirectoryError {
         /// Where the node last found it.
         path: PathBuf,
     },
+    /// `forebay admin recover` has continued its replicas' groups without them.
+    #[error("the data in {} was given up by `forebay admin recover`; `forebay replace-drive` discards it", path.display())]
+    DriveBarred {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// A directory in a list is never created, because its drive may not be mounted.
     #[error("the data directory {} does not exist; mount its drive, or create the directory", path.display())]
     NoDirectory {
@@ -300,6 +306,7 @@ impl DirectoryError {
                 | DirectoryError::NodeFileMissing { .. }
                 | DirectoryError::FileMissing { .. }
                 | DirectoryError::DriveMissing { .. }
+                | DirectoryError::DriveBarred { .. }
                 | DirectoryError::LogLength { .. }
         )
     }

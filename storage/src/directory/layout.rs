@@ -7,7 +7,7 @@
 //! | `set` | the id that all drives of the node share |
 //! | `generation` | rises with every change of this file or a mirrored one; 0 on a drive that is still being added |
 //! | `[paths]` | each drive's id, and the directory where it was last found |
-//! | `[[shards]]` | by shard number: its `drive`, and its latest `incarnation`, or 0 if it has never run |
+//! | `[[shards]]` | by shard number: its `drive`, and its latest `incarnation`, or 0 if it has never run; `is_barred` after `admin recover` has given it up |
 //!
 //! Ids are 32 random hexadecimal digits. A node that has always had one data directory has no such file.
 
@@ -35,6 +35,8 @@ pub(super) struct Layout {
 pub(super) struct ShardEntry {
     pub(super) drive: String,
     pub(super) incarnation: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_barred: bool,
 }
 
 fn first_line(body: &str) -> String {

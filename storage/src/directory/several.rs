@@ -97,6 +97,18 @@ impl DataDirectory {
         })
     }
 
+    /// **Rule (forced recovery).** Stores that the shard's files must never be opened again, even if its drive returns.
+    pub fn bar_shard(&self, shard: ShardId) -> Result<(), DirectoryError> {
+        let Some(drives) = self.drives() else { return Ok(()) };
+        drives.change(|layout| layout.shards[usize::from(shard.0)].is_barred = true)
+    }
+
+    /// See [`DataDirectory::bar_shard`].
+    #[must_use]
+    pub fn is_barred(&self, shard: ShardId) -> bool {
+        self.drives().is_some_and(|it| it.is_barred(shard.0))
+    }
+
     /// Replaces or removes `node.toml`, `cluster.json` or `definitions`, on every drive.
     pub fn set_file(&self, name: &'static str, bytes: Option<&[u8]>) -> Result<(), DirectoryError> {
         match (self.drives(), bytes) {
@@ -108,6 +120,9 @@ impl DataDirectory {
 
     /// Fails if the shard's drive is missing or has failed. Another drive may have that path now.
     pub(super) fn check_drive(&self, shard: ShardId) -> Result<(), DirectoryError> {
+        if self.is_barred(shard) {
+            return Err(DirectoryError::DriveBarred { path: self.drive_path(shard) });
+        }
         match self
             .drives()
             .is_some_and(|all| all.drive_of(shard.0).is_none_or(|it| it.has_failed()))

@@ -27,7 +27,7 @@ use indicatif::ProgressBar;
 
 const EXAMPLES: &str = "Use this command when most nodes of a cluster are permanently lost, or when a standalone node's data is corrupt.
 If other nodes may still return with their data, wait for them instead. Stop the node first.
-It keeps only this node's partitions. If a larger cluster has lost only some partitions, see docs/operate/recovery.md.
+It keeps only this node's partitions. If a larger cluster has lost only some partitions, use `forebay admin recover`.
 
 Without --yes, the command only reports what is readable and what may be missing. With --yes, it keeps everything
 that is readable. A standalone node stays standalone. A cluster's node becomes the only node of a new cluster,

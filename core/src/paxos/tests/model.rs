@@ -13,6 +13,7 @@
 //! By default the search visits a bounded number of states, breadth first. To go deeper:
 //! `FOREBAY_MODEL_STATES=20000000 cargo test -p forebay-core paxos::tests::model -- --nocapture`.
 
+mod forced;
 mod within_node;
 
 use std::collections::BTreeMap;
@@ -126,6 +127,8 @@ struct State {
     chosen: Vec<Record>,
     configurations: Vec<ConfigurationAt>,
     acknowledged: Slot,
+    /// Empty unless a majority is lost. From then on, only what these members choose counts.
+    survivors: Vec<MemberId>,
     broken: Option<&'static str>,
 }
 
@@ -274,6 +277,9 @@ impl Small {
 
     fn note_chosen(&self, state: &mut State, index: usize, upto: Slot) {
         let member = &state.members[index];
+        if !state.survivors.is_empty() && !state.survivors.contains(&member.id) {
+            return;
+        }
         let base = member.log.base.0;
         for slot in base + 1..=upto.0 {
             let Some(record) = member.record(Slot(slot)) else { continue };
@@ -306,7 +312,9 @@ impl Small {
                     member.disk.log.base >= slot || held.is_some_and(|(_, held)| held == record)
                 })
             };
-            if !governs.has_quorum(|member| on_disk(member.id)) {
+            let is_forced = !governs.has_quorum(|it| state.survivors.contains(&it.id))
+                && state.survivors.iter().any(|it| on_disk(*it));
+            if !is_forced && !governs.has_quorum(|member| on_disk(member.id)) {
                 state.broken = Some("a chosen value is not on the disks of a quorum");
             }
         }
@@ -406,6 +414,7 @@ impl Model for Small {
             chosen: Vec::new(),
             configurations: vec![first],
             acknowledged: Slot(0),
+            survivors: Vec::new(),
             broken: None,
         };
         if self.led {

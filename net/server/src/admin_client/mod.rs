@@ -9,6 +9,7 @@ mod connection;
 pub mod heat;
 pub mod join;
 mod leader;
+pub mod quorums;
 pub mod region;
 pub mod survey;
 pub mod transport;

@@ -92,7 +92,7 @@ pub struct Coordinator {
     client: Client,
     options: CoordinatorOptions,
     catalog: RefCell<Rc<Catalog>>,
-    /// The stream tables that have no orphaned shards. Only a recovery leaves any, and it restarts the process.
+    /// The stream tables that have no orphaned shards. Only a recovery leaves any.
     without_orphans: RefCell<BTreeSet<u64>>,
     /// The base tables that need a look now.
     changed: Inbox,
@@ -343,6 +343,9 @@ impl Coordinator {
         let (id, state) = (table.record.id.0, &table.settings.feature_state);
         let of = |table: u64| by_table.get(&table).map_or(&[][..], Vec::as_slice);
         let has_blank = |table: u64| of(table).iter().any(|it| it.status.is_none() && !it.is_heir);
+        if let Some(streams) = config.stream_table.filter(|_| has_blank(id)) {
+            self.without_orphans.borrow_mut().remove(&streams);
+        }
         let is_suspect = |it: &&IndexTarget| {
             it.backfill <= state.applied && (has_blank(id) || has_blank(it.table))
         };

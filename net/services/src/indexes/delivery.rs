@@ -25,7 +25,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::rows;
 use crate::runtime::client::{Client, RETRY_PAUSE, Result, Rows};
-use crate::runtime::cluster::Partition;
+use crate::runtime::cluster::{Partition, cover_all};
 use crate::runtime::led::{Inbox, Led};
 use crate::runtime::{CallError, ClusterError};
 use crate::streams;
@@ -366,6 +366,10 @@ impl<'a> Deliveries<'a> {
         };
         let found =
             self.client.survey(&[partition.table], |found| found.iter().any(is_parent)).await;
+        // A recovery has replaced the parent, whose backlog is lost.
+        if found.iter().all(|it| it.group != parent) && cover_all(&found) {
+            return Ok(());
+        }
         let mut statuses =
             found.iter().filter(|it| is_parent(it)).filter_map(|it| it.status.as_ref());
         statuses

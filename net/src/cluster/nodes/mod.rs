@@ -130,7 +130,7 @@ impl SystemState {
                 "holds members of {told} group(s). They are replaced automatically if another node can take them: \
                  check `forebay admin groups`, add a node with `forebay admin join` if there are fewer than three \
                  others, and repeat this command. `forebay admin drain` replaces them without waiting for \
-                 rebuild_after_seconds. A group without a quorum cannot replace members: see docs/recovery.md"
+                 rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`"
             )),
         }
     }

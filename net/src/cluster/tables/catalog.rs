@@ -40,6 +40,19 @@ fn peers(at: &ConfigurationAt) -> impl Iterator<Item = Peer> + '_ {
     at.configuration.members().iter().map(|member| member.peer)
 }
 
+fn recount(holders: &mut BTreeMap<Peer, u32>, before: &ConfigurationAt, after: &ConfigurationAt) {
+    for peer in peers(after) {
+        *holders.entry(peer).or_default() += 1;
+    }
+    for peer in peers(before) {
+        let members = holders.get_mut(&peer).expect("it was counted");
+        *members -= 1;
+        if *members == 0 {
+            holders.remove(&peer);
+        }
+    }
+}
+
 fn follow(before: &PartitionRecord, after: &PartitionRecord) -> bool {
     before.range.end() == Some(after.range.first())
 }
@@ -75,6 +88,24 @@ impl Partitions {
         Some(at)
     }
 
+    /// The place of the partition that begins where `range` does.
+    pub(crate) fn beginning_like(&self, range: &KeyRange) -> Option<usize> {
+        self.list.binary_search_by(|it| it.record.range.first().cmp(range.first())).ok()
+    }
+
+    /// Gives the keys of an older partition with the same first key to `new`. Returns the place and the old record.
+    pub(crate) fn replace(&mut self, new: &PartitionRecord) -> Option<(usize, PartitionRecord)> {
+        let at = self.beginning_like(&new.range).filter(|at| self.get(*at).epoch < new.epoch)?;
+        let record = PartitionRecord { range: self.get(at).range.clone(), ..new.clone() };
+        let old = std::mem::replace(
+            &mut *self.list[at],
+            Partition { record, written: Slot(0), recorded: 0 },
+        )
+        .record;
+        recount(&mut self.holders, &old.members, &new.members);
+        Some((at, old))
+    }
+
     /// Puts them in order if they did not come so, keeps the newer one of two of one group, and says whether
     /// each key belongs to exactly one.
     pub(crate) fn settle(&mut self) -> bool {
@@ -88,7 +119,11 @@ impl Partitions {
                 }
             }
             let mut all: Vec<PartitionRecord> = all.into_values().collect();
-            all.sort_by(|a, b| a.range.first().cmp(b.range.first()));
+            all.sort_by(|a, b| a.range.first().cmp(b.range.first()).then(b.epoch.cmp(&a.epoch)));
+            // A recovery writes a new group's record before it deletes the old one's.
+            all.dedup_by(|old, new| {
+                old.range.first() == new.range.first() && old.epoch < new.epoch
+            });
             for at in 1..all.len() {
                 // The upper part was given to the next one, whose record is written first.
                 let (before, next) = (all[at - 1].range.clone(), all[at].range.first().clone());
@@ -303,16 +338,7 @@ impl Catalog {
         if !record.learn_members(ballot, at) {
             return false;
         }
-        for peer in peers(at) {
-            *holders.entry(peer).or_default() += 1;
-        }
-        for peer in peers(&before) {
-            let members = holders.get_mut(&peer).expect("it was counted");
-            *members -= 1;
-            if *members == 0 {
-                holders.remove(&peer);
-            }
-        }
+        recount(holders, &before, at);
         true
     }
 

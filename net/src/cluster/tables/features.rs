@@ -182,7 +182,11 @@ impl SystemState {
         self.store_feature_state(id, state)
     }
 
-    fn store_feature_state(&mut self, id: TableId, state: FeatureState) -> Result<(), NotStored> {
+    pub(super) fn store_feature_state(
+        &mut self,
+        id: TableId,
+        state: FeatureState,
+    ) -> Result<(), NotStored> {
         let table = self.changeable(id)?;
         if table.settings.feature_state != state {
             table.settings.feature_state = state;

@@ -26,7 +26,7 @@ const PARTITIONS_MAX: usize = 64;
 const GROUPS_NAMED_MAX: usize = 16;
 /// Why DeleteTable leaves the table alone.
 pub(crate) const HEALTHY_HOME: &str = "transactions need this table, and each of its partitions has a quorum of \
-    running nodes; if it has lost data nevertheless, see `forebay admin replace-transactions` in docs/recovery.md";
+    running nodes; if it has lost data nevertheless, run `forebay admin recover`, or `forebay admin replace-transactions`";
 /// A claim's transaction may commit up to 30 s after it.
 const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
 
@@ -165,7 +165,7 @@ impl SystemState {
                 let groups = Vec::from_iter(open.map(|it| it.group.to_string()));
                 format!(
                     "{} group(s) with no leader or with unfinished commits: {}; delete the other tables without a \
-                     quorum, and remove the lost nodes (see docs/recovery.md, also for the last resort of deleting {name})",
+                     quorum, and remove the lost nodes (the last resort is to delete {name}, which discards their decisions)",
                     groups.len(),
                     groups[..groups.len().min(GROUPS_NAMED_MAX)].join(", ")
                 )

@@ -10,8 +10,8 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::MemberId;
 use forebay_core::random;
-use forebay_core::routing::{KeyRange, Separator};
-use forebay_core::table::TableStatus;
+use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
+use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
 
 use crate::cluster::{Chosen, SLICE, Seen, SystemState, mark_closed};
@@ -27,6 +27,17 @@ pub(crate) fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
         }
     }
     description
+}
+
+/// The description that a new member of the partition stores.
+pub(crate) fn member_payload(
+    table: &TableRecord,
+    partition: &PartitionRecord,
+    is_closed: bool,
+) -> Vec<u8> {
+    let description = table.describe_some([partition].into_iter());
+    let item = mark_closed(with_boundaries(description.to_item(), &partition.range), is_closed);
+    item.to_bytes().expect("a description of three ranges is a valid item")
 }
 
 /// Narrows the range of a member's `hashes` to the boundaries in its description. None if nothing remains.
@@ -104,10 +115,8 @@ impl SystemState {
             return true;
         }
         let Some((table, index)) = self.catalog.find(*group) else { return false };
-        let description = table.record.describe_some(table.partitions.some(index, 1));
-        let item = with_boundaries(description.to_item(), &table.partitions.get(index).range);
-        let item = mark_closed(item, self.closes_members(description.id)).to_bytes();
-        *payload = item.expect("a description of three ranges is a valid item");
+        let is_closed = self.closes_members(table.record.id);
+        *payload = member_payload(&table.record, table.partitions.get(index), is_closed);
         true
     }
 

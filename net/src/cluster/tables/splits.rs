@@ -50,6 +50,11 @@ impl SystemState {
             return Heard::Gone;
         }
         if is_new {
+            let rival = table.partitions.beginning_like(&told.range);
+            if rival.is_some_and(|at| table.partitions.get(at).epoch > epoch) {
+                // A recovery has replaced the group. Its shard may now ask whether to drop the member.
+                return Heard::Recorded(epoch);
+            }
             let Some(place) = table.partitions.insert(told.clone()) else { return Heard::Later };
             let parent = table.partitions.get(place - 1).clone();
             let child = table.partitions.get(place).clone();

@@ -159,6 +159,9 @@ impl Control {
             AdminCommand::Audit(command) => {
                 return self.audit_command(groups, requests, caller, command);
             }
+            AdminCommand::Recover(command) => {
+                return self.recover_command(groups, requests, caller, *command);
+            }
             AdminCommand::Moves => match self.describe_moves(groups) {
                 Some(moves) => AdminAnswer::Moves(moves),
                 None => AdminAnswer::Refused(NOT_SYSTEM_LEADER.to_owned()),

@@ -7,6 +7,7 @@
 //! | [`table_changes`], [`table_settings`] | creates and drops this shard's partitions; a table's settings |
 //! | [`catalog`] | the table services' reads of the catalog, and their progress reports |
 //! | [`replacement`] | replaces lost replicas, and executes membership changes |
+//! | [`recover`] | continues groups that have lost their quorum |
 //! | [`moves`] | load reports for rebalancing; draining |
 //! | [`splits`], [`split_reports`] | splits partitions, and reports splits to the system group |
 //! | [`nodes`], [`certificates`] | the cluster's node list and version; the migration to TLS |
@@ -27,6 +28,7 @@ mod closed_tables;
 pub(super) mod identity;
 mod moves;
 pub(super) mod nodes;
+mod recover;
 mod regions;
 mod replacement;
 mod replication_settings;
@@ -81,6 +83,7 @@ pub(super) struct Control {
     /// The routes published to MemDS servers, while any server polls.
     pub(super) routes: Option<Box<Routes>>,
     pub(super) relay: Relay,
+    pub(super) recovering: recover::Recovering,
     identity: identity::NodeIdentity,
     ask_closed_at: Nanos,
     ask_policy_at: Nanos,
@@ -105,6 +108,7 @@ impl Control {
             size_splits: SizeSplits::default(),
             routes: None,
             relay: Relay::default(),
+            recovering: Default::default(),
             identity: Default::default(),
             ask_closed_at: Nanos(0),
             ask_policy_at: Nanos(0),

@@ -529,7 +529,7 @@ impl Control {
     }
 
     /// Drops a member that is no longer needed, or never held any data.
-    fn drop_relic(&mut self, groups: &mut Groups, group: GroupId, member: MemberId) {
+    pub(super) fn drop_relic(&mut self, groups: &mut Groups, group: GroupId, member: MemberId) {
         let Some(ordinal) = groups.store.groups.ordinal(group) else {
             // If the store refuses now, the order will be repeated.
             let _ = groups.store.drop_lost(group, member);

@@ -22,13 +22,14 @@ use forebay_core::message::{
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{IndexKey, TableRecord};
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Control;
 use crate::cluster::Chosen;
 use crate::machine::Effects;
 use crate::refusal::Refusal;
-use crate::replication::{ROUTES_PAGE, RouteDescription, RoutesPage, peer_of};
+use crate::replication::{MemberState, ROUTES_PAGE, RouteDescription, RoutesPage, peer_of};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -140,10 +141,17 @@ impl Groups {
         (self.context.random_seed.rotate_left(23) ^ salt) | 1
     }
 
-    /// The partition at this position, if this shard leads it.
+    /// The partition at this position, if this shard leads it. A storage replica that finds no leader publishes it too,
+    /// with ballot 0, so that routers can send it eventually consistent reads.
     fn partition_at(&self, place: u64) -> Option<(u64, Vec<u8>)> {
         let group = GroupOrdinal(place as u32 - 1);
-        let (id, ballot, members) = self.replication.as_deref()?.lead(group)?;
+        let replication = self.replication.as_deref()?;
+        let (id, ballot, members) = replication.lead(group).or_else(|| {
+            let is_last = replication.replica(group)?.is_leaderless()
+                && replication.version() >= ClusterVersion::FORCED_RECOVERY
+                && replication.member(group).1 == MemberState::Listed;
+            replication.known(group).filter(|_| is_last)
+        })?;
         let (table, range, epoch) = match id {
             GroupId::SYSTEM => (TableId(0), KeyRange::ALL, 0),
             _ => self.tables.partition_of(group)?,
@@ -271,8 +279,9 @@ impl Control {
         let describe = |place: u64| {
             let group = GroupOrdinal(place as u32 - 1);
             let name = groups.tables.name_of(group);
-            let (_, record) =
-                groups.partition_at(place).filter(|_| table.is_none() || name == table)?;
+            let (_, record) = groups
+                .partition_at(place)
+                .filter(|_| groups.leads(group) && (table.is_none() || name == table))?;
             let record = PartitionRecord::from_bare_bytes(&record)?;
             let figures = groups.store.groups.stats(group);
             let route = RouteDescription::of(&record, name.map(str::to_owned), native.or(Some(me)));

@@ -43,6 +43,7 @@ use crate::cluster::{
     Topology, audit_end, exact_range,
 };
 use crate::partition::Mark;
+use crate::recover::is_unreleased_in;
 use crate::refusal::{NO_CLUSTER, Refusal};
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
@@ -285,7 +286,7 @@ impl Control {
         for (group, descriptor) in groups.store.groups.list() {
             if descriptor.id == GroupId::SYSTEM {
                 self.system.group = Some(group);
-            } else {
+            } else if !is_unreleased_in(&groups.store, group) {
                 found.push((group, descriptor.id, descriptor.payload.to_vec()));
             }
         }

@@ -52,6 +52,11 @@ impl Archive {
         while items.next_batch().await?.is_some() {}
         Ok(Replay { totals: items.plain_totals, source })
     }
+
+    /// The values after a key, as replicas store them: a global table's with their versions and tombstones.
+    pub async fn stored_items(&self, recipe: &Recipe, after: &[u8]) -> Result<Items, Error> {
+        Source::scan(self, recipe).await?.0.items(after).await
+    }
 }
 
 impl Replay {

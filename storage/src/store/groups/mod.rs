@@ -326,6 +326,19 @@ impl Groups {
         })
     }
 
+    /// The places and ids of the [lost members](Groups::lost_members), whose states can still be read.
+    pub fn lost(&self) -> impl Iterator<Item = (GroupOrdinal, MemberId)> + '_ {
+        self.faulty_members()
+            .filter(|(_, member)| member.lost)
+            .map(|(group, member)| (group, member.id))
+    }
+
+    /// The last configuration that the group's member has accepted.
+    #[must_use]
+    pub fn newest_configuration(&self, group: GroupOrdinal) -> Option<ConfigurationAt> {
+        self.get(group).member.as_ref()?.newest_configuration()
+    }
+
     /// Call it when a member becomes corrupt or lost.
     pub(super) fn note_fault(&mut self) {
         self.is_faultless.set(false);

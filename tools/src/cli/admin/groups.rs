@@ -170,8 +170,7 @@ fn pending_changes(member: &GroupDescription, topology: &Topology) -> String {
     if member.forsaken {
         words.push_str(
             "  most replicas have lost their data, so the group has stopped: acknowledged writes \
-             may be missing;\n  start any node that still has its data, or see docs/operate/recovery.md for \
-             `forebay recover` and its alternative\n",
+             may be missing;\n  start any node that still has its data, or run `forebay admin recover`\n",
         );
     }
     if let Some(copy) = &member.copy {

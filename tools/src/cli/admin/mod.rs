@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `init` | `init` (`join` is in [`forebay_server::admin_client`], because nodes use it too) |
 //! | `nodes`, `groups` | `nodes`; `groups`, `move-leader` |
+//! | `recover` | continues partitions without a quorum |
 //! | `id` | the cluster's id |
 //! | `routes`, `split` | `routes`; `split` |
 //! | `table`, `heat` | a table's capacity; its load |
@@ -27,6 +28,7 @@ mod keys;
 mod maintenance;
 mod nodes;
 mod rebuild_index;
+mod recover;
 mod regions;
 mod replace_transactions;
 mod rights;
@@ -320,6 +322,7 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         index: Option<String>,
     },
+    Recover(recover::Args),
     ReplaceTransactions(replace_transactions::Args),
     /// Split a partition in two, so that different shards can lead the halves
     #[command(after_help = SPLIT_EXAMPLES)]
@@ -391,6 +394,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             let (node, table) = table.split()?;
             rebuild_index::run(&node.choose(), table, index.as_deref())
         }
+        Command::Recover(it) => recover::run(it, args.certificates.as_deref()),
         Command::ReplaceTransactions(args) => replace_transactions::run(args),
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),

@@ -19,7 +19,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
     if !args.yes {
-        let message = "this would reject transactions for over ten minutes (see docs/operate/recovery.md): add --yes to confirm";
+        let message = "this would reject transactions for over ten minutes (`admin recover` does not): add --yes to confirm";
         return Err(Failure::new(Exit::NotAgreed, message));
     }
     let node = resolve(&args.node.choose())?;

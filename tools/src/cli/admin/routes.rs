@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use forebay_core::size::ByteSize;
 use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription};
-use forebay_server::admin_client::{ask, describe, resolve, unexpected};
+use forebay_recovery::Unserved;
+use forebay_server::admin_client::{ask, describe, quorums, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
@@ -85,6 +86,22 @@ pub(crate) fn standalone_partitions(node: &str, table: &str) -> Option<usize> {
     Some(collect(address, Some(table)).ok()?.routes.len())
 }
 
+fn leaderless(unserved: &Unserved) -> RouteDescription {
+    let (group, epoch) = unserved.listed.unwrap_or_default();
+    RouteDescription {
+        table: unserved.table.clone(),
+        group: group.0,
+        first: format!("{:?}", unserved.range.first()),
+        end: unserved.range.end().map(|it| format!("{it:?}")),
+        epoch,
+        ballot: 0,
+        leader: None,
+        items: None,
+        bytes: None,
+        split: None,
+    }
+}
+
 /// Keeps each group's route with the highest ballot and epoch.
 fn keep_newest(routes: &mut Vec<RouteDescription>) {
     routes.sort_by_key(|route| (route.group, Reverse((route.ballot, route.epoch))));
@@ -93,7 +110,21 @@ fn keep_newest(routes: &mut Vec<RouteDescription>) {
 
 /// Runs the command.
 pub(super) fn show(name: &str, table: Option<&str>, json: bool) -> Result<(), Failure> {
-    let CollectedRoutes { routes, mut silent } = collect(resolve(name)?, table)?;
+    let address = resolve(name)?;
+    let CollectedRoutes { mut routes, mut silent } = collect(address, table)?;
+    // A MemDS server cannot be asked this, and keeps the last routes of such partitions.
+    if describe(address).is_ok() {
+        let mut unserved = quorums::unserved(address);
+        if let Ok(ranges) = &mut unserved {
+            ranges.retain(|it| table.is_none() || it.table.as_deref() == table);
+            routes.splice(..0, ranges.iter().map(leaderless));
+            routes.sort_by(|a, b| (&a.table, &a.first).cmp(&(&b.table, &b.first)));
+            routes.dedup_by(|later, kept| {
+                kept.leader.is_none() && (&later.table, &later.first) == (&kept.table, &kept.first)
+            });
+        }
+        silent.extend(quorums::render(&unserved).lines().next().map(str::to_owned));
+    }
     if let Some(table) = table.filter(|_| routes.is_empty()) {
         silent.push(format!("no reachable shard leads a partition of table {table}"));
         return Err(Failure::new(Exit::Other, silent.join("\n")));

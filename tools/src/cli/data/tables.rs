@@ -80,7 +80,7 @@ pub(crate) fn show(attribute: &KeyAttribute) -> String {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if let Some(Command::Delete { name, yes: false }) = &args.command {
         let effect = match name.as_str() {
-            HOME_TABLE => "reject transactions for over ten minutes (see docs/operate/recovery.md)",
+            HOME_TABLE => "reject transactions for over ten minutes (`admin recover` does not)",
             _ => "all its items",
         };
         let message = format!("this would delete table {name} and {effect}: add --yes to confirm");

@@ -62,5 +62,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     })?;
     console::print(&table::render(&status));
     console::print(&role::render_colocated(&json));
+    // Earlier releases do not have this page.
+    let quorums = Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/quorums"));
+    if let Some(lines) = quorums.ok().filter(|it| !it.is_empty()) {
+        console::print(&format!("\n{}", String::from_utf8_lossy(&lines)));
+    }
     Ok(())
 }

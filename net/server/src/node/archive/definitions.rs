@@ -1,9 +1,11 @@
 //! Keeps the node's [copy of the tables' definitions](Definitions) current, for `forebay recover`.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use forebay_net::node::definitions::Definitions;
+use forebay_net::definitions::Definitions;
+use forebay_net::metrics::ShardMetrics;
+use forebay_net::node::Node;
 use forebay_net::replication::{ArchiveCommand, ArchiveState, Generation};
 use forebay_storage::directory::DataDirectory;
 
@@ -16,6 +18,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 pub(super) struct Keeper {
     /// Weak, because the directory's lock must end with its node.
     directory: Weak<DataDirectory>,
+    /// `admin recover` reads the definitions from there.
+    first_shard: Arc<ShardMetrics>,
     /// As in the file.
     kept: Definitions,
     generation: Generation,
@@ -24,9 +28,12 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    pub(super) fn new(directory: Weak<DataDirectory>) -> Keeper {
+    pub(super) fn new(node: &Node) -> Keeper {
+        let (directory, first_shard) =
+            (Arc::downgrade(node.directory()), node.metrics().swap_remove(0));
+        first_shard.publish_definitions(Definitions::read(node.directory().path()));
         let (kept, generation, has_failed) = Default::default();
-        Keeper { directory, kept, generation, due: Instant::now(), has_failed }
+        Keeper { directory, first_shard, kept, generation, due: Instant::now(), has_failed }
     }
 
     /// Fetches what has changed by the leader's `state`, and replaces the file.
@@ -57,6 +64,7 @@ impl Keeper {
             }
         }
         let Some(directory) = self.directory.upgrade() else { return Ok(()) };
+        self.first_shard.publish_definitions(next.clone());
         let written = if next == self.kept { Ok(()) } else { next.write(&directory) };
         match &written {
             Ok(()) => (self.kept, self.generation) = (next, generation),

@@ -132,7 +132,7 @@ impl Archiver {
         let mut follower = Follower::new(
             config,
             natives.iter().copied().map(local).collect(),
-            definitions::Keeper::new(Arc::downgrade(node.directory())),
+            definitions::Keeper::new(node),
             ArchiverReport {
                 directory_id: node.directory().directory_id(),
                 accepts_copy: node_config.accept_copy,

@@ -29,6 +29,8 @@ pub(super) struct Facts {
     pub(super) now: u64,
     /// The node that serves the page.
     pub(super) name: String,
+    /// The lines about partitions without a quorum.
+    pub(super) quorums: String,
     /// The error is why the node cannot describe its cluster.
     pub(super) cluster: Result<Cluster, String>,
 }
@@ -60,7 +62,7 @@ pub(super) struct Risk {
 }
 
 /// For the node that listens at `bound`.
-pub(super) fn gather(bound: SocketAddr) -> Facts {
+pub(super) fn gather(bound: SocketAddr, quorums: String) -> Facts {
     let (now, native, mut name) = (unix_seconds(), address::local(bound), label(bound));
     let cluster = take_survey(&[native]).map(|mut survey| {
         let own = &mut survey.nodes[survey.first];
@@ -70,7 +72,7 @@ pub(super) fn gather(bound: SocketAddr) -> Facts {
         }
         cluster(native, survey, now)
     });
-    Facts { now, name, cluster: cluster.map_err(|failure| failure.message) }
+    Facts { now, name, quorums, cluster: cluster.map_err(|failure| failure.message) }
 }
 
 fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {

@@ -89,6 +89,7 @@ pub(super) fn page(facts: &Facts) -> String {
     let mut html = Html::begin(REFRESH_SECONDS);
     html.element("h1", "", "Forebay");
     html.element("p", "note", format!("As node {} saw it at {}", facts.name, utc(facts.now)));
+    facts.quorums.lines().for_each(|it| _ = html.element("p", "alarm", it));
     match &facts.cluster {
         Err(why) => _ = html.element("p", "alarm", why),
         Ok(cluster) => {

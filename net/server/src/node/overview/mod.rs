@@ -1,4 +1,4 @@
-//! `/overview`: the cluster as one HTML page, without scripts or other resources.
+//! `/overview`: the cluster as one HTML page, without scripts or other resources. `/quorums` is a part of it, as text.
 //!
 //! A request starts a thread that asks the cluster ([`facts`]) and writes the page ([`html`]). Only one such thread runs
 //! at a time, and only its request waits for it, so browsers can neither load the cluster nor delay `/health`.
@@ -6,7 +6,9 @@
 mod facts;
 mod html;
 
-use std::net::SocketAddr;
+use crate::address::local;
+use crate::admin_client::quorums::{render, unserved};
+
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -14,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use forebay_net::client::availability::lock;
 use forebay_net::node::Node;
+use forebay_net::operator::ClusterPage;
 
 /// A page of this age is served without asking the cluster.
 const FRESH: Duration = Duration::from_secs(2);
@@ -32,22 +35,39 @@ struct Cache {
 pub(super) fn show(node: &Node) {
     let Some(control) = node.control() else { return };
     control.show_overview(|| {
-        let (native, cache) = (node.native_addrs()[0], Arc::default());
-        Box::new(move || page(native, &cache))
+        let (native, (pages, lists)) = (node.native_addrs()[0], Default::default());
+        let quorums = move || {
+            let list = cached(&lists, move || render(&unserved(local(native))));
+            list.unwrap_or_else(|| "The partitions' quorums are still being checked.\n".to_owned())
+        };
+        Box::new(move |page| {
+            let quorums = quorums.clone();
+            match page {
+                ClusterPage::Quorums => quorums(),
+                ClusterPage::Overview => {
+                    cached(&pages, move || html::page(&facts::gather(native, quorums())))
+                        .unwrap_or_else(html::loading)
+                }
+            }
+        })
     });
 }
 
-fn page(native: SocketAddr, cache: &Arc<Mutex<Cache>>) -> String {
+/// None if `write` takes long, and the cache has no recent page.
+fn cached(
+    cache: &Arc<Mutex<Cache>>,
+    write: impl FnOnce() -> String + Send + 'static,
+) -> Option<String> {
     let younger = |cache: &Cache, age| {
         cache.page.as_ref().filter(|(at, _)| at.elapsed() < age).map(|(_, page)| page.clone())
     };
     let (done, finished) = channel::<()>();
     let (mut held, own) = (lock(cache), Arc::clone(cache));
     if let Some(page) = younger(&held, FRESH) {
-        return page;
+        return Some(page);
     }
     let refresh = move || {
-        let page = html::page(&facts::gather(native));
+        let page = write();
         lock(&own).page = Some((Instant::now(), page));
         drop(done);
     };
@@ -60,5 +80,5 @@ fn page(native: SocketAddr, cache: &Arc<Mutex<Cache>>) -> String {
     drop(held);
     // This ends as soon as `refresh` has run or was dropped.
     let _ = finished.recv_timeout(WAIT);
-    younger(&lock(cache), STALE).unwrap_or_else(html::loading)
+    younger(&lock(cache), STALE)
 }

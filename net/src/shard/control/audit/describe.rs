@@ -19,6 +19,7 @@ use forebay_dynamodb::transfer::TransferAction;
 
 use crate::audit::{Record, Sender};
 use crate::cluster::SystemState;
+use crate::recover::{RecoverCommand, RecoverStep};
 use crate::replication::{
     ADMIN_BYTES_MAX, AdminCommand, ArchiveCommand, KeyCommand, RegionCommand, RestoreCommand,
     TopologyNode,
@@ -298,6 +299,12 @@ impl Names<'_> {
                     change("SetRemovedReplicas", "", if deletes { "delete" } else { "keep" })
                 }
                 RegionCommand::List | RegionCommand::Fetch => None,
+            },
+            AdminCommand::Recover(command) => match *command {
+                RecoverCommand::Step(_, RecoverStep::Audit(table, detail)) => {
+                    always("Recover", &table, &detail)
+                }
+                _ => None,
             },
             AdminCommand::ReplaceTransactions => change("DeleteTable", HOME_TABLE, "forced"),
             AdminCommand::Archive(command) => self.archive(*command),

@@ -1,0 +1,110 @@
+//! The steps on a replica that leads by force.
+
+use forebay_core::changes::rows::{self, TransactionRow};
+use forebay_core::derived;
+use forebay_core::ids::Ballot;
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::to_json;
+use forebay_net::recover::{
+    Bytes, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, Seal, TableImage,
+};
+
+use crate::nodes::Nodes;
+use crate::{Error, Result};
+
+/// A request has more only if it is one row.
+const WRITE_BYTES: usize = 256 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Leader {
+    pub(crate) id: ReplicaId,
+    pub(crate) survivors: Vec<ReplicaId>,
+    ballot: Ballot,
+}
+
+impl Leader {
+    /// Returns once the replica has applied all survivors' entries.
+    pub(crate) async fn force(
+        nodes: &Nodes,
+        id: ReplicaId,
+        survivors: Vec<ReplicaId>,
+        seen: Ballot,
+    ) -> Result<Leader> {
+        let step = RecoverStep::Force { replica: id, survivors: survivors.clone(), seen };
+        match nodes.step(id.peer, step).await? {
+            RecoverAnswer::Ballot(ballot) => Ok(Leader { id, survivors, ballot }),
+            _ => Err(Error::Changed),
+        }
+    }
+
+    /// Creates the record's only member.
+    pub(crate) async fn create(
+        nodes: &Nodes,
+        record: PartitionRecord,
+        table: Option<&TableImage>,
+        seen: Ballot,
+    ) -> Result<Leader> {
+        let member = record.members.configuration.members()[0];
+        let id = ReplicaId { group: record.group, member: member.id, peer: member.peer };
+        let definition = Bytes(table.map(TableImage::to_bytes).unwrap_or_default());
+        nodes.step(id.peer, RecoverStep::Create { record, definition }).await?;
+        Leader::force(nodes, id, vec![id], seen).await
+    }
+
+    pub(crate) async fn write(&self, nodes: &Nodes, mut rows: &[(Bytes, Bytes)]) -> Result<()> {
+        while !rows.is_empty() {
+            let mut bytes = 0;
+            let fitting = rows.iter().take_while(|(key, value)| {
+                bytes += key.0.len() + value.0.len();
+                bytes <= WRITE_BYTES
+            });
+            let step =
+                RecoverStep::Write(self.id, self.ballot, rows[..fitting.count().max(1)].to_vec());
+            let RecoverAnswer::Written(count) = nodes.step(self.id.peer, step).await? else {
+                return Err(Error::Changed);
+            };
+            rows = rows.get(count..).unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Ends the partition's change log, as `forebay recover` does (**Rule (recovered runs)**), and waits until all
+    /// writes are durable. `own` are the replica's details.
+    pub(crate) async fn seal(
+        &self,
+        nodes: &Nodes,
+        table: &TableImage,
+        own: &ReplicaDetails,
+        seal: Seal,
+    ) -> Result<()> {
+        let (group, features) = (self.id.group, &table.settings.feature_state);
+        // A split's child without this row would take itself for new, and trust its indexes.
+        let queue_state = if own.is_heir { b"null".to_vec() } else { Vec::new() };
+        let mut rows =
+            vec![(rows::state_key(group), Vec::new()), (rows::queue_state_key(group), queue_state)];
+        let is_global = features.replicas.as_ref().is_some_and(|it| it.regions.has_peers());
+        if (is_global || features.stream().is_some()) && !table.settings.is_closed() {
+            rows.push((rows::config_key(group), rows::CONFIG_AWAITED.to_vec()));
+        }
+        if derived::kind_of(&table.record.name).is_none() {
+            // **Rule (attempt floor).** The lost entries may have aborted any earlier attempt.
+            let floor_micros = own.transaction_floor_micros.max(seal.floor_micros);
+            rows.push((TransactionRow::Floor.key(group), floor_micros.to_le_bytes().to_vec()));
+        }
+        rows.push((rows::seal_key(group), to_json(&seal).into_bytes()));
+        let rows =
+            Vec::from_iter(rows.into_iter().map(|(key, it)| (Bytes(key.to_vec()), Bytes(it))));
+        self.write(nodes, &rows).await?;
+        self.flush(nodes).await
+    }
+
+    /// Waits until all its writes are durable.
+    pub(crate) async fn flush(&self, nodes: &Nodes) -> Result<()> {
+        let again = Leader::force(nodes, self.id, self.survivors.clone(), self.ballot).await?;
+        if again == *self { Ok(()) } else { Err(Error::Changed) }
+    }
+
+    pub(crate) async fn release(&self, nodes: &Nodes) -> Result<()> {
+        nodes.step(self.id.peer, RecoverStep::Release(self.id, self.ballot)).await.map(drop)
+    }
+}

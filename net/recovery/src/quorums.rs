@@ -1,0 +1,133 @@
+//! Decides from the surviving replicas whether a group has a quorum, and which replica continues it otherwise.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::{GroupId, Slot};
+use forebay_core::paxos::{ConfigurationAt, Member, MemberRole};
+use forebay_net::recover::{Activity, ReplicaId, ReplicaReport, is_unreleased};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Quorum {
+    /// It has a leader, or has lost no member.
+    Live,
+    /// It has no leader and has lost a member, but the others should suffice.
+    Electing,
+    Lost,
+}
+
+/// A group's surviving replicas. There is at least one.
+#[derive(Clone, Debug)]
+pub(crate) struct Group {
+    pub(crate) replicas: Vec<ReplicaReport>,
+    pub(crate) quorum: Quorum,
+}
+
+pub(crate) type Groups = BTreeMap<GroupId, Group>;
+
+pub(crate) fn takes_part(replica: &ReplicaReport) -> bool {
+    matches!(replica.activity, Activity::Serving | Activity::Voting | Activity::Forced)
+}
+
+/// Whether a recovery has created the replica, and not released it.
+pub(crate) fn is_new(replica: &ReplicaReport) -> bool {
+    replica.configurations.first().is_some_and(|it| is_unreleased(&it.configuration))
+}
+
+/// Whether the replica has a state, other than a founder's that never got an entry.
+pub(crate) fn has_state(replica: &ReplicaReport) -> bool {
+    replica.applied.is_some() && replica.last > Slot(0)
+}
+
+pub(crate) fn judge(replicas: impl IntoIterator<Item = ReplicaReport>) -> Groups {
+    let mut groups = Groups::new();
+    for replica in replicas {
+        let empty = Group { replicas: Vec::new(), quorum: Quorum::Lost };
+        groups.entry(replica.id.group).or_insert(empty).replicas.push(replica);
+    }
+    let quorums = Vec::from_iter(groups.values().map(|it| it.judge(&groups)));
+    groups.values_mut().zip(quorums).for_each(|(group, quorum)| group.quorum = quorum);
+    groups
+}
+
+impl Group {
+    /// The replica that knows the latest split, and of those the latest members.
+    pub(crate) fn newest(&self) -> &ReplicaReport {
+        let order = |it: &&ReplicaReport| (it.epoch, it.configurations.first().map(|at| at.slot));
+        self.replicas.iter().max_by_key(order).expect("there is a replica")
+    }
+
+    /// The newest configuration that a survivor knows to be chosen.
+    pub(crate) fn configuration(&self) -> Option<&ConfigurationAt> {
+        let known = self.replicas.iter().filter_map(|it| Some((it, it.configurations.first()?)));
+        known.max_by_key(|(it, at)| (it.promised.era(), at.slot)).map(|(_, at)| at)
+    }
+
+    pub(crate) fn with(&self, activity: Activity) -> Option<&ReplicaReport> {
+        self.replicas.iter().find(|it| it.activity == activity)
+    }
+
+    fn judge(&self, all: &Groups) -> Quorum {
+        if self.with(Activity::Serving).is_some() {
+            return Quorum::Live;
+        }
+        let Some(active) = self.configuration().filter(|_| self.with(Activity::Forced).is_none())
+        else {
+            return Quorum::Lost;
+        };
+        let parent = self.replicas.iter().find_map(|it| all.get(&it.parent?));
+        let find = |member: &Member| {
+            let own = self.replicas.iter().filter(|it| it.id.member == member.id);
+            // A replica of the parent that has yet to apply the split will create the member.
+            let unborn = parent.into_iter().flat_map(|it| &it.replicas);
+            let unborn = unborn
+                .filter(|it| it.id.peer == member.peer && it.range.overlaps(&self.newest().range));
+            own.chain(unborn).find(|it| takes_part(it))
+        };
+        let known = self.replicas.iter().flat_map(|it| &it.configurations);
+        let mut voters =
+            known.filter(|it| it.slot >= active.slot).flat_map(|it| it.configuration.voters());
+        let can_lead = |it: &Member| {
+            it.role == MemberRole::Storage && find(it).is_some_and(|it| it.applied.is_some())
+        };
+        if !voters.clone().any(can_lead)
+            || !active.configuration.has_quorum(|it| find(it).is_some())
+        {
+            Quorum::Lost
+        } else if voters
+            .all(|voter| self.replicas.iter().any(|it| it.id.member == voter.id && takes_part(it)))
+        {
+            Quorum::Live
+        } else {
+            Quorum::Electing
+        }
+    }
+
+    /// The replica to force, and all whose logs it can join with its own. `failed` ones were forced in vain.
+    pub(crate) fn candidate(
+        &self,
+        failed: &BTreeSet<ReplicaId>,
+    ) -> Option<(ReplicaId, Vec<ReplicaId>)> {
+        let lists = |at: &ConfigurationAt, it: &ReplicaReport| {
+            at.configuration.find(it.id.member).is_some()
+        };
+        let active = || {
+            let active =
+                self.replicas.iter().filter(|it| takes_part(it) && !failed.contains(&it.id));
+            active.filter(|it| !it.configurations.is_empty())
+        };
+        let able = active().filter(|it| {
+            has_state(it)
+                && it.applied >= Some(it.trimmed)
+                && it.configurations.iter().all(|at| lists(at, it))
+        });
+        let best = able.max_by_key(|it| (it.applied, it.activity == Activity::Forced, it.last))?;
+        let joins = |other: &&ReplicaReport| {
+            let mut later =
+                other.configurations.iter().filter(|at| at.slot > best.configurations[0].slot);
+            other.trimmed <= best.last
+                && best.trimmed <= other.last
+                && later.all(|at| lists(at, best))
+        };
+        Some((best.id, active().filter(joins).map(|it| it.id).collect()))
+    }
+}

@@ -1,0 +1,141 @@
+//! Updates the catalog of a system group that may have lost its last entries, or all of them.
+//!
+//! **Rule (forced recovery).** A serving system group drops every replica that it does not know, and creates again what
+//! it thinks is being created. So it first learns all tables and partitions that the shards hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::digest::Digest;
+use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
+use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_core::table::TableStatus;
+use forebay_net::recover::{CatalogImage, PHANTOM, TableImage};
+
+use crate::quorums::{Group, Groups, is_new};
+use crate::ranges::{by_table, pieces};
+
+/// The record of a group with one member, whose leader will report the real slot. Only slot 0 is ever founded.
+pub(crate) fn sole_record(
+    table: TableId,
+    range: &KeyRange,
+    (group, epoch): (GroupId, u64),
+    member: (MemberId, Peer, Az),
+) -> PartitionRecord {
+    let configuration = Configuration::bootstrap(&[member], 1).expect("it is a storage replica");
+    let (members, range) = (ConfigurationAt { slot: Slot(1), configuration }, range.clone());
+    PartitionRecord {
+        table,
+        range,
+        epoch,
+        group,
+        ballot: Ballot(0),
+        members,
+        addresses: Vec::new(),
+    }
+}
+
+/// Takes what is newer in the nodes' copies of the definitions, which have no partitions.
+pub(crate) fn merge_copies(catalog: &mut CatalogImage, copies: &[CatalogImage], groups: &Groups) {
+    let held = by_table(groups);
+    let age = |it: &TableImage| {
+        let (is_deleted, settings) = (it.record.status == TableStatus::Deleting, &it.settings);
+        (is_deleted, !settings.is_closed(), settings.revision, settings.feature_state.revision)
+    };
+    for copy in copies {
+        for (id, table) in &copy.tables {
+            let is_news = match catalog.tables.get(id) {
+                Some(known) => age(table) > age(known),
+                // A node that was down may still list a deleted table.
+                None if held.contains_key(id) => true,
+                None => copies.iter().all(|it| it.tables.is_empty() || it.tables.contains_key(id)),
+            };
+            catalog.tables.extend(is_news.then(|| (*id, table.clone())));
+        }
+        let forked = |it: &CatalogImage| {
+            Some(it.archive.as_ref()?.ancestors.first().map(|it| it.forked_micros))
+        };
+        if forked(copy) > forked(catalog) {
+            catalog.archive.clone_from(&copy.archive);
+        }
+        if copy.policy.revision > catalog.policy.revision {
+            catalog.policy = copy.policy.clone();
+        }
+    }
+}
+
+/// Makes the tables' states and partitions agree with the replicas. Returns warnings.
+pub(crate) fn follow_shards(
+    catalog: &mut CatalogImage,
+    groups: &Groups,
+    now_micros: u64,
+) -> BTreeSet<String> {
+    let (held, mut warnings, mut names) = (by_table(groups), BTreeSet::new(), BTreeSet::new());
+    let mut tables = Vec::from_iter(catalog.tables.values_mut());
+    tables.sort_by_key(|it| {
+        (
+            it.record.status != TableStatus::Deleting,
+            held.contains_key(&it.record.id),
+            it.record.created_unix_millis,
+        )
+    });
+    for TableImage { record, settings, is_retired } in tables.into_iter().rev() {
+        let groups = held.get(&record.id).map_or(&[][..], Vec::as_slice);
+        // The name was free when the later table was created.
+        if !*is_retired && !names.insert(record.name.clone()) {
+            (record.status, *is_retired) = (TableStatus::Deleting, true);
+        }
+        if record.status == TableStatus::Creating {
+            record.status = TableStatus::Active;
+        }
+        record.founded = true;
+        let followed = groups.iter().flat_map(|it| &it.replicas).map(|it| it.revision).max();
+        if let Some(revision) = followed.filter(|it| *it > settings.feature_state.revision) {
+            settings.feature_state.revision = revision;
+            settings.feature_state.resync(record.id.0, now_micros);
+            warnings.insert(format!(
+                "Table {} loses the last change of its indexes, stream, TTL or replicas. Check its settings.",
+                record.name
+            ));
+        }
+        let records = catalog.partitions.entry(record.id).or_default();
+        *records = partitions(record.id, records, groups);
+    }
+    warnings
+}
+
+/// The newest record for each piece of a table.
+fn partitions(
+    table: TableId,
+    listed: &[PartitionRecord],
+    groups: &[&Group],
+) -> Vec<PartitionRecord> {
+    let reported = groups.iter().filter(|it| !is_new(it.newest())).map(|group| {
+        let it = group.newest();
+        let record = sole_record(
+            table,
+            &it.range,
+            (it.id.group, it.epoch),
+            (it.id.member, it.id.peer, Az(0)),
+        );
+        let members = group.configuration().copied().unwrap_or(record.members);
+        PartitionRecord { members, ballot: it.promised, ..record }
+    });
+    let mut newest = BTreeMap::new();
+    for record in listed.iter().cloned().chain(reported) {
+        let order = |it: &PartitionRecord| (it.epoch, it.ballot.era(), it.members.slot);
+        if newest.get(record.range.first()).is_none_or(|known| order(&record) > order(known)) {
+            newest.insert(record.range.first().clone(), record);
+        }
+    }
+    let record_of = |range: KeyRange| match newest.remove(range.first()) {
+        Some(record) => PartitionRecord { range, ..record },
+        // Every key needs a partition. This one has no replica, so it is replaced later.
+        None => {
+            let id = Digest::of(&table.0.to_be_bytes(), range.first().as_bytes()).0 as u64;
+            sole_record(table, &range, (GroupId(id | 1), 1), PHANTOM)
+        }
+    };
+    pieces(listed, groups).into_iter().map(record_of).collect()
+}

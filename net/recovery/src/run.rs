@@ -1,0 +1,458 @@
+//! The order of a recovery's steps. Each round starts from a new view, so a repeated command is only another round.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use forebay_archive::{Archive, ClusterId};
+use forebay_core::archive::ClusterArchive;
+use forebay_core::ids::{Ballot, GroupId, TableId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, MemberId};
+use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_net::recover::{Bytes, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::leader::Leader;
+use crate::nodes::{Nodes, Rows};
+use crate::origin::{self, History, Origin};
+use crate::quorums::{Quorum, is_new};
+use crate::reconcile::sole_record;
+use crate::report::{Event, Loss, Report, is_internal};
+use crate::view::{Surveyor, View};
+use crate::{Error, Host, Request, Result};
+
+const ROUNDS_MAX: usize = 64;
+const STEPS_AT_ONCE: usize = 32;
+/// Each may sort a part of the archive.
+const FILLS_AT_ONCE: usize = 2;
+/// A new group's epoch exceeds all known ones by this, for the splits that only lost replicas knew.
+const EPOCH_STEP: u64 = 1024;
+
+/// A lost range, and what it continues from.
+struct Piece {
+    loss: Loss,
+    origin: Origin,
+    /// The survivor, if it continues the range in its own group.
+    leader: Option<Leader>,
+}
+
+/// One run of `forebay admin recover`.
+pub struct Recovery {
+    host: Host,
+    request: Request,
+    nodes: Nodes,
+    surveyor: Surveyor,
+    archive: OnceCell<Option<Archive>>,
+    leaders: BTreeMap<GroupId, Leader>,
+    /// The replicas that were forced in vain. Their states can still be copied.
+    failed: BTreeSet<ReplicaId>,
+    /// The tables whose consumers know of the loss.
+    resynced: BTreeSet<TableId>,
+    created: Cell<usize>,
+    report: RefCell<Report>,
+}
+
+async fn all<T>(
+    at_once: usize,
+    work: impl IntoIterator<Item = impl Future<Output = Result<T>>>,
+) -> Result<Vec<T>> {
+    stream::iter(work).buffer_unordered(at_once).try_collect().await
+}
+
+impl Recovery {
+    /// Checks that exactly the named nodes and drives are gone.
+    ///
+    /// # Errors
+    /// They are not.
+    pub async fn check(host: Host, request: Request) -> Result<Recovery> {
+        let mut nodes =
+            Nodes::new(host.transport.clone(), host.runtime.clone(), request.topology.clone());
+        nodes.check(&request).await?;
+        let (surveyor, archive, leaders, failed, resynced, created, report) = Default::default();
+        Ok(Recovery {
+            host,
+            request,
+            nodes,
+            surveyor,
+            archive,
+            leaders,
+            failed,
+            resynced,
+            created,
+            report,
+        })
+    }
+
+    /// What [`Recovery::run`] would do. It changes nothing, so it does not count the survivors' last log entries.
+    ///
+    /// # Errors
+    /// A shard or the archive cannot be read.
+    pub async fn plan(&mut self) -> Result<Report> {
+        for _ in 0..ROUNDS_MAX {
+            let view = self.surveyor.view(&self.nodes, true).await?;
+            match self.pieces(&view).await {
+                Ok(tables) => {
+                    let mut report = Report::default();
+                    if view.has_lost_system() {
+                        let group = view.groups.get(&GroupId::SYSTEM);
+                        report.add_system(
+                            &view,
+                            group.and_then(|it| it.candidate(&self.failed)).map(|it| it.0),
+                        );
+                    }
+                    report.add_waiting(&view);
+                    tables
+                        .iter()
+                        .flatten()
+                        .for_each(|it| report.add_range(&view, &it.loss, &it.origin));
+                    return Ok(report);
+                }
+                Err(error) => self.retry_after(error).await?,
+            }
+        }
+        Err(Error::Changed)
+    }
+
+    /// Recovers every range without a quorum. If there is none, it changes nothing.
+    ///
+    /// # Errors
+    /// Some ranges may serve again, and the others have no quorum, as before.
+    pub async fn run(&mut self) -> Result<()> {
+        let plan = self.plan().await?;
+        if plan.is_empty() {
+            self.report.replace(plan);
+            return Ok(());
+        }
+        self.check_empty(plan.losses.iter())?;
+        (self.host.observe)(Event::Step("barring the lost nodes and drives"));
+        self.nodes.bar().await?;
+        (self.host.observe)(Event::Step("collecting the survivors' logs"));
+        for _ in 0..ROUNDS_MAX {
+            let view = self.surveyor.view(&self.nodes, true).await?;
+            if !view.has_lost_system() && view.lost.is_empty() {
+                return Ok(());
+            }
+            if let Err(error) = self.round(&view).await {
+                self.retry_after(error).await?;
+            }
+        }
+        Err(Error::Changed)
+    }
+
+    /// What [`Recovery::run`] has done, also if it has failed.
+    pub fn report(&self) -> Report {
+        self.report.borrow().clone()
+    }
+
+    async fn retry_after(&mut self, error: Error) -> Result<()> {
+        match error {
+            Error::Corrupt(replica) if self.surveyor.corrupt.insert(replica) => {}
+            Error::Changed => self.host.runtime.sleep(Duration::from_millis(300)).await,
+            error => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn check_empty<'a>(&self, losses: impl Iterator<Item = &'a Loss>) -> Result<()> {
+        let tables =
+            BTreeSet::from_iter(losses.filter(|it| it.loses_all_items()).map(|it| &it.table[..]));
+        if tables.is_empty() || self.request.may_start_empty {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "some keys of {} have neither a surviving replica nor an archive; add --start-empty to give up their items",
+            Vec::from_iter(tables).join(", ")
+        )))
+    }
+
+    async fn round(&mut self, view: &View) -> Result<()> {
+        if self.force(view).await? {
+            return Ok(());
+        }
+        if view.has_lost_system() {
+            return self.recover_system(view).await;
+        }
+        let tables = self.pieces(view).await?;
+        self.check_empty(tables.iter().flatten().map(|it| &it.loss))?;
+        self.report.borrow_mut().add_waiting(view);
+        self.resync(view).await?;
+        // A range with a survivor waits for no other range's refill.
+        let is_independent = |piece: &Piece, table: &[Piece]| {
+            let replicas = view.replicas_in(piece.loss.table_id, &piece.loss.range);
+            let sources =
+                table.iter().filter(|it| it.leader.is_none()).flat_map(|it| &it.origin.survivor);
+            piece.leader.is_some()
+                && self.record_of(view, piece).is_none()
+                && sources.clone().all(|source| replicas.iter().all(|it| it.0.id != source.0.id))
+        };
+        let ready =
+            tables.iter().flat_map(|table| table.iter().filter(|it| is_independent(it, table)));
+        let released =
+            all(STEPS_AT_ONCE, ready.map(|it| self.finish(view, std::slice::from_ref(it)))).await?;
+        if released.is_empty() {
+            all(FILLS_AT_ONCE, tables.into_iter().map(|it| self.refill(view, it))).await?;
+        }
+        Ok(())
+    }
+
+    /// Forces the groups that have keys of lost ranges. Returns whether that has outdated the view.
+    async fn force(&mut self, view: &View) -> Result<bool> {
+        let ranges = view.lost.iter().flat_map(|(id, all)| all.iter().map(|it| (*id, it)));
+        let ids =
+            ranges.flat_map(|(id, range)| view.replicas_in(id, range)).map(|it| it.0.id.group);
+        let ids = BTreeSet::from_iter(ids.chain([GroupId::SYSTEM]));
+        let groups =
+            ids.iter().filter_map(|id| view.groups.get(id)).filter(|it| it.quorum == Quorum::Lost);
+        let candidates = groups.filter_map(|it| it.candidate(&self.failed));
+        let forced = candidates.map(async |(id, survivors)| {
+            match Leader::force(&self.nodes, id, survivors, view.highest_ballot(id.group)).await {
+                Err(Error::Stuck(_)) => Ok((id, None)),
+                leader => Ok((id, Some(leader?))),
+            }
+        });
+        let (forced, before) =
+            (all(STEPS_AT_ONCE, forced).await?, std::mem::take(&mut self.leaders));
+        let mut is_outdated = false;
+        for (id, leader) in forced {
+            is_outdated |= leader.is_none() || before.get(&id.group) != leader.as_ref();
+            match leader {
+                Some(leader) => _ = self.leaders.insert(id.group, leader),
+                None => _ = self.failed.insert(id),
+            }
+        }
+        Ok(is_outdated)
+    }
+
+    async fn recover_system(&self, view: &View) -> Result<()> {
+        (self.host.observe)(Event::Step("recovering the system group"));
+        let (nodes, mut catalog) = (&self.nodes, view.catalog.clone());
+        // Otherwise the cluster would take its own last claims for a copy's, and leave its folder.
+        if let Some(((archive, _), stored)) = self.archive(view)?.zip(catalog.archive.as_mut()) {
+            stored.claims.adopt(&archive.claims(ClusterId(stored.cluster_id)).await?);
+        }
+        let replicas = view.groups.get(&GroupId::SYSTEM).map_or(&[][..], |it| &it.replicas);
+        let survivor = self.leaders.get(&GroupId::SYSTEM);
+        let leader = match survivor {
+            Some(leader) => leader.clone(),
+            None => {
+                let member = self.new_member(view, |peer| peer.is_first_shard())?;
+                self.discard(replicas.iter().filter(|it| it.id.peer == member.1), &[]).await?;
+                let record = sole_record(TableId(0), &KeyRange::ALL, (GroupId::SYSTEM, 0), member);
+                Leader::create(nodes, record, None, view.highest_ballot(GroupId::SYSTEM)).await?
+            }
+        };
+        let (old, new) = (nodes.read_catalog(leader.id).await?.rows(), catalog.rows());
+        let puts = new
+            .iter()
+            .filter(|(key, it)| old.get(*key) != Some(it))
+            .map(|(key, it)| (key, &it[..]));
+        let deletes = old.keys().filter(|key| !new.contains_key(*key)).map(|key| (key, &[][..]));
+        let rows = puts.chain(deletes).map(|(key, it)| (Bytes(key.clone()), Bytes(it.to_vec())));
+        leader.write(nodes, &Vec::from_iter(rows)).await?;
+        leader.flush(nodes).await?;
+        self.discard(replicas.iter(), &view.kept(&leader)).await?;
+        self.report.borrow_mut().add_system(view, survivor.map(|it| it.id));
+        nodes
+            .step(leader.id.peer, RecoverStep::Audit(String::new(), "the system group".into()))
+            .await?;
+        leader.release(nodes).await
+    }
+
+    fn archive<'a>(&'a self, view: &'a View) -> Result<Option<(&'a Archive, &'a ClusterArchive)>> {
+        let Some(stored) = &view.catalog.archive else { return Ok(None) };
+        if self.archive.get().is_none() {
+            let _ = self.archive.set((self.host.open_archive)(&stored.settings)?);
+        }
+        Ok(self.archive.get().and_then(Option::as_ref).map(|it| (it, stored)))
+    }
+
+    /// The lost ranges of each table, in key order.
+    async fn pieces(&self, view: &View) -> Result<Vec<Vec<Piece>>> {
+        let of_table = async |(&table_id, ranges): (&TableId, &Vec<KeyRange>)| {
+            let (table, mut pieces) = (&view.catalog.tables[&table_id].record.name, Vec::new());
+            let archive = if is_internal(table) { None } else { self.archive(view)? };
+            let history = History::read(archive, table_id).await?;
+            for range in ranges {
+                let origin = origin::choose(&self.nodes, view, &history, table_id, range).await?;
+                let fits = |it: &&ReplicaReport| {
+                    it.range == *range
+                        && view.listed(table_id, range).is_none_or(|listed| {
+                            listed.epoch < it.epoch
+                                || (listed.group, listed.epoch) == (it.id.group, it.epoch)
+                        })
+                };
+                let survivor = origin.survivor.as_ref().filter(|_| origin.recipe.is_none());
+                let id = survivor.map(|it| &it.0).filter(fits).map(|it| it.id);
+                let leader =
+                    id.and_then(|id| self.leaders.get(&id.group).filter(|it| it.id == id)).cloned();
+                let loss = Loss {
+                    table_id,
+                    table: table.clone(),
+                    range: range.clone(),
+                    seal: origin.seal,
+                };
+                pieces.push(Piece { loss, origin, leader });
+            }
+            Ok(pieces)
+        };
+        all(STEPS_AT_ONCE, view.lost.iter().map(of_table)).await
+    }
+
+    /// Restarts the indexes, streams and replicas of the tables with losses. That precedes the releases, so nothing
+    /// that they get from here on can have gone to a lost replica.
+    async fn resync(&mut self, view: &View) -> Result<()> {
+        let mut families = BTreeMap::<TableId, BTreeSet<TableId>>::new();
+        for id in view.lost.keys().filter(|id| !self.resynced.contains(id)) {
+            let derived = view.catalog.tables[id].settings.derived.as_ref();
+            families.entry(derived.map_or(*id, |it| TableId(it.table))).or_default().insert(*id);
+        }
+        let steps = families.into_iter().map(|(base, lost)| RecoverStep::Resync(base, lost));
+        self.change_catalog(view, steps.collect()).await?;
+        self.resynced.extend(view.lost.keys());
+        Ok(())
+    }
+
+    async fn change_catalog(&self, view: &View, steps: Vec<RecoverStep>) -> Result<()> {
+        let (leader, mut term) = (view.system_replica().ok_or(Error::Changed)?.id.peer, None);
+        let flush = (!steps.is_empty()).then_some(RecoverStep::Flush);
+        for step in steps.into_iter().chain(flush) {
+            let ballot = self.nodes.step(leader, step).await?;
+            if *term.get_or_insert_with(|| ballot.clone()) != ballot {
+                return Err(Error::Changed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a table's ranges new groups where they need them, and releases all.
+    async fn refill(&self, view: &View, mut pieces: Vec<Piece>) -> Result<()> {
+        let unled = pieces.iter_mut().filter(|it| it.leader.is_none());
+        all(FILLS_AT_ONCE, unled.map(|it| self.fill(view, it))).await?;
+        self.finish(view, &pieces).await
+    }
+
+    async fn fill(&self, view: &View, piece: &mut Piece) -> Result<()> {
+        let (nodes, Loss { table_id, range, .. }) = (&self.nodes, &piece.loss);
+        let source = piece.origin.survivor.as_ref().map(|it| it.0.id);
+        let unfinished =
+            view.replicas_in(*table_id, range).into_iter().map(|it| it.0).filter(|it| is_new(it));
+        self.discard(unfinished, source.as_slice()).await?;
+        let group = (GroupId(self.host.runtime.random() | 1), new_epoch(view, &piece.loss));
+        let record = sole_record(*table_id, range, group, self.new_member(view, |_| true)?);
+        let leader =
+            Leader::create(nodes, record, Some(&view.catalog.tables[table_id]), Ballot(0)).await?;
+        let (first, mut items) = (range.first().as_bytes(), 0);
+        // Returns whether later rows can be in the range.
+        let mut store = async |mut rows: Rows| -> Result<bool> {
+            let is_past =
+                rows.last().zip(range.end()).is_some_and(|(it, end)| it.0.0[..] >= *end.as_bytes());
+            rows.retain(|(key, _)| range.contains(&key.0));
+            leader.write(nodes, &rows).await?;
+            items += rows.len() as u64;
+            (self.host.observe)(Event::Filled(&piece.loss, items));
+            Ok(!is_past)
+        };
+        if let Some(recipe) = &piece.origin.recipe {
+            (self.host.observe)(Event::Step(&format!(
+                "reading the archive of {}",
+                piece.loss.table
+            )));
+            let (archive, _) = self.archive(view)?.expect("the recipe is from there");
+            let mut stored =
+                archive.stored_items(recipe, &first[..first.len().saturating_sub(1)]).await?;
+            let row = |(key, it): (&[u8], &[u8])| (Bytes(key.to_vec()), Bytes(it.to_vec()));
+            while let Some(batch) = stored.next_batch().await?
+                && store(batch.iter().map(row).collect()).await?
+            {}
+        } else if let Some(source) = source {
+            let mut next = Some(Bytes(first.to_vec()));
+            while let Some(from) = next {
+                let (rows, rest) = nodes.read(source, from).await?;
+                next = if store(rows).await? { rest } else { None };
+            }
+        }
+        let table = &view.catalog.tables[table_id];
+        leader.seal(nodes, table, &ReplicaDetails::default(), piece.loss.seal).await?;
+        piece.leader = Some(leader);
+        Ok(())
+    }
+
+    /// The record that the catalog needs. A split's child that it lacks reports itself.
+    fn record_of(&self, view: &View, piece: &Piece) -> Option<PartitionRecord> {
+        let (id, Loss { table_id, range, .. }) = (piece.leader.as_ref()?.id, &piece.loss);
+        let own = piece.origin.survivor.as_ref().map(|it| &it.0).filter(|it| it.id == id);
+        let is_needed = own.is_none_or(is_new)
+            || view.listed(*table_id, range).is_some_and(|it| it.group != id.group);
+        let epoch = own.map_or_else(|| new_epoch(view, &piece.loss), |it| it.epoch);
+        is_needed.then(|| {
+            sole_record(
+                *table_id,
+                range,
+                (id.group, epoch),
+                (id.member, id.peer, self.az(view, id.peer)),
+            )
+        })
+    }
+
+    /// Releases ranges of one table, each of which has its leader.
+    async fn finish(&self, view: &View, pieces: &[Piece]) -> Result<()> {
+        let nodes = &self.nodes;
+        let led = Vec::from_iter(pieces.iter().filter_map(|it| Some((it, it.leader.as_ref()?))));
+        for (Piece { loss, origin, .. }, leader) in &led {
+            if let Some((_, own)) = origin.survivor.as_ref().filter(|it| it.0.id == leader.id) {
+                leader.seal(nodes, &view.catalog.tables[&loss.table_id], own, loss.seal).await?;
+            }
+        }
+        // From the last key down, so that each record takes its keys from an old partition.
+        let records = pieces.iter().rev().filter_map(|it| self.record_of(view, it));
+        self.change_catalog(view, records.map(RecoverStep::Record).collect()).await?;
+        let old = pieces.iter().flat_map(|it| view.replicas_in(it.loss.table_id, &it.loss.range));
+        let kept = Vec::from_iter(led.iter().flat_map(|it| view.kept(it.1)));
+        self.discard(old.filter(|it| it.1 == Quorum::Lost).map(|it| it.0), &kept).await?;
+        for (Piece { loss, origin, .. }, leader) in led {
+            self.report.borrow_mut().add_range(view, loss, origin);
+            (self.host.observe)(Event::Releasing(loss));
+            nodes
+                .step(leader.id.peer, RecoverStep::Audit(loss.table.clone(), loss.to_string()))
+                .await?;
+            leader.release(nodes).await?;
+        }
+        Ok(())
+    }
+
+    async fn discard(
+        &self,
+        replicas: impl Iterator<Item = &ReplicaReport>,
+        kept: &[ReplicaId],
+    ) -> Result<()> {
+        let ids = replicas.map(|it| it.id).filter(|it| !kept.contains(it));
+        all(STEPS_AT_ONCE, ids.map(|it| self.nodes.step(it.peer, RecoverStep::Discard(it))))
+            .await
+            .map(drop)
+    }
+
+    /// Takes turns among the shards with the most free space. Rebalancing evens out the rest.
+    fn new_member(&self, view: &View, fits: impl Fn(Peer) -> bool) -> Result<(MemberId, Peer, Az)> {
+        let mut shards = Vec::from_iter(
+            view.shards.iter().filter(|(peer, it)| fits(**peer) && !it.is_driveless),
+        );
+        let words =
+            "no shard that could take the group has a drive; see `forebay replace-drive --help`";
+        let most =
+            shards.iter().map(|it| it.1.free_bytes).max().ok_or(Error::Refused(words.into()))?;
+        shards.retain(|it| it.1.free_bytes >= most / 2);
+        shards.sort_by_key(|it| it.0.shard());
+        let peer = *shards[self.created.replace(self.created.get() + 1) % shards.len()].0;
+        Ok((MemberId(self.host.runtime.random() | 1), peer, self.az(view, peer)))
+    }
+
+    fn az(&self, view: &View, peer: Peer) -> Az {
+        Az(self.nodes.topology.member(&view.shards[&peer].node_id).map_or(0, |it| it.az))
+    }
+}
+
+fn new_epoch(view: &View, Loss { table_id, range, .. }: &Loss) -> u64 {
+    let held = view.replicas_in(*table_id, range).into_iter().map(|it| it.0.epoch);
+    held.chain(view.listed(*table_id, range).map(|it| it.epoch)).max().unwrap_or(0) + EPOCH_STEP
+}

@@ -1,0 +1,171 @@
+//! The decisions, from made-up surveys. The simulator runs whole recoveries.
+
+use std::collections::BTreeSet;
+
+use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
+use forebay_core::routing::KeyRange;
+use forebay_core::table::{KeySchema, KeyType, TableRecord, TableSettings, TableStatus};
+use forebay_net::recover::{
+    Activity, CatalogImage, PHANTOM, ReplicaDetails, ReplicaId, ReplicaReport, Source, TableImage,
+};
+
+use crate::origin::{Archived, seal};
+use crate::quorums::{Quorum, judge};
+use crate::ranges::lost;
+use crate::reconcile::{follow_shards, merge_copies, sole_record};
+
+const TABLE: TableId = TableId(1);
+
+fn halves() -> [KeyRange; 2] {
+    [KeyRange::of_hashes(0, 99), KeyRange::of_hashes(100, u64::MAX)]
+}
+
+/// The replica on `node` of a group with members on `nodes`.
+fn replica(group: u64, node: u32, nodes: [u32; 3]) -> ReplicaReport {
+    let member = |node: u32| (MemberId(group * 100 + u64::from(node)), Peer(node * 256), Az(0));
+    let configuration = Configuration::bootstrap(&nodes.map(member), 1).unwrap();
+    ReplicaReport {
+        id: ReplicaId { group: GroupId(group), member: member(node).0, peer: member(node).1 },
+        table: TABLE,
+        range: KeyRange::ALL,
+        epoch: 1,
+        parent: None,
+        activity: Activity::Voting,
+        configurations: vec![ConfigurationAt { slot: Slot(0), configuration }],
+        promised: Ballot(1),
+        trimmed: Slot(0),
+        last: Slot(10),
+        applied: Some(Slot(10)),
+        revision: 0,
+        transactions: Vec::new(),
+    }
+}
+
+fn serving_half(group: u64, half: usize) -> ReplicaReport {
+    let range = halves()[half].clone();
+    ReplicaReport { range, epoch: 2, activity: Activity::Serving, ..replica(group, 3, [3, 4, 5]) }
+}
+
+fn catalog(id: TableId, status: TableStatus) -> CatalogImage {
+    let record = TableRecord {
+        id,
+        name: "orders".to_owned(),
+        schema: KeySchema::partition_only("id", KeyType::S),
+        hash_seed: [0; 16],
+        status,
+        created_unix_millis: id.0,
+        founded: false,
+        capacity: None,
+    };
+    CatalogImage {
+        tables: [(
+            id,
+            TableImage { record, settings: TableSettings::default(), is_retired: false },
+        )]
+        .into(),
+        partitions: [(id, vec![sole_record(id, &KeyRange::ALL, (GroupId(7), 1), PHANTOM)])].into(),
+        ..CatalogImage::default()
+    }
+}
+
+fn lost_ranges(replicas: Vec<ReplicaReport>) -> Vec<KeyRange> {
+    let catalog = catalog(TABLE, TableStatus::Active);
+    lost(&catalog, &judge(replicas)).remove(&TABLE).unwrap_or_default()
+}
+
+#[test]
+fn a_range_is_lost_with_one_replica_or_none() {
+    let [a, b] = [0, 1].map(|node| replica(7, node, [0, 1, 2]));
+    assert_eq!(lost_ranges(vec![]), [KeyRange::ALL]);
+    assert_eq!(lost_ranges(vec![a.clone()]), [KeyRange::ALL]);
+    assert_eq!(lost_ranges(vec![a, b]), []);
+}
+
+#[test]
+fn a_survivor_that_missed_a_move_does_not_count_against_the_new_members() {
+    let mut replicas = Vec::from([3, 4].map(|node| replica(7, node, [2, 3, 4])));
+    replicas.iter_mut().for_each(|it| it.configurations[0].slot = Slot(9));
+    replicas.push(replica(7, 0, [0, 1, 2]));
+    assert_eq!(lost_ranges(replicas), []);
+}
+
+#[test]
+fn a_survivor_that_missed_a_split_gets_only_the_half_without_a_quorum() {
+    assert_eq!(lost_ranges(vec![replica(7, 0, [0, 1, 2]), serving_half(9, 1)]), halves()[..1]);
+}
+
+#[test]
+fn a_child_waits_for_the_member_that_its_parent_has_yet_to_create() {
+    let child = ReplicaReport {
+        parent: Some(GroupId(7)),
+        range: halves()[1].clone(),
+        ..replica(9, 0, [0, 1, 2])
+    };
+    assert_eq!(judge([child.clone()])[&GroupId(9)].quorum, Quorum::Lost);
+    assert_eq!(judge([child, replica(7, 1, [0, 1, 2])])[&GroupId(9)].quorum, Quorum::Electing);
+}
+
+#[test]
+fn a_log_joins_the_candidate_only_without_a_gap() {
+    for (trimmed, count) in [(10, 2), (11, 1)] {
+        let state = replica(7, 0, [0, 1, 2]);
+        let log = ReplicaReport {
+            applied: None,
+            trimmed: Slot(trimmed),
+            last: Slot(20),
+            ..replica(7, 3, [0, 1, 3])
+        };
+        let (leader, survivors) =
+            judge([state.clone(), log])[&GroupId(7)].candidate(&BTreeSet::new()).unwrap();
+        assert_eq!((leader, survivors.len()), (state.id, count));
+    }
+}
+
+#[test]
+fn an_old_catalog_learns_of_splits_and_finished_creations() {
+    let mut catalog = catalog(TABLE, TableStatus::Creating);
+    follow_shards(&mut catalog, &judge([serving_half(7, 0), serving_half(9, 1)]), 0);
+    let record = &catalog.tables[&TABLE].record;
+    assert_eq!((record.status, record.founded), (TableStatus::Active, true));
+    let listed = catalog.partitions[&TABLE].iter().map(|it| (it.group.0, it.range.clone()));
+    assert!(listed.eq([7, 9].into_iter().zip(halves())));
+}
+
+#[test]
+fn a_table_that_shards_hold_takes_the_name_of_its_deleted_namesake() {
+    let (mut old, groups) = (catalog(TableId(5), TableStatus::Active), judge([serving_half(9, 1)]));
+    merge_copies(&mut old, &[catalog(TABLE, TableStatus::Active)], &groups);
+    follow_shards(&mut old, &groups, 0);
+    let states = old.tables.values().map(|it| (it.record.status, it.is_retired));
+    assert!(states.eq([(TableStatus::Active, false), (TableStatus::Deleting, true)]));
+    assert!(KeyRange::cover_all(old.partitions[&TABLE].iter().map(|it| &it.range)));
+}
+
+#[test]
+fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survivor_lacks() {
+    let survivor = ReplicaDetails { feed_micros: 100, ..ReplicaDetails::default() };
+    let choose = |survivor, written_micros, restorable_micros| {
+        let seal = seal(
+            survivor,
+            Some(Archived { restorable_micros, written_micros, newest_micros: 200 }),
+            1_000,
+        );
+        (seal.source, seal.complete_micros.unwrap())
+    };
+    assert_eq!(choose(Some(&survivor), 80, 90), (Source::Replica, 100));
+    assert_eq!(choose(Some(&survivor), 100, 150), (Source::Replica, 150));
+    assert_eq!(choose(Some(&survivor), 120, 90), (Source::Replica, 100));
+    assert_eq!(choose(Some(&survivor), 120, 150), (Source::Archive, 150));
+    assert_eq!(choose(None, 80, 90), (Source::Archive, 90));
+    assert_eq!(seal(None, None, 1_000).source, Source::Empty);
+}
+
+#[test]
+fn timestamps_continue_above_those_that_a_wrong_clock_has_left() {
+    let survivor = ReplicaDetails { queue_micros: 1 << 40, ..ReplicaDetails::default() };
+    let seal = seal(Some(&survivor), None, 1_000);
+    assert!(seal.floor_micros > (1 << 40) + 1_000_000);
+    assert_eq!(seal.complete_micros, None);
+}

@@ -1,0 +1,196 @@
+//! A view of the cluster on which two surveys agree. One survey is not atomic, so it can miss a replica that moves, or
+//! a table that is being created or deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use forebay_archive::Runtime;
+use forebay_core::derived;
+use forebay_core::ids::{Ballot, GroupId, TableId};
+use forebay_core::liveness::Peer;
+use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_net::recover::{
+    Activity, CatalogImage, RecoverAnswer, RecoverCommand, ReplicaId, ReplicaReport, TableImage,
+};
+use futures_util::future::try_join_all;
+
+use crate::leader::Leader;
+use crate::nodes::{Nodes, Surveys};
+use crate::quorums::{self, Groups, Quorum, has_state, is_new};
+use crate::ranges::{self, LostRanges};
+use crate::{Error, Result, reconcile};
+
+const PAUSE: Duration = Duration::from_millis(100);
+/// A group that has lost a member, and elects no leader for so long, has no quorum either.
+const ELECTION: Duration = Duration::from_secs(30);
+
+pub(crate) struct View {
+    /// Without their replicas, which are in `groups`.
+    pub(crate) shards: Surveys,
+    pub(crate) groups: Groups,
+    by_table: BTreeMap<TableId, Vec<GroupId>>,
+    /// It is reconciled if the system group has no quorum.
+    pub(crate) catalog: CatalogImage,
+    pub(crate) warnings: BTreeSet<String>,
+    pub(crate) lost: LostRanges,
+}
+
+/// What one view passes on to the next.
+#[derive(Default)]
+pub(crate) struct Surveyor {
+    electing_since: BTreeMap<GroupId, Duration>,
+    /// The replicas whose states could not be read.
+    pub(crate) corrupt: BTreeSet<ReplicaId>,
+}
+
+impl View {
+    pub(crate) fn has_lost_system(&self) -> bool {
+        self.groups.get(&GroupId::SYSTEM).is_none_or(|it| it.quorum == Quorum::Lost)
+    }
+
+    /// The replica with the newest catalog.
+    pub(crate) fn system_replica(&self) -> Option<&ReplicaReport> {
+        let replicas =
+            self.groups.get(&GroupId::SYSTEM)?.replicas.iter().filter(|it| has_state(it));
+        replicas.max_by_key(|it| (it.activity == Activity::Serving, !is_new(it), it.applied))
+    }
+
+    /// A table's replicas that have any of these keys, each with its group's quorum.
+    pub(crate) fn replicas_in(
+        &self,
+        table: TableId,
+        range: &KeyRange,
+    ) -> Vec<(&ReplicaReport, Quorum)> {
+        let groups = self.by_table.get(&table).into_iter().flatten().map(|id| &self.groups[id]);
+        let replicas = groups.flat_map(|group| group.replicas.iter().map(|it| (it, group.quorum)));
+        replicas.filter(|(it, _)| it.range.overlaps(range)).collect()
+    }
+
+    /// The catalog's partition that begins where the range does.
+    pub(crate) fn listed(&self, table: TableId, range: &KeyRange) -> Option<&PartitionRecord> {
+        let records = self.catalog.partitions.get(&table)?.iter();
+        records.filter(|it| it.range.first() == range.first()).max_by_key(|it| it.epoch)
+    }
+
+    pub(crate) fn replica(&self, id: ReplicaId) -> Option<&ReplicaReport> {
+        self.groups.get(&id.group)?.replicas.iter().find(|it| it.id == id)
+    }
+
+    /// The survivors that stay members after the leader's release.
+    pub(crate) fn kept(&self, leader: &Leader) -> Vec<ReplicaId> {
+        let members = self.replica(leader.id).and_then(|it| it.configurations.last());
+        let stays =
+            |id: &ReplicaId| members.is_none_or(|it| it.configuration.find(id.member).is_some());
+        leader.survivors.iter().copied().filter(stays).collect()
+    }
+
+    pub(crate) fn highest_ballot(&self, id: GroupId) -> Ballot {
+        let group = self.groups.get(&id);
+        let promised = group.into_iter().flat_map(|it| &it.replicas).map(|it| it.promised);
+        let announced =
+            self.shards.values().map(|it| it.system_ballot).filter(|_| id == GroupId::SYSTEM);
+        let listed = group.and_then(|it| self.listed(it.newest().table, &it.newest().range));
+        promised.chain(announced).chain(listed.map(|it| it.ballot)).max().unwrap_or_default()
+    }
+
+    /// The median of the shards' clocks. The operator's may be wrong.
+    pub(crate) fn now_micros(&self) -> u64 {
+        let mut clocks = Vec::from_iter(self.shards.values().map(|it| it.now_micros));
+        clocks.sort_unstable();
+        clocks.get(clocks.len() / 2).copied().unwrap_or(0)
+    }
+
+    async fn reconcile(&mut self, nodes: &Nodes) -> Result<()> {
+        let first_shards = nodes.peers().filter(|it| it.is_first_shard());
+        let copies = try_join_all(first_shards.map(|it| definitions(nodes, it))).await?;
+        reconcile::merge_copies(&mut self.catalog, &copies, &self.groups);
+        for (id, groups) in ranges::by_table(&self.groups) {
+            if self.catalog.tables.contains_key(&id) {
+                continue;
+            }
+            let description = nodes.inspect(groups[0].newest().id).await?.description;
+            // An index or a stream is of no use without its definition.
+            let table = TableImage::from_bytes(&description.0);
+            if let Some(table) = table.filter(|it| derived::kind_of(&it.record.name).is_none()) {
+                let name = &table.record.name;
+                self.warnings
+                    .insert(format!("Table {name} keeps its items, but its settings are lost."));
+                self.catalog.tables.insert(id, table);
+            }
+        }
+        let now_micros = self.now_micros();
+        self.warnings.extend(reconcile::follow_shards(&mut self.catalog, &self.groups, now_micros));
+        Ok(())
+    }
+}
+
+/// A node's copy of the tables' definitions.
+async fn definitions(nodes: &Nodes, peer: Peer) -> Result<CatalogImage> {
+    let (mut copy, mut next) = (CatalogImage::default(), Some(TableId(0)));
+    while let Some(after) = next {
+        let answer = nodes.ask(peer, RecoverCommand::Definitions(after)).await?;
+        let RecoverAnswer::Definitions(page, archive, policy) = answer else {
+            return Err(Error::Changed);
+        };
+        (next, copy.archive, copy.policy) = (page.last().map(|it| it.0), archive, policy);
+        copy.tables
+            .extend(page.iter().filter_map(|(id, it)| Some((*id, TableImage::from_bytes(&it.0)?))));
+    }
+    Ok(copy)
+}
+
+impl Surveyor {
+    /// With `awaits_elections`, no group of the view is [`Quorum::Electing`].
+    pub(crate) async fn view(&mut self, nodes: &Nodes, awaits_elections: bool) -> Result<View> {
+        let (mut before, deadline) = (None, nodes.runtime.elapsed() + 3 * ELECTION);
+        while nodes.runtime.elapsed() < deadline {
+            match self.look(nodes).await {
+                Ok(view) => {
+                    let verdict = Some((view.has_lost_system(), view.lost.clone()));
+                    let waits = awaits_elections
+                        && view.groups.values().any(|it| it.quorum == Quorum::Electing);
+                    let is_healthy = !view.has_lost_system() && view.lost.is_empty();
+                    if (std::mem::replace(&mut before, verdict) == before || is_healthy) && !waits {
+                        return Ok(view);
+                    }
+                }
+                Err(Error::Corrupt(replica)) if self.corrupt.insert(replica) => {}
+                Err(Error::Changed) => {}
+                Err(error) => return Err(error),
+            }
+            nodes.runtime.sleep(PAUSE).await;
+        }
+        Err(Error::Changed)
+    }
+
+    async fn look(&mut self, nodes: &Nodes) -> Result<View> {
+        let (mut shards, now) = (nodes.survey().await?, nodes.runtime.elapsed());
+        let replicas = shards.values_mut().flat_map(|it| std::mem::take(&mut it.replicas));
+        let mut groups = quorums::judge(replicas.map(|it| ReplicaReport {
+            applied: it.applied.filter(|_| !self.corrupt.contains(&it.id)),
+            ..it
+        }));
+        let before = std::mem::take(&mut self.electing_since);
+        for (id, group) in groups.iter_mut().filter(|(_, it)| it.quorum == Quorum::Electing) {
+            let since = before.get(id).copied().unwrap_or(now);
+            self.electing_since.insert(*id, since);
+            if now - since >= ELECTION {
+                group.quorum = Quorum::Lost;
+            }
+        }
+        let by_table = ranges::by_table(&groups).into_iter();
+        let by_table = by_table
+            .map(|(id, all)| (id, all.iter().map(|it| it.newest().id.group).collect()))
+            .collect();
+        let (catalog, warnings, lost) = Default::default();
+        let mut view = View { shards, groups, by_table, catalog, warnings, lost };
+        if let Some(replica) = view.system_replica() {
+            view.catalog = nodes.read_catalog(replica.id).await?;
+        }
+        if view.has_lost_system() {
+            view.reconcile(nodes).await?;
+        }
+        view.lost = ranges::lost(&view.catalog, &view.groups);
+        Ok(view)
+    }
+}

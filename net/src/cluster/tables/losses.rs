@@ -1,0 +1,68 @@
+//! Records what `forebay admin recover` has done to a table.
+
+use std::collections::BTreeSet;
+
+use forebay_core::ids::TableId;
+use forebay_core::key::KeyBuf;
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::TableStatus;
+
+use crate::cluster::items::partition_key;
+use crate::cluster::{Chosen, SystemState, Write};
+
+impl SystemState {
+    /// Makes a new group the partition at its first key. None if the table is not active, or has a newer one there.
+    pub(crate) fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
+        if self.catalog.find(new.group).is_some() {
+            return Some(());
+        }
+        let table = self.catalog.get_mut(new.table);
+        let table = table.filter(|it| it.record.status == TableStatus::Active && !it.is_inline)?;
+        let (place, old) = match table.partitions.insert(new.clone()) {
+            Some(place) => (place, None),
+            None => table.partitions.replace(new).map(|(place, old)| (place, Some(old)))?,
+        };
+        let (record, definition) = (table.partitions.get(place).clone(), table.record.clone());
+        self.catalog.know(&record);
+        // A leader that finds both items takes the one with the higher epoch.
+        let then = Chosen::Members(record.group, record.members.slot, record.epoch);
+        self.context.write_partition(&record, Some(then));
+        if let Some(old) = old {
+            self.catalog.forget(old.group);
+            self.placement.forget(old.group);
+            let (mut key, table) = (KeyBuf::new(), old.table);
+            partition_key(&old, &mut key);
+            self.context.writes.push_back(Write {
+                key,
+                item: None,
+                table,
+                then: None,
+                shows: false,
+            });
+        } else {
+            self.changes.make_place(new.table, place);
+        }
+        self.founders_replaced(new.group);
+        self.write_table(&definition, Some(Chosen::Capacity(new.table)));
+        Some(())
+    }
+
+    /// Brings a table's indexes, stream and replicas in line again. `lost` has it or its derived tables.
+    pub(crate) fn resync(&mut self, base: TableId, lost: &BTreeSet<TableId>, now_micros: u64) {
+        let Some(mut state) = self.settings(base).map(|it| it.feature_state.clone()) else {
+            return;
+        };
+        if lost.contains(&base) {
+            state.resync(base.0, now_micros);
+        } else {
+            for derived in lost.iter().filter_map(|id| self.settings(*id)?.derived.as_ref()) {
+                match &derived.index {
+                    Some(index) => _ = state.rebuild(Some(&index.name), now_micros),
+                    None => state.restart_stream(now_micros),
+                }
+            }
+        }
+        // This fails for a table that is being restored or deleted, which has no consumers.
+        let _ = self.store_feature_state(base, state);
+    }
+}

@@ -1,0 +1,55 @@
+//! What `forebay admin recover` and the shards share: their protocol, and the stored form of a recovered partition.
+//!
+//! The crate `forebay-recovery` makes the decisions. A shard only reports its replicas, and takes single steps.
+
+mod encoded;
+mod protocol;
+
+pub use encoded::Bytes;
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, Configuration, MemberId};
+use forebay_storage::store::{GroupOrdinal, Store};
+pub use protocol::*;
+use serde::{Deserialize, Serialize};
+
+pub use crate::cluster::image::{CatalogImage, TableImage};
+
+/// A voter that does not exist. It keeps a new group from having a quorum until the group is filled and released.
+/// Real ids are odd, and no cluster has so many nodes.
+pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 24), Az(u16::MAX));
+
+/// Whether these are the members of a new group that is not released yet.
+#[must_use]
+pub fn is_unreleased(configuration: &Configuration) -> bool {
+    configuration.members().iter().any(|it| (it.id, it.peer, it.az) == PHANTOM)
+}
+
+/// Whether this replica is of such a group. Its items may be incomplete, so no request may find it.
+pub(crate) fn is_unreleased_in(store: &Store, group: GroupOrdinal) -> bool {
+    store.groups.newest_configuration(group).is_some_and(|it| is_unreleased(&it.configuration))
+}
+
+/// Where a recovered partition's items come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Source {
+    /// A surviving replica.
+    Replica,
+    /// The archive.
+    Archive,
+    /// Nowhere.
+    Empty,
+}
+
+/// The JSON in a recovered partition's [row](forebay_core::changes::rows::seal_key). It is the last of the repairs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seal {
+    /// Where its items come from.
+    pub source: Source,
+    /// It has the writes that were acknowledged until this time, in microseconds since 1970. None if that is unknown.
+    pub complete_micros: Option<u64>,
+    /// That time comes from heartbeats, and not from a record.
+    pub is_estimate: bool,
+    /// Its timestamps continue from here, above those that consumers have of the lost history.
+    pub floor_micros: u64,
+}
