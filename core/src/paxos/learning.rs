@@ -89,6 +89,8 @@ impl Replica {
             && !planted::has(Bug::JoinOtherLeads)
         {
             match self.origin_before(learning, slot) {
+                // No other member is left that could know it.
+                None if self.forced.is_some() => {}
                 None => return Source::UnknownPredecessor,
                 Some(origin) if origin != run.origin => return Source::Nowhere,
                 Some(_) => {}

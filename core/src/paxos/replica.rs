@@ -526,7 +526,8 @@ impl Replica {
     }
 
     /// The last slot that this member's log cannot supply, because it is trimmed or unreadable.
-    pub(super) fn gone(&self) -> Slot {
+    #[must_use]
+    pub fn gone(&self) -> Slot {
         self.trimmed.max(self.unreadable)
     }
 

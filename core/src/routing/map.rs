@@ -165,7 +165,7 @@ impl RouteMap {
         places.map(|(_, at)| self.entries[*at as usize].route())
     }
 
-    /// Forgets the unclaimed partitions that start inside a recovered one. Their splits were lost with its quorum.
+    /// Forgets the unclaimed partitions that start inside a recovered one. It has replaced them, or lost their splits.
     fn forget_within(&mut self, recovered: &PartitionRecord) {
         let later = self.partitions(recovered.table, Some(recovered.range.first().as_bytes()));
         let later = later
@@ -174,6 +174,16 @@ impl RouteMap {
             later.take_while(|(_, it)| recovered.range.contains(it.range.first().as_bytes()));
         for (_, lost) in Vec::from_iter(within.filter(|(leader, _)| leader.is_none())) {
             self.remove(lost.group, self.groups[&lost.group]);
+        }
+        for at in self.hidden.clone() {
+            let (leader, replaced) =
+                (self.entries[at as usize].leader, self.entries[at as usize].read());
+            if leader == NO_LEADER
+                && replaced.table == recovered.table
+                && replaced.range.overlaps(&recovered.range)
+            {
+                self.remove(replaced.group, at);
+            }
         }
     }
 

@@ -1,12 +1,15 @@
 //! The steps on a replica that leads by force.
 
+use forebay_archive::{Archive, ClusterId};
 use forebay_core::changes::rows::{self, TransactionRow};
 use forebay_core::derived;
 use forebay_core::ids::Ballot;
-use forebay_core::routing::PartitionRecord;
+use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::to_json;
+use forebay_core::transaction::locked_key;
+use forebay_net::audit::Log;
 use forebay_net::recover::{
-    Bytes, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, Seal, TableImage,
+    Bytes, CatalogImage, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, Seal, TableImage,
 };
 
 use crate::nodes::Nodes;
@@ -102,6 +105,57 @@ impl Leader {
     pub(crate) async fn flush(&self, nodes: &Nodes) -> Result<()> {
         let again = Leader::force(nodes, self.id, self.survivors.clone(), self.ballot).await?;
         if again == *self { Ok(()) } else { Err(Error::Changed) }
+    }
+
+    /// Gives the system group what the archive has of its lost entries: newer access keys, and the last audit records,
+    /// whose numbers must not be used again.
+    pub(crate) async fn restore_system(
+        &self,
+        nodes: &Nodes,
+        archive: &Archive,
+        folder: ClusterId,
+    ) -> Result<()> {
+        let revision = archive.access_keys_revision(folder).await?;
+        if let Some(keys) = archive.access_keys(folder).await? {
+            nodes
+                .step(self.id.peer, RecoverStep::RestoreKeys(self.id, self.ballot, revision, keys))
+                .await?;
+        }
+        for log in Log::ALL {
+            let Some((_, name)) = archive.audit_objects(folder, log.name()).await?.pop() else {
+                continue;
+            };
+            let records = archive.audit_records(folder, log.name(), name).await?;
+            let rows = records
+                .iter()
+                .filter_map(CatalogImage::audit_row)
+                .map(|(key, it)| (Bytes(key), Bytes(it)));
+            self.write(nodes, &Vec::from_iter(rows)).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies a replica's receipts, which decide other partitions' transactions, and its locks within `locked`.
+    pub(crate) async fn copy_transactions(
+        &self,
+        nodes: &Nodes,
+        source: ReplicaId,
+        locked: Option<&KeyRange>,
+    ) -> Result<()> {
+        let mut next = Some(Bytes(TransactionRow::Attempt(0).key(source.group).to_vec()));
+        while let Some(from) = next {
+            let page;
+            (page, next) = nodes.read(source, from).await?;
+            let moved = page.into_iter().filter_map(|(key, value)| {
+                let row = rows::transaction_row(&key.0)?;
+                let lock = locked_key(&key.0, &value.0)
+                    .filter(|_| matches!(row, TransactionRow::Attempt(_)));
+                let is_kept = lock.is_none_or(|key| locked.is_some_and(|it| it.contains(key)));
+                is_kept.then(|| (Bytes(row.key(self.id.group).to_vec()), value))
+            });
+            self.write(nodes, &Vec::from_iter(moved)).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn release(&self, nodes: &Nodes) -> Result<()> {

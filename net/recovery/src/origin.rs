@@ -24,7 +24,7 @@ pub(crate) struct History(Vec<(Timeline, u64)>);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Archived {
     pub(crate) restorable_micros: u64,
-    /// The time of its last record that is no tick.
+    /// The time of the last record, other than a tick, of the survivor's group or its later children.
     pub(crate) written_micros: u64,
     pub(crate) newest_micros: u64,
 }
@@ -52,13 +52,19 @@ impl History {
         Ok(History(timelines))
     }
 
-    fn latest(&self, range: &KeyRange) -> Option<(Timeline, Archived)> {
+    fn latest(
+        &self,
+        range: &KeyRange,
+        survivor: Option<&ReplicaReport>,
+    ) -> Option<(Timeline, Archived)> {
         self.0.iter().find_map(|(timeline, own_micros)| {
+            let written_micros = survivor
+                .map_or(u64::MAX, |it| timeline.written_micros(it.id.group.0, &it.range, range));
             let timeline = timeline.narrowed(range);
             let window = timeline.windows().iter().rfind(|it| it.from_micros <= *own_micros)?;
             let archived = Archived {
                 restorable_micros: window.until_micros.min(*own_micros),
-                written_micros: timeline.written_micros().min(*own_micros),
+                written_micros,
                 newest_micros: timeline.newest_record_micros().unwrap_or(0),
             };
             Some((timeline, archived))
@@ -96,7 +102,7 @@ pub(crate) async fn choose(
     if let Some(seal) = survivor.as_ref().filter(|it| is_new(&it.0)).and_then(|it| it.1.seal) {
         return Ok(Origin { seal, survivor, recipe: None });
     }
-    let latest = history.latest(range);
+    let latest = history.latest(range, survivor.as_ref().map(|it| &it.0));
     let now_micros = view.now_micros();
     let seal = seal(survivor.as_ref().map(|it| &it.1), latest.as_ref().map(|it| it.1), now_micros);
     let latest = latest.filter(|_| seal.source == Source::Archive);
@@ -109,10 +115,9 @@ pub(crate) fn seal(
     archived: Option<Archived>,
     now_micros: u64,
 ) -> Seal {
-    // A range that was refilled a moment ago has no records yet.
+    // A range that was recovered a moment ago has no records yet.
     let earlier = survivor.and_then(|it| it.seal);
-    let refilled =
-        earlier.filter(|it| it.source == Source::Archive).and_then(|it| it.complete_micros);
+    let refilled = earlier.filter(|it| !it.is_estimate).and_then(|it| it.complete_micros);
     let logged = survivor.map(|it| it.feed_micros.max(it.queue_micros)).max(refilled);
     let newest =
         logged.max(archived.map(|it| it.newest_micros)).max(earlier.map(|it| it.floor_micros));
@@ -121,8 +126,10 @@ pub(crate) fn seal(
         newest => now_micros.max(newest + 1),
     };
     let restorable = archived.map(|it| it.restorable_micros);
-    let is_ahead =
-        archived.is_some_and(|it| Some(it.written_micros.min(it.restorable_micros)) > logged);
+    let is_ahead = archived.is_some_and(|it| {
+        Some(it.written_micros.min(it.restorable_micros))
+            > logged.max(earlier.map(|it| it.floor_micros))
+    });
     let Some(survivor) = survivor.filter(|_| !is_ahead) else {
         let source = if is_ahead { Source::Archive } else { Source::Empty };
         return Seal { source, complete_micros: restorable, is_estimate: false, floor_micros };

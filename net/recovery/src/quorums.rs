@@ -1,6 +1,6 @@
 //! Decides from the surviving replicas whether a group has a quorum, and which replica continues it otherwise.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::{ConfigurationAt, Member, MemberRole};
@@ -30,7 +30,10 @@ pub(crate) fn takes_part(replica: &ReplicaReport) -> bool {
 
 /// Whether a recovery has created the replica, and not released it.
 pub(crate) fn is_new(replica: &ReplicaReport) -> bool {
-    replica.configurations.first().is_some_and(|it| is_unreleased(&it.configuration))
+    replica
+        .configurations
+        .first()
+        .is_some_and(|it| is_unreleased(&it.configuration, replica.id.member))
 }
 
 /// Whether the replica has a state, other than a founder's that never got an entry.
@@ -102,17 +105,13 @@ impl Group {
         }
     }
 
-    /// The replica to force, and all whose logs it can join with its own. `failed` ones were forced in vain.
-    pub(crate) fn candidate(
-        &self,
-        failed: &BTreeSet<ReplicaId>,
-    ) -> Option<(ReplicaId, Vec<ReplicaId>)> {
+    /// The replica to force, and all whose logs it can join with its own.
+    pub(crate) fn candidate(&self) -> Option<(ReplicaId, Vec<ReplicaId>)> {
         let lists = |at: &ConfigurationAt, it: &ReplicaReport| {
             at.configuration.find(it.id.member).is_some()
         };
         let active = || {
-            let active =
-                self.replicas.iter().filter(|it| takes_part(it) && !failed.contains(&it.id));
+            let active = self.replicas.iter().filter(|it| takes_part(it));
             active.filter(|it| !it.configurations.is_empty())
         };
         let able = active().filter(|it| {
@@ -124,7 +123,8 @@ impl Group {
         let joins = |other: &&ReplicaReport| {
             let mut later =
                 other.configurations.iter().filter(|at| at.slot > best.configurations[0].slot);
-            other.trimmed <= best.last
+            is_new(other) == is_new(best)
+                && other.trimmed <= best.last
                 && best.trimmed <= other.last
                 && later.all(|at| lists(at, best))
         };

@@ -32,8 +32,10 @@ pub(crate) fn by_table(groups: &Groups) -> BTreeMap<TableId, Vec<&Group>> {
 
 /// Cuts a table's keys at every known boundary.
 pub(crate) fn pieces(records: &[PartitionRecord], groups: &[&Group]) -> Vec<KeyRange> {
-    let ranges =
-        records.iter().map(|it| &it.range).chain(groups.iter().map(|it| &it.newest().range));
+    let ranges = records
+        .iter()
+        .map(|it| &it.range)
+        .chain(groups.iter().flat_map(|it| &it.replicas).map(|it| &it.range));
     let bounds = ranges.flat_map(|it| [Some(it.first()), it.end()]).flatten().cloned();
     let firsts = BTreeSet::from_iter(bounds.chain([Separator::START]));
     let ends = firsts.iter().skip(1).cloned().map(Some).chain([None]);

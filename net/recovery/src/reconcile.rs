@@ -74,16 +74,18 @@ pub(crate) fn follow_shards(
     let (held, mut warnings, mut names) = (by_table(groups), BTreeSet::new(), BTreeSet::new());
     let mut tables = Vec::from_iter(catalog.tables.values_mut());
     tables.sort_by_key(|it| {
-        (
-            it.record.status != TableStatus::Deleting,
-            held.contains_key(&it.record.id),
-            it.record.created_unix_millis,
-        )
+        (it.record.status != TableStatus::Deleting, it.record.created_unix_millis)
     });
     for TableImage { record, settings, is_retired } in tables.into_iter().rev() {
         let groups = held.get(&record.id).map_or(&[][..], Vec::as_slice);
         // The name was free when the later table was created.
         if !*is_retired && !names.insert(record.name.clone()) {
+            if record.status != TableStatus::Deleting {
+                warnings.insert(format!(
+                    "An earlier table {} is deleted, because its name was used again.",
+                    record.name
+                ));
+            }
             (record.status, *is_retired) = (TableStatus::Deleting, true);
         }
         if record.status == TableStatus::Creating {

@@ -36,9 +36,7 @@ impl Loss {
         !is_internal(&self.table)
     }
 
-    /// Whether it needs [`Request::may_start_empty`](crate::Request::may_start_empty).
-    #[must_use]
-    pub fn loses_all_items(&self) -> bool {
+    pub(crate) fn loses_all_items(&self) -> bool {
         self.has_items() && self.seal.source == Source::Empty
     }
 }
@@ -90,20 +88,22 @@ impl Report {
         self.system.is_none() && self.losses.is_empty()
     }
 
+    /// What needs [`Request::may_start_empty`](crate::Request::may_start_empty).
+    #[must_use]
+    pub fn emptied(&self) -> BTreeSet<&str> {
+        let tables = self.losses.iter().filter(|it| it.loses_all_items()).map(|it| &it.table[..]);
+        tables.chain((self.system == Some(Source::Empty)).then_some("the system group")).collect()
+    }
+
     pub(crate) fn add_system(&mut self, view: &View, survivor: Option<ReplicaId>) {
         let has_survivor = survivor.and_then(|it| view.replica(it)).is_some_and(|it| !is_new(it));
         self.system = Some(if has_survivor { Source::Replica } else { Source::Empty });
-        let warning = match has_survivor {
-            true => {
-                "The last changes of access keys, rights and regions may be lost, including revocations. Check \
-                 `forebay admin keys list` and `forebay admin rights list`."
-            }
-            false => {
-                "All access keys, the pairings with other regions, and the cluster's audit log are lost. The last \
-                 revocations of certificates may be lost too; check `forebay admin rights list`."
-            }
-        };
-        self.warnings.extend(view.warnings.iter().cloned().chain([warning.to_owned()]));
+        let always = "The last changes of access keys, rights and regions may be lost, including revocations, and a \
+                      table that was just deleted may return. Check `forebay admin keys list` and `rights list`.";
+        let emptied = "The pairings with other regions are lost. So are the access keys, unless an encrypted archive \
+                       has them.";
+        self.warnings.extend(view.warnings.iter().cloned().chain([always.to_owned()]));
+        self.warnings.extend((!has_survivor).then(|| emptied.to_owned()));
     }
 
     /// Adds what waits for lost ranges: transactions in other partitions, and deletions.
@@ -115,10 +115,11 @@ impl Report {
                 self.add_transactions(&table.record.name, &replica.transactions);
             }
         }
-        for (id, table) in
-            view.catalog.tables.iter().filter(|(_, it)| it.record.status == TableStatus::Deleting)
-        {
-            if view.replicas_in(*id, &KeyRange::ALL).iter().any(|it| it.1 == Quorum::Lost) {
+        for group in view.groups.values().filter(|it| it.quorum == Quorum::Lost) {
+            let id = group.newest().table;
+            if let Some(table) =
+                view.catalog.tables.get(&id).filter(|it| it.record.status == TableStatus::Deleting)
+            {
                 let (name, retired) = (&table.record.name, retired_name(id.0));
                 self.warnings.insert(format!("The deleted table {name} is not recovered. If its deletion does not end, delete the table {retired}."));
             }
@@ -139,6 +140,8 @@ impl Report {
         let [is_index, is_stream] =
             [true, false].map(|it| derived.is_some_and(|of| of.index.is_some() == it));
         let warnings = [
+view.replicas_in(loss.table_id, &loss.range).iter().any(|it| it.0.is_corrupt && loss.has_items()).then(|| format!("A corrupt replica of table {name} is discarded. To save its readable items, first run \
+                     `forebay recover` on a copy of its node's data; `forebay admin groups` shows the node.")),
             (features.stream().is_some() && !is_index).then(|| {
                 format!("Table {name} gets a new stream. Its consumers must read the table again.")
             }),
@@ -177,6 +180,8 @@ impl Report {
 pub enum Event<'a> {
     /// A step begins.
     Step(&'a str),
+    /// The report has the transactions that wait for lost ranges. They end after the first release.
+    Interrupted(&'a Report),
     /// So many items are in the range's new group.
     Filled(&'a Loss, u64),
     /// The range is about to serve again. A later run does not report it any more.

@@ -45,8 +45,8 @@ pub struct Recovery {
     surveyor: Surveyor,
     archive: OnceCell<Option<Archive>>,
     leaders: BTreeMap<GroupId, Leader>,
-    /// The replicas that were forced in vain. Their states can still be copied.
-    failed: BTreeSet<ReplicaId>,
+    /// The ranges that the plan starts empty, by table.
+    planned_empty: Vec<(TableId, KeyRange)>,
     /// The tables whose consumers know of the loss.
     resynced: BTreeSet<TableId>,
     created: Cell<usize>,
@@ -57,7 +57,21 @@ async fn all<T>(
     at_once: usize,
     work: impl IntoIterator<Item = impl Future<Output = Result<T>>>,
 ) -> Result<Vec<T>> {
-    stream::iter(work).buffer_unordered(at_once).try_collect().await
+    // A failure must not cancel the others, such as a refill that has run for long.
+    stream::iter(work).buffer_unordered(at_once).collect::<Vec<_>>().await.into_iter().collect()
+}
+
+async fn checked(host: &Host, request: &Request) -> Result<Nodes> {
+    let mut nodes =
+        Nodes::new(host.transport.clone(), host.runtime.clone(), request.topology.clone());
+    nodes.check(request).await.map(|()| nodes)
+}
+
+fn worse_than_planned() -> Error {
+    Error::Refused(
+        "a survivor has turned out to be unusable; run the command without --yes for a new plan"
+            .into(),
+    )
 }
 
 impl Recovery {
@@ -66,10 +80,9 @@ impl Recovery {
     /// # Errors
     /// They are not.
     pub async fn check(host: Host, request: Request) -> Result<Recovery> {
-        let mut nodes =
-            Nodes::new(host.transport.clone(), host.runtime.clone(), request.topology.clone());
-        nodes.check(&request).await?;
-        let (surveyor, archive, leaders, failed, resynced, created, report) = Default::default();
+        let nodes = checked(&host, &request).await?;
+        let (surveyor, archive, leaders, planned_empty, resynced, created, report) =
+            Default::default();
         Ok(Recovery {
             host,
             request,
@@ -77,7 +90,7 @@ impl Recovery {
             surveyor,
             archive,
             leaders,
-            failed,
+            planned_empty,
             resynced,
             created,
             report,
@@ -96,10 +109,8 @@ impl Recovery {
                     let mut report = Report::default();
                     if view.has_lost_system() {
                         let group = view.groups.get(&GroupId::SYSTEM);
-                        report.add_system(
-                            &view,
-                            group.and_then(|it| it.candidate(&self.failed)).map(|it| it.0),
-                        );
+                        report
+                            .add_system(&view, group.and_then(|it| it.candidate()).map(|it| it.0));
                     }
                     report.add_waiting(&view);
                     tables
@@ -120,21 +131,34 @@ impl Recovery {
     /// Some ranges may serve again, and the others have no quorum, as before.
     pub async fn run(&mut self) -> Result<()> {
         let plan = self.plan().await?;
-        if plan.is_empty() {
+        if plan.is_empty()
+            && self.surveyor.view(&self.nodes, false).await?.abandoned().next().is_none()
+        {
             self.report.replace(plan);
             return Ok(());
         }
-        self.check_empty(plan.losses.iter())?;
+        if !plan.emptied().is_empty() && !self.request.may_start_empty {
+            let names = Vec::from_iter(plan.emptied()).join(", ");
+            return Err(Error::Refused(format!(
+                "no usable replica or archive is left for keys of {names}; read the plan, and add --start-empty"
+            )));
+        }
+        let emptied = plan.losses.into_iter().filter(Loss::loses_all_items);
+        self.planned_empty = emptied.map(|it| (it.table_id, it.range)).collect();
+        // The plan may have taken long.
+        self.nodes = checked(&self.host, &self.request).await?;
         (self.host.observe)(Event::Step("barring the lost nodes and drives"));
         self.nodes.bar().await?;
         (self.host.observe)(Event::Step("collecting the survivors' logs"));
         for _ in 0..ROUNDS_MAX {
             let view = self.surveyor.view(&self.nodes, true).await?;
             if !view.has_lost_system() && view.lost.is_empty() {
-                return Ok(());
+                return self.discard(view.abandoned(), &[]).await;
             }
-            if let Err(error) = self.round(&view).await {
-                self.retry_after(error).await?;
+            match self.round(&view).await {
+                Ok(()) => {}
+                Err(Error::Corrupt(_)) => return Err(worse_than_planned()),
+                Err(error) => self.retry_after(error).await?,
             }
         }
         Err(Error::Changed)
@@ -154,18 +178,6 @@ impl Recovery {
         Ok(())
     }
 
-    fn check_empty<'a>(&self, losses: impl Iterator<Item = &'a Loss>) -> Result<()> {
-        let tables =
-            BTreeSet::from_iter(losses.filter(|it| it.loses_all_items()).map(|it| &it.table[..]));
-        if tables.is_empty() || self.request.may_start_empty {
-            return Ok(());
-        }
-        Err(Error::Refused(format!(
-            "some keys of {} have neither a surviving replica nor an archive; add --start-empty to give up their items",
-            Vec::from_iter(tables).join(", ")
-        )))
-    }
-
     async fn round(&mut self, view: &View) -> Result<()> {
         if self.force(view).await? {
             return Ok(());
@@ -174,24 +186,40 @@ impl Recovery {
             return self.recover_system(view).await;
         }
         let tables = self.pieces(view).await?;
-        self.check_empty(tables.iter().flatten().map(|it| &it.loss))?;
+        let is_planned = |it: &Loss| {
+            self.planned_empty
+                .iter()
+                .any(|(id, range)| *id == it.table_id && range.overlaps(&it.range))
+        };
+        if tables.iter().flatten().any(|it| it.loss.loses_all_items() && !is_planned(&it.loss)) {
+            return Err(worse_than_planned());
+        }
         self.report.borrow_mut().add_waiting(view);
+        if self.resynced.is_empty() {
+            (self.host.observe)(Event::Interrupted(&self.report.borrow()));
+        }
         self.resync(view).await?;
         // A range with a survivor waits for no other range's refill.
-        let is_independent = |piece: &Piece, table: &[Piece]| {
+        let copied = tables
+            .iter()
+            .flatten()
+            .filter(|it| it.leader.is_none())
+            .flat_map(|it| &it.origin.survivor);
+        let copied = BTreeSet::from_iter(copied.map(|it| it.0.id));
+        let kept = BTreeSet::from_iter(
+            tables.iter().flatten().flat_map(|it| &it.leader).flat_map(|it| view.kept(it)),
+        );
+        let ready = tables.iter().flatten().filter(|piece| {
             let replicas = view.replicas_in(piece.loss.table_id, &piece.loss.range);
-            let sources =
-                table.iter().filter(|it| it.leader.is_none()).flat_map(|it| &it.origin.survivor);
             piece.leader.is_some()
                 && self.record_of(view, piece).is_none()
-                && sources.clone().all(|source| replicas.iter().all(|it| it.0.id != source.0.id))
-        };
-        let ready =
-            tables.iter().flat_map(|table| table.iter().filter(|it| is_independent(it, table)));
+                && replicas.iter().all(|it| !copied.contains(&it.0.id))
+        });
         let released =
-            all(STEPS_AT_ONCE, ready.map(|it| self.finish(view, std::slice::from_ref(it)))).await?;
+            all(STEPS_AT_ONCE, ready.map(|it| self.finish(view, std::slice::from_ref(it), &kept)))
+                .await?;
         if released.is_empty() {
-            all(FILLS_AT_ONCE, tables.into_iter().map(|it| self.refill(view, it))).await?;
+            all(FILLS_AT_ONCE, tables.into_iter().map(|it| self.refill(view, it, &kept))).await?;
         }
         Ok(())
     }
@@ -204,23 +232,13 @@ impl Recovery {
         let ids = BTreeSet::from_iter(ids.chain([GroupId::SYSTEM]));
         let groups =
             ids.iter().filter_map(|id| view.groups.get(id)).filter(|it| it.quorum == Quorum::Lost);
-        let candidates = groups.filter_map(|it| it.candidate(&self.failed));
-        let forced = candidates.map(async |(id, survivors)| {
-            match Leader::force(&self.nodes, id, survivors, view.highest_ballot(id.group)).await {
-                Err(Error::Stuck(_)) => Ok((id, None)),
-                leader => Ok((id, Some(leader?))),
-            }
+        let candidates = groups.filter_map(|it| it.candidate());
+        let forced = candidates.map(|(id, survivors)| {
+            Leader::force(&self.nodes, id, survivors, view.highest_ballot(id.group))
         });
-        let (forced, before) =
-            (all(STEPS_AT_ONCE, forced).await?, std::mem::take(&mut self.leaders));
-        let mut is_outdated = false;
-        for (id, leader) in forced {
-            is_outdated |= leader.is_none() || before.get(&id.group) != leader.as_ref();
-            match leader {
-                Some(leader) => _ = self.leaders.insert(id.group, leader),
-                None => _ = self.failed.insert(id),
-            }
-        }
+        let forced = all(STEPS_AT_ONCE, forced).await?;
+        let is_outdated = forced.iter().any(|it| self.leaders.get(&it.id.group) != Some(it));
+        self.leaders = forced.into_iter().map(|it| (it.id.group, it)).collect();
         Ok(is_outdated)
     }
 
@@ -235,8 +253,14 @@ impl Recovery {
         let survivor = self.leaders.get(&GroupId::SYSTEM);
         let leader = match survivor {
             Some(leader) => leader.clone(),
+            None if !self.request.may_start_empty => return Err(worse_than_planned()),
             None => {
-                let member = self.new_member(view, |peer| peer.is_first_shard())?;
+                let is_free = |peer: Peer| {
+                    peer.is_first_shard() && replicas.iter().all(|it| it.id.peer != peer)
+                };
+                let member = self
+                    .new_member(view, is_free)
+                    .or_else(|_| self.new_member(view, Peer::is_first_shard))?;
                 self.discard(replicas.iter().filter(|it| it.id.peer == member.1), &[]).await?;
                 let record = sole_record(TableId(0), &KeyRange::ALL, (GroupId::SYSTEM, 0), member);
                 Leader::create(nodes, record, None, view.highest_ballot(GroupId::SYSTEM)).await?
@@ -250,6 +274,9 @@ impl Recovery {
         let deletes = old.keys().filter(|key| !new.contains_key(*key)).map(|key| (key, &[][..]));
         let rows = puts.chain(deletes).map(|(key, it)| (Bytes(key.clone()), Bytes(it.to_vec())));
         leader.write(nodes, &Vec::from_iter(rows)).await?;
+        if let Some((archive, stored)) = self.archive(view)? {
+            leader.restore_system(nodes, archive, ClusterId(stored.cluster_id)).await?;
+        }
         leader.flush(nodes).await?;
         self.discard(replicas.iter(), &view.kept(&leader)).await?;
         self.report.borrow_mut().add_system(view, survivor.map(|it| it.id));
@@ -326,10 +353,15 @@ impl Recovery {
     }
 
     /// Gives a table's ranges new groups where they need them, and releases all.
-    async fn refill(&self, view: &View, mut pieces: Vec<Piece>) -> Result<()> {
+    async fn refill(
+        &self,
+        view: &View,
+        mut pieces: Vec<Piece>,
+        kept: &BTreeSet<ReplicaId>,
+    ) -> Result<()> {
         let unled = pieces.iter_mut().filter(|it| it.leader.is_none());
         all(FILLS_AT_ONCE, unled.map(|it| self.fill(view, it))).await?;
-        self.finish(view, &pieces).await
+        self.finish(view, &pieces, kept).await
     }
 
     async fn fill(&self, view: &View, piece: &mut Piece) -> Result<()> {
@@ -372,8 +404,14 @@ impl Recovery {
                 next = if store(rows).await? { rest } else { None };
             }
         }
-        let table = &view.catalog.tables[table_id];
-        leader.seal(nodes, table, &ReplicaDetails::default(), piece.loss.seal).await?;
+        let mut own = ReplicaDetails::default();
+        if let Some((source, details)) = &piece.origin.survivor {
+            leader
+                .copy_transactions(nodes, source.id, piece.origin.recipe.is_none().then_some(range))
+                .await?;
+            own.transaction_floor_micros = details.transaction_floor_micros;
+        }
+        leader.seal(nodes, &view.catalog.tables[table_id], &own, piece.loss.seal).await?;
         piece.leader = Some(leader);
         Ok(())
     }
@@ -395,8 +433,13 @@ impl Recovery {
         })
     }
 
-    /// Releases ranges of one table, each of which has its leader.
-    async fn finish(&self, view: &View, pieces: &[Piece]) -> Result<()> {
+    /// Releases ranges of one table, each of which has its leader. It discards their other replicas, unless `kept`.
+    async fn finish(
+        &self,
+        view: &View,
+        pieces: &[Piece],
+        kept: &BTreeSet<ReplicaId>,
+    ) -> Result<()> {
         let nodes = &self.nodes;
         let led = Vec::from_iter(pieces.iter().filter_map(|it| Some((it, it.leader.as_ref()?))));
         for (Piece { loss, origin, .. }, leader) in &led {
@@ -408,8 +451,12 @@ impl Recovery {
         let records = pieces.iter().rev().filter_map(|it| self.record_of(view, it));
         self.change_catalog(view, records.map(RecoverStep::Record).collect()).await?;
         let old = pieces.iter().flat_map(|it| view.replicas_in(it.loss.table_id, &it.loss.range));
-        let kept = Vec::from_iter(led.iter().flat_map(|it| view.kept(it.1)));
-        self.discard(old.filter(|it| it.1 == Quorum::Lost).map(|it| it.0), &kept).await?;
+
+        self.discard(
+            old.filter(|it| it.1 == Quorum::Lost && !kept.contains(&it.0.id)).map(|it| it.0),
+            &[],
+        )
+        .await?;
         for (Piece { loss, origin, .. }, leader) in led {
             self.report.borrow_mut().add_range(view, loss, origin);
             (self.host.observe)(Event::Releasing(loss));

@@ -1,7 +1,5 @@
 //! The decisions, from made-up surveys. The simulator runs whole recoveries.
 
-use std::collections::BTreeSet;
-
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
@@ -39,6 +37,7 @@ fn replica(group: u64, node: u32, nodes: [u32; 3]) -> ReplicaReport {
         last: Slot(10),
         applied: Some(Slot(10)),
         revision: 0,
+        is_corrupt: false,
         transactions: Vec::new(),
     }
 }
@@ -55,7 +54,7 @@ fn catalog(id: TableId, status: TableStatus) -> CatalogImage {
         schema: KeySchema::partition_only("id", KeyType::S),
         hash_seed: [0; 16],
         status,
-        created_unix_millis: id.0,
+        created_unix_millis: 100 - id.0,
         founded: false,
         capacity: None,
     };
@@ -117,8 +116,7 @@ fn a_log_joins_the_candidate_only_without_a_gap() {
             last: Slot(20),
             ..replica(7, 3, [0, 1, 3])
         };
-        let (leader, survivors) =
-            judge([state.clone(), log])[&GroupId(7)].candidate(&BTreeSet::new()).unwrap();
+        let (leader, survivors) = judge([state.clone(), log])[&GroupId(7)].candidate().unwrap();
         assert_eq!((leader, survivors.len()), (state.id, count));
     }
 }
@@ -134,7 +132,7 @@ fn an_old_catalog_learns_of_splits_and_finished_creations() {
 }
 
 #[test]
-fn a_table_that_shards_hold_takes_the_name_of_its_deleted_namesake() {
+fn a_later_table_takes_the_name_of_its_deleted_namesake() {
     let (mut old, groups) = (catalog(TableId(5), TableStatus::Active), judge([serving_half(9, 1)]));
     merge_copies(&mut old, &[catalog(TABLE, TableStatus::Active)], &groups);
     follow_shards(&mut old, &groups, 0);

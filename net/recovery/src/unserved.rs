@@ -6,8 +6,10 @@ use std::rc::Rc;
 use forebay_archive::Runtime;
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::routing::KeyRange;
+use forebay_net::recover::{RecoverAnswer, RecoverCommand};
 use forebay_net::replication::{Topology, peer_of};
 use forebay_services::Transport;
+use futures_util::future::try_join_all;
 
 use crate::nodes::Nodes;
 use crate::quorums::has_state;
@@ -56,6 +58,17 @@ pub async fn unserved(
     (0..nodes.topology.nodes.len())
         .filter(|it| !answers.contains_key(it))
         .for_each(|it| nodes.remove(it));
+    // In a healthy cluster, one number from each shard suffices.
+    let (mut served, mut listed) = (0, None);
+    for answer in try_join_all(nodes.peers().map(|it| nodes.ask(it, RecoverCommand::Count))).await?
+    {
+        if let RecoverAnswer::Count(own, all) = answer {
+            (served, listed) = (served + own, listed.max(all));
+        }
+    }
+    if listed == Some(served) {
+        return Ok(Vec::new());
+    }
     let view = Surveyor::default().view(&nodes, false).await?;
     let system = view.groups.get(&GroupId::SYSTEM).into_iter().flat_map(|it| &it.replicas);
     let replicas = system.filter(|it| has_state(it)).count();

@@ -8,7 +8,7 @@ use forebay_archive::Runtime;
 use forebay_core::derived;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
-use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use forebay_net::recover::{
     Activity, CatalogImage, RecoverAnswer, RecoverCommand, ReplicaId, ReplicaReport, TableImage,
 };
@@ -28,7 +28,8 @@ pub(crate) struct View {
     /// Without their replicas, which are in `groups`.
     pub(crate) shards: Surveys,
     pub(crate) groups: Groups,
-    by_table: BTreeMap<TableId, Vec<GroupId>>,
+    /// The replicas with keys of each lost range, by its table and first key.
+    holders: BTreeMap<(TableId, Separator), Vec<ReplicaId>>,
     /// It is reconciled if the system group has no quorum.
     pub(crate) catalog: CatalogImage,
     pub(crate) warnings: BTreeSet<String>,
@@ -55,21 +56,21 @@ impl View {
         replicas.max_by_key(|it| (it.activity == Activity::Serving, !is_new(it), it.applied))
     }
 
-    /// A table's replicas that have any of these keys, each with its group's quorum.
+    /// The replicas that have the keys of a lost range, each with its group's quorum.
     pub(crate) fn replicas_in(
         &self,
         table: TableId,
         range: &KeyRange,
     ) -> Vec<(&ReplicaReport, Quorum)> {
-        let groups = self.by_table.get(&table).into_iter().flatten().map(|id| &self.groups[id]);
-        let replicas = groups.flat_map(|group| group.replicas.iter().map(|it| (it, group.quorum)));
-        replicas.filter(|(it, _)| it.range.overlaps(range)).collect()
+        let ids = self.holders.get(&(table, range.first().clone())).into_iter().flatten();
+        ids.filter_map(|id| Some((self.replica(*id)?, self.groups[&id.group].quorum))).collect()
     }
 
     /// The catalog's partition that begins where the range does.
     pub(crate) fn listed(&self, table: TableId, range: &KeyRange) -> Option<&PartitionRecord> {
-        let records = self.catalog.partitions.get(&table)?.iter();
-        records.filter(|it| it.range.first() == range.first()).max_by_key(|it| it.epoch)
+        let records = self.catalog.partitions.get(&table)?;
+        let earlier = &records[..records.partition_point(|it| it.range.first() <= range.first())];
+        earlier.last().filter(|it| it.range.first() == range.first())
     }
 
     pub(crate) fn replica(&self, id: ReplicaId) -> Option<&ReplicaReport> {
@@ -100,12 +101,38 @@ impl View {
         clocks.get(clocks.len() / 2).copied().unwrap_or(0)
     }
 
+    /// Prepares the searches, because a table may have a hundred thousand partitions.
+    fn index(&mut self) {
+        for records in self.catalog.partitions.values_mut() {
+            records.sort_by(|a, b| (a.range.first(), a.epoch).cmp(&(b.range.first(), b.epoch)));
+        }
+        for replica in self.groups.values().flat_map(|it| &it.replicas) {
+            let Some(lost) = self.lost.get(&replica.table) else { continue };
+            let later = &lost[lost.partition_point(|it| it.first() < replica.range.first())..];
+            for range in later.iter().take_while(|it| it.overlaps(&replica.range)) {
+                self.holders
+                    .entry((replica.table, range.first().clone()))
+                    .or_default()
+                    .push(replica.id);
+            }
+        }
+    }
+
+    /// The new groups of an interrupted recovery whose tables were deleted since.
+    pub(crate) fn abandoned(&self) -> impl Iterator<Item = &ReplicaReport> {
+        let new = self.groups.values().flat_map(|it| &it.replicas).filter(|it| is_new(it));
+        new.filter(|it| {
+            it.id.group != GroupId::SYSTEM && !self.catalog.tables.contains_key(&it.table)
+        })
+    }
+
     async fn reconcile(&mut self, nodes: &Nodes) -> Result<()> {
         let first_shards = nodes.peers().filter(|it| it.is_first_shard());
         let copies = try_join_all(first_shards.map(|it| definitions(nodes, it))).await?;
         reconcile::merge_copies(&mut self.catalog, &copies, &self.groups);
         for (id, groups) in ranges::by_table(&self.groups) {
-            if self.catalog.tables.contains_key(&id) {
+            if self.catalog.tables.contains_key(&id) || groups.iter().all(|it| is_new(it.newest()))
+            {
                 continue;
             }
             let description = nodes.inspect(groups[0].newest().id).await?.description;
@@ -168,6 +195,7 @@ impl Surveyor {
         let replicas = shards.values_mut().flat_map(|it| std::mem::take(&mut it.replicas));
         let mut groups = quorums::judge(replicas.map(|it| ReplicaReport {
             applied: it.applied.filter(|_| !self.corrupt.contains(&it.id)),
+            is_corrupt: it.is_corrupt || self.corrupt.contains(&it.id),
             ..it
         }));
         let before = std::mem::take(&mut self.electing_since);
@@ -178,12 +206,8 @@ impl Surveyor {
                 group.quorum = Quorum::Lost;
             }
         }
-        let by_table = ranges::by_table(&groups).into_iter();
-        let by_table = by_table
-            .map(|(id, all)| (id, all.iter().map(|it| it.newest().id.group).collect()))
-            .collect();
-        let (catalog, warnings, lost) = Default::default();
-        let mut view = View { shards, groups, by_table, catalog, warnings, lost };
+        let (holders, catalog, warnings, lost) = Default::default();
+        let mut view = View { shards, groups, holders, catalog, warnings, lost };
         if let Some(replica) = view.system_replica() {
             view.catalog = nodes.read_catalog(replica.id).await?;
         }
@@ -191,6 +215,7 @@ impl Surveyor {
             view.reconcile(nodes).await?;
         }
         view.lost = ranges::lost(&view.catalog, &view.groups);
+        view.index();
         Ok(view)
     }
 }

@@ -9,6 +9,7 @@ use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableSettings};
 
 use super::items::{self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, REGIONS_KEY, RIGHTS_KEY};
+use crate::audit::Record;
 use crate::rights::Policy;
 
 /// A table's item.
@@ -55,6 +56,20 @@ impl CatalogImage {
     pub(crate) fn is_secret(key: &[u8]) -> bool {
         let name = KeyRef::trusted(key).partition_key();
         [ACCESS_KEYS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
+    }
+
+    /// The key of the access keys' item.
+    pub(crate) fn access_keys_key() -> KeyBuf {
+        let mut key = KeyBuf::new();
+        items::system_key(ACCESS_KEYS_KEY, &mut key);
+        key
+    }
+
+    /// The key and the item of an audit record.
+    #[must_use]
+    pub fn audit_row(record: &Record) -> Option<(Vec<u8>, Vec<u8>)> {
+        let key = items::audit_key(record.log(), record.sequence);
+        Some((key.as_bytes().to_vec(), items::json_item(items::AUDIT_KEY, record)?))
     }
 
     /// Adds an item. None if this release cannot decode it.

@@ -16,17 +16,18 @@ pub use crate::cluster::image::{CatalogImage, TableImage};
 
 /// A voter that does not exist. It keeps a new group from having a quorum until the group is filled and released.
 /// Real ids are odd, and no cluster has so many nodes.
-pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 24), Az(u16::MAX));
+pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
 
-/// Whether these are the members of a new group that is not released yet.
+/// Whether `own` has founded a group that is not released yet. Later members may begin with that configuration too.
 #[must_use]
-pub fn is_unreleased(configuration: &Configuration) -> bool {
-    configuration.members().iter().any(|it| (it.id, it.peer, it.az) == PHANTOM)
+pub fn is_unreleased(configuration: &Configuration, own: MemberId) -> bool {
+    configuration.find(own).is_some()
+        && configuration.members().iter().any(|it| (it.id, it.peer, it.az) == PHANTOM)
 }
 
 /// Whether this replica is of such a group. Its items may be incomplete, so no request may find it.
 pub(crate) fn is_unreleased_in(store: &Store, group: GroupOrdinal) -> bool {
-    store.groups.newest_configuration(group).is_some_and(|it| is_unreleased(&it.configuration))
+    store.groups.membership(group).is_some_and(|(own, it)| is_unreleased(&it.configuration, own))
 }
 
 /// Where a recovered partition's items come from.

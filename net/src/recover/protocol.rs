@@ -7,6 +7,7 @@ use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_dynamodb::auth::AccessKey;
 use serde::{Deserialize, Serialize};
 
 use super::{Bytes, Seal, encoded};
@@ -28,13 +29,16 @@ pub struct ReplicaId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverCommand {
+    /// Counts the groups that the shard serves.
+    Count,
     /// Lists the shard's replicas from this position on. The first page is at 0.
     Survey(u32),
     /// To shard 0: reads the node's copies of the tables' definitions after this id.
     Definitions(TableId),
     /// Reads a replica's reserved rows.
     Inspect(ReplicaId),
-    /// Reads a replica's rows from this key on. The system group's come without secrets and audit records.
+    /// Reads a replica's items from this key on, or from a reserved key its reserved rows. The system group's items
+    /// come without secrets and audit records.
     Read(ReplicaId, Bytes),
     /// Bars the nodes that the list has removed, and ends every other session. It is done once that is durable.
     Bar {
@@ -72,6 +76,8 @@ pub enum RecoverStep {
     },
     /// Proposes the first of these rows as they are. An empty value deletes.
     Write(ReplicaId, Ballot, Vec<(Bytes, Bytes)>),
+    /// Replaces the system group's access keys, if this revision is newer.
+    RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
     /// Lets the group serve. It is done once the group does.
     Release(ReplicaId, Ballot),
     /// Drops a replica that does not serve.
@@ -90,6 +96,8 @@ pub enum RecoverStep {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverAnswer {
+    /// To [`RecoverCommand::Count`]. The system group's leader adds the number of all groups.
+    Count(usize, Option<usize>),
     /// To [`RecoverCommand::Survey`].
     Survey(ShardSurvey),
     /// To [`RecoverCommand::Definitions`]. The last page has no table.
@@ -185,6 +193,8 @@ pub struct ReplicaReport {
     pub last: Slot,
     /// The slot of its state. None if it has none that is complete and intact.
     pub applied: Option<Slot>,
+    /// Its state has a corrupt page.
+    pub is_corrupt: bool,
     /// On a leader: the revision of the table's features that the partition follows.
     pub revision: u64,
     /// On a leader: the overdue transactions.

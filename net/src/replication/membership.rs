@@ -382,8 +382,10 @@ impl Members {
             }
             let forgotten = self.is_forgotten(GroupOrdinal(index as u32), now);
             let member = self.list[index].as_deref().expect("just looked");
-            let is_new =
-                member.replica.configuration().is_some_and(|it| is_unreleased(&it.configuration));
+            let is_new = member
+                .replica
+                .configuration()
+                .is_some_and(|it| is_unreleased(&it.configuration, member.id));
             if member.watched.contradicted || is_new || member.replica.survivors().is_some() {
                 // What it has may be all that is left of acknowledged writes.
                 continue;

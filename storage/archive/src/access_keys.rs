@@ -29,6 +29,11 @@ impl Archive {
         self.requiring_encryption().last_revision(&format!("{cluster}/access-keys")).await
     }
 
+    /// The revision of the newest list; 0 if there is none.
+    pub async fn access_keys_revision(&self, cluster: ClusterId) -> Result<u64, Error> {
+        Ok(self.names(&format!("{cluster}/access-keys")).await?.pop().map_or(0, |it| it.micros))
+    }
+
     /// Stores which certificates are restricted or revoked.
     pub async fn put_rights(
         &self,

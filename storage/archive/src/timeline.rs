@@ -224,10 +224,15 @@ impl Timeline {
         narrowed
     }
 
-    /// The time of the newest record that is no tick.
+    /// The time of the newest record that is no tick, of a group that has had the keys `held`, and of those of its
+    /// later children that have any of the keys `wanted`.
     #[must_use]
-    pub fn written_micros(&self) -> u64 {
-        self.index.runs.iter().map(|run| run.written_micros).max().unwrap_or(0)
+    pub fn written_micros(&self, group: u64, held: &KeyRange, wanted: &KeyRange) -> u64 {
+        let is_child = |range: &KeyRange| range.first() > held.first() && range.overlaps(wanted);
+        let runs = self.index.runs.iter().filter(|run| {
+            run.id.group == group || run.coverage.iter().any(|it| is_child(&it.range))
+        });
+        runs.map(|run| run.written_micros).max().unwrap_or(0)
     }
 
     /// The restorable times, oldest first.

@@ -53,7 +53,7 @@ impl TableView {
     /// The time of the newest record that is no tick.
     #[must_use]
     pub fn written_micros(&self) -> u64 {
-        self.logged.written_micros()
+        self.logged.index.runs.iter().map(|run| run.written_micros).max().unwrap_or(0)
     }
 
     /// The time of the last snapshot, or else the first restorable one; None if no newer snapshot can be written.

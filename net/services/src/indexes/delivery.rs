@@ -367,7 +367,9 @@ impl<'a> Deliveries<'a> {
         let found =
             self.client.survey(&[partition.table], |found| found.iter().any(is_parent)).await;
         // A recovery has replaced the parent, whose backlog is lost.
-        if found.iter().all(|it| it.group != parent) && cover_all(&found) {
+        let current =
+            found.iter().filter(|it| it.group == partition.group || !it.contains(&partition.first));
+        if found.iter().all(|it| it.group != parent) && cover_all(current) {
             return Ok(());
         }
         let mut statuses =

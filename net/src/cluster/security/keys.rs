@@ -6,7 +6,8 @@ use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::AccessKey;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::items::{ACCESS_KEYS_KEY, access_keys_item};
+use crate::cluster::items::{ACCESS_KEYS_KEY, Known, access_keys_item};
+use crate::cluster::security::encryption::NodeEncryption;
 use crate::cluster::{Context, Credentials, SystemState};
 
 /// The item's content.
@@ -28,6 +29,27 @@ pub(crate) struct AccessKeys {
 impl Credentials {
     pub(crate) fn access_keys(&self) -> &AccessKeys {
         &self.access_keys
+    }
+
+    /// The item with which `keys` replace the `stored` ones, unless those are as new.
+    pub(crate) fn restored_item(
+        node: &NodeEncryption,
+        stored: Option<Known>,
+        revision: u64,
+        keys: Vec<AccessKey>,
+    ) -> Result<Option<Vec<u8>>, String> {
+        let stored =
+            if let Some(Known::AccessKeys(it)) = stored { it } else { AccessKeys::default() };
+        if revision <= stored.revision {
+            return Ok(None);
+        }
+        let cluster_key = stored.cluster_key.or(node.keys.ids().last().copied());
+        let mut credentials = Credentials::default();
+        credentials.node.clone_from(node);
+        Ok(access_keys_item(
+            &credentials
+                .wrapped(&AccessKeys { revision, keys, cluster_key, ..stored }, cluster_key)?,
+        ))
     }
 
     /// Removes a key, if it is stored.

@@ -218,6 +218,10 @@ impl Catalog {
         &self.names
     }
 
+    pub(crate) fn group_count(&self) -> usize {
+        self.groups.len()
+    }
+
     pub(crate) fn by_name(&self, name: &str) -> Option<&Table> {
         self.tables.get(self.names.get(name)?)
     }

@@ -11,6 +11,11 @@ use crate::cluster::items::partition_key;
 use crate::cluster::{Chosen, SystemState, Write};
 
 impl SystemState {
+    /// The number of all groups, including the system group.
+    pub(crate) fn group_count(&self) -> usize {
+        self.catalog.group_count() + 1
+    }
+
     /// Makes a new group the partition at its first key. None if the table is not active, or has a newer one there.
     pub(crate) fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
         if self.catalog.find(new.group).is_some() {

@@ -187,6 +187,9 @@ impl Control {
         }));
         let Some(watcher) = replication.mesh.roster.watcher() else { return };
         let mut unsettled = replication.members.unsettled(&groups.store);
+        // The system group takes a child that it does not know for one that a recovery has replaced.
+        unsettled
+            .retain(|it| !matches!(it, MemberStep::Unsettled { group, .. } if is_open(*group)));
         unsettled.truncate(HOLDS_MAX);
         let holds = |(group, member, slot)| MemberStep::Holds { group, member, slot };
         let holds = relics.into_iter().map(holds);
@@ -214,6 +217,21 @@ impl Control {
                 self.send_step(groups, requests, caller, MemberStep::Settled { group, slot }, now);
             }
             return;
+        }
+        let is_replaced = replication.version() >= ClusterVersion::FORCED_RECOVERY
+            && self.system.group.is_some_and(|it| replication.holds_lease(it, now))
+            && self
+                .system
+                .leader()
+                .is_some_and(|it| it.table_of(group).is_some() && it.table_of(child).is_none());
+        if is_replaced {
+            return self.send_step(
+                groups,
+                requests,
+                caller,
+                MemberStep::Settled { group, slot },
+                now,
+            );
         }
         let leader = self.system.leader().and_then(|lead| lead.placement.leader(child));
         if let Some(leader) = leader.filter(|leader| *leader != groups.me()) {

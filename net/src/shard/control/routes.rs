@@ -147,7 +147,13 @@ impl Groups {
         let group = GroupOrdinal(place as u32 - 1);
         let replication = self.replication.as_deref()?;
         let (id, ballot, members) = replication.lead(group).or_else(|| {
-            let is_last = replication.replica(group)?.is_leaderless()
+            let replica = replication.replica(group)?;
+            // A follower needs a quorum even to suspect its leader.
+            let is_silent = |leader| {
+                replication.missed_nanos(leader, self.now) > Nanos::PER_SECOND
+                    || replication.leader(group, self.now).is_none()
+            };
+            let is_last = (replica.is_leaderless() || replica.leader_peer().is_some_and(is_silent))
                 && replication.version() >= ClusterVersion::FORCED_RECOVERY
                 && replication.member(group).1 == MemberState::Listed;
             replication.known(group).filter(|_| is_last)

@@ -333,10 +333,11 @@ impl Groups {
             .map(|(group, member)| (group, member.id))
     }
 
-    /// The last configuration that the group's member has accepted.
+    /// The group's member, and the last configuration that it has accepted.
     #[must_use]
-    pub fn newest_configuration(&self, group: GroupOrdinal) -> Option<ConfigurationAt> {
-        self.get(group).member.as_ref()?.newest_configuration()
+    pub fn membership(&self, group: GroupOrdinal) -> Option<(MemberId, ConfigurationAt)> {
+        let member = self.get(group).member.as_ref()?;
+        Some((member.id, member.newest_configuration()?))
     }
 
     /// Call it when a member becomes corrupt or lost.

@@ -12,7 +12,7 @@ use forebay_core::calendar::utc;
 use forebay_core::key::KeyRef;
 use forebay_net::recover::Source;
 use forebay_net::replication::{NodeDescription, Topology};
-use forebay_recovery::{Error, Event, Host, Loss, Recovery, Report, Request};
+use forebay_recovery::{Error, Event, Host, Recovery, Report, Request};
 use forebay_server::admin_client::transport::{Identity, Nodes};
 use forebay_server::admin_client::{describe, resolve};
 use forebay_server::archive::{access, block_on};
@@ -114,6 +114,8 @@ fn host(args: &Args, node: &NodeDescription, certificates: Option<&Path>) -> Hos
     };
     let shown_at = Cell::new(Instant::now());
     let observe = move |event: Event<'_>| match event {
+        Event::Interrupted(report) => transactions(report)
+            .for_each(|it| console::note(&format!("interrupted transaction {it}"))),
         Event::Step(step) => console::note(step),
         Event::Releasing(loss) if loss.has_items() => {
             console::note(&format!("{}, {loss}", loss.table))
@@ -153,6 +155,13 @@ fn partition_key(key: &[u8]) -> String {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
         _ => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
     }
+}
+
+fn transactions(report: &Report) -> impl Iterator<Item = String> {
+    report.transactions.iter().map(|((start, id), locks)| {
+        let locks = locks.iter().map(|(table, key)| format!(", {table} {:?}", partition_key(key)));
+        format!("{id:016x}, begun {}{}", utc(start / 1_000_000), String::from_iter(locks))
+    })
 }
 
 fn to_json(report: &Report, is_done: bool) -> String {
@@ -195,18 +204,13 @@ fn to_text(report: &Report, args: &Args, is_done: bool) -> String {
     if !report.transactions.is_empty() {
         text += "\nThe loss has interrupted these transactions, which may end partly applied:\n";
     }
-    for ((start, id), locks) in &report.transactions {
-        let locks = String::from_iter(
-            locks.iter().map(|(table, key)| format!(", {table} {:?}", partition_key(key))),
-        );
-        let _ = writeln!(text, "  {id:016x}, begun {}{locks}", utc(start / 1_000_000));
-    }
+    transactions(report).for_each(|it| _ = writeln!(text, "  {it}"));
     report.warnings.iter().for_each(|it| _ = write!(text, "\nWarning: {it}"));
     let end = match (report.is_empty(), args.yes) {
         (true, _) => {
             "Every table has its quorums, so nothing was changed. The cluster replaces single replicas itself."
         }
-        (_, false) if report.losses.iter().any(Loss::loses_all_items) => {
+        (_, false) if !report.emptied().is_empty() => {
             "Nothing was changed. Add --yes and --start-empty to carry out this plan."
         }
         (_, false) => "Nothing was changed. Add --yes to carry out this plan.",

@@ -12,15 +12,19 @@ use forebay_core::paxos::{Configuration, Replica};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::space::Claim;
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{GroupOrdinal, Refused};
+use forebay_dynamodb::auth::AccessKey;
+use forebay_storage::store::{GroupOrdinal, Read, Refused};
 
 use super::Control;
-use crate::cluster::{Topology, member_payload};
+use crate::cluster::security::encryption::Credentials;
+use crate::cluster::{self, Topology, member_payload};
 use crate::partition::Blocked;
 use crate::recover::RecoverAnswer::{self, Changed, Done};
-use crate::recover::{Bytes, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, TableImage};
+use crate::recover::{
+    Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, TableImage,
+};
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, Proposal};
+use crate::replication::{AdminAnswer, MemberState, Proposal};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -67,6 +71,16 @@ impl Control {
             return Err(Refusal::constant(ErrorCode::Overloaded, "this shard knows no cluster"));
         };
         let answer = match command {
+            RecoverCommand::Count => {
+                let led = cluster
+                    .members
+                    .statuses()
+                    .filter(|it| it.serves && cluster.holds_lease(it.ordinal, groups.now));
+                Ok(RecoverAnswer::Count(
+                    led.count(),
+                    self.system.leader().map(|it| it.group_count()),
+                ))
+            }
             RecoverCommand::Survey(from) => Ok(RecoverAnswer::Survey(reports::survey(
                 groups,
                 cluster,
@@ -148,6 +162,9 @@ impl Control {
             RecoverStep::Write(id, ballot, rows) => {
                 forced(groups, id, ballot).map(|it| write(groups, it, &rows)).transpose()?
             }
+            RecoverStep::RestoreKeys(id, ballot, revision, keys) => forced(groups, id, ballot)
+                .map(|it| self.restore_keys(groups, it, revision, keys))
+                .transpose()?,
             RecoverStep::Release(id, ballot) => self.release_forced(groups, id, ballot),
             RecoverStep::Discard(id) => {
                 self.drop_relic(groups, id.group, id.member);
@@ -192,6 +209,27 @@ impl Control {
             Err(refused) => return Err(refused.into()),
         }
         Ok(Some(Done))
+    }
+
+    fn restore_keys(
+        &self,
+        groups: &mut Groups,
+        group: GroupOrdinal,
+        revision: u64,
+        keys: Vec<AccessKey>,
+    ) -> Result<RecoverAnswer, Refusal> {
+        let key = CatalogImage::access_keys_key().as_bytes().to_vec();
+        let stored = match groups.store.get(group, &key) {
+            Read::Item(item) => cluster::read(&key, item),
+            Read::Absent | Read::Damaged => None,
+            Read::Wait(page) => {
+                groups.store.fetch(page);
+                return Ok(later("its disk"));
+            }
+        };
+        let item = Credentials::restored_item(&self.system.encryption, stored, revision, keys);
+        let item = item.map_err(|words| Refusal::new(ErrorCode::InvalidRequest, words))?;
+        item.map_or(Ok(Done), |item| write(groups, group, &[(Bytes(key), Bytes(item))]))
     }
 
     fn release_forced(
@@ -247,6 +285,14 @@ fn force(
     }
     replication.force(&mut groups.store, group, survivors, seen, groups.now);
     let replica = replication.replica(group)?;
+    // The survivors' logs may have removed it.
+    let is_listed =
+        replica.configurations().iter().all(|it| it.configuration.find(id.member).is_some());
+    if !is_listed
+        || matches!(replication.member(group).1, MemberState::Removed | MemberState::Contradicted)
+    {
+        return None;
+    }
     let figures = replica.figures();
     Some(match replica.leads_by_force() && figures.applied_slot == figures.last_slot {
         true => RecoverAnswer::Ballot(figures.promised),

@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use forebay_core::changes::rows;
+use forebay_core::changes::rows::{self, RowKey};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::paxos::{MemberId, Replica};
@@ -89,10 +89,9 @@ fn report(
         _ => Activity::Voting,
     };
     let (applied, trimmed) = (stored.applied_slot(group), stored.trimmed_slot(group));
-    let has_state = groups.store.has_rows(group)
-        && (applied > Slot(0) || trimmed == Slot(0))
-        && !stored.is_stopped(group)
-        && !stored.is_state_damaged(group);
+    let is_corrupt = stored.is_stopped(group) || stored.is_state_damaged(group);
+    let has_state =
+        groups.store.has_rows(group) && (applied > Slot(0) || trimmed == Slot(0)) && !is_corrupt;
     let (figures, partition) = (replica.map(Replica::figures), groups.partition(group));
     Some(ReplicaReport {
         id: ReplicaId { group: stored.id(group), member, peer: groups.me() },
@@ -103,7 +102,8 @@ fn report(
         activity,
         configurations: replica.map_or(Vec::new(), |it| it.configurations().to_vec()),
         promised: figures.map_or(Ballot(0), |it| it.promised),
-        trimmed,
+        trimmed: replica.map_or(trimmed, Replica::gone),
+        is_corrupt,
         last: figures.map_or(applied, |it| it.last_slot),
         applied: has_state.then_some(applied),
         revision: partition.and_then(|it| it.changes.base()).map_or(0, |it| it.revision),
@@ -159,16 +159,23 @@ pub(super) fn read(
     }
     let is_system = groups.store.groups.id(group) == GroupId::SYSTEM;
     let (mut rows, mut next, mut bytes) = (Vec::new(), None, 0);
-    let from = Bound::Included(from);
-    let end = groups.store.range(group, from, Bound::Unbounded, false, &mut |key, value| {
-        let skipped = audit_end(key).filter(|_| is_system);
+    let visit = &mut |key: &[u8], value: &[u8]| {
+        if key < from {
+            return Visit::Continue;
+        }
+        let skipped = is_system.then(|| audit_end(key)).flatten();
         next = Some(Bytes([skipped.as_ref().map_or(key, |it| it.as_bytes()), &[0]].concat()));
         if skipped.is_none() && !(is_system && CatalogImage::is_secret(key)) {
             rows.push((Bytes(key.to_vec()), Bytes(value.to_vec())));
             bytes += key.len() + value.len();
         }
         if skipped.is_none() && bytes < PAGE_BYTES { Visit::Continue } else { Visit::Stop }
-    });
+    };
+    let (_, reserved_end) = rows::bounds(groups.store.groups.id(group));
+    let end = match from.first_chunk().filter(|it: &&RowKey| rows::is_reserved(*it)) {
+        Some(first) => groups.store.reserved(group, (*first, reserved_end), visit),
+        None => groups.store.range(group, Bound::Included(from), Bound::Unbounded, false, visit),
+    };
     match end {
         RangeEnd::Exhausted => Ok(RecoverAnswer::Rows(rows, None)),
         _ if next.is_some() => Ok(RecoverAnswer::Rows(rows, next)),
