@@ -8,6 +8,7 @@
 //! The next fault starts soon after all groups serve again, so it often hits a catch-up or a rebuild.
 
 mod ledger;
+mod losses;
 mod page;
 mod regions;
 mod results;
@@ -80,6 +81,10 @@ pub(crate) struct GamedayArgs {
     /// Another scenario: a global table in three regions of three nodes, with cut links and a region that loses power
     #[arg(long, conflicts_with_all = ["duration", "rounds", "faults", "previous", "nodes_per_zone", "rate", "skip_flushes", "report"])]
     regions: bool,
+    /// Another scenario: five nodes with two drives each lose a quorum for good, and `forebay admin recover` restores it [default: each kind]
+    #[arg(long, value_enum, value_name = "KINDS", value_delimiter = ',', num_args = 0..)]
+    #[arg(conflicts_with_all = ["duration", "rounds", "faults", "previous", "nodes_per_zone", "rate", "skip_flushes", "report", "regions"])]
+    losses: Option<Vec<losses::Kind>>,
     /// Parent of the temporary directory for disk images and logs
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
@@ -123,6 +128,9 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
     site::isolate()?;
     process::end_all_on_interrupt()?;
     let runtime = runner::runtime(1)?;
+    if let Some(kinds) = &args.losses {
+        return losses::run(&runtime, &args.data_dir, kinds, seed);
+    }
     if args.regions {
         return regions::run(&runtime, &args.data_dir, seed);
     }

@@ -11,7 +11,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_net::recover::{Bytes, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 
 use crate::leader::Leader;
 use crate::nodes::{Nodes, Rows};

@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Returns the members that were on the drive.
-    fn fail_drive(&mut self, place: usize, drive: usize) -> Vec<(GroupId, MemberId)> {
+    pub(super) fn fail_drive(&mut self, place: usize, drive: usize) -> Vec<(GroupId, MemberId)> {
         let (first, mut members) = (drive % self.beside(place).count(), Vec::new());
         let runs = self.beside(place).any(|one| self.nodes[one].shard.is_some());
         for one in self.beside(place).skip(first).step_by(2) {

@@ -319,7 +319,7 @@ impl World {
     }
 
     /// Cuts a node from all places up to `last`, or takes that back.
-    fn isolate(&mut self, node: usize, last: usize, more: bool) {
+    pub(super) fn isolate(&mut self, node: usize, last: usize, more: bool) {
         for other in (0..=last).filter(|other| *other != node) {
             self.network.cut(node, other, more);
             self.network.cut(other, node, more);

@@ -93,7 +93,7 @@ pub(super) fn lapsed(nodes: &[Node], now: u64) -> u64 {
 /// Two members that hold the lease of one group now.
 pub(super) fn two_leaseholders(nodes: &[Node], now: u64) -> Option<String> {
     let mut held: Vec<(u64, usize)> = Vec::new();
-    for node in nodes {
+    for node in nodes.iter().filter(|it| !it.is_lost) {
         let Some(replication) = node.shard.as_ref().and_then(|shard| shard.replication()) else {
             continue;
         };

@@ -23,6 +23,7 @@
 //! | `shard_moves` | nodes that change their shard counts, and moves between shards |
 //! | `rebuilds` | replica rebuilds that outlast the WALs, and faults during them |
 //! | `drives` | drives that fail, return or are replaced; reboots |
+//! | `losses` | quorums that are lost for good, and their recovery |
 //! | `identities` | two clusters that swap addresses, clones, and replaced clusters that return |
 //! | `world`, `connections`, `queue` | the event loop |
 //! | `checks` | when each check runs |
@@ -96,6 +97,7 @@
 //! | a transactional read and a restore have the accounts' sum; no lock outlasts the last fault by 5 s | the same, each answer and five times a second | `transactions` |
 //! | the surviving regions end with each key's highest value; no deleted item returns; tombstones go; verification raises no alarm; a removed region's writes and all changes of the definition arrive | runs with `--regions`, each entry that is applied, and in the end | `indexes::regions` |
 //! | a write is only in the cluster that its client addressed; a clone displaces no reachable node; a replaced cluster stops | runs with `--identities`, each entry that is applied, and in the end | `identities` |
+//! | a recovery touches only ranges without a quorum, and loses only what it reports; the index and the archive then equal the table | runs with `--losses`, after each | `losses` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
@@ -134,6 +136,7 @@ mod items;
 mod leases;
 mod ledger;
 mod linearizability;
+mod losses;
 mod membership;
 mod minimise;
 mod moves;
@@ -230,6 +233,8 @@ pub struct Options {
     pub drives: bool,
     /// Whole clusters are copied and put back under one archive, or with `regions`, as regions of a global table.
     pub forks: bool,
+    /// Groups lose their quorums for good, and are recovered.
+    pub losses: bool,
     /// Clusters take over each other's addresses, a node is cloned, or a replaced cluster returns. The run has a size and
     /// a length of its own.
     pub identities: bool,
@@ -282,6 +287,7 @@ impl Options {
             rebuilds: false,
             drives: false,
             forks: false,
+            losses: false,
             identities: false,
             routers: false,
             archive: false,
@@ -313,7 +319,7 @@ impl Options {
     /// The plan that the run follows.
     #[must_use]
     pub fn plan(&self) -> Plan {
-        if self.heavy || self.forks || self.identities {
+        if self.heavy || self.forks || self.identities || self.losses {
             Plan { faults: Vec::new() }
         } else if self.outage {
             Plan::draw_outage(self.seed, self.nodes, self.nanos)
@@ -468,6 +474,12 @@ pub struct Stats {
     pub drives_failed: u64,
     /// Those that never returned.
     pub drives_replaced: u64,
+    /// Key ranges of the clients' table that a recovery has continued.
+    pub recovered_ranges: u64,
+    /// Those that it has filled from the archive.
+    pub refilled_ranges: u64,
+    /// Acknowledged writes that they have lost, all within the reported times.
+    pub lost_writes: u64,
     /// Restores that equalled the chosen history.
     pub restores: u64,
     /// Periods for which heartbeats have vouched that a partition was idle.
@@ -569,6 +581,7 @@ pub fn run(options: &Options) -> Outcome {
         true if options.regions => indexes::regions::rollbacks::run(options, &mut worlds),
         true => archive::forks::run(options, &mut worlds),
         false if options.identities => identities::run(options, &mut worlds),
+        false if options.losses => losses::run(options, &mut worlds[0]),
         false => World::run_all(&mut worlds),
     }));
     plant(None);

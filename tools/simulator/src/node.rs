@@ -281,6 +281,8 @@ pub(super) struct Node {
     pub(super) forgets: bool,
     /// Its data are those of an older copy: its members must end as soon as others have told it.
     pub(super) is_older: bool,
+    /// An operator has given it up, so whatever it does with other such nodes goes unchecked.
+    pub(super) is_lost: bool,
     /// Its disk has changed what it holds, by a fault.
     pub(super) is_damaged: bool,
     pub(super) metrics: Arc<ShardMetrics>,
@@ -349,6 +351,7 @@ impl Node {
             site: None,
             forgets: false,
             is_older: false,
+            is_lost: false,
             is_damaged: false,
             metrics: Arc::new(ShardMetrics::new(part, METRIC_NAMES)),
             stop_inside: 0,

@@ -46,6 +46,7 @@ impl Upgrade {
             && !options.outage
             && !options.drives
             && !options.forks
+            && !options.losses
             && !options.idle
             && !options.clocks;
         // Transactions and global tables need a recent version.

@@ -586,7 +586,7 @@ impl World {
         let steps = steps.saturating_sub(std::mem::replace(&mut node.work_steps, steps));
         let mail: Vec<Envelope> = shard.take_messages().collect();
         let (mut differs, mut repeats, mut misdated) = (None, None, None);
-        let applied: Vec<_> = shard.take_watched().collect();
+        let applied: Vec<_> = shard.take_watched().filter(|_| !node.is_lost).collect();
         for entry in applied {
             if let Some(oracle) = &self.oracle {
                 oracle.borrow_mut().applied(number, &entry);
@@ -610,8 +610,8 @@ impl World {
                 self.trace.say(now, || regions::describe(&entry));
             }
             differs = differs.or(self.agreement.applied(number, &entry).err());
-            // A replica that resynchronizes may store a purged value again.
-            let may_repeat = self.options.forks && self.options.regions;
+            // A replica that resynchronizes may store a purged value again, and a refill stores all.
+            let may_repeat = self.options.forks && self.options.regions || self.options.losses;
             if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) && !may_repeat {
                 repeats = repeats.or(self.once.applied(&entry).err());
             }

@@ -56,10 +56,14 @@ pub(crate) struct Args {
     seed: Option<u64>,
     /// The number of nodes: 1, or 3 to 100
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse_nodes)]
+    #[arg(default_value_if("losses", "true", "6"))]
     nodes: usize,
     /// Shards per node, in a cluster; a list is repeated over the nodes
     #[arg(long, value_name = "N", default_value = "1", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..))]
-    #[arg(default_value_if("shard_moves", "true", "3,2,3"))]
+    #[arg(
+        default_value_if("shard_moves", "true", "3,2,3"),
+        default_value_if("losses", "true", "2")
+    )]
     shards: Vec<u8>,
     /// Partitions that the clients' table starts with
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=1024))]
@@ -117,6 +121,10 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["nodes", "shards", "partitions", "seconds", "damage", "gray", "outage", "heavy", "disks", "restarts", "splits", "routers"])]
     #[arg(conflicts_with_all = ["moves", "shard_moves", "rebuilds", "drives", "forks", "full_disks", "page_moves", "archive", "clocks", "indexes", "transactions", "regions"])]
     identities: bool,
+    /// Only lose nodes and drives for good, so that groups lose their quorums, and recover them; the defaults become --nodes 6 --shards 2
+    #[arg(long, conflicts_with_all = ["partitions", "damage", "gray", "outage", "heavy", "disks", "restarts", "splits", "routers", "identities"])]
+    #[arg(conflicts_with_all = ["moves", "shard_moves", "rebuilds", "drives", "forks", "full_disks", "page_moves", "archive", "clocks", "indexes", "transactions", "regions"])]
+    losses: bool,
     /// Fill the disks, and with odd seeds crash nodes; deleting items, a stream, an index and a table
     /// must each free space; combines with --archive and --transactions
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds"])]
@@ -269,6 +277,9 @@ impl Totals {
         sum.foreign_connections += stats.foreign_connections;
         sum.nodes_stopped += stats.nodes_stopped;
         sum.put_back += stats.put_back;
+        sum.recovered_ranges += stats.recovered_ranges;
+        sum.refilled_ranges += stats.refilled_ranges;
+        sum.lost_writes += stats.lost_writes;
         sum.acknowledged_entries += stats.acknowledged_entries;
         sum.network_bytes += stats.network_bytes;
         sum.undecided_keys += stats.undecided_keys;
@@ -304,6 +315,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.heavy, "--heavy"),
         (args.disks, "--disks"),
         (args.drives, "--drives"),
+        (args.losses, "--losses"),
         (args.restarts, "--restarts"),
         (args.routers, "--routers"),
     ];
@@ -343,6 +355,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.shard_moves, ", with moves between shards"),
         (args.rebuilds, ", with slow rebuilds"),
         (args.forks, ", forks only"),
+        (args.losses, ", lost quorums only"),
         (args.archive, ", with an archive"),
         (args.clocks, ", with clock steps"),
         (args.indexes, ", with indexes"),
@@ -454,6 +467,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         shard_moves: args.shard_moves,
         rebuilds: args.rebuilds,
         forks: args.forks,
+        losses: args.losses,
         identities: args.identities,
         restores: args.restores,
         archive: args.archive || args.clocks,
@@ -524,6 +538,15 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
         return console::print(&format!(
             "identity  {} acknowledged writes checked, {} connections to another cluster, {} twins and replaced nodes stopped\n",
             stats.acknowledged_entries, stats.foreign_connections, stats.nodes_stopped
+        ));
+    }
+    if stats.recovered_ranges > 0 {
+        return console::print(&format!(
+            "losses    {} ranges recovered, {} from the archive; {} of {} acknowledged writes lost, all as reported\n",
+            stats.recovered_ranges,
+            stats.refilled_ranges,
+            stats.lost_writes,
+            stats.acknowledged_entries
         ));
     }
     let rows = [
@@ -737,6 +760,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.shard_moves, " --shard-moves"),
         (args.rebuilds, " --rebuilds"),
         (args.forks, " --forks"),
+        (args.losses, " --losses"),
         (args.routers, " --routers"),
     ];
     let additions = [
@@ -752,7 +776,8 @@ fn again(args: &Args, seed: u64) -> String {
     let kind: String = given.map(|(_, name)| name).collect();
     let Args { nodes, seconds, shards, partitions, .. } = args;
     let counts = shards.iter().map(u8::to_string).collect::<Vec<_>>().join(",");
-    let shards = if counts == "1" { String::new() } else { format!(" --shards {counts}") };
+    let shards =
+        if counts == "1" && !args.losses { String::new() } else { format!(" --shards {counts}") };
     let kind = if *partitions == 2 { kind } else { format!(" --partitions {partitions}{kind}") };
     format!("forebay simulate --seed {seed} --nodes {nodes}{shards} --seconds {seconds}{kind}")
 }

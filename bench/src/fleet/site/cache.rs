@@ -26,18 +26,31 @@ pub(super) struct CachedDisk {
     /// The kernel still uses the disk while it unmounts it. It then reads its own writes, but none of them last.
     is_off: bool,
     ignores_flushes: bool,
+    /// Every read and write fails.
+    pub(super) is_broken: bool,
 }
 
 impl CachedDisk {
     pub(super) fn new(image: File) -> CachedDisk {
-        CachedDisk { image, dirty: BTreeMap::new(), is_off: false, ignores_flushes: false }
+        CachedDisk {
+            image,
+            dirty: BTreeMap::new(),
+            is_off: false,
+            ignores_flushes: false,
+            is_broken: false,
+        }
     }
 
     pub(super) fn replace_image(&mut self, image: File) {
         (self.image, self.dirty) = (image, BTreeMap::new());
     }
 
+    fn check(&self) -> io::Result<()> {
+        if self.is_broken { Err(io::Error::from_raw_os_error(libc::EIO)) } else { Ok(()) }
+    }
+
     pub(super) fn read(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
+        self.check()?;
         let (first, end) = (offset - offset % BLOCK_BYTES, offset + bytes as u64);
         let mut blocks = vec![0; (end.next_multiple_of(BLOCK_BYTES) - first) as usize];
         self.image.read_exact_at(&mut blocks, first)?;
@@ -50,6 +63,7 @@ impl CachedDisk {
     }
 
     pub(super) fn write(&mut self, mut offset: u64, mut data: &[u8]) -> io::Result<()> {
+        self.check()?;
         while !data.is_empty() {
             let skipped = offset % BLOCK_BYTES;
             let (part, rest) = data.split_at(data.len().min((BLOCK_BYTES - skipped) as usize));

@@ -34,6 +34,8 @@ use generated::Generated;
 use network::Port;
 
 pub(crate) const ZONES: usize = 3;
+/// The archive's interval in a site that [has losses](Region::has_losses).
+pub(crate) const LOSSES_ARCHIVE_INTERVAL: Duration = Duration::from_secs(3);
 const NATIVE_PORT: u16 = 4700;
 const PEER_PORT: u16 = 4800;
 const HTTP_PORT: u16 = 4690;
@@ -44,8 +46,9 @@ const LAST_FLUSH: Duration = Duration::from_millis(30);
 /// Small and frequent, so that minutes of light traffic include checkpoints, splits, rebuilds and comparisons.
 const SETTINGS: &str = "log_segments = 4\nsplit_bytes = \"4MiB\"\n\
     checkpoint_seconds = 2\ncompare_seconds = 1\n";
-/// Mounts `$1` on `$2`, and runs the remaining words.
-const BOOT_SCRIPT: &str = r#"mount -n -t ext4 -o loop "$1" "$2" && shift 2 && exec "$@""#;
+/// Mounts `$1` on `$2`, creates the data directory there, and runs the remaining words.
+const BOOT_SCRIPT: &str =
+    r#"mount -n -t ext4 -o loop "$1" "$2" && mkdir -p "$2/data" && shift 2 && exec "$@""#;
 
 /// Moves this process into network and mount namespaces of its own. Call it before any other thread starts.
 pub(crate) fn isolate() -> Result<(), BenchError> {
@@ -53,6 +56,10 @@ pub(crate) fn isolate() -> Result<(), BenchError> {
         .map_err(|error| BenchError::NoSite { words: format!("unshare: {error}") })?;
     system("mount", ["--make-rslave", "/"])?;
     network::create_bridge()
+}
+
+fn data_directory(drive: &Drive) -> PathBuf {
+    drive.path().with_file_name("disk").join("data")
 }
 
 fn system<'a>(program: &str, words: impl IntoIterator<Item = &'a str>) -> Result<(), BenchError> {
@@ -64,7 +71,7 @@ fn system<'a>(program: &str, words: impl IntoIterator<Item = &'a str>) -> Result
 struct Server {
     // In this order: the process ends before its drive goes.
     node: Node,
-    drive: Drive,
+    drives: Vec<Drive>,
     port: Port,
     dir: PathBuf,
     program: String,
@@ -90,6 +97,8 @@ pub(crate) struct Region {
     pub(crate) clock_offset_millis: i64,
     /// Its files come from `forebay generate cluster`. Only one site can have them.
     pub(crate) is_generated: bool,
+    /// Each node has two drives with one shard each, and a zone of its own.
+    pub(crate) has_losses: bool,
 }
 
 /// A running cluster whose nodes can lose power. Nodes are numbered from 0, and node `n` is in zone `n % ZONES`.
@@ -128,12 +137,15 @@ impl Site {
         let archive = std::path::absolute(dir.path().join("archive"))
             .and_then(|path| fs::create_dir(&path).map(|()| path.display().to_string()))
             .map_err(|source| BenchError::File { path: dir.path().to_owned(), source })?;
-        let shards = vec![shards_per_node().map_err(BenchError::Usage)?; nodes];
+        let (shards, zones) = match region.has_losses {
+            true => (vec![2; nodes], nodes),
+            false => (vec![shards_per_node().map_err(BenchError::Usage)?; nodes], ZONES),
+        };
         let generate = || Generated::create(&program, dir.path(), &shards, &archive);
         let generated = region.is_generated.then(generate).transpose()?;
         let shape = Shape { shards, lines: SETTINGS.to_owned(), ..Shape::default() };
         let mut site = Site {
-            plan: plan(dir.path(), shape, ZONES)?,
+            plan: plan(dir.path(), shape, zones)?,
             program,
             region,
             generated,
@@ -159,19 +171,23 @@ impl Site {
         let failed = |source| BenchError::File { path: dir.clone(), source };
         fs::create_dir_all(dir.join("disk")).map_err(failed)?;
         let dir = fs::canonicalize(&dir).map_err(failed)?;
-        let (drive, port) = (
-            Drive::create(&dir)?,
-            Port::create((self.region.nodes_before + node + 1) as u8, &dir)?,
-        );
+        let mut drives = vec![Drive::create(&dir)?];
+        if self.region.has_losses {
+            fs::create_dir_all(dir.join("second/disk"))
+                .map_err(|source| BenchError::File { path: dir.clone(), source })?;
+            drives.push(Drive::create(&dir.join("second"))?);
+        }
+        let port = Port::create((self.region.nodes_before + node + 1) as u8, &dir)?;
         let [native, http, peer] =
             [NATIVE_PORT, HTTP_PORT, PEER_PORT].map(|at| (port.address(), at).into());
         let plan = &mut self.plan;
         (plan.natives[node], plan.https[node], plan.peers[node]) = (native, http, peer);
         let stop_wait = if self.limits_stop_wait { "stop_wait_seconds = 5\n" } else { "" };
         let roles = if self.has_routers { "[router]\n[memds]\n[gac]\n" } else { "" };
-        let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = 1\n");
+        let seconds = if self.region.has_losses { LOSSES_ARCHIVE_INTERVAL.as_secs() } else { 1 };
+        let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = {seconds}\n");
         let archive = self.archive.as_ref().map(section).unwrap_or_default();
-        let text = match &self.generated {
+        let mut text = match &self.generated {
             Some(files) => files.config(node, &dir.join("disk/data"))?,
             None => plan.config(
                 node,
@@ -180,8 +196,11 @@ impl Site {
                 &format!("{stop_wait}{roles}{archive}"),
             ),
         };
+        if let all @ [first, _] = &Vec::from_iter(drives.iter().map(data_directory))[..] {
+            text = text.replace(&format!("{first:?}"), &format!("{all:?}"));
+        }
         let node = Node::configured(program, dir.clone(), [native, http], &text)?;
-        Ok(Server { node, drive, port, dir, program: program.to_owned(), boots: 0 })
+        Ok(Server { node, drives, port, dir, program: program.to_owned(), boots: 0 })
     }
 
     /// Starts these nodes together, and waits until they serve.
@@ -189,21 +208,28 @@ impl Site {
         let mut starting = Vec::new();
         for &node in nodes {
             let server = &mut self.servers[node];
-            server.drive.wait_until_released()?;
-            server.drive.disk().power_on();
+            for drive in &server.drives {
+                drive.wait_until_released()?;
+                drive.disk().power_on();
+            }
             server.port.set_forwarding(true)?;
             server.boots += 1;
             // The directory of the log.
             let own = server.dir.join(format!("boot-{}", server.boots));
             fs::create_dir(&own)
                 .map_err(|source| BenchError::File { path: own.clone(), source })?;
-            let [drive, disk, config] =
-                [server.drive.path(), &server.dir.join("disk"), &server.dir.join("forebay.toml")]
-                    .map(|path| path.display().to_string());
+            let config = server.dir.join("forebay.toml").display().to_string();
+            let paths = |it: &Drive| {
+                [it.path(), &it.path().with_file_name("disk")]
+                    .map(|path| path.display().to_string())
+            };
+            let paths = Vec::from_iter(server.drives.iter().map(paths));
             let offset = format!("FOREBAY_CLOCK_OFFSET_MILLIS={}", self.region.clock_offset_millis);
             let enter =
                 ["env", &offset, "nsenter", &server.port.nsenter_option(), "unshare", "--mount"];
-            let mount = ["sh", "-c", BOOT_SCRIPT, "sh", &drive, &disk];
+            let mount = Vec::from_iter(
+                paths.iter().flat_map(|[drive, disk]| ["sh", "-c", BOOT_SCRIPT, "sh", drive, disk]),
+            );
             let words = [&enter[..], &mount, &[&server.program, "node", "--config", &config]];
             server.node.words = words.concat().into_iter().map(str::to_owned).collect();
             server.node.own = own;
@@ -221,15 +247,23 @@ impl Site {
     ) -> Result<u64, BenchError> {
         self.findings = self.findings_with(nodes)?;
         let servers = || nodes.iter().map(|&node| &self.servers[node]);
-        let stalled: Vec<_> = servers().map(|server| server.drive.stall_flushes()).collect();
+        let drives = || servers().flat_map(|server| &server.drives);
+        let stalled: Vec<_> = drives().map(Drive::stall_flushes).collect();
         std::thread::sleep(LAST_FLUSH);
         // The cables go before the processes, because a machine without power closes no connection.
         servers().try_for_each(|server| server.port.set_forwarding(false))?;
         servers().flat_map(|server| &server.node.process).for_each(OwnedProcess::kill);
-        let lost_bytes: Result<u64, _> = servers().map(|it| it.drive.disk().power_off(rng)).sum();
+        let lost_bytes: Result<u64, _> = drives().map(|it| it.disk().power_off(rng)).sum();
         drop(stalled);
         nodes.iter().for_each(|&node| self.servers[node].node.process = None);
         lost_bytes.map_err(|source| BenchError::Io { what: "writing a disk image", source })
+    }
+
+    /// Lets all reads and writes of a drive fail. Returns its data directory.
+    pub(crate) fn break_drive(&self, node: usize, drive: usize) -> PathBuf {
+        let drive = &self.servers[node].drives[drive];
+        drive.disk().is_broken = true;
+        data_directory(drive)
     }
 
     /// Chooses the binary for a node's next start: `program`, or else the one beside this binary.
@@ -249,7 +283,7 @@ impl Site {
     pub(crate) fn replace_volume(&mut self, node: usize) -> Result<(), BenchError> {
         self.findings = self.findings_with(&[node])?;
         self.servers[node].node.end(&format!("node {}", node + 1))?;
-        self.servers[node].drive.erase()?;
+        self.servers[node].drives.iter().try_for_each(Drive::erase)?;
         self.boot(&[node])
     }
 
@@ -308,9 +342,10 @@ impl Site {
         Ok(())
     }
 
-    /// What `forebay` prints for these words, with the site's first node in place of `NODE`.
+    /// What `forebay` prints for these words, with the site's first running node in place of `NODE`.
     pub(crate) fn forebay(&self, words: &str) -> Result<String, BenchError> {
-        self.run(&self.program, &words.replace("NODE", &self.names()[0]))
+        let first = self.servers.iter().position(|it| it.node.process.is_some()).unwrap_or(0);
+        self.run(&self.program, &words.replace("NODE", &self.names()[first]))
     }
 
     fn run(&self, program: &str, words: &str) -> Result<String, BenchError> {
@@ -343,8 +378,9 @@ impl Site {
     /// From here on, all drives acknowledge flushes without performing them.
     pub(crate) fn ignore_flushes(&self) -> Result<(), BenchError> {
         // At the same moment, so that the images are a state in which the cluster could have lost power.
-        let _stalled: Vec<_> = self.servers.iter().map(|it| it.drive.stall_flushes()).collect();
-        let ignored = self.servers.iter().try_for_each(|it| it.drive.disk().ignore_flushes());
+        let drives = || self.servers.iter().flat_map(|server| &server.drives);
+        let _stalled: Vec<_> = drives().map(Drive::stall_flushes).collect();
+        let ignored = drives().try_for_each(|it| it.disk().ignore_flushes());
         ignored.map_err(|source| BenchError::Io { what: "writing a disk image", source })
     }
 

@@ -47,7 +47,7 @@ pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), B
             data_dir,
             ZONES,
             None,
-            Region { nodes_before: at * ZONES, clock_offset_millis, is_generated: false },
+            Region { nodes_before: at * ZONES, clock_offset_millis, ..Region::default() },
         )
     };
     let sites =

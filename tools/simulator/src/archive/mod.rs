@@ -56,7 +56,7 @@ use store::FaultyObjects;
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 
-const CLUSTER: ClusterId = ClusterId([0x5e; 16]);
+pub(super) const CLUSTER: ClusterId = ClusterId([0x5e; 16]);
 /// A budget that no backlog reaches.
 const UNLIMITED_BYTES: u64 = 1 << 40;
 /// The least size of a disk that the table and its backlog can fill, and how much more it may have.
@@ -172,7 +172,7 @@ fn finish<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-async fn batches(replay: &Replay) -> Result<Vec<Batch>, forebay_archive::Error> {
+pub(super) async fn batches(replay: &Replay) -> Result<Vec<Batch>, forebay_archive::Error> {
     let (mut items, mut batches) = (replay.items(None).await?, Vec::new());
     while let Some(batch) = items.next_batch().await? {
         batches.push(batch);

@@ -24,11 +24,11 @@ use super::super::workload::REGISTERS;
 use super::compare::{self, Compared, Rows};
 use super::{Shared, forgery, retention, sessions};
 
-pub(super) const RETRY: Duration = Duration::from_millis(200);
+pub(crate) const RETRY: Duration = Duration::from_millis(200);
 pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The client that adds a table's features, and reads all tables at the end.
-pub(super) struct Auditor(pub(super) Rc<Host<Shared>>);
+pub(crate) struct Auditor(pub(crate) Rc<Host<Shared>>);
 
 impl Auditor {
     /// Adds the features at `from_micros`, and checks both tables after `quiet_micros`. It never ends.
@@ -108,7 +108,7 @@ impl Auditor {
     }
 
     /// Repeats an attempt until it succeeds.
-    pub(super) async fn until<T>(&self, awaited: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+    pub(crate) async fn until<T>(&self, awaited: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
         awaited.clone_into(&mut self.0.shared.borrow_mut().awaited);
         loop {
             match attempt().await {
@@ -122,7 +122,7 @@ impl Auditor {
         self.0.shared.borrow().system_leaders.iter().find_map(|leader| *leader)
     }
 
-    pub(super) async fn describe(&self, name: &str) -> Option<(TableRecord, TableSettings)> {
+    pub(crate) async fn describe(&self, name: &str) -> Option<(TableRecord, TableSettings)> {
         let request = DescribeSettingsRequest { name };
         let response =
             timeout(&*self.0, TIMEOUT, self.0.send(self.system_leader()?, &request)).await;
@@ -132,7 +132,7 @@ impl Auditor {
     }
 
     /// Declares the features, unless the table has them. Some, once all its partitions follow them.
-    pub(super) async fn configure(&self, table: &TableRecord, features: &Features) -> Option<()> {
+    pub(crate) async fn configure(&self, table: &TableRecord, features: &Features) -> Option<()> {
         let (_, settings) = self.describe(&table.name).await?;
         if settings.features == *features {
             return (settings.feature_state.applied == settings.feature_state.revision)
@@ -175,7 +175,7 @@ impl Auditor {
         is_complete.then_some(partitions)
     }
 
-    async fn is_delivered(&self, table: &TableRecord) -> bool {
+    pub(crate) async fn is_delivered(&self, table: &TableRecord) -> bool {
         self.partitions(table.id.0).await.is_some_and(|partitions| {
             partitions.iter().all(|(_, partition)| {
                 let status = partition.status.as_ref().and_then(|json| from_json(json.as_bytes()));
@@ -184,7 +184,7 @@ impl Auditor {
         })
     }
 
-    pub(super) async fn read(&self, name: &str) -> Option<Rows> {
+    pub(crate) async fn read(&self, name: &str) -> Option<Rows> {
         let mut rows = Rows::new();
         for (shard, partition) in self.partitions(self.describe(name).await?.0.id.0).await? {
             let mut next = Some(Vec::new());

@@ -16,7 +16,7 @@ use forebay_storage::store::ChosenEntry;
 use super::sessions;
 
 /// A table's values by their encoded keys.
-pub(super) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(crate) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 /// A stream's shards with their records, each parent before its children.
 type Lineage<'a> = BTreeMap<ShardId, (Shard, Vec<Record<'a>>)>;
 
@@ -67,7 +67,7 @@ impl Writes {
     }
 }
 
-pub(super) fn name(key: &[u8]) -> String {
+pub(crate) fn name(key: &[u8]) -> String {
     String::from_utf8_lossy(KeyRef::trusted(key).partition_key()).into_owned()
 }
 
@@ -84,7 +84,7 @@ pub(super) fn has_tombstones(rows: &Rows) -> bool {
 }
 
 /// Checks that the index has each item's projection, and nothing else. Returns the number of rows.
-pub(super) fn index(
+pub(crate) fn index(
     table: &TableRecord,
     index: &Index,
     items: &Rows,

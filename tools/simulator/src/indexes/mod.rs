@@ -14,8 +14,8 @@
 //! In another fourth, the sessions' stream has a short [`retention`].
 //! The same indexers replicate a global table, in runs with [`regions`].
 
-mod auditor;
-mod compare;
+pub(super) mod auditor;
+pub(super) mod compare;
 mod forgery;
 mod full_disks;
 pub(super) mod regions;
@@ -69,7 +69,7 @@ const REPEATS: (u64, u64) = (16, 8_000_000);
 
 /// What the world, the indexers and the auditor tell each other.
 #[derive(Debug, Default)]
-struct Shared {
+pub(super) struct Shared {
     /// By node.
     shards: Vec<Vec<SocketAddr>>,
     /// By node: its shard that led the system group at the last look.
@@ -105,6 +105,12 @@ struct Shared {
 }
 
 impl Shared {
+    /// Takes lost nodes out of the processes' lists, and ends the delays of their requests.
+    pub(super) fn leave_out(&mut self, nodes: impl Iterator<Item = usize>) {
+        nodes.for_each(|node| self.shards[node].clear());
+        (self.are_pumps_late, self.has_faults) = (false, false);
+    }
+
     fn note_request(&mut self, shard: SocketAddr, request: &ChangeRequest, runtime: &dyn Runtime) {
         if let ChangeRequest::Catalog(CatalogRequest::Report { progress, .. }) = request {
             let progress: Progress = from_json(progress.as_bytes()).expect("a report is JSON");
@@ -176,7 +182,7 @@ impl Transport for Host<Shared> {
 
 /// The table services and the auditor of a run.
 pub(super) struct Indexing {
-    shared: Rc<RefCell<Shared>>,
+    pub(super) shared: Rc<RefCell<Shared>>,
     random: SimRandom,
     features: Features,
     /// When the features are added, and when the last write has been chosen.

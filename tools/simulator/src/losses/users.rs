@@ -1,0 +1,294 @@
+//! The process outside the cluster: writers, the operator with the production recovery, and the audit.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use forebay_archive::{Archive, Batch, LocalBoxFuture, Runtime, TableKey};
+use forebay_core::derived::index_table_name;
+use forebay_core::item::Item;
+use forebay_core::key::KeyBuf;
+use forebay_core::message::{CreateTableRequest, PutRequest, ReturnValues};
+use forebay_core::table::{
+    Features, Index, KeySchema, KeyType, Projected, StreamView, TableRecord,
+};
+use forebay_net::recover::Source;
+use forebay_recovery::{Event, Recovery, Request};
+use forebay_services::archiver::{Maintenance, MaintenanceOptions, VerifyOptions, verify};
+use forebay_services::backup::SystemClient;
+use futures_util::future::{join3, select};
+
+use super::ledger::Ledger;
+use crate::archive::{CLUSTER, batches};
+use crate::indexes::Shared;
+use crate::indexes::auditor::{Auditor, RETRY};
+use crate::indexes::compare::{self, Rows};
+use crate::process::{Host, START_MICROS};
+
+const TABLE: &str = "ledger";
+const WRITE_PAUSE: Duration = Duration::from_millis(50);
+/// A command that begins this long after the last fault must succeed.
+const CALM_MICROS: u64 = 5_000_000;
+/// Longer than a write takes, and than the clocks differ.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// What the script asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Task {
+    Recover,
+    /// The writers pause meanwhile.
+    Audit,
+}
+
+/// What the script and this process tell each other.
+#[derive(Default)]
+pub(super) struct Desk {
+    /// Taking it away interrupts it.
+    pub(super) task: Option<Task>,
+    pub(super) request: Option<Request>,
+    /// Counts the steps and releases of all recoveries.
+    pub(super) steps: u64,
+    pub(super) ledger: Ledger,
+    /// For the trace.
+    pub(super) lines: Vec<String>,
+    pub(super) violation: Option<String>,
+    obstacle: String,
+}
+
+impl Desk {
+    pub(super) fn unfinished(&self) -> Option<String> {
+        self.task.map(|task| format!("{task:?} does not end: {}", self.obstacle))
+    }
+}
+
+struct Users {
+    auditor: Auditor,
+    archive: Option<Archive>,
+    desk: Rc<RefCell<Desk>>,
+    table: TableRecord,
+}
+
+fn features() -> Features {
+    let index = Index {
+        name: "by-value".to_owned(),
+        schema: KeySchema::partition_only("v", KeyType::N).into(),
+        projected: Projected::KeysOnly,
+        is_local: false,
+        declared_capacity: None,
+    };
+    Features {
+        indexes: vec![index],
+        stream_view: Some(StreamView::NewAndOldImages),
+        ttl_attribute: None,
+    }
+}
+
+pub(super) fn tasks(
+    host: Rc<Host<Shared>>,
+    archive: Option<Archive>,
+    desk: Rc<RefCell<Desk>>,
+) -> Vec<LocalBoxFuture<'static, ()>> {
+    let maintain = archive.clone().map(|archive| {
+        let cluster = Rc::new(SystemClient::new(host.clone(), host.clone()).shards(CLUSTER));
+        let pace = MaintenanceOptions {
+            index_interval: 2 * QUIET,
+            verify_interval: 8 * QUIET,
+            ..Default::default()
+        };
+        Box::pin(async move { Maintenance::new(archive, cluster, pace).run().await })
+            as LocalBoxFuture<'_, ()>
+    });
+    let work = async move {
+        let auditor = Auditor(host);
+        let create = CreateTableRequest {
+            name: TABLE,
+            partition_key: "id",
+            partition_key_type: b'S',
+            sort_key: "",
+            sort_key_type: 0,
+            partitions: 3,
+        };
+        let created = async || {
+            auditor.0.offer(&create).await;
+            let (table, _) = auditor.describe(TABLE).await?;
+            auditor.configure(&table, &features()).await.map(|()| table)
+        };
+        let table = auditor.until("the table", created).await;
+        let users = Users { auditor, archive, desk, table };
+        join3(users.write(0), users.write(1), users.serve()).await;
+    };
+    maintain.into_iter().chain([Box::pin(work) as _]).collect()
+}
+
+impl Users {
+    fn task(&self) -> Option<Task> {
+        self.desk.borrow().task
+    }
+
+    async fn write(&self, writer: usize) {
+        loop {
+            self.auditor.0.sleep(WRITE_PAUSE).await;
+            if self.task() != Some(Task::Audit) {
+                self.put(writer).await;
+            }
+        }
+    }
+
+    /// Returns whether it was acknowledged.
+    async fn put(&self, writer: usize) -> bool {
+        let (host, mut key) = (&*self.auditor.0, KeyBuf::new());
+        let sent_micros = host.now_micros();
+        let id = format!("{writer}-{}", sent_micros - START_MICROS);
+        key.set_partition(&self.table.hash_seed, id.as_bytes()).expect("it is short");
+        let put = PutRequest {
+            table: self.table.id.0,
+            epoch: 0,
+            item: &Item::new()
+                .with("id", id)
+                .with("v", sent_micros)
+                .to_bytes()
+                .expect("it is small"),
+            condition: None,
+            return_values: ReturnValues::None,
+            return_old_on_failure: false,
+        };
+        let is_written = host.offer(&put).await;
+        let entry = is_written.then(|| (key.as_bytes().to_vec(), (sent_micros, host.now_micros())));
+        self.desk.borrow_mut().ledger.writes.extend(entry);
+        is_written
+    }
+
+    async fn serve(&self) {
+        let (host, mut audited) = (&*self.auditor.0, Vec::new());
+        loop {
+            host.sleep(RETRY).await;
+            match self.task() {
+                Some(Task::Recover) => {
+                    let interrupted = async {
+                        while self.task().is_some() {
+                            host.sleep(Duration::from_millis(4)).await;
+                        }
+                    };
+                    select(pin!(self.recover()), pin!(interrupted)).await;
+                }
+                Some(Task::Audit) => {
+                    let verdict = self.audit(&mut audited).await;
+                    let mut desk = self.desk.borrow_mut();
+                    (desk.task, desk.violation) = (None, verdict.err());
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// One run of the command.
+    async fn recover(&self) {
+        let (host, began_micros) = (&self.auditor.0, self.auditor.0.now_micros());
+        let (archive, desk, clock) = (self.archive.clone(), Rc::clone(&self.desk), Rc::clone(host));
+        let has_archive = archive.is_some();
+        let observe = move |event: Event<'_>| {
+            let desk = &mut *desk.borrow_mut();
+            desk.obstacle = match event {
+                Event::Step(step) => step.to_owned(),
+                Event::Releasing(loss) => format!("{}, {loss}", loss.table),
+                Event::Interrupted(_) | Event::Filled(..) => return,
+            };
+            desk.steps += 1;
+            desk.lines.push(format!("operator: {}", desk.obstacle));
+            if let Event::Releasing(loss) = event
+                && loss.has_items()
+            {
+                let emptied = (has_archive && loss.seal.source == Source::Empty)
+                    .then(|| format!("despite the archive, {loss}"));
+                desk.violation = desk
+                    .violation
+                    .take()
+                    .or(desk.ledger.report(loss, clock.now_micros()).err())
+                    .or(emptied);
+            }
+        };
+        let command = forebay_recovery::Host {
+            transport: host.clone(),
+            runtime: host.clone(),
+            open_archive: Box::new(move |_| Ok(archive.clone())),
+            observe: Box::new(observe),
+        };
+        let request = self.desk.borrow().request.clone().expect("the script has set it");
+        let result = async { Recovery::check(command, request).await?.run().await }.await;
+        let desk = &mut *self.desk.borrow_mut();
+        desk.lines.push(format!("operator: {result:?}"));
+        match result {
+            Ok(()) if began_micros > desk.ledger.fault_micros => desk.task = None,
+            Err(error) if began_micros > desk.ledger.fault_micros + CALM_MICROS => {
+                desk.violation = Some(format!("the command fails without a fault: {error}"));
+            }
+            _ => {}
+        }
+    }
+
+    async fn until<T>(&self, attempt: impl AsyncFn() -> Result<T, String>) -> T {
+        let noted =
+            async || attempt().await.map_err(|it| self.desk.borrow_mut().obstacle = it).ok();
+        self.auditor.until("the audit", noted).await
+    }
+
+    /// `audited` has the items at each audit, which must stay restorable.
+    async fn audit(&self, audited: &mut Vec<(u64, Rows)>) -> Result<(), String> {
+        let (auditor, index) = (&self.auditor, &features().indexes[0]);
+        self.until(async || {
+            for _ in 0..20 {
+                self.put(2).await.then_some(()).ok_or("a write fails")?;
+            }
+            Ok(())
+        })
+        .await;
+        auditor.0.sleep(QUIET).await;
+        let read =
+            async |name: &str| auditor.read(name).await.ok_or(format!("{name} is unreadable"));
+        let items = self.until(async || read(TABLE).await).await;
+        self.desk.borrow_mut().ledger.audit(&items)?;
+        self.until(async || {
+            let (table, settings) = auditor.describe(TABLE).await.ok_or("the table is unknown")?;
+            (table.id == self.table.id && settings.features == features())
+                .then_some(())
+                .ok_or("the settings differ")?;
+            auditor.is_delivered(&table).await.then_some(()).ok_or("a queue is not delivered")?;
+            compare::index(
+                &table,
+                index,
+                &items,
+                &read(&index_table_name(TABLE, &index.name)).await?,
+            )
+        })
+        .await;
+        let Some(archive) = &self.archive else { return Ok(()) };
+        let key = TableKey { cluster: CLUSTER, id: self.table.id.0 };
+        let quiet_micros = auditor.0.now_micros();
+        let reached = async || {
+            let timeline = archive.timeline(key).await.map_err(|it| it.to_string())?;
+            let latest = timeline.latest_micros().filter(|it| *it >= quiet_micros);
+            Ok((latest.ok_or(format!("the archive has {:?}", timeline.windows()))?, timeline))
+        };
+        let (latest_micros, timeline) = self.until(reached).await;
+        audited.push((latest_micros, items));
+        for (micros, items) in audited {
+            let restored =
+                async { batches(&archive.replay(&timeline, *micros).await?).await }.await;
+            let restored = restored.map_err(|it| format!("a restore to {micros} fails: {it}"))?;
+            if restored
+                .iter()
+                .flat_map(Batch::iter)
+                .ne(items.iter().map(|(key, it)| (&key[..], &it[..])))
+            {
+                return Err(format!("a restore to {micros} differs from the table at that time"));
+            }
+        }
+        let options = VerifyOptions { reads_everything: true, ..VerifyOptions::default() };
+        let verified = verify(archive, key, options).await.map_err(|it| it.to_string())?;
+        match (verified.mismatches.first(), verified.problems.first()) {
+            (None, None) => Ok(()),
+            found => Err(format!("verification reports {found:?}")),
+        }
+    }
+}
