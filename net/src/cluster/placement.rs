@@ -665,7 +665,11 @@ impl Placement {
                 return Next::Order(peer, order, RETRY_NANOS);
             }
             if dead.is_none() {
-                let order = MemberStep::Add { group: id, slot, member, peer, az };
+                // A sole voter would depend on the new member at once, so that begins without a vote.
+                let order = match left.len() == 1 && self.absences.may_demote {
+                    true => MemberStep::Learn { group: id, slot, member, peer, az },
+                    false => MemberStep::Add { group: id, slot, member, peer, az },
+                };
                 return Next::Order(leader, order, RETRY_NANOS);
             }
         }

@@ -345,6 +345,14 @@ impl Members {
         if let Some(other) = other_voter {
             return Err(format!("member {} on the same node has a vote", other.id.0));
         }
+        // The second voter is part of every quorum.
+        if let Change::AddLogReplica { id, peer, .. } = change
+            && known.configuration.votes() == 1
+            && known.configuration.is_learner(id)
+            && !(at.liveness.reaches(peer, now) && member.replica.is_durable_at(id, slot))
+        {
+            return Err(format!("member {} does not follow the log yet", id.0));
+        }
         if !member.replica.holds_lease(at) {
             return Err("this member does not lead with a lease".to_owned());
         }

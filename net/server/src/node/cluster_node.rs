@@ -307,7 +307,7 @@ impl StoredTopology {
         if self.topology.nodes[place].is_gone() && !self.recovered {
             let message = format!(
                 "node {node_id:032x} is no longer in cluster {cluster:032x}: it was removed with \
-                 `forebay admin forget`, or it rejoined as a new node after losing its data. The \
+                 `forebay admin forget` or `recover`, or it rejoined as a new node after losing its data. The \
                  data in {} is obsolete. Empty that directory and any others in `data`, start \
                  the node, and add it as a new one: `forebay admin join THIS-NODE --cluster ANOTHER-NODE`",
                 data.display()
