@@ -182,6 +182,44 @@ async fn a_recovery_that_is_killed_again_and_again_ends_well_and_the_old_cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_replicas_are_readable_and_listed_after_a_power_cut_until_one_command_recovers_them() {
+    let Some(dir) = scratch() else { return };
+    let mut nodes = Nodes::start(dir.path(), 5);
+    nodes.init(5);
+    let table = create(&nodes.connect().await, "ledger", 10).await;
+    let items = Vec::from_iter((0..60).map(|id| Item::new().with("id", id.to_string())));
+    for item in &items {
+        put_patiently(&table, item).await;
+    }
+    nodes.wait_until_equal();
+    (0..5).for_each(|place| nodes.kill(place));
+    (0..3).for_each(|place| nodes.restart(place));
+    let [first, fourth, fifth] = [0, 3, 4].map(|place| nodes.natives[place].to_string());
+    let front = Front::start(dir.path(), &nodes);
+    let table = front.connect().await.table("ledger").await.unwrap();
+    for item in &items {
+        table.get(item).consistent(false).send().await.unwrap();
+    }
+    let status = || stdout(&forebay(&["status", "--http", &nodes.https[0].to_string()]));
+    wait_for("the status lists the partitions", || status().contains("table ledger, keys"));
+
+    let command = ["admin", "recover", "--cluster", &first, "--lost", &fourth];
+    refused(&command, 2, &["does not respond"]);
+    refused(&[&command[..], &[&fifth, &first]].concat(), 2, &["is not lost"]);
+    for (flags, words) in
+        [(&[][..], "Add --yes"), (&["--yes"], "quorums again"), (&["--yes"], "nothing was changed")]
+    {
+        let output = forebay(&[&command[..], &[&fifth], flags].concat());
+        assert!(stdout(&output).contains(words), "{}{}", stdout(&output), stderr(&output));
+    }
+    for item in &items {
+        assert_eq!(table.get(item).consistent(true).send().await.unwrap().as_ref(), Some(item));
+    }
+    front.stop();
+    nodes.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_whose_other_members_lost_their_data_stops_and_says_what_to_do() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);

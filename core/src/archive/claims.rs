@@ -123,6 +123,19 @@ mod tests {
     }
 
     #[test]
+    fn a_recovered_system_group_adopts_the_claims_of_its_lost_entries() {
+        let mut lost = Claims::default();
+        lost.draw(7, 100, Claim::default());
+        let mut recovered = lost.clone();
+        let listed = [7, 8, 9].map(|token| {
+            lost.draw(token, 200, Claim::default());
+            lost.last
+        });
+        recovered.adopt(&listed[1..]);
+        assert_eq!((recovered.last, recovered.foreign(&listed).next()), (lost.last, None));
+    }
+
+    #[test]
     fn golden_name_and_json() {
         let mut claims = Claims::default();
         claims.draw(7, 100, Claim::default());

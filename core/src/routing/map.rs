@@ -311,6 +311,18 @@ mod tests {
     }
 
     #[test]
+    fn a_recovered_parent_that_missed_its_split_takes_the_lost_childs_keys() {
+        let mut map = RouteMap::default();
+        map.claim(Peer(1), &record(1, 8, 5, 2, 1).to_bare_bytes());
+        map.withdraw(Peer(1), GroupId(8), |_| true);
+        for (ballot, leader) in [(1, None), (1 << 48, Some(Peer(257)))] {
+            let parent = PartitionRecord { range: KeyRange::ALL, ..record(1, 7, 0, 1, ballot) };
+            map.claim(Peer(257), &parent.to_bare_bytes());
+            assert_eq!(map.find(TableId(1), b"z").unwrap().leader, leader);
+        }
+    }
+
+    #[test]
     fn a_key_in_a_gap_belongs_to_the_partition_before_it() {
         let mut map = RouteMap::default();
         for (group, first) in [(1, 1), (2, 5)] {

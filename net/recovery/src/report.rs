@@ -142,10 +142,10 @@ impl Report {
         let warnings = [
 view.replicas_in(loss.table_id, &loss.range).iter().any(|it| it.0.is_corrupt && loss.has_items()).then(|| format!("A corrupt replica of table {name} is discarded. To save its readable items, first run \
                      `forebay recover` on a copy of its node's data; `forebay admin groups` shows the node.")),
-            (features.stream().is_some() && !is_index).then(|| {
+            (features.stream().is_some() && !is_index && !is_internal(name)).then(|| {
                 format!("Table {name} gets a new stream. Its consumers must read the table again.")
             }),
-            (!features.indexes.is_empty() && !is_stream).then(|| {
+            (!features.indexes.is_empty() && !is_stream && !is_internal(name)).then(|| {
                 format!("Indexes of table {name} may differ from it until they are rebuilt.")
             }),
             base.settings.is_restoring().then(|| {

@@ -632,6 +632,17 @@ impl Placement {
             let after_demotion = self.next_after_demotion(id, &left);
             return after_demotion.unwrap_or_else(|| self.next_of_whole(id, &left));
         }
+        // A sole voter waits for its learner, instead of collecting more.
+        if let Some(Member { id: member, peer, az, .. }) = learner
+            && configuration.votes() == 1
+        {
+            self.set_spare(id, None);
+            let order = match self.fits_beside(peer, &left) {
+                true => MemberStep::Add { group: id, slot, member, peer, az },
+                false => MemberStep::Remove { group: id, slot, member },
+            };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
         // An existing learner becomes the replacement at once, if its node and zone fit.
         let learner = learner.filter(|learner| !absence::misses(&report, |it| it.id == learner.id));
         let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left));

@@ -43,7 +43,7 @@ pub enum GapCause {
     #[error("a disk was full")]
     DiskFull,
     /// `forebay recover` ended the run.
-    #[error("the node was recovered with `forebay recover`")]
+    #[error("a partition was recovered after the loss of its replicas")]
     Recovered,
     /// Objects are missing or corrupt.
     #[error("archive objects are missing or corrupt")]

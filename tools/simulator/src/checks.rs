@@ -73,9 +73,12 @@ impl World {
             });
             for status in shard.replication().into_iter().flat_map(|r| r.members.statuses()) {
                 let figures = status.figures;
+                let members =
+                    shard.replication().into_iter().flat_map(|it| it.members_of(status.ordinal));
+                let members = Vec::from_iter(members.map(|it| (it.peer.0, it.role)));
                 self.trace.say(self.now, || {
                     format!(
-                        "  group {}: {:?}{}{}, {} held, {} chosen, {} applied, {} trimmed, {:?}",
+                        "  group {}: {:?}{}{}, {} held, {} chosen, {} applied, {} trimmed, {:?}; {members:?}",
                         status.group,
                         figures.role,
                         if status.serves { ", serves" } else { "" },

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_core::table::{KeySchema, KeyType, Projected, StreamView};
 use forebay_net::client::{ClientError, Follower, Item, Scan, StreamStart, Table, Value};
-use forebay_core::liveness::SHARDS_PER_NODE;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;

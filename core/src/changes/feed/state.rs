@@ -31,7 +31,7 @@ pub enum StopReason {
     #[error("a disk was full")]
     DiskFull = 3,
     /// `forebay recover` may have lost records, or kept some that were never chosen (**Rule (recovered runs)**).
-    #[error("the node was recovered with `forebay recover`")]
+    #[error("a partition was recovered after the loss of its replicas")]
     Recovered = 4,
 }
 

@@ -97,6 +97,20 @@ fn a_node_with_one_directory_gains_a_drive_and_its_shards_can_be_moved_there() {
 }
 
 #[test]
+fn a_barred_drive_stays_unused_when_it_returns_and_can_be_replaced() {
+    let Some(dir) = scratch() else { return };
+    let [a, b, shelf] = directories(&dir);
+    open_on(&[&a, &b]).unwrap().set_file(CLUSTER, Some(b"list")).unwrap();
+    swap(&a, &shelf);
+    open_on(&[&a, &b]).unwrap().bar_shard(ShardId(0)).unwrap();
+    swap(&a, &shelf);
+    assert_eq!(usable(&open_on(&[&a, &b]).unwrap()), [None, Some(b.clone())]);
+    swap(&a, &shelf);
+    mark_replacement(&a).unwrap();
+    assert_eq!(usable(&open_on(&[&a, &b]).unwrap()), [Some(a), Some(b)]);
+}
+
+#[test]
 fn reordered_and_added_drives_do_not_look_like_a_copy() {
     let Some(dir) = scratch() else { return };
     let [a, b] = directories(&dir);

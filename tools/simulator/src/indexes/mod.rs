@@ -105,10 +105,10 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Takes lost nodes out of the processes' lists, and ends the delays of their requests.
-    pub(super) fn leave_out(&mut self, nodes: impl Iterator<Item = usize>) {
+    /// Takes lost nodes out of the processes' lists, and switches the delays of their requests.
+    pub(super) fn leave_out(&mut self, nodes: impl Iterator<Item = usize>, has_faults: bool) {
         nodes.for_each(|node| self.shards[node].clear());
-        (self.are_pumps_late, self.has_faults) = (false, false);
+        (self.are_pumps_late, self.has_faults) = (false, has_faults);
     }
 
     fn note_request(&mut self, shard: SocketAddr, request: &ChangeRequest, runtime: &dyn Runtime) {

@@ -34,7 +34,9 @@ pub(super) fn tasks(
                 metrics.publish_definitions(definitions);
             }
             host.sleep(INTERVAL).await;
-        } }); pump.into_iter().chain([keep]).collect()
+        }
+    });
+    pump.into_iter().chain([keep]).collect()
 }
 
 async fn definitions(cluster: &Shards, node_id: [u8; 16]) -> Option<Definitions> {

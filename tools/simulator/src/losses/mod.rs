@@ -209,12 +209,12 @@ impl Script<'_> {
     fn recover(&mut self) -> Option<()> {
         for _ in 0..self.random.below(3) {
             // Most of a recovery's time passes before its first change.
-            let step = self.desk.borrow().steps + between(&mut self.random, 2, 4);
+            let step = self.desk.borrow().steps + between(&mut self.random, 2, 3);
             self.desk.borrow_mut().task = Some(Task::Recover);
             self.wait(|it| {
                 it.desk.borrow().unfinished().filter(|_| it.desk.borrow().steps < step)
             })?;
-            let longest_millis = self.pick(&[10, 100, 600]);
+            let longest_millis = self.pick(&[10, 300, 1_500]);
             self.pass(0, longest_millis)?;
             let (place, group) = (self.pick(&self.survivors()), self.pick_group());
             match (self.random.below(3), self.holders(group).pop()) {
@@ -300,7 +300,12 @@ impl Script<'_> {
         self.world.order_drains();
         self.world.inform_indexers();
         let nodes = &self.world.nodes;
-        self.shared().borrow_mut().leave_out(nodes.iter().filter(|it| it.is_lost).map(Node::place));
+        // Delays let faults hit between any two steps.
+        let is_slow =
+            self.world.options.seed % 3 > 0 && self.desk.borrow().task == Some(Task::Recover);
+        self.shared()
+            .borrow_mut()
+            .leave_out(nodes.iter().filter(|it| it.is_lost).map(Node::place), is_slow);
         let failed = nodes.iter().filter(|it| it.disk.is_unmounted() && !it.is_lost);
         self.desk.borrow_mut().request =
             nodes[self.survivors()[0]].topology.as_deref().map(|list| Request {
