@@ -130,8 +130,8 @@ class WithArchive(Case):
         wait_for(lambda: "EarliestRestorableDateTime" in self.recovery("chosen"))
         names = {"SourceTableName": "chosen", "TargetTableName": "fewer", "UseLatestRestorableTime": True}
         restore = functools.partial(self.client.restore_table_to_point_in_time, **names, LocalSecondaryIndexOverride=[local])
-        for other in [index("new", ["color"]), index("kept", ["sk"]), local]:
-            self.fails("ValidationException", "does not match", restore, GlobalSecondaryIndexOverride=[other])
+        for other, words in [(index("new", ["color"]), "no index new"), (index("kept", ["sk"]), "KeySchema"), (local, "of this kind")]:
+            self.fails("ValidationException", words, restore, GlobalSecondaryIndexOverride=[other])
         own = {"GlobalSecondaryIndexOverride": [kept | {"ProvisionedThroughput": THROUGHPUT | {"ReadCapacityUnits": 9}}]}
         self.fails("ValidationException", "billing mode", restore, **own)
         table = restore(**own, BillingModeOverride="PROVISIONED", ProvisionedThroughputOverride=THROUGHPUT)["TableDescription"]

@@ -1,5 +1,9 @@
 """A table gets a replica through UpdateTable, and is written in both regions."""
 
+import itertools
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 import boto3
 from support import PATIENT, Case, Dev, definition, eventually
 from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
@@ -56,17 +60,37 @@ class GlobalTables(Case):
         self.client.delete_table(TableName="users")
         self.assertEqual(names(self.far), {"grace"})
 
-    def test_a_region_that_deletes_removed_replicas_takes_the_replica_again(self):
+    def test_a_region_that_deletes_removed_replicas_loses_no_write_and_takes_the_replica_again(self):
         def add():
             self.update("Create")
             eventually(lambda: "'ReplicaStatus': 'ACTIVE'" in str(self.client.describe_table(TableName="users")))
 
+        def write_until_deleted():
+            deadline = time.monotonic() + 120
+            for key in map(str, itertools.count()):
+                self.assertLess(time.monotonic(), deadline)
+                try:
+                    self.far.put_item(TableName="users", Item={"pk": {"S": key}})
+                    written.add(key)
+                except self.far.exceptions.ResourceInUseException:
+                    time.sleep(0.005)
+                except self.far.exceptions.ResourceNotFoundException:
+                    return
+
         self.start("--nodes", "1", "--delete-removed-replicas")
         self.client.create_table(**definition("users"))
         add()
-        self.far.put_item(TableName="users", Item={"pk": {"S": "last"}})
-        self.update("Delete")
+        written = set()
+        with ThreadPoolExecutor() as pool:
+            writer = pool.submit(write_until_deleted)
+            eventually(lambda: written)
+            self.update("Delete")
+            writer.result()
         eventually(lambda: self.far.list_tables()["TableNames"] == [])
         add()
-        self.assertEqual(self.far.scan(TableName="users")["Items"], [{"pk": {"S": "last"}}])
+        self.assertEqual(written - {it["pk"]["S"] for it in self.far.scan(TableName="users")["Items"]}, set())
         self.assertNotIn("may be lost", self.dev.log())
+        # The directory knows its regions.
+        self.dev.kill()
+        self.dev.options = ["--delete-removed-replicas"]
+        self.dev.start()

@@ -162,6 +162,30 @@ class Triggers(Case):
         self.function.status = 200
         eventually(lambda: self.function.seen == {"a": [0]})
 
+    def test_a_record_is_given_up_although_the_empty_event_crashes_the_handler_too(self):
+        self.function.needs_records = True
+        for version in range(5):
+            self.put("crash" if version == 2 else "a", version)
+        self.start("--outage", "1s", "--retries", "1")
+        eventually(lambda: self.function.seen == {"a": [0, 1, 3, 4]})
+        eventually(self.failures)
+        self.assertEqual([it["attempts"]["N"] for it in self.failures()], ["2"])
+
+    def test_a_shard_without_a_checkpoint_reports_each_gap_once(self):
+        def gaps_after_a_run():
+            process = self.start()
+            eventually(lambda: metric(process, "held_shards") and not metric(process, "unclaimed_shards"))
+            process.terminate()
+            process.wait(120)
+            return len(self.failures())
+
+        forebay("tail", self.table.name, "--set-retention", "10s", "--node", self.dev.node).check_returncode()
+        # The first record expires before the trigger begins, which is no gap.
+        for version in 0, 1:
+            self.put("a", version)
+            time.sleep(11)
+            self.assertEqual([gaps_after_a_run(), gaps_after_a_run()], [version] * 2)
+
     def test_a_frozen_process_delivers_nothing_stale_and_expired_records_are_reported(self):
         unread = self.start("--name", "unread")
         unread.terminate()

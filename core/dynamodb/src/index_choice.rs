@@ -64,18 +64,30 @@ impl ChosenIndex {
         is_provisioned: bool,
         is_of_kind: fn(&Index) -> bool,
     ) -> Result<(), String> {
-        let (name, mut indexes) = (&self.name, settings.features.indexes.iter_mut());
-        let Some(index) = indexes.find(|it| is_of_kind(it) && self.matches(it)) else {
+        let (name, indexes) = (&self.name, &mut settings.features.indexes);
+        let names = Vec::from_iter(indexes.iter().filter(|it| is_of_kind(it)).map(|it| &*it.name));
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        let Some(index) = indexes.iter_mut().find(|it| is_of_kind(it) && it.name == *name) else {
             return Err(format!(
-                "index {name} does not match an index of the source in name, key and projection; a restore creates \
-                 no new index"
+                "the source has no index {name} of this kind (it has {names}), and a restore creates no new index: \
+                 remove it from the override"
             ));
         };
+        if let Some(part) = self.difference(index) {
+            return Err(format!(
+                "the {part} of index {name} does not match the source's, and a restore cannot change it: repeat the \
+                 source's definition"
+            ));
+        }
         let has_maximum = self.on_demand_max.iter().flatten().any(|units| *units > 0);
-        let is_unsuitable = if is_provisioned { has_maximum } else { self.provisioned.is_some() };
+        let (is_unsuitable, parameter, mode) = match is_provisioned {
+            true => (has_maximum, "OnDemandThroughput", "PROVISIONED"),
+            false => (self.provisioned.is_some(), "ProvisionedThroughput", "PAY_PER_REQUEST"),
+        };
         if is_unsuitable {
             return Err(format!(
-                "the throughput of index {name} does not suit the new table's billing mode"
+                "index {name} has {parameter}, but the new table's billing mode is {mode}: omit it, or set \
+                 BillingModeOverride"
             ));
         }
         index.declared_capacity = self.provisioned.or(index.declared_capacity);
@@ -89,14 +101,19 @@ impl ChosenIndex {
         Ok(())
     }
 
-    fn matches(&self, index: &Index) -> bool {
+    /// The parameter in which the two differ.
+    fn difference(&self, index: &Index) -> Option<&'static str> {
         let has_projection = match (&self.projected, &index.projected) {
             (Projected::Include(own), Projected::Include(its)) => {
                 BTreeSet::from_iter(own) == BTreeSet::from_iter(its)
             }
             (own, its) => own == its,
         };
-        self.name == index.name && has_projection && key_names(&index.schema) == self.keys
+        match key_names(&index.schema) == self.keys {
+            true => (!has_projection).then_some("Projection"),
+            false if index.is_vector() => Some("vector definition or SearchSchema"),
+            false => Some("KeySchema"),
+        }
     }
 }
 

@@ -534,16 +534,25 @@ impl Sim {
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
+        let correlation = self.ask_within(client, &budget.preamble(), read);
+        self.wait(client, correlation)
+    }
+
+    /// Sends a Query or Scan after a budget's preamble, and returns its correlation.
+    pub(crate) fn ask_within<M>(&mut self, client: Client, preamble: &[u8], read: &M) -> u64
+    where
+        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
+    {
         let correlation = self.next_correlation;
         self.next_correlation += 1;
         let mut out = SendBuf::new();
         let start = frame::begin(&mut out);
-        out.extend_from_slice(&budget.preamble());
+        out.extend_from_slice(preamble);
         frame::archive(&mut out, read);
         let version = M::VERSION + BUDGET_VERSION_OFFSET;
         frame::seal(&mut out, start, M::KIND as u16, version, correlation);
         self.send_bytes(client, &out);
-        self.wait(client, correlation)
+        correlation
     }
 
     /// Stops every shard in order.

@@ -6,10 +6,11 @@ use forebay_core::expression::{
 };
 use forebay_core::item::{Item, Value};
 use forebay_core::message::{
-    ArchivedBatchWriteReply, BatchGetRequest, BatchOperation, ErrorCode, Kind, PutRequest,
-    ScanRequest,
+    ArchivedBatchWriteReply, BatchGetRequest, BatchOperation, ErrorCode, Kind, PageBudget,
+    PageContent, PutRequest, ScanRequest,
 };
 use forebay_core::time::Nanos;
+use forebay_core::vector::{Distance, Probe};
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
 
@@ -140,6 +141,33 @@ fn a_turn_is_bounded_however_many_reads_arrive_in_it() {
     let (replies, steps) = longest_turn(&mut sim, client, &asked);
     assert!(replies.iter().all(|it| matches!(it, Reply::Page(page) if page.scanned == 5)));
     assert!(steps < 70_000, "{steps}");
+}
+
+/// A shard sends its heartbeats between turns, so searches then cost it no leadership.
+#[test]
+fn a_turn_is_bounded_however_many_vectors_are_searched() {
+    const ROWS: u32 = 200;
+    let mut sim = Sim::new(SimConfig::LARGE, 2);
+    let (table, client) = (sim.create_table("vectors", None, 1).id.0, sim.connect(0));
+    let vector = 1_f32.to_le_bytes().repeat(2_048);
+    let row = |n: u32| bytes(&item(&n.to_string(), 0).with("v", Value::B(vector.clone())));
+    (0..ROWS).for_each(|n| _ = sim.call(client, &put(table, &row(n))));
+    // Every row is ranked, and none is near enough for the reply.
+    let probe = Probe {
+        attribute: "v".to_owned(),
+        vector: vector.clone(),
+        distance: Distance::Euclidean,
+        top_k: 1,
+        rank_bound: 0.0,
+    };
+    let budget = PageBudget { content: PageContent::Nearest, ..PageBudget::default() };
+    let preamble = [&budget.preamble()[..], &probe.to_bytes()].concat();
+    let before = sim.hosts[0].shard.work_steps();
+    let asked = Vec::from_iter((0..32).map(|_| sim.ask_within(client, &preamble, &scan(table))));
+    let (replies, steps) = longest_turn(&mut sim, client, &asked);
+    assert!(replies.iter().all(|it| matches!(it, Reply::Page(page) if page.scanned == ROWS)));
+    let total = sim.hosts[0].shard.work_steps() - before;
+    assert!(steps < 40_000 && total > 200_000, "{steps} of {total} steps in one turn");
 }
 
 #[test]

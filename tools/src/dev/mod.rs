@@ -87,7 +87,7 @@ pub(crate) struct Args {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=regions::REGIONS_MAX))]
     regions: Option<u16>,
     /// Delete the table of a replica that is removed, as DynamoDB does; later starts keep this setting
-    #[arg(long, requires = "regions")]
+    #[arg(long)]
     delete_removed_replicas: bool,
     /// The number of routers, which come with two MemDS and two GAC servers. They listen on ports
     /// 4500 and up, or on free ports if --native names a port other than 4700 [default: 2]

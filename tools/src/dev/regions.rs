@@ -38,6 +38,9 @@ pub(super) fn count(args: &Args) -> Result<u16, Failure> {
     let (count, path) = (args.regions.unwrap_or(found.max(1)), args.data.display());
     let problem = match count {
         _ if count < found => format!("{path} has {found} regions; omit --regions"),
+        1 if args.delete_removed_replicas => {
+            "--delete-removed-replicas is for global tables: add --regions 2".to_owned()
+        }
         2.. if args.tls || args.archive.settings().is_some() => {
             format!("{path} has regions, which rule out --tls and --archive")
         }

@@ -29,6 +29,7 @@ mod search_vectors;
 mod statement;
 mod stream_barrier;
 mod stream_describe;
+mod stream_expiry;
 mod stream_iterator;
 mod stream_list;
 mod stream_names;

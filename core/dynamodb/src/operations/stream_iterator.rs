@@ -12,6 +12,7 @@ use forebay_core::expression::SortKeyCondition;
 use forebay_core::table::Stream;
 use serde_json::json;
 
+use super::stream_expiry::ExpirySearch;
 use super::stream_names::{ShardIterator, StreamName, read_sequence_number, read_shard_id};
 use super::stream_table::{RowQuery, Rows, StreamClock, find_stream};
 use super::table_description::{Table, describe_request};
@@ -24,6 +25,8 @@ use crate::native::{NativeReply, unreadable};
 #[derive(Clone, Copy, Debug)]
 enum Start {
     TrimHorizon,
+    /// `TRIM_HORIZON` with `ReturnLastExpired`. The iterator does not follow the horizon, so it skips no further record.
+    AfterExpired,
     Latest,
     At(u64),
     After(u64),
@@ -47,6 +50,7 @@ struct GetShardIterator {
     entries: Vec<Option<u64>>,
     /// Just after the last stub among those.
     deleted_before_micros: u64,
+    expiry: Option<ExpirySearch>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -57,6 +61,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let kind = params.require("ShardIteratorType").choice("ShardIteratorType", &types)?;
     let time_micros = read_sequence_number(params)?;
     let timestamp_millis = params.unix_millis("Timestamp")?;
+    let returns_expired = params.get("ReturnLastExpired")?.unwrap_or(false);
     params.finish()?;
     if timestamp_millis.is_some() != (kind == Some("AT_TIMESTAMP")) {
         return Err(Error::validation(
@@ -64,6 +69,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         ));
     }
     let start = match (kind, time_micros) {
+        (Some("TRIM_HORIZON"), None) if returns_expired => Start::AfterExpired,
         (Some("TRIM_HORIZON"), None) => Start::TrimHorizon,
         (_, None) if let Some(millis) = timestamp_millis => {
             Start::AtTimestamp(millis.saturating_mul(1000))
@@ -90,6 +96,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         is_unlisted: false,
         entries: Vec::new(),
         deleted_before_micros: 0,
+        expiry: None,
     }))
 }
 
@@ -190,6 +197,17 @@ impl Operation for GetShardIterator {
         let horizon_micros = self.clock.horizon_micros(context);
         let after_micros = match self.start {
             Start::TrimHorizon => None,
+            Start::AfterExpired => {
+                let Some(search) = &mut self.expiry else {
+                    self.shard = Some(shard);
+                    let search = self.expiry.insert(ExpirySearch::new(shard.id, horizon_micros));
+                    return Ok(search.query(context, None));
+                };
+                if let Some(next) = search.reply(context, &rows)? {
+                    return Ok(next);
+                }
+                Some(search.last_micros)
+            }
             // The request's time of arrival is rounded down to a second.
             Start::AtTimestamp(time)
                 if time >= context.now_micros.max(self.clock.now_micros(context)) + 1_000_000 =>
@@ -266,6 +284,10 @@ impl Operation for GetShardIterator {
             is_at_record: rows.payloads.iter().any(is_at) || self.entries.contains(&after_micros),
             clock: self.clock,
         };
-        Ok(Next::json(&json!({ "ShardIterator": iterator.encode() })))
+        let mut response = json!({ "ShardIterator": iterator.encode() });
+        if let Some(search) = &self.expiry {
+            response["LastExpiredMicros"] = json!(search.last_micros);
+        }
+        Ok(Next::json(&response))
     }
 }

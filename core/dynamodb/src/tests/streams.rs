@@ -202,6 +202,17 @@ impl World {
         self.call("GetShardIterator", &body)
     }
 
+    /// `LastExpiredMicros`, and the iterator that follows it.
+    fn after_expired(&self) -> (u64, Value) {
+        let shard = "shardId-00000001767268800000-00100007";
+        let body = json!({ "StreamArn": ARN, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON", "ReturnLastExpired": true });
+        let found = self.call("GetShardIterator", &body);
+        (
+            found["LastExpiredMicros"].as_u64().unwrap(),
+            json!({ "ShardIterator": found["ShardIterator"] }),
+        )
+    }
+
     /// The records up to the shard's end.
     fn read(&self, mut request: Value) -> Vec<Value> {
         let mut records = Vec::new();
@@ -378,6 +389,8 @@ fn a_gap_is_reported_whatever_retention_the_reader_assumes() {
     };
     let stub = Entry::Record(record.stub()).to_bytes();
     world.rows.insert(key(3), stub);
+    let (last, rest) = world.after_expired();
+    assert_eq!((last, world.read(rest).len()), (CREATED + 3 * SECOND, 1));
     for response in [
         world.call("GetRecords", &overtaken),
         world.iterator("AFTER_SEQUENCE_NUMBER", &first),
@@ -400,6 +413,21 @@ fn the_start_of_a_shard_that_an_earlier_release_has_trimmed_is_rejected() {
     world.empty_and_reopen();
     let start = json!("100001767268800000001");
     assert_error(&world.iterator("AT_SEQUENCE_NUMBER", &start), "TrimmedDataAccess");
+}
+
+#[test]
+fn the_last_expired_record_is_named_and_no_later_one_is_skipped() {
+    let mut world = World { now_micros: CREATED + RETENTION_MICROS, ..World::new() };
+    let (last, early) = world.after_expired();
+    let all = world.read(early.clone());
+    assert_eq!((last, all.len()), (0, 4));
+    world.now_micros += 3 * SECOND;
+    assert_error(&world.call("GetRecords", &early), "TrimmedDataAccess");
+    let (last, rest) = world.after_expired();
+    assert_eq!((last, &world.read(rest)[..]), (CREATED + 2 * SECOND, &all[2..]));
+    world.now_micros += 9 * RETENTION_MICROS;
+    world.empty_and_reopen();
+    assert_eq!(world.after_expired().0, 0, "an idle shard of any age has no gap");
 }
 
 #[test]

@@ -92,6 +92,9 @@ impl Text {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
         self.end = match self.bytes.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk) {
             Ok(bytes) => (bytes == 0).then_some(Ok(())),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                Some(Err((BackupFault::Invalid, error.to_string())))
+            }
             Err(error) => {
                 Some(Err((BackupFault::Corrupt, format!("truncated or corrupt: {error}"))))
             }

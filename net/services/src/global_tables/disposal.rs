@@ -9,7 +9,7 @@ use super::{Remotes, greeting};
 use crate::runtime::catalog::Table;
 use crate::runtime::client::Client;
 
-/// The table takes writes meanwhile, so a later deletion could destroy an application's data.
+/// The table rejects writes meanwhile, so a lost peer must not prolong the wait.
 const WAIT_MICROS_MAX: u64 = 60_000_000;
 
 /// Whether to delete the table. None if that is not known yet.

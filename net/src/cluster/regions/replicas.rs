@@ -2,7 +2,7 @@
 
 use forebay_core::global::{Greeting, LOST_TABLE, ReplicaChange, Replicas, Safeguards};
 use forebay_core::ids::TableId;
-use forebay_core::table::{ExtendedSettings, TableRecord, TableSettings};
+use forebay_core::table::{ExtendedSettings, FeatureState, TableRecord, TableSettings};
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Chosen, NewTable, NotStored, SystemState};
@@ -13,7 +13,26 @@ const GREETING_MICROS_MAX: u64 = 30_000_000;
 /// Whether the change removes the own replica, and that has no write which the others lack.
 fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -> bool {
     let is_drained = matches!(change, ReplicaChange::Detach { region, lost_after_micros: None, .. } if *region == new.regions.region);
-    !old.regions.is_detached() && new.regions.is_detached() && (is_drained || new.is_filling())
+    !old.regions.is_detached()
+        && new.regions.is_detached()
+        && (is_drained && old.regions.is_leaving || new.is_filling())
+}
+
+/// Completes a change. **Rule (region drain).** A table that awaits its deletion goes on rejecting writes.
+fn settle_deletion(
+    before: &FeatureState,
+    change: &ReplicaChange,
+    state: &mut FeatureState,
+    may_delete: bool,
+) {
+    let Some((old, new)) = before.replicas.as_ref().zip(state.replicas.as_mut()) else { return };
+    if new.awaits_deletion() {
+        // Even a greeting clears `is_leaving` of a detached replica.
+        state.clone_from(before);
+    } else if may_delete && leaves_without_loss(old, change, new) {
+        new.safeguards.get_or_insert_default().awaits_deletion = true;
+        new.regions.is_leaving = true;
+    }
 }
 
 impl SystemState {
@@ -62,18 +81,14 @@ impl SystemState {
             .change_replicas(id.0, change, version, now_micros)
             .map_err(NotStored::Invalid)?;
         let may_delete = deletes_removed && !table.settings.deletion_protection;
-        let replicas = before.replicas.as_ref().zip(table.settings.feature_state.replicas.as_mut());
-        if let Some((old, new)) = replicas.filter(|_| may_delete) {
-            if old.awaits_deletion() && *change == (ReplicaChange::Dispose { deletes: true }) {
-                tracing::info!("deleting table {}, whose replica was removed", table.record.name);
-                self.date_deletion(id, now_micros / 1000);
-                self.delete(id);
-                return Ok(());
-            }
-            if leaves_without_loss(old, change, new) {
-                new.safeguards.get_or_insert_default().awaits_deletion = true;
-            }
+        let is_awaited = before.replicas.as_ref().is_some_and(Replicas::awaits_deletion);
+        if may_delete && is_awaited && *change == (ReplicaChange::Dispose { deletes: true }) {
+            tracing::info!("deleting table {}, whose replica was removed", table.record.name);
+            self.date_deletion(id, now_micros / 1000);
+            self.delete(id);
+            return Ok(());
         }
+        settle_deletion(&before, change, &mut table.settings.feature_state, may_delete);
         if table.settings.feature_state != before {
             let then = (was_closed && !table.settings.is_closed()).then_some(Chosen::Opened(id));
             let record = table.record.clone();
@@ -178,5 +193,37 @@ impl SystemState {
             &mut self.creations.back_mut().expect("it was just queued").settings.feature_state;
         (state.revision, state.replicas) = (revision, Some(replicas));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_replica_rejects_writes_until_its_table_is_kept() {
+        let add = ReplicaChange::Add { own: "a".to_owned(), region: "b".to_owned() };
+        for keep in [ReplicaChange::Dispose { deletes: false }, add.clone()] {
+            let mut state = FeatureState::default();
+            let mut apply = |change: &ReplicaChange| {
+                let before = state.clone();
+                state.change_replicas(1, change, ClusterVersion::NEWEST, 1).unwrap();
+                settle_deletion(&before, change, &mut state, true);
+                (state.replicas.clone().unwrap(), state.revision)
+            };
+            let peer = Replicas::joining(&apply(&add).0.greeting(), "b", 2, 1).unwrap();
+            let greet = ReplicaChange::Merge(Greeting { filled: [2].into(), ..peer.greeting() });
+            apply(&greet);
+            let copy = apply(&ReplicaChange::Drain("a".to_owned())).0.regions.copy;
+            let waiting = apply(&ReplicaChange::Detach {
+                copy,
+                region: "a".to_owned(),
+                lost_after_micros: None,
+            });
+            assert!(waiting.0.awaits_deletion() && waiting.0.regions.is_leaving);
+            assert_eq!(apply(&greet), waiting);
+            let (kept, revision) = apply(&keep);
+            assert!(!kept.awaits_deletion() && !kept.regions.is_leaving && revision > waiting.1);
+        }
     }
 }

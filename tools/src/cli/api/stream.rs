@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use forebay_core::derived::stream::RETENTION_MICROS_MIN;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -16,6 +17,17 @@ pub(crate) const PAGE_SHARDS: usize = 100;
 pub(crate) const PAGE_RECORDS_MAX: usize = 1000;
 /// A stream keeps its records for 24 hours. The rest is a margin for clocks.
 pub(crate) const RETAINED_SECONDS: u64 = 23 * 3600;
+
+/// Forebay and the emulators have no account, and no empty pages before a shard's end. Unlike the host, the ARN also
+/// shows DynamoDB behind a proxy.
+pub(crate) fn is_of_aws(arn: &str) -> bool {
+    !arn.contains(":000000000000:")
+}
+
+/// How long a stream certainly keeps its records. No API reports the retention, and Forebay's may be short.
+pub(crate) fn retained_seconds(arn: &str) -> u64 {
+    if is_of_aws(arn) { RETAINED_SECONDS } else { RETENTION_MICROS_MIN / 1_000_000 }
+}
 
 /// A shard in DescribeStream's response.
 #[derive(Clone, Default)]
@@ -119,6 +131,18 @@ impl Stream<'_> {
     /// An iterator at the shard's present end. Forebay first delivers all acknowledged writes to the stream.
     pub(crate) async fn latest(self, shard: &str) -> Sent<String> {
         self.iterator(shard, json!({ "ShardIteratorType": "LATEST" })).await
+    }
+
+    /// The time of the shard's last expired record in microseconds, or 0, and an iterator just after that record. None
+    /// from a server that does not report it, such as DynamoDB or release 0.2.0.
+    pub(crate) async fn after_expired(self, shard: &str) -> Sent<Option<(u64, String)>> {
+        let request = json!({ "StreamArn": self.arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON", "ReturnLastExpired": true });
+        let response = match self.endpoint.ask("GetShardIterator", &request).await {
+            Err(error) if error.kind == "Validation" => return Ok(None),
+            response => response?,
+        };
+        let iterator = response["ShardIterator"].as_str().map(str::to_owned);
+        Ok(response["LastExpiredMicros"].as_u64().zip(iterator))
     }
 
     /// Whether the shard still has all records from this sequence number on.

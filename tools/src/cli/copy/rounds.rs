@@ -15,6 +15,7 @@ use super::state::{State, StateDirectory};
 use super::stream::{self, CURRENT_LAG_SECONDS, EMPTY_PAGES, Follower, Polled, Reach};
 use super::table::Table;
 use super::{Args, Result, definition, differences};
+use crate::cli::api::stream::is_of_aws;
 use crate::cli::api::stream::{POLL_INTERVAL, Stream};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -109,7 +110,7 @@ pub(super) async fn run(
             "assumed: the stream shows each write within {} s",
             args.stream_delay
         ));
-        if stream::is_of_aws(&shards.arn) {
+        if is_of_aws(&shards.arn) {
             console::note(&format!(
                 "assumed: a stream shard that returns {EMPTY_PAGES} empty pages in a row has no more records"
             ));

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use forebay_core::derived::stream::RETENTION_MICROS_MIN;
 use forebay_server::exit::{Exit, Failure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
@@ -13,7 +12,7 @@ use super::shards::{Gap, Shard, Shards};
 use super::state::StateDirectory;
 use crate::cli::api::endpoint::Rejection;
 use crate::cli::api::stream::{
-    Listing, PAGE_RECORDS_MAX, Page, Position, RETAINED_SECONDS, Stream,
+    Listing, PAGE_RECORDS_MAX, Page, Position, Stream, is_of_aws, retained_seconds,
 };
 
 const SHARDS_AT_ONCE: usize = 64;
@@ -53,12 +52,6 @@ pub(super) struct Polled {
     pub(super) lag_seconds: u64,
     /// A reader has lost its place: it may have missed expired records, or face any number of empty pages.
     has_rewound: bool,
-}
-
-/// Forebay and the emulators have no account, and no empty pages before a shard's end. Unlike the host, the ARN also
-/// shows DynamoDB behind a proxy.
-pub(super) fn is_of_aws(arn: &str) -> bool {
-    !arn.contains(":000000000000:")
 }
 
 /// Finds the stream's present end.
@@ -158,10 +151,10 @@ impl<'a> Follower<'a> {
                 SHARDS_AT_ONCE
             };
             pages.buffer_unordered(at_once).try_for_each(add).await?;
-            // No API reports the retention, and Forebay's may be short. But its shards keep their first sequence number.
-            let retained_seconds =
-                if is_of_aws(arn) { RETAINED_SECONDS } else { RETENTION_MICROS_MIN / 1_000_000 };
-            if unopened_since.is_some_and(|at| at + retained_seconds <= endpoint.unix_seconds()) {
+            // Forebay's shards keep their first sequence number.
+            if unopened_since
+                .is_some_and(|at| at + retained_seconds(arn) <= endpoint.unix_seconds())
+            {
                 for (id, first) in unopened {
                     shards.is_unbroken &= match first.filter(|_| !is_of_aws(arn)) {
                         Some(first) => stream.reaches_back(&id, &first).await?,

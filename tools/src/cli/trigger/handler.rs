@@ -1,6 +1,6 @@
 //! Invokes the handler, and reads its response as Lambda does.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use reqwest::{Client, Url};
 use serde_json::Value;
@@ -30,10 +30,29 @@ pub(super) enum Fault {
 /// The text is for people.
 pub(super) type Invoked = std::result::Result<(), (Fault, String)>;
 
+/// What a shard remembers of invocations without a response.
+#[derive(Default)]
+pub(super) struct Doubt {
+    /// The last invocation was one.
+    needs_probe: bool,
+    /// When the first was, until its records are delivered or one is given up. So its halves do not wait again.
+    since: Option<Instant>,
+    /// How many of those records are left.
+    records: usize,
+}
+
+impl Doubt {
+    pub(super) fn note_delivered(&mut self, count: usize) {
+        self.records = self.records.saturating_sub(count);
+        self.since.take_if(|_| self.records == 0);
+    }
+}
+
 pub(super) struct Handler {
     client: Client,
     url: Url,
     timeout: Duration,
+    outage_max: Duration,
     /// One for each invocation under way.
     pub(super) permits: Semaphore,
 }
@@ -50,20 +69,28 @@ impl Handler {
             client: client(std::env::var("AWS_CA_BUNDLE").ok().filter(|it| !it.is_empty()))?,
             url: args.url.clone(),
             timeout: Duration::from_secs(args.timeout.into()),
+            outage_max: Duration::from_secs(args.outage.into()),
             permits: Semaphore::new(args.concurrency.unwrap_or(usual).into()),
         })
     }
 
-    /// A proxy reports a handler that is down like one that a record has crashed. So after such a failure, which
-    /// `is_doubtful` remembers, the batch is blamed only if the handler has just responded to an empty event.
-    pub(super) async fn invoke(&self, batch: &[Pending], is_doubtful: &mut bool) -> Invoked {
-        let was_up = *is_doubtful
-            && !matches!(self.post(&[]).await, Err((Fault::Unavailable | Fault::NoResponse, _)));
+    /// A proxy reports a handler that is down like one that a record has crashed. So the batch is blamed only if the
+    /// handler has just responded to an empty event, or after `--outage`, because that event may crash it too.
+    pub(super) async fn invoke(&self, batch: &[Pending], doubt: &mut Doubt) -> Invoked {
+        let blames = doubt.since.is_some_and(|it| it.elapsed() >= self.outage_max)
+            || doubt.needs_probe
+                && !matches!(
+                    self.post(&[]).await,
+                    Err((Fault::Unavailable | Fault::NoResponse, _))
+                );
         // Lambda sends no empty events, so a handler that crashes on one may still take the batch.
         let invoked = self.post(batch).await;
-        *is_doubtful = matches!(invoked, Err((Fault::NoResponse, _)));
+        doubt.needs_probe = matches!(invoked, Err((Fault::NoResponse, _)));
+        if doubt.needs_probe && doubt.since.is_none() {
+            (doubt.since, doubt.records) = (Some(Instant::now()), batch.len());
+        }
         invoked.map_err(|(fault, problem)| {
-            (if was_up && *is_doubtful { Fault::Batch } else { fault }, problem)
+            (if blames && doubt.needs_probe { Fault::Batch } else { fault }, problem)
         })
     }
 

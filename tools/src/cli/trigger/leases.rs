@@ -22,6 +22,8 @@ pub(super) struct ShardRow {
     pub(super) first: Option<String>,
     pub(super) added_unix_seconds: u64,
     pub(super) seen_unix_seconds: u64,
+    /// The records up to this time have expired before the trigger began, or are reported as a gap.
+    pub(super) expired_micros: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

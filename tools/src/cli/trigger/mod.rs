@@ -90,6 +90,9 @@ pub(crate) struct Args {
     /// How long the handler may take
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = seconds)]
     timeout: u32,
+    /// How long a handler that does not respond even to an empty event counts as down; then its records use attempts
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
+    outage: u32,
     /// The most invocations at once [default: 64, or 1 for Lambda's runtime emulator]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     concurrency: Option<u16>,

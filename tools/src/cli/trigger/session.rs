@@ -54,13 +54,18 @@ pub(super) async fn define(store: &Store, arn: &str, args: &Args) -> Result<Defi
         let start = if args.latest { now } else { 0 };
         // What has expired before the trigger began is no gap.
         for mut shard in listed {
-            let is_done = args.latest && shard.is_closed;
+            let mut is_done = args.latest && shard.is_closed;
+            let mut expired_micros = 0;
             if let Some(first) = shard.first.as_ref().filter(|_| !is_done)
                 && !stream.reaches_back(&shard.id, first).await?
             {
                 shard.first = None;
+                match stream.after_expired(&shard.id).await {
+                    Err(error) if error.is_gap() => is_done = shard.is_closed,
+                    found => expired_micros = found?.map_or(0, |it| it.0),
+                }
             }
-            store.add_shard(&shard, is_done).await?;
+            store.add_shard_after(&shard, is_done, expired_micros).await?;
         }
         let listed = stream.list().await?.shards;
         for parent in

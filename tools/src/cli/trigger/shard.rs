@@ -8,12 +8,15 @@ use forebay_server::console;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use super::handler::Doubt;
 use super::leases::ShardRow;
 use super::queue::{Pending, Queue};
 use super::session::Session;
 use super::{Result, Trigger};
 use crate::cli::api::endpoint::Rejection;
-use crate::cli::api::stream::{PAGE_RECORDS_MAX, POLL_INTERVAL, Position, RETAINED_SECONDS};
+use crate::cli::api::stream::{
+    PAGE_RECORDS_MAX, POLL_INTERVAL, Position, RETAINED_SECONDS, retained_seconds,
+};
 
 /// Leaves space for a failure's other attributes.
 const STORED_BYTES_MAX: usize = ITEM_BYTES_MAX - 8 * 1024;
@@ -33,8 +36,9 @@ struct Delivery<'a> {
     has_ended: bool,
     queue: Queue,
     row: ShardRow,
-    /// For [`Handler::invoke`](super::handler::Handler::invoke).
-    is_doubtful: bool,
+    /// A gap is reported, and the read has not continued yet.
+    is_in_gap: bool,
+    doubt: Doubt,
     /// When the batch window of the queued records ends.
     due_at: Instant,
 }
@@ -56,7 +60,8 @@ pub(super) async fn run(
         read: row.checkpoint.clone(),
         handled: row.checkpoint.clone(),
         row,
-        is_doubtful: false,
+        is_in_gap: false,
+        doubt: Doubt::default(),
         has_ended: false,
         queue: Queue::new(trigger.args.batch_size.into()),
         due_at: Instant::now(),
@@ -107,6 +112,16 @@ impl Delivery<'_> {
     /// Queues a page's records, and returns whether it had any.
     async fn fetch(&mut self) -> Result<bool> {
         let Trigger { args, arn, report, start_unix_seconds, .. } = self.trigger;
+        if self.read.is_none() && self.iterator.is_none() {
+            let found = match self.trigger.stream().after_expired(self.id).await {
+                Err(error) if error.is_gap() => return self.pass_gap(error).await.map(|()| false),
+                found => found?,
+            };
+            if let Some((expired_micros, iterator)) = found {
+                self.check_expired(expired_micros).await?;
+                self.iterator = Some(iterator);
+            }
+        }
         let position = Position {
             shard: self.id,
             iterator: self.iterator.as_deref(),
@@ -118,8 +133,14 @@ impl Delivery<'_> {
             page => page?,
         };
         if self.read.is_none() {
-            self.check_start(self.iterator.is_none() || page.has_expired).await?;
+            // The new iterator has skipped whatever has expired meanwhile.
+            if page.has_expired {
+                self.iterator = None;
+                return Ok(false);
+            }
+            self.check_start(self.iterator.is_none()).await?;
         }
+        self.is_in_gap = false;
         (self.has_ended, self.iterator) =
             (page.next_shard_iterator.is_none(), page.next_shard_iterator);
         if self.queue.records.is_empty() {
@@ -155,8 +176,19 @@ impl Delivery<'_> {
         Ok(newest.is_some())
     }
 
-    /// A reader that `has_begun` at the oldest record is not told of expired ones. The shard's first sequence number
-    /// shows them, but only for a day.
+    /// Reports a gap if the shard's last expired record was to be delivered.
+    async fn check_expired(&mut self, micros: u64) -> Result<()> {
+        if micros <= self.row.expired_micros || micros / 1_000_000 < self.trigger.start_unix_seconds
+        {
+            return Ok(());
+        }
+        self.report_gap(&micros.to_string(), EXPIRED).await?;
+        self.row.expired_micros = micros;
+        self.trigger.store.set(self.id, &self.session.id, "expired", json!(micros)).await.map(drop)
+    }
+
+    /// For servers that name no expired record. If the reader `has_begun` at the oldest record, only the shard's first
+    /// sequence number or a short absence rules out a gap. That number is valid for a day.
     async fn check_start(&mut self, has_begun: bool) -> Result<()> {
         let (store, row) = (&self.trigger.store, &self.row);
         let now = store.endpoint.unix_seconds();
@@ -166,19 +198,22 @@ impl Delivery<'_> {
             .filter(|_| has_begun && now < row.added_unix_seconds + RETAINED_SECONDS)
         {
             Some(first) => self.trigger.stream().reaches_back(self.id, first).await?,
+            None if has_begun => now < row.seen_unix_seconds + retained_seconds(&self.trigger.arn),
             None => now < row.seen_unix_seconds + RETAINED_SECONDS,
         };
         if !is_intact {
-            self.trigger.report_gap(&format!("{}/0", self.id), EXPIRED).await?;
-            self.forget_start().await?;
+            self.report_gap(&now.to_string(), EXPIRED).await?;
         } else if now >= row.seen_unix_seconds + SEEN_SECONDS {
             self.mark_seen().await?;
         }
         Ok(())
     }
 
-    /// So that a gap is reported once.
-    async fn forget_start(&mut self) -> Result<()> {
+    /// Reports a gap once. `place` tells it from the shard's other gaps.
+    async fn report_gap(&mut self, place: &str, cause: &str) -> Result<()> {
+        if !std::mem::replace(&mut self.is_in_gap, true) {
+            self.trigger.report_gap(&format!("{}/{place}", self.id), cause).await?;
+        }
         self.row.first = None;
         self.trigger.store.set(self.id, &self.session.id, "first", Value::Null).await?;
         self.mark_seen().await
@@ -205,9 +240,9 @@ impl Delivery<'_> {
         if is_listed && error.kind == "ResourceNotFound" {
             return Ok(());
         }
-        let place = format!("{}/{}", self.id, self.read.as_deref().unwrap_or("0"));
-        self.trigger.report_gap(&place, &format!("{EXPIRED} ({})", error.message)).await?;
-        self.forget_start().await?;
+        let now = self.trigger.store.endpoint.unix_seconds();
+        let place = self.read.clone().unwrap_or_else(|| now.to_string());
+        self.report_gap(&place, &format!("{EXPIRED} ({})", error.message)).await?;
         (self.read, self.has_ended) = (None, !is_listed);
         Ok(())
     }
@@ -220,13 +255,14 @@ impl Delivery<'_> {
             return Ok(POLL_INTERVAL);
         }
         let (fault, problem) =
-            handler.invoke(self.queue.batch(), &mut self.is_doubtful).await.err().unzip();
+            handler.invoke(self.queue.batch(), &mut self.doubt).await.err().unzip();
         drop(permit);
         let mut settled = self.queue.settle(fault);
+        self.doubt.note_delivered(settled.len());
         report.invoked(settled.len(), problem.as_deref());
         if u32::try_from(args.retries).is_ok_and(|retries| self.queue.attempts > retries) {
             self.give_up(&self.queue.records[0], &problem.unwrap_or_default()).await?;
-            settled = self.queue.remove(1);
+            (settled, self.doubt) = (self.queue.remove(1), Doubt::default());
         }
         if let Some(last) = settled.pop() {
             self.note_lag(Some(last.created_unix_seconds));

@@ -3,7 +3,7 @@
 //! | `trigger` | `id` | attributes in the state table |
 //! |---|---|---|
 //! | `TABLE/NAME` | `definition` | `stream`, `start`, `handler` |
-//! | `TABLE/NAME/STREAM` | `shard/ID` | `parent`, `owner`, `checkpoint`, `done`; `first`, `added`, `seen` |
+//! | `TABLE/NAME/STREAM` | `shard/ID` | `parent`, `owner`, `checkpoint`, `done`; `first`, `added`, `seen`, `expired` |
 //! | `TABLE/NAME/STREAM` | `worker/ID` | a process's `beat`, `lease` and `options` |
 //!
 //! Processes sort after shards, so a Query that sees a shard's owner also sees that owner's row, unless it was removed.
@@ -65,8 +65,8 @@ fn number(row: &Value, name: &str) -> Option<u64> {
 fn shard_row(row: &Value) -> ShardRow {
     let [parent, owner, checkpoint, first] =
         ["parent", "owner", "checkpoint", "first"].map(|it| text(row, it));
-    let [added_unix_seconds, seen_unix_seconds] =
-        ["added", "seen"].map(|it| number(row, it).unwrap_or(0));
+    let [added_unix_seconds, seen_unix_seconds, expired_micros] =
+        ["added", "seen", "expired"].map(|it| number(row, it).unwrap_or(0));
     ShardRow {
         parent,
         owner,
@@ -75,6 +75,7 @@ fn shard_row(row: &Value) -> ShardRow {
         first,
         added_unix_seconds,
         seen_unix_seconds,
+        expired_micros,
     }
 }
 
@@ -250,8 +251,18 @@ impl Store {
     }
 
     pub(super) async fn add_shard(&self, shard: &Listed, is_done: bool) -> Result<()> {
+        self.add_shard_after(shard, is_done, 0).await
+    }
+
+    /// See [`ShardRow::expired_micros`].
+    pub(super) async fn add_shard_after(
+        &self,
+        shard: &Listed,
+        is_done: bool,
+        expired_micros: u64,
+    ) -> Result<()> {
         let now = self.endpoint.unix_seconds();
-        let row = json!({ "parent": shard.parent, "first": shard.first, "added": now, "seen": now, "done": is_done.then_some(now) });
+        let row = json!({ "parent": shard.parent, "first": shard.first, "added": now, "seen": now, "expired": expired_micros, "done": is_done.then_some(now) });
         self.insert(&[SHARD, &shard.id].concat(), row).await
     }
 
