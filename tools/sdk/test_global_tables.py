@@ -5,7 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import boto3
-from support import PATIENT, Case, Dev, definition, eventually
+from support import PATIENT, Case, Dev, definition, eventually, forebay
 from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 
 
@@ -90,6 +90,8 @@ class GlobalTables(Case):
         add()
         self.assertEqual(written - {it["pk"]["S"] for it in self.far.scan(TableName="users")["Items"]}, set())
         self.assertNotIn("may be lost", self.dev.log())
+        removal = forebay("replicas", "remove", "users", "region-1", "--yes", "--node", self.dev.node)
+        self.assertIn("was deleted in this region", removal.stderr)
         # The directory knows its regions.
         self.dev.kill()
         self.dev.options = ["--delete-removed-replicas"]

@@ -21,7 +21,10 @@ class Runtime(BaseHTTPRequestHandler):
     def do_POST(self):
         event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         status, result = self.server.status, None
-        if "crash" in str(event) or self.server.needs_records and not event["Records"]:
+        if self.server.refusals:
+            status, self.server.refusals = 503, self.server.refusals - 1
+        elif "crash" in str(event) or self.server.needs_records and not event["Records"]:
+            self.server.refusals = self.server.restart_requests
             return
         try:
             if status == 200 and event["Records"]:
@@ -42,6 +45,8 @@ class Runtime(BaseHTTPRequestHandler):
 class Function(ThreadingHTTPServer):
     request_queue_size = 64
     needs_records = False
+    # After a crash, so many requests find it unavailable.
+    restart_requests = refusals = 0
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Runtime)
@@ -150,12 +155,13 @@ class Triggers(Case):
                 eventually(lambda: self.client.describe_table(TableName=self.table.name)["Table"]["TableStatus"] == "ACTIVE")
         self.put("a", 1, crash=True)
         self.put("a", 2)
+        self.function.restart_requests = 2
         self.start("--latest", "--retries", "0")
         eventually(lambda: self.function.seen == {"a": [-1, 0, 2]})
         self.assertEqual(sorted("record" in it for it in self.failures()), [False, False, True])
 
     def test_a_handler_that_crashes_on_an_empty_event_gets_its_records_after_an_outage(self):
-        self.function.status, self.function.needs_records = 502, True
+        self.function.status, self.function.needs_records, self.function.restart_requests = 502, True, 1
         process = self.start()
         self.put("a", 0)
         eventually(lambda: metric(process, "errors_total"))
@@ -164,10 +170,10 @@ class Triggers(Case):
 
     def test_a_record_is_given_up_although_the_empty_event_crashes_the_handler_too(self):
         self.function.needs_records = True
-        for version in range(5):
-            self.put("crash" if version == 2 else "a", version)
+        for version in range(3):
+            self.put("crash" if version == 1 else "a", version)
         self.start("--outage", "1s", "--retries", "1")
-        eventually(lambda: self.function.seen == {"a": [0, 1, 3, 4]})
+        eventually(lambda: self.function.seen == {"a": [0, 2]})
         eventually(self.failures)
         self.assertEqual([it["attempts"]["N"] for it in self.failures()], ["2"])
 
@@ -185,6 +191,11 @@ class Triggers(Case):
             self.put("a", version)
             time.sleep(11)
             self.assertEqual([gaps_after_a_run(), gaps_after_a_run()], [version] * 2)
+        # A long absence alone is none either.
+        for row in self.client.scan(TableName="forebay-triggers")["Items"]:
+            if "seen" in row and row["trigger"]["S"].startswith(self.trigger):
+                self.client.put_item(TableName="forebay-triggers", Item=row | {"seen": {"N": "1"}})
+        self.assertEqual(gaps_after_a_run(), 1)
 
     def test_a_frozen_process_delivers_nothing_stale_and_expired_records_are_reported(self):
         unread = self.start("--name", "unread")

@@ -143,6 +143,17 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                 let removal = async {
                     wait_for(&table, "draining", |it| it.region == *region && it.is_leaving)
                         .await?;
+                    while table
+                        .settings()
+                        .await
+                        .map_err(failed)?
+                        .1
+                        .feature_state
+                        .replicas
+                        .is_some_and(|it| it.awaits_deletion())
+                    {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
                     // This only waits until a detached table takes writes again.
                     table.remove_replica(region).await.map_err(failed)?;
                     table.replica_loss(region).await.map_err(failed)

@@ -33,18 +33,21 @@ pub(super) type Invoked = std::result::Result<(), (Fault, String)>;
 /// What a shard remembers of invocations without a response.
 #[derive(Default)]
 pub(super) struct Doubt {
-    /// The last invocation was one.
     needs_probe: bool,
-    /// When the first was, until its records are delivered or one is given up. So its halves do not wait again.
+    /// When the last invocation began, if it was one.
     since: Option<Instant>,
-    /// How many of those records are left.
+    /// How long they and the pauses after them have taken.
+    silence: Duration,
+    /// Their undelivered records. They keep the silence, so that the batch's halves do not wait again.
     records: usize,
 }
 
 impl Doubt {
     pub(super) fn note_delivered(&mut self, count: usize) {
         self.records = self.records.saturating_sub(count);
-        self.since.take_if(|_| self.records == 0);
+        if self.records == 0 {
+            *self = Doubt::default();
+        }
     }
 }
 
@@ -77,21 +80,30 @@ impl Handler {
     /// A proxy reports a handler that is down like one that a record has crashed. So the batch is blamed only if the
     /// handler has just responded to an empty event, or after `--outage`, because that event may crash it too.
     pub(super) async fn invoke(&self, batch: &[Pending], doubt: &mut Doubt) -> Invoked {
-        let blames = doubt.since.is_some_and(|it| it.elapsed() >= self.outage_max)
-            || doubt.needs_probe
-                && !matches!(
-                    self.post(&[]).await,
-                    Err((Fault::Unavailable | Fault::NoResponse, _))
-                );
-        // Lambda sends no empty events, so a handler that crashes on one may still take the batch.
-        let invoked = self.post(batch).await;
-        doubt.needs_probe = matches!(invoked, Err((Fault::NoResponse, _)));
-        if doubt.needs_probe && doubt.since.is_none() {
-            (doubt.since, doubt.records) = (Some(Instant::now()), batch.len());
+        let began = Instant::now();
+        doubt.silence += doubt.since.take().map_or(Duration::ZERO, |it| began - it);
+        let mut blames = doubt.silence >= self.outage_max;
+        if doubt.needs_probe && !blames {
+            match self.post(&[]).await {
+                Err((Fault::Unavailable, _)) => {}
+                // Lambda sends no empty events, so a handler that crashes on one must get the batch without one.
+                Err((Fault::NoResponse, _)) => doubt.needs_probe = false,
+                _ => blames = true,
+            }
         }
-        invoked.map_err(|(fault, problem)| {
-            (if blames && doubt.needs_probe { Fault::Batch } else { fault }, problem)
-        })
+        let mut invoked = self.post(batch).await;
+        match &mut invoked {
+            Err((Fault::Unavailable, _)) => {}
+            Err((fault @ Fault::NoResponse, _)) => {
+                (doubt.needs_probe, doubt.since) = (true, Some(began));
+                doubt.records = doubt.records.max(batch.len());
+                if blames {
+                    *fault = Fault::Batch;
+                }
+            }
+            _ => doubt.needs_probe = false,
+        }
+        invoked
     }
 
     async fn post(&self, batch: &[Pending]) -> Invoked {

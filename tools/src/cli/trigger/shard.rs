@@ -178,6 +178,20 @@ impl Delivery<'_> {
 
     /// Reports a gap if the shard's last expired record was to be delivered.
     async fn check_expired(&mut self, micros: u64) -> Result<()> {
+        // Before cluster version 14, records were deleted without a trace, but only long after their shard had closed.
+        if self.trigger.store.endpoint.unix_seconds()
+            >= self.row.seen_unix_seconds + RETAINED_SECONDS
+            && self
+                .trigger
+                .stream()
+                .list()
+                .await?
+                .shards
+                .iter()
+                .any(|it| it.id == self.id && !it.is_closed)
+        {
+            self.mark_seen().await?;
+        }
         if micros <= self.row.expired_micros || micros / 1_000_000 < self.trigger.start_unix_seconds
         {
             return Ok(());

@@ -133,6 +133,13 @@ impl Store {
         request["TableName"] = json!(self.state_table);
         match self.endpoint.ask(operation, &request).await {
             Err(error) if error.kind == "ConditionalCheckFailed" => Ok(None),
+            Err(mut error) if error.kind == "ResourceNotFound" => {
+                error.message = format!(
+                    "table {} is gone; a restart begins without checkpoints",
+                    self.state_table
+                );
+                Err(error.into())
+            }
             response => Ok(Some(response?)),
         }
     }
