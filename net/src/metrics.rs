@@ -1,7 +1,7 @@
 //! A shard's metrics, which other threads read without synchronizing with the shard.
 //!
 //! ```text
-//!   shard ── load + store, relaxed ──► ShardMetrics ◄── load, relaxed ── control lane
+//!   shard ────── load + store ───────► ShardMetrics ◄────── load ─────── control lane
 //!           (the only writer)            (an Arc)          (any number of readers)
 //! ```
 //!
@@ -19,7 +19,8 @@ mod partition;
 mod refusal_log;
 mod tables;
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 
 use forebay_client::availability::TableCounts;
@@ -92,6 +93,8 @@ impl Counter {
 }
 
 /// A number that goes up and down. One writer.
+///
+/// A reader that sees a value, such as the phase, also sees what was set before it. On x86 that costs nothing.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
@@ -99,7 +102,7 @@ impl Gauge {
     /// Replaces the value. Only the owning shard calls this.
     #[inline]
     pub fn set(&self, value: u64) {
-        self.0.store(value, Relaxed);
+        self.0.store(value, Release);
     }
 
     /// Replaces one writer's part of a sum that has several writers.
@@ -121,7 +124,7 @@ impl Gauge {
     #[inline]
     #[must_use]
     pub fn get(&self) -> u64 {
-        self.0.load(Relaxed)
+        self.0.load(Acquire)
     }
 }
 

@@ -144,7 +144,7 @@ fn an_expiring_certificate_of_the_dynamodb_api_is_reported() {
 }
 
 #[test]
-fn no_thread_of_a_role_may_run_on_a_shards_core() {
+fn no_other_thread_may_run_on_a_shards_core() {
     let Some(dir) = scratch() else { return };
     let [shard_core, other_core, ..] = forebay_net::ring::cores_allowed()[..] else {
         return skip("fewer than two cores");
@@ -160,14 +160,13 @@ fn no_thread_of_a_role_may_run_on_a_shards_core() {
     let threads: Vec<String> = threads
         .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("status")).ok())
         .collect();
-    for (name, core) in [
-        ("shard-0", shard_core),
-        ("router-0", other_core),
-        ("memds", other_core),
-        ("gac", other_core),
-    ] {
-        let status =
-            threads.iter().find(|status| status.starts_with(&format!("Name:\t{name}\n"))).unwrap();
+    let is_named = |status: &str, name: &str| status.starts_with(&format!("Name:\t{name}"));
+    for name in ["shard-0", "router-0", "memds", "gac", "forebay-verify"] {
+        assert!(threads.iter().any(|it| is_named(it, name)), "{name}");
+    }
+    // The kernel places the workers of io_uring.
+    for status in threads.iter().filter(|it| !is_named(it, "iou-")) {
+        let core = if is_named(status, "shard-0") { shard_core } else { other_core };
         assert!(status.contains(&format!("Cpus_allowed_list:\t{core}\n")), "{status}");
     }
     node.stop();

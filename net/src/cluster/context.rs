@@ -129,3 +129,10 @@ impl Context {
         }
     }
 }
+
+impl super::SystemState {
+    /// Takes the wall clock's new zero, after the shard's clock has skipped time.
+    pub(crate) fn set_wall_clock(&mut self, unix_millis_at_zero: u64) {
+        self.context.unix_millis_at_zero = unix_millis_at_zero;
+    }
+}

@@ -9,7 +9,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::directory::replace_file;
 
 use crate::metrics::ShardMetrics;
-use crate::operator::boottime_nanos;
+use crate::ring::since_boot;
 
 const FILE: &str = "clock";
 const FILE_NEW: &str = "clock.new";
@@ -31,7 +31,7 @@ pub(super) fn read(directory: &Path) -> Option<LastRun> {
 pub(super) fn update(directory: &Path, shards: &[Arc<ShardMetrics>], saved: &mut Option<LastRun>) {
     let zeros = shards.iter().map(|it| it.clock_boot_time_microseconds.get() / 1_000);
     let Some(zero_millis) = zeros.filter(|it| *it > 0).min() else { return };
-    let uptime_millis = boottime_nanos() / Nanos::PER_MILLI;
+    let uptime_millis = since_boot().0 / Nanos::PER_MILLI;
     if saved.as_ref().is_none_or(|it| {
         uptime_millis > it.uptime_millis + AGE_MILLIS_MAX
             || zero_millis.abs_diff(it.zero_millis) > STEP_MILLIS_MAX

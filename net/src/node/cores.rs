@@ -1,5 +1,7 @@
 //! Which cores a node's threads are pinned to.
 
+use std::sync::LazyLock;
+
 use super::config::NodeConfig;
 use crate::ring::cores_allowed;
 
@@ -27,9 +29,10 @@ pub enum Unpinned {
 /// # Errors
 /// Nothing is to be pinned.
 pub fn plan(config: &NodeConfig, shards: usize) -> Result<Vec<usize>, Unpinned> {
-    // The standard library reads the quotas of both versions of cgroups.
-    let quota = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
-    plan_among(config, shards, &cores_allowed(), quota)
+    // The standard library reads the quotas of both versions of cgroups. It would take a confined thread's mask for one.
+    static QUOTA: LazyLock<usize> =
+        LazyLock::new(|| std::thread::available_parallelism().map_or(usize::MAX, usize::from));
+    plan_among(config, shards, &cores_allowed(), *QUOTA)
 }
 
 /// The node's cores that no shard is pinned to; None if nothing is pinned.

@@ -132,9 +132,26 @@ fn drive(sys: &Path, directory: &Path) -> Option<Drive> {
     })
 }
 
-/// A block device's folder lies below that of its controller, which has the NUMA node.
+/// A drive's folder lies below that of its controller, which has the NUMA node. A device on several drives or
+/// controllers has one only if they agree.
 fn numa_node_of(device: &Path) -> Option<usize> {
-    device.canonicalize().ok()?.ancestors().find_map(|above| first_number(&above.join("numa_node")))
+    let mut device = device.canonicalize().ok()?;
+    if device.join("partition").exists() {
+        device.pop();
+    }
+    let entries = |of: &Path| fs::read_dir(of).into_iter().flatten().flatten().map(|it| it.path());
+    // dm-crypt, LVM and md list their drives. With multipath, an NVMe subsystem links to its controllers.
+    let mut below = Vec::from_iter(entries(&device.join("slaves")));
+    if let Some(subsystem) =
+        device.parent().filter(|it| it.parent().is_some_and(|it| it.ends_with("nvme-subsystem")))
+    {
+        below.extend(entries(subsystem).filter(|it| it.is_symlink() && it.join("cntlid").exists()));
+    }
+    let mut nodes = below.iter().map(|it| numa_node_of(it));
+    match nodes.next() {
+        Some(first) => first.filter(|_| nodes.all(|it| it == first)),
+        None => device.ancestors().find_map(|above| first_number(&above.join("numa_node"))),
+    }
 }
 
 #[cfg(test)]
@@ -161,6 +178,27 @@ mod tests {
         for (text, expected) in [("1\n", Some(1)), ("-1\n", None)] {
             write("pci/numa_node", text);
             assert_eq!(numa_node_of(&root.path().join("pci/nvme0/nvme0n1")), expected);
+        }
+
+        for (name, text) in [
+            ("pci/numa_node", "1"),
+            ("far/numa_node", "0"),
+            ("pci/nvme0/cntlid", ""),
+            ("md0/p1/partition", ""),
+        ] {
+            write(name, text);
+        }
+        write("nvme-subsystem/0/nvme0n1/size", "");
+        for (link, target, device, expected) in [
+            ("nvme-subsystem/0/nvme0", "pci/nvme0", "nvme-subsystem/0/nvme0n1", Some(1)),
+            ("dm-0/slaves/a", "nvme-subsystem/0/nvme0n1", "dm-0", Some(1)),
+            ("md0/slaves/a", "dm-0", "md0/p1", Some(1)),
+            ("md0/slaves/b", "far", "md0", None),
+        ] {
+            let [link, target, device] = [link, target, device].map(|it| root.path().join(it));
+            fs::create_dir_all(link.parent().unwrap()).unwrap();
+            std::os::unix::fs::symlink(target, link).unwrap();
+            assert_eq!(numa_node_of(&device), expected, "{device:?}");
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::metrics::{ShardMetrics, ShardPhase};
 use crate::operator::boottime_nanos;
 use crate::replication::Joined;
 use crate::replication::state_transfer::CopyBudget;
-use crate::ring::{self, Driver, RingConfig};
+use crate::ring::{self, Driver, RingConfig, since_boot, skipped_nanos};
 use crate::shard::{
     Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };
@@ -445,7 +445,7 @@ fn random_seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// The wall clock when the shards' clock was zero.
+/// The wall clock when the machine's monotonic clock was zero.
 fn unix_millis_at_zero() -> u64 {
     let unix_nanos =
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
@@ -454,7 +454,7 @@ fn unix_millis_at_zero() -> u64 {
         let offset = std::env::var("FOREBAY_CLOCK_OFFSET_MILLIS");
         offset.ok().and_then(|it| it.parse().ok()).unwrap_or(0)
     });
-    (unix_nanos.saturating_sub(boottime_nanos()) / Nanos::PER_MILLI)
+    (unix_nanos.saturating_sub(since_boot().0) / Nanos::PER_MILLI)
         .saturating_add_signed(*OFFSET_MILLIS)
 }
 
@@ -529,6 +529,7 @@ impl Machine for Hosted {
     }
 
     fn received(&mut self, conn: ConnId, bytes: &[u8], now: Nanos, fx: &mut Effects) {
+        self.shard.set_skipped(skipped_nanos());
         match &mut self.tls {
             None => self.shard.received(conn, bytes, now, fx),
             Some(tls) => tls.received(&mut self.shard, conn, bytes, now, fx),
@@ -558,6 +559,7 @@ impl Machine for Hosted {
     }
 
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
+        self.shard.set_skipped(skipped_nanos());
         // Arm before draining the queues, so that any later sender signals the eventfd.
         self.wakeup.arm();
         self.receive_messages(now);

@@ -104,7 +104,7 @@ impl ControlSource for NodeSource {
     }
 }
 
-/// CLOCK_BOOTTIME, the clock of the shards, in nanoseconds.
+/// [The clock of the shards](crate::ring::now), in nanoseconds.
 #[must_use]
 pub fn boottime_nanos() -> u64 {
     crate::ring::now().0

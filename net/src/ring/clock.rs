@@ -4,9 +4,14 @@
 
 use forebay_core::time::Nanos;
 
-/// Now, on CLOCK_BOOTTIME.
+/// Now, on CLOCK_BOOTTIME, less any [skipped stalls](super::skip_stalls).
 #[must_use]
 pub fn now() -> Nanos {
+    super::stalls::read(since_boot)
+}
+
+/// Now, on CLOCK_BOOTTIME.
+pub(crate) fn since_boot() -> Nanos {
     let mut at = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `at` is a valid timespec for the call to fill.
     let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut at) };

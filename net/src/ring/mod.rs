@@ -52,6 +52,7 @@ mod portable;
 mod queues;
 mod slab;
 mod socket;
+mod stalls;
 mod system;
 pub mod testing;
 #[cfg(test)]
@@ -73,15 +74,18 @@ use io_uring::{IoUring, cqueue, opcode};
 use crate::machine::{ConnId, Effects, Machine, SendBuf};
 
 pub use clock::now;
+pub(crate) use clock::since_boot;
 pub use config::{DurableMode, RingConfig};
 pub use counters::RingCounters;
 pub(crate) use driver::Driver;
 pub use error::RingError;
 pub use file::open_direct;
 pub use memory::Memory;
+pub use stalls::skip_stalls;
+pub(crate) use stalls::skipped_nanos;
 pub use system::check_port;
 pub(crate) use system::listen;
-pub use system::{confine_to_cores, cores_allowed, lockable_bytes, pin_to_core};
+pub use system::{confine_process, confine_to_cores, cores_allowed, lockable_bytes, pin_to_core};
 
 use buffers::ReceiveBuffers;
 use counters::add;
@@ -312,7 +316,8 @@ impl Ring {
             shell.start(&mut queues);
         }
         let mut fx = Effects::default();
-        let mut begun = clock::now();
+        let mut pace = stalls::Pace::new();
+        let mut begun = pace.begin_turn();
         loop {
             shell.deliver(&mut queues, machine, &mut fx, begun)?;
             machine.turn(begun, &mut fx);
@@ -323,7 +328,7 @@ impl Ring {
             shell.buffers.publish();
 
             let ended = clock::now();
-            counters.turned(begun, ended);
+            counters.turned(begun, ended + pace.held_nanos());
             if stop || self.stop.asked.swap(false, Ordering::AcqRel) {
                 break;
             }
@@ -335,6 +340,7 @@ impl Ring {
                 }
             } else {
                 let wake_at = [machine_wake, shell.next_deadline()].into_iter().flatten().min();
+                let wake_at = pace.sleep(wake_at);
                 if self.busy_poll_nanos > 0 {
                     let until = ended + self.busy_poll_nanos;
                     let until = wake_at.map_or(until, |at| at.min(until));
@@ -342,8 +348,9 @@ impl Ring {
                 }
                 sleep(&mut queues, wake_at)?;
             }
-            begun = clock::now();
+            begun = pace.begin_turn();
         }
+        drop(pace);
 
         let deadline = clock::now() + self.stop_linger_nanos;
         loop {

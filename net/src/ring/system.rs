@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, Socket, Type};
@@ -12,9 +13,15 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::error::RingError;
 use super::memory::Memory;
 
+/// The affinity mask before [`confine_process`].
+static UNCONFINED: OnceLock<Vec<usize>> = OnceLock::new();
+
 /// The cores this process may run on.
 #[must_use]
 pub fn cores_allowed() -> Vec<usize> {
+    if let Some(cores) = UNCONFINED.get() {
+        return cores.clone();
+    }
     let cores = core_affinity::get_core_ids().unwrap_or_default();
     cores.into_iter().map(|core| core.id).collect()
 }
@@ -32,13 +39,29 @@ pub fn pin_to_core(core: usize) -> Result<(), RingError> {
 
 /// Restricts the calling thread, and the threads that it starts afterwards, to these cores.
 pub fn confine_to_cores(cores: &[usize]) -> Result<(), RingError> {
+    confine_thread(0, cores)
+}
+
+/// Restricts all present and future threads to these cores. [`pin_to_core`] can still move one to any other.
+pub fn confine_process(cores: &[usize]) -> Result<(), RingError> {
+    let _ = UNCONFINED.set(cores_allowed());
+    for thread in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
+        if let Ok(id) = thread.file_name().to_string_lossy().parse() {
+            // It may have ended.
+            let _ = confine_thread(id, cores);
+        }
+    }
+    confine_to_cores(cores)
+}
+
+fn confine_thread(id: libc::pid_t, cores: &[usize]) -> Result<(), RingError> {
     // SAFETY: all zeros are an empty set, `CPU_SET` checks its index, and the kernel reads only the size given.
     let result = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         for core in cores {
             libc::CPU_SET(*core, &mut set);
         }
-        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set)
+        libc::sched_setaffinity(id, size_of::<libc::cpu_set_t>(), &raw const set)
     };
     match result {
         0 => Ok(()),

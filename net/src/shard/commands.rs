@@ -11,6 +11,7 @@ use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
+use super::groups::Groups;
 use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::machine::ConnId;
 use crate::recover::Drive;
@@ -36,6 +37,20 @@ impl Shard {
     /// Supplies the time of the node's last run, and the id of this boot, before [`Shard::set_wall_clock`].
     pub fn recall_clock(&mut self, last: forebay_core::clock::LastRun, boot: String) {
         self.groups.clock.recall(last, boot);
+    }
+
+    /// Supplies how far the shard's clock is [behind the machine's](crate::ring::skip_stalls).
+    #[inline]
+    pub(crate) fn set_skipped(&mut self, nanos: u64) {
+        let (millis, Groups { clock, context, .. }) = (nanos / Nanos::PER_MILLI, &mut self.groups);
+        if millis > clock.skipped_millis {
+            context.unix_millis_at_zero +=
+                millis - std::mem::replace(&mut clock.skipped_millis, millis);
+            self.requests.recorder.unix_millis_at_zero = context.unix_millis_at_zero;
+            if let Some(lead) = self.control.system.lead_mut() {
+                lead.set_wall_clock(context.unix_millis_at_zero);
+            }
+        }
     }
 
     /// Supplies the system clock. From the first call on, the shard [checks it](forebay_core::clock) against its peers'.

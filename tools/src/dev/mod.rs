@@ -191,6 +191,7 @@ pub(crate) fn run(mut args: Args) -> Result<(), Failure> {
         args.data = ephemeral.data();
     }
     driver::choose(&args.data)?;
+    ring::skip_stalls();
     match regions::count(&args)? {
         1 => run_cluster(args, Supervisor::of_process()?),
         count => regions::run(&args, count),

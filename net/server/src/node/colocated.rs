@@ -18,9 +18,8 @@ use forebay_net::gac::GacServer;
 use forebay_net::memds::MemdsServer;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::config::NodeConfig;
-use forebay_net::node::{Node, cores, log_span};
+use forebay_net::node::{Node, log_span};
 use forebay_net::replication::Topology;
-use forebay_net::ring;
 use forebay_net::role::RoleConfig;
 use forebay_net::router::{DynamoDbEndpoint, RouterConfig, RouterServer};
 use forebay_net::tls::NodeTls;
@@ -77,25 +76,13 @@ pub(crate) fn add_roles(
 impl Colocated {
     fn start_roles(&mut self, config: ColocatedConfig) -> Result<(), Failure> {
         let Colocated { node, node_config, roles, .. } = self;
-        let (native, spare_cores) =
-            (node.native_addrs()[0], cores::spare(node_config, node.metrics().len()));
-        let shards = node.metrics();
-        // Threads inherit the cores of the thread that starts them.
-        std::thread::scope(|scope| {
-            let starter = scope.spawn(|| {
-                spare_cores.as_deref().map_or(Ok(()), ring::confine_to_cores)?;
-                roles.start(native, node_config, config.clone())?;
-                let canary = config.canary.map(|targets| {
-                    let host = roles.host(native, node_config, config.router.as_ref(), shards);
-                    Canary::start(
-                        canary_config(native, node_config, targets, host),
-                        log_span(native),
-                    )
-                });
-                canary.transpose().map(|canary| roles.canary = canary)
-            });
-            starter.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })?;
+        let native = node.native_addrs()[0];
+        roles.start(native, node_config, config.clone())?;
+        if let Some(targets) = config.canary {
+            let host = roles.host(native, node_config, config.router.as_ref(), node.metrics());
+            let config = canary_config(native, node_config, targets, host);
+            roles.canary = Some(Canary::start(config, log_span(native))?);
+        }
         let sources = [
             roles.router.as_ref().map(RouterServer::source),
             roles.memds.as_ref().map(MemdsServer::source),

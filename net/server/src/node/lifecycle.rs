@@ -19,8 +19,9 @@ use std::time::{Duration, Instant};
 use forebay_core::size::ByteSize;
 use forebay_net::metrics::{ShardMetrics, ShardPhase};
 use forebay_net::node::config::NodeConfig;
-use forebay_net::node::{Node, log_span};
+use forebay_net::node::{Node, cores, log_span};
 use forebay_net::replication::Topology;
+use forebay_net::ring;
 use forebay_net::router::DynamoDbEndpoint;
 use forebay_services::host;
 use forebay_storage::directory::DataDirectory;
@@ -125,6 +126,10 @@ pub fn run_node(
     preflight::check(std::slice::from_ref(&config))?;
     super::cluster_node::check_split_brain(&config)?;
     let (config, directory) = open_all(vec![config])?.remove(0);
+    // Only the shards leave these cores.
+    if let Some(spare) = cores::spare(&config, directory.geometry().shards.into()) {
+        ring::confine_process(&spare)?;
+    }
     let (archivers, services) = (Archivers::new(archive, &config), TableServices::new(&config));
     let tls = config.tls.clone();
     let running = start(config, directory)?;

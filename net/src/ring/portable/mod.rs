@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering;
 use forebay_core::time::Nanos;
 
 use super::counters::add;
+use super::stalls::Pace;
 use super::{RingConfig, RingCounters, RingError, StopHandle, now, pin_to_core, system};
 use crate::machine::{Effects, Machine};
 use disk::Disk;
@@ -94,21 +95,24 @@ impl Portable {
     /// As [`Ring::run`](super::Ring::run).
     pub(super) fn run(&mut self, machine: &mut dyn Machine) -> Result<(), RingError> {
         let mut fx = Effects::default();
+        let mut pace = Pace::new();
         loop {
-            let begun = now();
+            let begun = pace.begin_turn();
             self.deliver(machine, &mut fx)?;
             machine.turn(now(), &mut fx);
             fx.disk.drain(..).for_each(|op| self.disk.submit(op));
             self.sockets.carry_out(&mut fx);
 
             let ended = now();
-            self.counters.turned(begun, ended);
+            self.counters.turned(begun, ended + pace.held_nanos());
             add(&self.counters.turns_run_again, fx.run_again.into());
             if fx.stop || self.stop.asked.swap(false, Ordering::AcqRel) {
                 break;
             }
-            self.wait(std::mem::take(&mut fx.run_again).then_some(ended).or(fx.wake_at.take()))?;
+            let wake_at = std::mem::take(&mut fx.run_again).then_some(ended).or(fx.wake_at.take());
+            self.wait(pace.sleep(wake_at))?;
         }
+        drop(pace);
         let deadline = now() + self.stop_linger_nanos;
         while (self.disk.is_busy() || self.sockets.is_sending()) && now() < deadline {
             self.wait(Some(deadline))?;

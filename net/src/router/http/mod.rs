@@ -48,6 +48,12 @@ const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
 const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
 
+/// **Rule (receipts).** Receipts expire also while `dev` [skips a stall](crate::ring::skip_stalls). A thirtieth of that
+/// time counts for a call, so that a transaction's ten seconds end within half of a receipt's life.
+fn call_time(now: Nanos) -> Nanos {
+    now + crate::ring::skipped_nanos() / 30
+}
+
 /// A router thread's HTTP connections and their calls.
 #[derive(Debug, Default)]
 pub(super) struct Http {
@@ -290,7 +296,7 @@ impl Router {
             }
             self.http.turn_bytes += reply_bytes(&completion);
             let Some((call, framing)) = self.http.call(conn) else { continue };
-            call.set_clock(now);
+            call.set_clock(call_time(now));
             let step = call.complete(index, completion);
             for request in call.take_afterwards() {
                 self.send(Origin::Detached, conn, 0, &request);

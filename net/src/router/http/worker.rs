@@ -162,7 +162,7 @@ impl Router {
         let job = move |state: &mut State| {
             state.calls.extend(moved.map(|call| (conn, call)));
             let (call, framing) = state.calls.get_mut(&conn)?;
-            call.set_clock(now);
+            call.set_clock(super::call_time(now));
             let step = call.complete(index, completion);
             let result = (step, call.take_afterwards(), *framing, call.must_finish());
             if let Step::Respond(_) = result.0 {

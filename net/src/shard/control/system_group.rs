@@ -142,7 +142,7 @@ impl System {
     }
 
     /// The state machine, even while it is still loading.
-    pub(super) fn lead_mut(&mut self) -> Option<&mut SystemState> {
+    pub(in crate::shard) fn lead_mut(&mut self) -> Option<&mut SystemState> {
         self.lead.as_deref_mut()
     }
 

@@ -25,6 +25,8 @@ pub(in crate::shard) struct Timekeeping {
     probe_at: Nanos,
     /// When the timestamps of all logs are next compared with the clock.
     walk_at: Nanos,
+    /// How far the shard's clock is behind the machine's. Only `dev` skips time.
+    pub(in crate::shard) skipped_millis: u64,
 }
 
 /// The nodes that may have a vote, including removed ones.
@@ -34,6 +36,11 @@ fn voters(cluster: Option<&Replication>) -> &[TopologyNode] {
 }
 
 impl Timekeeping {
+    /// The wall clock counts on the machine's clock, so that skipped time is no jump.
+    fn machine_time(&self, now: Nanos) -> Nanos {
+        now + self.skipped_millis * Nanos::PER_MILLI
+    }
+
     /// Whether the time is unconfirmed, or has jumped and may jump back.
     pub(in crate::shard) fn is_doubtful(&self) -> bool {
         let is_doubtful = |it: &WallClock| it.steady_zero_millis() == 0 || it.jump_millis() != 0;
@@ -42,7 +49,7 @@ impl Timekeeping {
 
     /// **Rule (checked clock).** Whether timestamps and expiry have to wait for a first reading.
     pub(super) fn awaits_reading(&self, cluster: Option<&Replication>, now: Nanos) -> bool {
-        self.wall.as_ref().is_some_and(|it| !it.has_compared(now))
+        self.wall.as_ref().is_some_and(|it| !it.has_compared(self.machine_time(now)))
             && !voters(cluster).is_empty()
             && cluster.is_some_and(|it| it.linked_elsewhere().next().is_some())
     }
@@ -54,6 +61,7 @@ impl Timekeeping {
     /// Sends the probes that are due. It needs no timer, because heartbeats are more frequent.
     #[inline]
     pub(in crate::shard) fn probe(&mut self, cluster: &mut Replication, now: Nanos) {
+        let now = self.machine_time(now);
         let Some(wall) = self.wall.as_ref().filter(|_| now >= self.probe_at) else {
             return;
         };
@@ -68,12 +76,13 @@ impl Timekeeping {
         let nodes = voters(cluster).iter().filter(|it| !it.is_gone()).count().max(1);
         let knows_nodes =
             context.cluster.is_none() || cluster.is_some_and(|it| it.topology().is_some());
+        let now = self.machine_time(now);
         let Some(wall) = &mut self.wall else { return };
         if let Some((last, boot)) = self.last_run.take_if(|_| knows_nodes) {
             wall.recall(&last, &boot, now);
         }
         wall.update(nodes, now);
-        context.unix_millis_at_zero = wall.stamp_zero_millis();
+        context.unix_millis_at_zero = wall.stamp_zero_millis() + self.skipped_millis;
     }
 }
 
@@ -101,8 +110,9 @@ impl Groups {
             return;
         }
         self.clock.update(&mut self.context, self.replication.as_deref(), self.now);
+        let now = self.clock.machine_time(self.now);
         let Some(wall) = &mut self.clock.wall else { return };
-        match wall.receive(node_of(from), step, self.now).zip(self.cluster_mut()) {
+        match wall.receive(node_of(from), step, now).zip(self.cluster_mut()) {
             Some((response, cluster)) => cluster.mesh.send_clock(from, response),
             None => {
                 self.clock.update(&mut self.context, self.replication.as_deref(), self.now);

@@ -5,6 +5,7 @@
 mod device;
 mod drives;
 mod encryption;
+mod limits;
 mod plan;
 
 use std::net::{SocketAddr, TcpListener};
@@ -14,7 +15,6 @@ use forebay_core::calendar::utc;
 use forebay_core::size::{ByteSize, duration};
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::node::config::NodeConfig;
-use forebay_net::node::memlock;
 use forebay_net::ring;
 use forebay_net::router::RouterConfig;
 use forebay_net::tls::{self, NodeTls, TlsFiles};
@@ -33,14 +33,12 @@ use forebay_storage::directory::check_direct_io;
 use serde::Serialize;
 
 use device::Mount;
+use limits::Limits;
 
 const EXAMPLES: &str = "Examples:
   forebay check --config forebay.toml      check for a server with this configuration
   forebay check /var/lib/forebay           check for a node with defaults and this data directory
   forebay check --config forebay.toml --json | jq '.[] | select(.verdict != \"good\")'";
-
-/// About how many file descriptors a shard needs besides its connections.
-const FILES_BESIDE: u64 = 300;
 
 /// Check that this machine can run a node: kernel, clock, memory, limits, disk, ports, certificates, encryption, archive
 #[derive(Debug, clap::Args)]
@@ -93,7 +91,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let root = Path::new("/");
     let (subject, points) = match (&args.config, &args.data) {
         (Some(path), _) => match roles::read(path)? {
-            Some((role, _)) => ("server", look_for_role(&role, root)),
+            Some((role, _)) => {
+                let unit =
+                    format!("forebay@{}.service", path.file_stem().unwrap_or_default().display());
+                ("server", look_for_role(&role, &unit, root))
+            }
             None => {
                 let file = config::read(path)?;
                 let mut points = look(&file.node, &file.colocated, &file.planned, root);
@@ -179,13 +181,14 @@ fn look(
         add(about, found);
     }
     add("huge pages", huge_pages(root));
-    add("locked memory", locked_memory(ring::lockable_bytes(), config, shards.into()));
-    add("open files", open_files(&limits(root), config.connections_max.into(), shards.into()));
+    let limits = Limits::of("forebay.service", root);
+    add("locked memory", limits.locked_memory(config, shards.into()));
+    add("open files", limits.open_files(config.connections_max.into(), shards.into()));
     points
 }
 
 /// The points that concern a process without data.
-fn look_for_role(role: &Role, root: &Path) -> Vec<Point> {
+fn look_for_role(role: &Role, unit: &str, root: &Path) -> Vec<Point> {
     let (mut listeners, http, tls) = match role {
         Role::Router(config) => (router_addresses(config), config.http, &config.tls),
         Role::Memds(config, _) => (vec![("MemDS", config.listen)], config.http, &config.tls),
@@ -201,14 +204,10 @@ fn look_for_role(role: &Role, root: &Path) -> Vec<Point> {
         found.extend(https(config));
         found.push((
             "open files",
-            open_files(&limits(root), (*connections_max).into(), (*threads).into()),
+            Limits::of(unit, root).open_files((*connections_max).into(), (*threads).into()),
         ));
     }
     found.into_iter().map(|(about, (verdict, words))| Point { about, verdict, words }).collect()
-}
-
-fn limits(root: &Path) -> String {
-    std::fs::read_to_string(root.join("proc/self/limits")).unwrap_or_default()
 }
 
 fn kernel(root: &Path) -> Found {
@@ -385,54 +384,9 @@ fn huge_pages(root: &Path) -> Found {
     }
 }
 
-/// A soft limit of /proc/self/limits; None for unlimited, or if it is not there.
-fn limit(limits: &str, name: &str) -> Option<u64> {
-    limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
-}
-
-fn locked_memory(lockable_bytes: Option<u64>, config: &NodeConfig, shards: u64) -> Found {
-    let wanted = memlock::limit_wanted_bytes(config, shards);
-    match lockable_bytes {
-        Some(bytes) if bytes < wanted => improve(format!(
-            "this user may lock {} of the {} that rings and disk buffers need, which slows writes \
-             slightly: raise `ulimit -l`, or set LimitMEMLOCK=infinity in systemd",
-            ByteSize(bytes),
-            ByteSize(wanted)
-        )),
-        _ => good("enough for all disk buffers"),
-    }
-}
-
-fn open_files(limits: &str, connections: u64, shards: u64) -> Found {
-    let wanted = (connections + FILES_BESIDE).saturating_mul(shards);
-    match limit(limits, "Max open files") {
-        Some(files) if files < wanted => improve(format!(
-            "{files}, too few for the configured {connections} connections per thread: run \
-             `ulimit -n {wanted}`, or set LimitNOFILE={wanted} in systemd"
-        )),
-        _ => good(format!("enough for {connections} connections per thread")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const LIMITS: &str = "Limit                     Soft Limit           Hard Limit           Units\n\
-        Max open files            1024                 524288               files\n\
-        Max locked memory         8388608              unlimited            bytes\n";
-
-    #[test]
-    fn limits_that_are_too_low_say_what_to_set() {
-        let (verdict, words) = open_files(LIMITS, 4096, 2);
-        assert!(verdict == Verdict::Improve && words.contains("ulimit -n 8792"), "{words}");
-        assert_eq!(open_files(LIMITS, 100, 1).0, Verdict::Good);
-        // With the limit of most distributions a node registers no buffer.
-        let config = NodeConfig::new("data".into());
-        let (verdict, words) = locked_memory(Some(8 << 20), &config, 1);
-        assert!(verdict == Verdict::Improve && words.contains("8 MiB of the 128 MiB"), "{words}");
-        assert_eq!(locked_memory(None, &config, 1).0, Verdict::Good, "unlimited");
-    }
 
     #[test]
     fn one_address_for_two_listeners_is_bad() {

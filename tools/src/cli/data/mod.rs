@@ -245,7 +245,7 @@ impl Connection {
     }
 
     async fn connect_with(&self, tls: Option<ClientTls>) -> Result<Client, Failure> {
-        let config = ClientConfig { tls, ..ClientConfig::default() };
+        let config = client_config(tls);
         let nodes: Vec<&str> = self.nodes().collect();
         identity::connect(nodes, config).await.map_err(failed)
     }
@@ -544,6 +544,12 @@ fn key_in(table: &str, schema: &KeySchema, words: &[String]) -> Result<Item, Fai
     })
 }
 
+/// A command waits longer for a silent node than an application does: repeated batches would stall a starved cluster.
+/// A read that is resent at half of its timeout still avoids that node.
+fn client_config(tls: Option<ClientTls>) -> ClientConfig {
+    ClientConfig { tls, silence_max: std::time::Duration::from_secs(3), ..ClientConfig::default() }
+}
+
 /// Fetches a table's description from the node at `address`.
 pub(crate) fn description_of(
     address: SocketAddr,
@@ -552,7 +558,7 @@ pub(crate) fn description_of(
 ) -> Result<TableDescription, Failure> {
     let mut found = None;
     finish(async {
-        let config = ClientConfig { tls, ..ClientConfig::default() };
+        let config = client_config(tls);
         let client = identity::connect([address.to_string()], config).await.map_err(failed)?;
         found = Some(client.describe_table(table).await.map_err(failed)?);
         Ok(())

@@ -315,7 +315,7 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
 fn archive_advice(args: &Args) -> String {
     match args.archive.settings() {
         Some(settings) if !settings.url.starts_with("s3://") => {
-            "# Mount the archive's directory on every server, and add it to ReadWritePaths= (`systemctl edit forebay`).\n".to_owned()
+            "# Mount the archive's directory on every server, and run `forebay generate drop-in` there before the start.\n".to_owned()
         }
         Some(settings) if !settings.instance_credentials => {
             format!("# Put the archive's aws_access_key_id and aws_secret_access_key in {AWS_CREDENTIALS} on every server.\n")

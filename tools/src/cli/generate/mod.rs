@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Grafana dashboard, Prometheus alerts | the table of metrics, [`forebay_net::metrics`] |
 //! | each server's configuration and certificates | the hosts of a new cluster, or another server's file |
+//! | the systemd unit's drop-in | the directories in a node's configuration |
 //! | man pages, shell completions | the commands and their help |
 //!
 //! So the files cannot name a metric or an option that does not exist.
@@ -11,6 +12,7 @@
 mod alerts;
 mod cluster;
 mod dashboard;
+mod drop_in;
 mod metrics;
 mod node;
 
@@ -24,6 +26,7 @@ use forebay_server::{console, key_file};
 const EXAMPLES: &str = "Examples:
   forebay generate cluster 10.0.0.1 10.0.0.2 10.0.0.3   then run the commands that it prints
   forebay generate node 10.0.0.4                        later, for a further server
+  forebay generate drop-in                              on a server, after a change of its directories
   forebay generate key cluster-key --rotate             add a new cluster key
   forebay generate prometheus 10.0.0.1:4690 10.0.0.2:4690 10.0.0.3:4690 > prometheus.yml
   forebay generate alerts > forebay-alerts.yml          in the same directory
@@ -44,6 +47,8 @@ enum Command {
     Cluster(cluster::Args),
     /// The configuration and the certificate of a further server of that cluster
     Node(node::Args),
+    /// The systemd drop-in that lets this server's node use its drives and other directories
+    DropIn(drop_in::Args),
     /// A key file for an existing cluster, which encrypts its archive and secrets
     Key {
         /// The file to create
@@ -80,6 +85,7 @@ pub(crate) fn run(args: &Args, mut program: clap::Command) -> Result<(), Failure
     match &args.what {
         Command::Cluster(args) => console::print(&cluster::write(args)?),
         Command::Node(args) => console::print(&node::write(args)?),
+        Command::DropIn(args) => console::print(&drop_in::write(args)?),
         Command::Key { file, rotate } => console::print(&key(file, *rotate)?),
         Command::Prometheus { targets } => console::print(&alerts::prometheus(targets)),
         Command::Alerts => console::print(&alerts::rules()),

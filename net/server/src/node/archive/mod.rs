@@ -31,9 +31,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use forebay_net::node::config::NodeConfig;
-use forebay_net::node::{Node, cores, log_span};
+use forebay_net::node::{Node, log_span};
 use forebay_net::replication::ArchiverReport;
-use forebay_net::ring;
 
 use crate::address::local;
 use crate::config::archive::ArchiveConfig;
@@ -127,7 +126,6 @@ impl Archivers {
 impl Archiver {
     fn start(config: ArchiveConfig, node_config: &NodeConfig, node: &Node) -> Archiver {
         let natives = node.native_addrs();
-        let spare_cores = cores::spare(node_config, natives.len());
         let (report, (stop, stopped)) = (Arc::<Report>::default(), channel());
         let mut follower = Follower::new(
             config,
@@ -144,8 +142,6 @@ impl Archiver {
         );
         let _span = log_span(natives[0]).entered();
         let ended = spawn("archive", &report, move || {
-            // The threads that it starts inherit these cores.
-            spare_cores.as_deref().map_or(Ok(()), ring::confine_to_cores)?;
             follower.run(&stopped);
             Ok(())
         });

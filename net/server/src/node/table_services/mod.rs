@@ -26,7 +26,6 @@ use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::plan::JobPlan;
 use forebay_net::node::{Node, cores, log_span};
-use forebay_net::ring;
 use forebay_services::host::runtime;
 use forebay_services::{
     Coordinator, CoordinatorOptions, Pump, PumpOptions, Recovery, RecoveryOptions,
@@ -92,10 +91,9 @@ fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
         natives.chunks(count).zip(node.metrics().chunks(count)).enumerate()
     {
         let (natives, own, metrics) = (natives.clone(), own.to_vec(), metrics.to_vec());
-        let (spare_cores, (stop, mut stopped)) = (spare_cores.clone(), oneshot::channel());
+        let (stop, mut stopped) = oneshot::channel();
         let (report, failed) = (Arc::clone(&report), Arc::clone(&report));
         let work = move || {
-            spare_cores.as_deref().map_or(Ok(()), ring::confine_to_cores)?;
             block_on(async {
                 let shards = Shards::new(natives.clone(), own.clone(), Arc::clone(&metrics[0]));
                 tokio::select! {
