@@ -146,12 +146,11 @@ fn a_turn_is_bounded_however_many_reads_arrive_in_it() {
 /// A shard sends its heartbeats between turns, so searches then cost it no leadership.
 #[test]
 fn a_turn_is_bounded_however_many_vectors_are_searched() {
-    const ROWS: u32 = 200;
     let mut sim = Sim::new(SimConfig::LARGE, 2);
     let (table, client) = (sim.create_table("vectors", None, 1).id.0, sim.connect(0));
     let vector = 1_f32.to_le_bytes().repeat(2_048);
     let row = |n: u32| bytes(&item(&n.to_string(), 0).with("v", Value::B(vector.clone())));
-    (0..ROWS).for_each(|n| _ = sim.call(client, &put(table, &row(n))));
+    (0..200).for_each(|n| _ = sim.call(client, &put(table, &row(n))));
     // Every row is ranked, and none is near enough for the reply.
     let probe = Probe {
         attribute: "v".to_owned(),
@@ -165,7 +164,10 @@ fn a_turn_is_bounded_however_many_vectors_are_searched() {
     let before = sim.hosts[0].shard.work_steps();
     let asked = Vec::from_iter((0..32).map(|_| sim.ask_within(client, &preamble, &scan(table))));
     let (replies, steps) = longest_turn(&mut sim, client, &asked);
-    assert!(replies.iter().all(|it| matches!(it, Reply::Page(page) if page.scanned == ROWS)));
+    assert!(
+        replies.iter().all(|it| matches!(it, Reply::Counted(0, bytes) if *bytes > 200 * 8_192)),
+        "{replies:?}"
+    );
     let total = sim.hosts[0].shard.work_steps() - before;
     assert!(steps < 40_000 && total > 200_000, "{steps} of {total} steps in one turn");
 }
