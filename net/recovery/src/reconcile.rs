@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_archive::{Archive, ClusterId, Definition};
 use forebay_core::digest::Digest;
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
@@ -34,6 +35,25 @@ pub(crate) fn sole_record(
         members,
         addresses: Vec::new(),
     }
+}
+
+/// The archive's copy, which has the tables and changes that only lost nodes knew.
+pub(crate) async fn archived(archive: &Archive, folder: ClusterId) -> crate::Result<CatalogImage> {
+    let mut copy = CatalogImage {
+        policy: archive.rights(folder).await?.unwrap_or_default(),
+        ..CatalogImage::default()
+    };
+    for table in archive.tables(Some(folder)).await? {
+        let Definition { record, settings } = table.definition;
+        if table.deleted_micros.is_none()
+            && record.status == TableStatus::Active
+            && !settings.is_closed()
+            && !settings.archive_disabled
+        {
+            copy.tables.insert(record.id, TableImage { record, settings, is_retired: false });
+        }
+    }
+    Ok(copy)
 }
 
 /// Takes what is newer in the nodes' copies of the definitions, which have no partitions.
@@ -72,6 +92,10 @@ pub(crate) fn follow_shards(
     now_micros: u64,
 ) -> BTreeSet<String> {
     let (held, mut warnings, mut names) = (by_table(groups), BTreeSet::new(), BTreeSet::new());
+    let indexes = catalog.tables.values().filter_map(|it| it.settings.derived.as_ref());
+    let indexes = BTreeSet::from_iter(
+        indexes.filter_map(|it| Some((it.table, it.created, it.index.as_ref()?.name.clone()))),
+    );
     let mut tables = Vec::from_iter(catalog.tables.values_mut());
     tables.sort_by_key(|it| {
         (it.record.status != TableStatus::Deleting, it.record.created_unix_millis)
@@ -100,6 +124,17 @@ pub(crate) fn follow_shards(
                 "Table {} loses the last change of its indexes, stream, TTL or replicas. Check its settings.",
                 record.name
             ));
+        }
+        // An index whose table is unknown begins again, like a new one.
+        for (name, index) in settings.feature_state.indexes.clone() {
+            if !indexes.contains(&(record.id.0, index.created, name.clone())) {
+                settings.feature_state.rebuild(Some(&name), now_micros);
+                settings
+                    .feature_state
+                    .indexes
+                    .entry(name)
+                    .and_modify(|it| it.progress.backfilled = 0);
+            }
         }
         let records = catalog.partitions.entry(record.id).or_default();
         *records = partitions(record.id, records, groups);

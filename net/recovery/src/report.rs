@@ -98,7 +98,7 @@ impl Report {
     pub(crate) fn add_system(&mut self, view: &View, survivor: Option<ReplicaId>) {
         let has_survivor = survivor.and_then(|it| view.replica(it)).is_some_and(|it| !is_new(it));
         self.system = Some(if has_survivor { Source::Replica } else { Source::Empty });
-        let always = "The last changes of access keys, rights and regions may be lost, including revocations, and a \
+        let always = "The last changes of tables, access keys, rights and regions may be lost, including revocations, and a \
                       table that was just deleted may return. Check `forebay admin keys list` and `rights list`.";
         let emptied = "The pairings with other regions are lost. So are the access keys, unless an encrypted archive \
                        has them.";
@@ -146,7 +146,10 @@ view.replicas_in(loss.table_id, &loss.range).iter().any(|it| it.0.is_corrupt && 
                 format!("Table {name} gets a new stream. Its consumers must read the table again.")
             }),
             (!features.indexes.is_empty() && !is_stream && !is_internal(name)).then(|| {
-                format!("Indexes of table {name} may differ from it until they are rebuilt.")
+                match derived.and_then(|it| it.index.as_ref()).filter(|_| loss.seal.source == Source::Empty) {
+Some(index) => format!("Index {} of table {name} serves no reads until it is rebuilt.", index.name),
+None => format!("Indexes of table {name} may differ from it until they are rebuilt."),
+}
             }),
             base.settings.is_restoring().then(|| {
                 format!("Table {name} was being restored or imported. Delete it, and start again.")
@@ -180,6 +183,8 @@ view.replicas_in(loss.table_id, &loss.range).iter().any(|it| it.0.is_corrupt && 
 pub enum Event<'a> {
     /// A step begins.
     Step(&'a str),
+    /// One of the report's warnings about the system group.
+    Warning(&'a str),
     /// The report has the transactions that wait for lost ranges. They end after the first release.
     Interrupted(&'a Report),
     /// So many items are in the range's new group.

@@ -10,13 +10,14 @@ use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
-use forebay_net::recover::{Bytes, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport};
+use forebay_net::recover::{Bytes, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport, Source};
 use futures_util::{StreamExt, stream};
 
 use crate::leader::Leader;
 use crate::nodes::{Nodes, Rows};
 use crate::origin::{self, History, Origin};
 use crate::quorums::{Quorum, is_new};
+use crate::reconcile;
 use crate::reconcile::sole_record;
 use crate::report::{Event, Loss, Report, is_internal};
 use crate::view::{Surveyor, View};
@@ -47,8 +48,8 @@ pub struct Recovery {
     leaders: BTreeMap<GroupId, Leader>,
     /// The ranges that the plan starts empty, by table.
     planned_empty: Vec<(TableId, KeyRange)>,
-    /// The tables whose consumers know of the loss.
-    resynced: BTreeSet<TableId>,
+    /// The tables whose consumers know of the loss, and whether of an empty range.
+    resynced: BTreeSet<(TableId, bool)>,
     created: Cell<usize>,
     report: RefCell<Report>,
 }
@@ -104,6 +105,9 @@ impl Recovery {
     pub async fn plan(&mut self) -> Result<Report> {
         for _ in 0..ROUNDS_MAX {
             let view = self.surveyor.view(&self.nodes, true).await?;
+            if self.read_archive(&view).await? {
+                continue;
+            }
             match self.pieces(&view).await {
                 Ok(tables) => {
                     let mut report = Report::default();
@@ -198,7 +202,7 @@ impl Recovery {
         if self.resynced.is_empty() {
             (self.host.observe)(Event::Interrupted(&self.report.borrow()));
         }
-        self.resync(view).await?;
+        self.resync(view, &tables).await?;
         // A range with a survivor waits for no other range's refill.
         let copied = tables
             .iter()
@@ -280,6 +284,8 @@ impl Recovery {
         leader.flush(nodes).await?;
         self.discard(replicas.iter(), &view.kept(&leader)).await?;
         self.report.borrow_mut().add_system(view, survivor.map(|it| it.id));
+        // A later run would not repeat them.
+        self.report.borrow().warnings.iter().for_each(|it| (self.host.observe)(Event::Warning(it)));
         nodes
             .step(leader.id.peer, RecoverStep::Audit(String::new(), "the system group".into()))
             .await?;
@@ -292,6 +298,31 @@ impl Recovery {
             let _ = self.archive.set((self.host.open_archive)(&stored.settings)?);
         }
         Ok(self.archive.get().and_then(Option::as_ref).map(|it| (it, stored)))
+    }
+
+    /// Checks the archive before its first use, and reads its catalog. Returns whether that has outdated the view.
+    async fn read_archive(&mut self, view: &View) -> Result<bool> {
+        let has_items = |id| !is_internal(&view.catalog.tables[id].record.name);
+        if self.surveyor.archived.is_some()
+            || !(view.has_lost_system() || view.lost.keys().any(has_items))
+        {
+            return Ok(false);
+        }
+        let Some((archive, stored)) = self.archive(view)? else { return Ok(false) };
+        let (folder, folders) = (ClusterId(stored.cluster_id), archive.clusters().await?);
+        // An unmounted directory or a mistyped prefix must not pass for an archive without items.
+        if !folders.contains(&folder)
+            && stored
+                .ancestors
+                .first()
+                .is_none_or(|it| !folders.contains(&ClusterId(it.cluster_id)))
+        {
+            return Err(Error::Archive(format!("it has no folder of cluster {folder}")));
+        }
+        if view.has_lost_system() {
+            self.surveyor.archived = Some(reconcile::archived(archive, folder).await?);
+        }
+        Ok(view.has_lost_system())
     }
 
     /// The lost ranges of each table, in key order.
@@ -328,15 +359,23 @@ impl Recovery {
 
     /// Restarts the indexes, streams and replicas of the tables with losses. That precedes the releases, so nothing
     /// that they get from here on can have gone to a lost replica.
-    async fn resync(&mut self, view: &View) -> Result<()> {
-        let mut families = BTreeMap::<TableId, BTreeSet<TableId>>::new();
-        for id in view.lost.keys().filter(|id| !self.resynced.contains(id)) {
+    async fn resync(&mut self, view: &View, tables: &[Vec<Piece>]) -> Result<()> {
+        let mut families = BTreeMap::<TableId, BTreeSet<_>>::new();
+        let lost = tables
+            .iter()
+            .flatten()
+            .map(|it| (it.loss.table_id, it.loss.seal.source == Source::Empty));
+        let lost = BTreeSet::from_iter(lost);
+        for (id, is_emptied) in lost.difference(&self.resynced) {
             let derived = view.catalog.tables[id].settings.derived.as_ref();
-            families.entry(derived.map_or(*id, |it| TableId(it.table))).or_default().insert(*id);
+            families
+                .entry(derived.map_or(*id, |it| TableId(it.table)))
+                .or_default()
+                .insert((*id, *is_emptied));
         }
         let steps = families.into_iter().map(|(base, lost)| RecoverStep::Resync(base, lost));
         self.change_catalog(view, steps.collect()).await?;
-        self.resynced.extend(view.lost.keys());
+        self.resynced.extend(lost);
         Ok(())
     }
 

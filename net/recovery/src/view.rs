@@ -41,6 +41,8 @@ pub(crate) struct Surveyor {
     electing_since: BTreeMap<GroupId, Duration>,
     /// The replicas whose states could not be read.
     pub(crate) corrupt: BTreeSet<ReplicaId>,
+    /// The archive's definitions and rights.
+    pub(crate) archived: Option<CatalogImage>,
 }
 
 impl View {
@@ -125,10 +127,17 @@ impl View {
         })
     }
 
-    async fn reconcile(&mut self, nodes: &Nodes) -> Result<()> {
+    async fn reconcile(&mut self, nodes: &Nodes, archived: Option<&CatalogImage>) -> Result<()> {
         let first_shards = nodes.peers().filter(|it| it.is_first_shard());
         let copies = try_join_all(first_shards.map(|it| definitions(nodes, it))).await?;
         reconcile::merge_copies(&mut self.catalog, &copies, &self.groups);
+        if let Some(archived) = archived {
+            reconcile::merge_copies(
+                &mut self.catalog,
+                std::slice::from_ref(archived),
+                &self.groups,
+            );
+        }
         for (id, groups) in ranges::by_table(&self.groups) {
             if self.catalog.tables.contains_key(&id) || groups.iter().all(|it| is_new(it.newest()))
             {
@@ -211,7 +220,7 @@ impl Surveyor {
             view.catalog = nodes.read_catalog(replica.id).await?;
         }
         if view.has_lost_system() {
-            view.reconcile(nodes).await?;
+            view.reconcile(nodes, self.archived.as_ref()).await?;
         }
         view.lost = ranges::lost(&view.catalog, &view.groups);
         view.index();

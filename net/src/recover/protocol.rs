@@ -84,8 +84,8 @@ pub enum RecoverStep {
     Discard(ReplicaId),
     /// To the system group's leader, like the next two: the partition at this first key is now this group.
     Record(#[serde(with = "encoded")] PartitionRecord),
-    /// These tables, a base table and its derived ones, may have lost writes.
-    Resync(TableId, BTreeSet<TableId>),
+    /// These tables, a base table and its derived ones, may have lost writes. With `true`, a range starts empty.
+    Resync(TableId, BTreeSet<(TableId, bool)>),
     /// Waits until the earlier steps are chosen. They are if the response has the same ballot as theirs.
     Flush,
     /// Adds a record with this table and detail to the audit log.

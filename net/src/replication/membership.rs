@@ -349,7 +349,9 @@ impl Members {
         if let Change::AddLogReplica { id, peer, .. } = change
             && known.configuration.votes() == 1
             && known.configuration.is_learner(id)
-            && !(at.liveness.reaches(peer, now) && member.replica.is_durable_at(id, slot))
+            && !(at.liveness.reaches(peer, now)
+                && member.replica.is_durable_at(id, slot)
+                && !member.watched.is_missing(id, now))
         {
             return Err(format!("member {} does not follow the log yet", id.0));
         }

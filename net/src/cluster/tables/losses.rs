@@ -52,19 +52,32 @@ impl SystemState {
         Some(())
     }
 
-    /// Brings a table's indexes, stream and replicas in line again. `lost` has it or its derived tables.
-    pub(crate) fn resync(&mut self, base: TableId, lost: &BTreeSet<TableId>, now_micros: u64) {
+    /// Brings a table's indexes, stream and replicas in line again. `lost` has it or its derived tables, each with
+    /// whether a range starts empty.
+    pub(crate) fn resync(
+        &mut self,
+        base: TableId,
+        lost: &BTreeSet<(TableId, bool)>,
+        now_micros: u64,
+    ) {
         let Some(mut state) = self.settings(base).map(|it| it.feature_state.clone()) else {
             return;
         };
-        if lost.contains(&base) {
+        let has_base = lost.iter().any(|it| it.0 == base);
+        if has_base {
             state.resync(base.0, now_micros);
-        } else {
-            for derived in lost.iter().filter_map(|id| self.settings(*id)?.derived.as_ref()) {
-                match &derived.index {
-                    Some(index) => _ = state.rebuild(Some(&index.name), now_micros),
-                    None => state.restart_stream(now_micros),
+        }
+        for (id, is_emptied) in lost {
+            match self.settings(*id).and_then(|it| it.derived.as_ref()).map(|it| &it.index) {
+                Some(Some(index)) => {
+                    state.rebuild(Some(&index.name), now_micros);
+                    // It would miss items of any age, so it serves no reads until it is complete.
+                    if let Some(it) = state.indexes.get_mut(&index.name).filter(|_| *is_emptied) {
+                        it.progress.backfilled = 0;
+                    }
                 }
+                Some(None) if !has_base => state.restart_stream(now_micros),
+                _ => {}
             }
         }
         // This fails for a table that is being restored or deleted, which has no consumers.

@@ -17,6 +17,8 @@ pub(super) struct Ledger {
     pub(super) writes: BTreeMap<Vec<u8>, (u64, u64)>,
     /// When the script last caused a fault.
     pub(super) fault_micros: u64,
+    /// The archive had all ranges up to this time at the last audit.
+    pub(super) archived_micros: Option<u64>,
     /// Each with the time of its report.
     losses: Vec<(Loss, u64)>,
     missing: BTreeSet<Vec<u8>>,
@@ -26,6 +28,9 @@ impl Ledger {
     /// Takes a report. Its range must have taken no write since the last fault.
     pub(super) fn report(&mut self, loss: &Loss, now_micros: u64) -> Result<(), String> {
         self.losses.push((loss.clone(), now_micros));
+        if loss.seal.complete_micros < self.archived_micros {
+            return Err(format!("despite the archive, {loss}"));
+        }
         let mut later =
             self.writes.iter().filter(|(_, (sent, _))| *sent > self.fault_micros + SKEW_MICROS);
         match later.find(|(key, _)| loss.range.contains(key)) {

@@ -13,7 +13,7 @@ use forebay_core::message::{CreateTableRequest, PutRequest, ReturnValues};
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Projected, StreamView, TableRecord,
 };
-use forebay_net::recover::Source;
+
 use forebay_recovery::{Event, Recovery, Request};
 use forebay_services::archiver::{Maintenance, MaintenanceOptions, VerifyOptions, verify};
 use forebay_services::backup::SystemClient;
@@ -30,6 +30,7 @@ const TABLE: &str = "ledger";
 const WRITE_PAUSE: Duration = Duration::from_millis(50);
 /// A command that begins this long after the last fault must succeed.
 const CALM_MICROS: u64 = 5_000_000;
+const NOTICE_MICROS: u64 = 1_000_000;
 /// Longer than a write takes, and than the clocks differ.
 const QUIET: Duration = Duration::from_secs(1);
 
@@ -186,26 +187,21 @@ impl Users {
     async fn recover(&self) {
         let (host, began_micros) = (&self.auditor.0, self.auditor.0.now_micros());
         let (archive, desk, clock) = (self.archive.clone(), Rc::clone(&self.desk), Rc::clone(host));
-        let has_archive = archive.is_some();
+
         let observe = move |event: Event<'_>| {
             let desk = &mut *desk.borrow_mut();
             desk.obstacle = match event {
                 Event::Step(step) => step.to_owned(),
                 Event::Releasing(loss) => format!("{}, {loss}", loss.table),
-                Event::Interrupted(_) | Event::Filled(..) => return,
+                Event::Interrupted(_) | Event::Warning(_) | Event::Filled(..) => return,
             };
             desk.steps += 1;
             desk.lines.push(format!("operator: {}", desk.obstacle));
             if let Event::Releasing(loss) = event
                 && loss.has_items()
             {
-                let emptied = (has_archive && loss.seal.source == Source::Empty)
-                    .then(|| format!("despite the archive, {loss}"));
-                desk.violation = desk
-                    .violation
-                    .take()
-                    .or(desk.ledger.report(loss, clock.now_micros()).err())
-                    .or(emptied);
+                desk.violation =
+                    desk.violation.take().or(desk.ledger.report(loss, clock.now_micros()).err());
             }
         };
         let command = forebay_recovery::Host {
@@ -219,7 +215,8 @@ impl Users {
         let desk = &mut *self.desk.borrow_mut();
         desk.lines.push(format!("operator: {result:?}"));
         match result {
-            Ok(()) if began_micros > desk.ledger.fault_micros => desk.task = None,
+            // Until a loss is noticed, a sole voter may still give a vote to its lost learner.
+            Ok(()) if began_micros > desk.ledger.fault_micros + NOTICE_MICROS => desk.task = None,
             Err(error) if began_micros > desk.ledger.fault_micros + CALM_MICROS => {
                 desk.violation = Some(format!("the command fails without a fault: {error}"));
             }
@@ -271,6 +268,7 @@ impl Users {
             Ok((latest.ok_or(format!("the archive has {:?}", timeline.windows()))?, timeline))
         };
         let (latest_micros, timeline) = self.until(reached).await;
+        self.desk.borrow_mut().ledger.archived_micros = Some(latest_micros);
         audited.push((latest_micros, items));
         for (micros, items) in audited {
             let restored =

@@ -116,7 +116,7 @@ fn host(args: &Args, node: &NodeDescription, certificates: Option<&Path>) -> Hos
     let observe = move |event: Event<'_>| match event {
         Event::Interrupted(report) => transactions(report)
             .for_each(|it| console::note(&format!("interrupted transaction {it}"))),
-        Event::Step(step) => console::note(step),
+        Event::Step(words) | Event::Warning(words) => console::note(words),
         Event::Releasing(loss) if loss.has_items() => {
             console::note(&format!("{}, {loss}", loss.table))
         }
@@ -215,7 +215,8 @@ fn to_text(report: &Report, args: &Args, is_done: bool) -> String {
         }
         (_, false) => "Nothing was changed. Add --yes to carry out this plan.",
         _ if is_done => {
-            "Every table has its quorums again. The cluster now rebuilds replicas; follow that with `forebay admin groups`."
+            "Every table has its quorums again. The cluster now rebuilds replicas; follow that with `forebay admin groups`.\n\
+             `forebay audit` lists the recovered ranges, also those of an interrupted run."
         }
         _ => "The recovery is incomplete.",
     };
