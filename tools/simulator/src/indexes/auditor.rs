@@ -161,7 +161,7 @@ impl Auditor {
     }
 
     /// A table's partitions and their leaders, if they hold each key once.
-    pub(super) async fn partitions(&self, table: u64) -> Option<Vec<(SocketAddr, PartitionQueue)>> {
+    pub(crate) async fn partitions(&self, table: u64) -> Option<Vec<(SocketAddr, PartitionQueue)>> {
         let mut partitions = Vec::new();
         for shard in self.0.all_shards() {
             let listed = self.call(shard, ChangeRequest::List { tables: vec![table] }).await;

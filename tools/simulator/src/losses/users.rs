@@ -250,7 +250,12 @@ impl Users {
             (table.id == self.table.id && settings.features == features())
                 .then_some(())
                 .ok_or("the settings differ")?;
-            auditor.is_delivered(&table).await.then_some(()).ok_or("a queue is not delivered")?;
+            if !auditor.is_delivered(&table).await {
+                return Err(format!(
+                    "a queue is not delivered: {:?}",
+                    auditor.partitions(table.id.0).await
+                ));
+            }
             compare::index(
                 &table,
                 index,
