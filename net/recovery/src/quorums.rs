@@ -10,7 +10,7 @@ use forebay_net::recover::{Activity, ReplicaId, ReplicaReport, is_unreleased};
 pub(crate) enum Quorum {
     /// It has a leader, or has lost no member.
     Live,
-    /// It has no leader and has lost a member, but the others should suffice.
+    /// It has lost a member, and is about to elect a leader or to lose it.
     Electing,
     Lost,
 }
@@ -70,10 +70,10 @@ impl Group {
     }
 
     fn judge(&self, all: &Groups) -> Quorum {
-        if self.with(Activity::Serving).is_some() {
-            return Quorum::Live;
-        }
-        let Some(active) = self.configuration().filter(|_| self.with(Activity::Forced).is_none())
+        let leader = self.with(Activity::Serving);
+        let Some(active) = self
+            .configuration()
+            .filter(|_| leader.is_some() || self.with(Activity::Forced).is_none())
         else {
             return Quorum::Lost;
         };
@@ -86,6 +86,14 @@ impl Group {
                 .filter(|it| it.id.peer == member.peer && it.range.overlaps(&self.newest().range));
             own.chain(unborn).find(|it| takes_part(it))
         };
+        if let Some(leader) = leader {
+            // A lease outlasts the followers' drives for a moment.
+            let can_write = leader
+                .configurations
+                .iter()
+                .all(|at| at.configuration.has_quorum(|it| find(it).is_some()));
+            return if can_write { Quorum::Live } else { Quorum::Electing };
+        }
         let known = self.replicas.iter().flat_map(|it| &it.configurations);
         let mut voters =
             known.filter(|it| it.slot >= active.slot).flat_map(|it| it.configuration.voters());
@@ -103,6 +111,20 @@ impl Group {
         } else {
             Quorum::Electing
         }
+    }
+
+    /// Whether its logs may hold an unchosen split, while a replica of the real child survives. Both children would
+    /// have the same id, so the group must not be forced.
+    pub(crate) fn may_split_twice(&self, all: &Groups) -> bool {
+        let own = self.newest();
+        let is_child = |it: &ReplicaReport| {
+            it.table == own.table
+                && it.epoch > own.epoch
+                && !is_new(it)
+                && it.range.overlaps(&own.range)
+        };
+        self.replicas.iter().any(|it| it.configurations.len() > 1)
+            && all.values().any(|it| is_child(it.newest()))
     }
 
     /// The replica to force, and all whose logs it can join with its own.

@@ -10,9 +10,9 @@ use forebay_core::digest::Digest;
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
-use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use forebay_core::table::TableStatus;
-use forebay_net::recover::{CatalogImage, PHANTOM, TableImage};
+use forebay_net::recover::{CatalogImage, PHANTOM, ReplicaReport, TableImage};
 
 use crate::quorums::{Group, Groups, is_new};
 use crate::ranges::{by_table, pieces};
@@ -142,23 +142,37 @@ pub(crate) fn follow_shards(
     warnings
 }
 
+pub(crate) fn first_keys(listed: &[PartitionRecord]) -> BTreeMap<GroupId, &Separator> {
+    listed.iter().map(|it| (it.group, it.range.first())).collect()
+}
+
+/// Whether the catalog has another partition with the replica's id. A forced log can hold a split that was never
+/// chosen, and a child's id does not depend on the cut.
+pub(crate) fn is_namesake(replica: &ReplicaReport, firsts: &BTreeMap<GroupId, &Separator>) -> bool {
+    firsts.get(&replica.id.group).is_some_and(|it| *it != replica.range.first())
+}
+
 /// The newest record for each piece of a table.
 fn partitions(
     table: TableId,
     listed: &[PartitionRecord],
     groups: &[&Group],
 ) -> Vec<PartitionRecord> {
-    let reported = groups.iter().filter(|it| !is_new(it.newest())).map(|group| {
-        let it = group.newest();
-        let record = sole_record(
-            table,
-            &it.range,
-            (it.id.group, it.epoch),
-            (it.id.member, it.id.peer, Az(0)),
-        );
-        let members = group.configuration().copied().unwrap_or(record.members);
-        PartitionRecord { members, ballot: it.promised, ..record }
-    });
+    let firsts = first_keys(listed);
+    let reported = groups
+        .iter()
+        .filter(|it| !is_new(it.newest()) && !is_namesake(it.newest(), &firsts))
+        .map(|group| {
+            let it = group.newest();
+            let record = sole_record(
+                table,
+                &it.range,
+                (it.id.group, it.epoch),
+                (it.id.member, it.id.peer, Az(0)),
+            );
+            let members = group.configuration().copied().unwrap_or(record.members);
+            PartitionRecord { members, ballot: it.promised, ..record }
+        });
     let mut newest = BTreeMap::new();
     for record in listed.iter().cloned().chain(reported) {
         let order = |it: &PartitionRecord| (it.epoch, it.ballot.era(), it.members.slot);

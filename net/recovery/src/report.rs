@@ -100,7 +100,7 @@ impl Report {
         self.system = Some(if has_survivor { Source::Replica } else { Source::Empty });
         let always = "The last changes of tables, access keys, rights and regions may be lost, including revocations, and a \
                       table that was just deleted may return. Check `forebay admin keys list` and `rights list`.";
-        let emptied = "The pairings with other regions are lost. So are the access keys, unless an encrypted archive \
+        let emptied = "The region's name and its pairings with other regions are lost. So are the access keys, unless an encrypted archive \
                        has them.";
         self.warnings.extend(view.warnings.iter().cloned().chain([always.to_owned()]));
         self.warnings.extend((!has_survivor).then(|| emptied.to_owned()));

@@ -236,7 +236,8 @@ impl Recovery {
         let ids = BTreeSet::from_iter(ids.chain([GroupId::SYSTEM]));
         let groups =
             ids.iter().filter_map(|id| view.groups.get(id)).filter(|it| it.quorum == Quorum::Lost);
-        let candidates = groups.filter_map(|it| it.candidate());
+        let candidates =
+            groups.filter(|it| !it.may_split_twice(&view.groups)).filter_map(|it| it.candidate());
         let forced = candidates.map(|(id, survivors)| {
             Leader::force(&self.nodes, id, survivors, view.highest_ballot(id.group))
         });
@@ -330,11 +331,15 @@ impl Recovery {
         let of_table = async |(&table_id, ranges): (&TableId, &Vec<KeyRange>)| {
             let (table, mut pieces) = (&view.catalog.tables[&table_id].record.name, Vec::new());
             let archive = if is_internal(table) { None } else { self.archive(view)? };
+            let firsts = reconcile::first_keys(
+                view.catalog.partitions.get(&table_id).map_or(&[], Vec::as_slice),
+            );
             let history = History::read(archive, table_id).await?;
             for range in ranges {
                 let origin = origin::choose(&self.nodes, view, &history, table_id, range).await?;
                 let fits = |it: &&ReplicaReport| {
                     it.range == *range
+                        && !reconcile::is_namesake(it, &firsts)
                         && view.listed(table_id, range).is_none_or(|listed| {
                             listed.epoch < it.epoch
                                 || (listed.group, listed.epoch) == (it.id.group, it.epoch)
@@ -523,8 +528,7 @@ impl Recovery {
         let mut shards = Vec::from_iter(
             view.shards.iter().filter(|(peer, it)| fits(**peer) && !it.is_driveless),
         );
-        let words =
-            "no shard that could take the group has a drive; see `forebay replace-drive --help`";
+        let words = "no shard that could take the group has a drive (the system group needs a shard 0); see `forebay replace-drive --help`";
         let most =
             shards.iter().map(|it| it.1.free_bytes).max().ok_or(Error::Refused(words.into()))?;
         shards.retain(|it| it.1.free_bytes >= most / 2);

@@ -107,6 +107,27 @@ fn a_child_waits_for_the_member_that_its_parent_has_yet_to_create() {
 }
 
 #[test]
+fn an_unchosen_split_never_gives_two_partitions_one_id() {
+    let mut parent = replica(7, 0, [0, 1, 2]);
+    parent.configurations.push(parent.configurations[0]);
+    for (child, is_risky) in [(None, false), (Some(serving_half(9, 1)), true)] {
+        let groups = judge(child.into_iter().chain([parent.clone()]));
+        assert_eq!(groups[&GroupId(7)].may_split_twice(&groups), is_risky);
+    }
+    let mut catalog = catalog(TABLE, TableStatus::Active);
+    let id = catalog.partitions[&TABLE][0].group;
+    follow_shards(&mut catalog, &judge([serving_half(id.0, 1)]), 0);
+    assert_eq!(catalog.partitions[&TABLE].iter().filter(|it| it.group == id).count(), 1);
+}
+
+#[test]
+fn a_lease_without_followers_is_no_quorum() {
+    let leader = ReplicaReport { activity: Activity::Serving, ..replica(7, 0, [0, 1, 2]) };
+    assert_eq!(judge([leader.clone()])[&GroupId(7)].quorum, Quorum::Electing);
+    assert_eq!(judge([leader, replica(7, 1, [0, 1, 2])])[&GroupId(7)].quorum, Quorum::Live);
+}
+
+#[test]
 fn a_log_joins_the_candidate_only_without_a_gap() {
     for (trimmed, count) in [(10, 2), (11, 1)] {
         let state = replica(7, 0, [0, 1, 2]);

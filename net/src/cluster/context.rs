@@ -109,7 +109,8 @@ impl Context {
     }
 
     pub(super) fn is_gone(&self, peer: Peer) -> bool {
-        self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))
+        peer == super::image::PHANTOM.1
+            || self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))
     }
 
     /// Whether so many nodes were removed that the partition can never log anything again.

@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use forebay_core::archive::{ClusterArchive, retired_name};
 use forebay_core::ids::TableId;
 use forebay_core::key::{KeyBuf, KeyRef};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableSettings};
 
 use super::items::{self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, REGIONS_KEY, RIGHTS_KEY};
 use crate::audit::Record;
 use crate::rights::Policy;
+
+/// A voter that does not exist. It keeps a new group from having a quorum until the group is filled and released.
+/// Real ids are odd, and no cluster has so many nodes.
+pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
 
 /// A table's item.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -637,7 +637,7 @@ impl Placement {
             && configuration.votes() == 1
         {
             self.set_spare(id, None);
-            let order = match self.fits_beside(peer, &left) {
+            let order = match self.fits_beside(peer, &left) && !self.is_dead(peer) {
                 true => MemberStep::Add { group: id, slot, member, peer, az },
                 false => MemberStep::Remove { group: id, slot, member },
             };

@@ -6,17 +6,12 @@ mod encoded;
 mod protocol;
 
 pub use encoded::Bytes;
-use forebay_core::liveness::Peer;
-use forebay_core::paxos::{Az, Configuration, MemberId};
+use forebay_core::paxos::{Configuration, MemberId};
 use forebay_storage::store::{GroupOrdinal, Store};
 pub use protocol::*;
 use serde::{Deserialize, Serialize};
 
-pub use crate::cluster::image::{CatalogImage, TableImage};
-
-/// A voter that does not exist. It keeps a new group from having a quorum until the group is filled and released.
-/// Real ids are odd, and no cluster has so many nodes.
-pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
+pub use crate::cluster::image::{CatalogImage, PHANTOM, TableImage};
 
 /// Whether `own` has founded a group that is not released yet. Later members may begin with that configuration too.
 #[must_use]
