@@ -70,7 +70,9 @@ impl Claims {
     /// Takes the later ones of the listed claims as its own, after the system group has lost their entries.
     pub fn adopt(&mut self, listed: &[Claim]) {
         for claim in BTreeSet::from_iter(listed) {
-            if claim.number > self.last.number {
+            // A survivor's own last claims may never have been chosen.
+            if claim.number > self.checked.number && self.foreign(&[*claim]).next().is_some() {
+                self.terms.retain(|(first, _)| *first < claim.number);
                 self.last.number = claim.number - 1;
                 self.draw(claim.token, claim.micros, Claim::default());
             }
@@ -127,6 +129,7 @@ mod tests {
         let mut lost = Claims::default();
         lost.draw(7, 100, Claim::default());
         let mut recovered = lost.clone();
+        (0..5).for_each(|_| recovered.draw(7, 150, Claim::default()));
         let listed = [7, 8, 9].map(|token| {
             lost.draw(token, 200, Claim::default());
             lost.last

@@ -56,6 +56,27 @@ pub(crate) async fn archived(archive: &Archive, folder: ClusterId) -> crate::Res
     Ok(copy)
 }
 
+/// Takes what is newer in the archive's copy, whose tables have no feature states.
+pub(crate) fn merge_archived(catalog: &mut CatalogImage, archived: &CatalogImage, now_micros: u64) {
+    for (id, table) in &archived.tables {
+        let known = catalog.tables.get(id);
+        if known.is_some_and(|it| {
+            it.record.status == TableStatus::Deleting
+                || it.settings.revision >= table.settings.revision
+        }) {
+            continue;
+        }
+        let (old, mut new) =
+            (known.map(|it| it.settings.clone()).unwrap_or_default(), table.clone());
+        new.settings.feature_state = old.feature_state;
+        new.settings.feature_state.follow(&old.features, &new.settings.features, now_micros);
+        catalog.tables.insert(*id, new);
+    }
+    if archived.policy.revision > catalog.policy.revision {
+        catalog.policy = archived.policy.clone();
+    }
+}
+
 /// Takes what is newer in the nodes' copies of the definitions, which have no partitions.
 pub(crate) fn merge_copies(catalog: &mut CatalogImage, copies: &[CatalogImage], groups: &Groups) {
     let held = by_table(groups);

@@ -29,6 +29,8 @@ const STEPS_AT_ONCE: usize = 32;
 const FILLS_AT_ONCE: usize = 2;
 /// A new group's epoch exceeds all known ones by this, for the splits that only lost replicas knew.
 const EPOCH_STEP: u64 = 1024;
+/// Routers learn within this time that an emptied index serves no reads.
+const DEFINITION_AGE_MAX: Duration = Duration::from_millis(1500);
 
 /// A lost range, and what it continues from.
 struct Piece {
@@ -222,7 +224,11 @@ impl Recovery {
         let released =
             all(STEPS_AT_ONCE, ready.map(|it| self.finish(view, std::slice::from_ref(it), &kept)))
                 .await?;
+
         if released.is_empty() {
+            if self.resynced.iter().any(|(_, is_emptied)| *is_emptied) {
+                self.host.runtime.sleep(DEFINITION_AGE_MAX).await;
+            }
             all(FILLS_AT_ONCE, tables.into_iter().map(|it| self.refill(view, it, &kept))).await?;
         }
         Ok(())

@@ -121,6 +121,22 @@ fn an_unchosen_split_never_gives_two_partitions_one_id() {
 }
 
 #[test]
+fn a_definition_from_the_archive_gets_a_feature_state_or_keeps_the_known_one() {
+    let (mut known, mut archived) = (CatalogImage::default(), catalog(TABLE, TableStatus::Active));
+    for revision in [1, 2] {
+        let settings = &mut archived.tables.get_mut(&TABLE).unwrap().settings;
+        (settings.revision, settings.features.stream_view) =
+            (revision, Some(forebay_core::table::StreamView::KeysOnly));
+        crate::reconcile::merge_archived(&mut known, &archived, revision * 5_000);
+        let settings = &known.tables[&TABLE].settings;
+        assert_eq!(
+            (settings.revision, settings.feature_state.stream().map(|it| it.created)),
+            (revision, Some(5_000))
+        );
+    }
+}
+
+#[test]
 fn a_lease_without_followers_is_no_quorum() {
     let leader = ReplicaReport { activity: Activity::Serving, ..replica(7, 0, [0, 1, 2]) };
     assert_eq!(judge([leader.clone()])[&GroupId(7)].quorum, Quorum::Electing);

@@ -128,6 +128,7 @@ impl View {
     }
 
     async fn reconcile(&mut self, nodes: &Nodes, archived: Option<&CatalogImage>) -> Result<()> {
+        let now_micros = self.now_micros();
         let first_shards = nodes.peers().filter(|it| it.is_first_shard());
         let copies = try_join_all(first_shards.map(|it| definitions(nodes, it))).await?;
         reconcile::merge_copies(&mut self.catalog, &copies, &self.groups);
@@ -153,7 +154,7 @@ impl View {
                 self.catalog.tables.insert(id, table);
             }
         }
-        let now_micros = self.now_micros();
+
         self.warnings.extend(reconcile::follow_shards(&mut self.catalog, &self.groups, now_micros));
         Ok(())
     }
