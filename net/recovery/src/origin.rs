@@ -125,11 +125,15 @@ pub(crate) fn seal(
         newest if newest > now_micros + 2 * SKEW_MICROS_MAX => newest + LOST_RECORDS_MAX,
         newest => now_micros.max(newest + 1),
     };
+    let is_same =
+        archived.zip(survivor).is_some_and(|(it, own)| it.written_micros == own.feed_micros);
+    let logged = survivor.and_then(|it| it.chosen_micros).or(logged).max(refilled);
     let restorable = archived.map(|it| it.restorable_micros);
-    let is_ahead = archived.is_some_and(|it| {
-        Some(it.written_micros.min(it.restorable_micros))
-            > logged.max(earlier.map(|it| it.floor_micros))
-    });
+    let is_ahead = !is_same
+        && archived.is_some_and(|it| {
+            Some(it.written_micros.min(it.restorable_micros))
+                > logged.max(earlier.map(|it| it.floor_micros))
+        });
     let Some(survivor) = survivor.filter(|_| !is_ahead) else {
         let source = if is_ahead { Source::Archive } else { Source::Empty };
         return Seal { source, complete_micros: restorable, is_estimate: false, floor_micros };
@@ -137,7 +141,8 @@ pub(crate) fn seal(
     // A timestamp in the future says nothing about the time of day.
     let proved =
         logged.max(restorable).filter(|it| (1..=now_micros + SKEW_MICROS_MAX).contains(it));
-    let estimated = survivor.current_micros.checked_sub(HEARTBEAT_MARGIN_MICROS);
+    let estimated =
+        survivor.current_micros.checked_sub(HEARTBEAT_MARGIN_MICROS).filter(|_| archived.is_none());
     Seal {
         source: Source::Replica,
         complete_micros: proved.max(estimated),

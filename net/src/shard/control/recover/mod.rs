@@ -2,6 +2,8 @@
 
 mod reports;
 
+use std::collections::BTreeMap;
+
 use forebay_core::changes::rows;
 use forebay_core::entry::Write;
 use forebay_core::ids::{Ballot, GroupId};
@@ -21,7 +23,8 @@ use crate::cluster::{self, Topology, member_payload};
 use crate::partition::Blocked;
 use crate::recover::RecoverAnswer::{self, Changed, Done};
 use crate::recover::{
-    Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, TableImage,
+    Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaDetails, ReplicaId,
+    TableImage,
 };
 use crate::refusal::Refusal;
 use crate::replication::{AdminAnswer, MemberState, Proposal};
@@ -34,9 +37,47 @@ use crate::shard::request::dispatch::Outcome;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Recovering {
     session: Option<u64>,
+    /// See [`ReplicaDetails::chosen_micros`].
+    chosen_micros: BTreeMap<GroupId, u64>,
     pub(in crate::shard) drive: Drive,
     /// The node has yet to store that the drive is barred.
     pub(in crate::shard) must_bar_drive: bool,
+}
+
+impl Recovering {
+    /// Notes how far a replica's chosen records reach, before a step forces it.
+    fn prepare(&mut self, groups: &mut Groups, step: &RecoverStep) -> Result<(), Blocked> {
+        if let RecoverStep::Force { replica, .. } = step
+            && let Some((group, None)) =
+                running(groups, *replica).map(|(at, it)| (at, it.survivors()))
+        {
+            let details = reports::inspect(groups, group)?;
+            // A forced parent's log may just have created it.
+            let (stored, applied) = (&groups.store.groups, groups.store.groups.applied_slot(group));
+            let origin =
+                stored.lineage(group).and_then(|it| it.origin()).filter(|it| it.slot == applied);
+            let parent = origin.and_then(|it| groups.running(it.parent));
+            let inherited =
+                parent.and_then(|it| self.chosen_micros(groups, it)).unwrap_or(u64::MAX);
+            self.chosen_micros.insert(
+                replica.group,
+                details.feed_micros.max(details.queue_micros).min(inherited),
+            );
+        }
+        Ok(())
+    }
+
+    fn chosen_micros(&self, groups: &Groups, group: GroupOrdinal) -> Option<u64> {
+        groups.cluster()?.replica(group)?.survivors()?;
+        self.chosen_micros.get(&groups.store.groups.id(group)).copied()
+    }
+
+    fn inspect(&self, groups: &mut Groups, group: GroupOrdinal) -> Result<ReplicaDetails, Blocked> {
+        Ok(ReplicaDetails {
+            chosen_micros: self.chosen_micros(groups, group),
+            ..reports::inspect(groups, group)?
+        })
+    }
 }
 
 fn later(awaited: &str) -> RecoverAnswer {
@@ -90,8 +131,9 @@ impl Control {
             RecoverCommand::Definitions(after) => {
                 Ok(reports::definitions(groups, &requests.policy, after))
             }
-            RecoverCommand::Inspect(id) => reports::find(groups, id)
-                .map_or(Ok(Changed), |it| reports::inspect(groups, it).map(RecoverAnswer::Details)),
+            RecoverCommand::Inspect(id) => reports::find(groups, id).map_or(Ok(Changed), |it| {
+                self.recovering.inspect(groups, it).map(RecoverAnswer::Details)
+            }),
             RecoverCommand::Read(id, from) => reports::find(groups, id)
                 .map_or(Ok(Changed), |it| reports::read(groups, it, &from.0)),
             _ if cluster.version() < ClusterVersion::FORCED_RECOVERY => {
@@ -103,7 +145,10 @@ impl Control {
             RecoverCommand::Step(session, _) if self.recovering.session != Some(session) => {
                 return Err(invalid("the shard has restarted, or another recovery has taken over"));
             }
-            RecoverCommand::Step(_, step) => Ok(self.recover_step(groups, requests, step)?),
+            RecoverCommand::Step(_, step) => match self.recovering.prepare(groups, &step) {
+                Ok(()) => Ok(self.recover_step(groups, requests, step)?),
+                Err(blocked) => Err(blocked),
+            },
         };
         let answer = match answer {
             Ok(answer) => answer,

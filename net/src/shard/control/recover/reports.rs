@@ -140,6 +140,7 @@ pub(super) fn inspect(groups: &mut Groups, group: GroupOrdinal) -> Result<Replic
         description,
         feed_micros: head.map(|it| it.time_micros).max(inherited).unwrap_or(0),
         queue_micros: groups.store.change_log(group).tail()?.place.time_micros,
+        chosen_micros: None,
         current_micros: current_at
             .map_or(0, |at| now_micros.saturating_sub(now.since(at) / Nanos::PER_MICRO)),
         transaction_floor_micros: locks.inheritance(0).map_or(0, |it| it.floor_micros),
