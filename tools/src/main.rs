@@ -17,8 +17,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use forebay_core::identity::ClusterId;
+use forebay_server::config::huge_pages;
 use forebay_server::exit::{self, Exit, Failure};
-use forebay_server::node::huge_pages;
 use forebay_server::{console, identity, logging};
 
 use cli::{

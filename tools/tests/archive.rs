@@ -316,6 +316,11 @@ async fn dev_archives_the_last_writes_before_a_deletion_and_a_stop() {
         "{}",
         stdout(&output)
     );
+    fs::remove_dir_all(segment.ancestors().nth(3).unwrap().join("definitions")).unwrap();
+    assert_eq!(
+        run_well(&["archive", "acknowledge", "--all"], &options).matches("cleared").count(),
+        1
+    );
 }
 
 #[test]
@@ -331,7 +336,8 @@ fn a_node_that_sees_another_directory_writes_nothing_there() {
         run_well(&["archive", "status", "--node", &native], &[]).contains("mount the same")
     });
     run_well(&["tables", "create", "orders", "--key", "id:S", "--node", &native], &[]);
-    std::thread::sleep(Duration::from_millis(500));
+    let listed = run(&["backup", "list", "--node", &native], &[]);
+    assert!(code(&listed) != 0 && stderr(&listed).contains("mount"), "{}", stderr(&listed));
     fs::remove_dir(&archive).expect("it is empty");
     fs::rename(&unmounted, &archive).unwrap();
     wait_for("restorable", || window("orders", &["--node", &native]).is_some());

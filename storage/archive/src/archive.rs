@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Error;
 use crate::format::{FormatError, Heartbeats, Keys, json};
-use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
+use crate::layout::{ClusterId, Folder, HOUR_MICROS, Name, TableKey};
 use crate::objects::retries::Retries;
 use crate::objects::{Entry, ObjectError, Objects};
 use crate::runtime::Runtime;
@@ -104,6 +104,8 @@ pub struct Archive {
     needs_ranges: bool,
     /// See [`Archive::remembering`].
     pub(crate) remembered: Rc<BTreeMap<u64, u64>>,
+    /// See [`Archive::adopted_by`].
+    pub(crate) adopter: Option<ClusterId>,
 }
 
 impl Archive {
@@ -122,6 +124,7 @@ impl Archive {
             keys: Rc::default(),
             needs_ranges: false,
             remembered: Rc::default(),
+            adopter: None,
         }
     }
 
@@ -137,10 +140,16 @@ impl Archive {
         Archive { limits, ..self }
     }
 
-    /// The same archive, whose timelines have a gap if they begin later than their cluster remembers, by the table's id.
+    /// The same archive, whose timelines have a gap if they lack the time that their cluster remembers, by the table's id.
     #[must_use]
-    pub fn remembering(self, earliest_micros: BTreeMap<u64, u64>) -> Archive {
-        Archive { remembered: Rc::new(earliest_micros), ..self }
+    pub fn remembering(self, micros: BTreeMap<u64, u64>) -> Archive {
+        Archive { remembered: Rc::new(micros), ..self }
+    }
+
+    /// The same archive, in whose other folders this cluster's pins hold too.
+    #[must_use]
+    pub fn adopted_by(&self, cluster: ClusterId) -> Archive {
+        Archive { adopter: Some(cluster), ..self.clone() }
     }
 
     pub(crate) fn needing_ranges(&self, needs_ranges: bool) -> Archive {
@@ -154,7 +163,19 @@ impl Archive {
     /// The same archive, which repeats a failed request for half a minute.
     #[must_use]
     pub fn patient(&self) -> Archive {
-        Archive { retries: Retries::PATIENT, ..self.clone() }
+        if self.retries.repeats_denials {
+            self.clone()
+        } else {
+            Archive { retries: Retries::PATIENT, ..self.clone() }
+        }
+    }
+
+    /// The same for a job that a denial would end. It also repeats a denied request.
+    #[must_use]
+    pub fn persistent(&self) -> Archive {
+        let mut retries = Retries::PATIENT;
+        retries.repeats_denials = true;
+        Archive { retries, ..self.clone() }
     }
 
     /// The same archive, read and written at the meter's rate. It counts its downloads anew.
@@ -271,14 +292,38 @@ impl Archive {
     /// The same for a name that two coordinators may both write. Either's value will do, and a reader may rely on it
     /// already, so it is never deleted.
     pub(crate) async fn put_shared(&self, path: &str, value: &impl Serialize) -> Result<(), Error> {
-        let attempt = async || {
-            self.put(path, &json::encode(value)).await?;
-            self.get(path).await.map(drop)
-        };
+        self.put_kept(path, &json::encode(value)).await.map(drop)
+    }
+
+    /// Uploads and downloads, and never deletes. Returns the object's size, and whether it has this body.
+    async fn put_kept(&self, path: &str, body: &[u8]) -> Result<(u64, bool), Error> {
+        let attempt = async || Ok((self.put(path, body).await?, self.get(path).await? == body));
         match attempt().await {
             Err(Error::Corrupt { .. }) => attempt().await,
             result => result,
         }
+    }
+
+    /// [`Archive::put_verified`] for an object that every attempt at a task writes alike. If it `may_exist`,
+    /// a snapshot may rely on it, so it is replaced only if it is unreadable.
+    pub(crate) async fn put_repeatable(
+        &self,
+        path: &str,
+        body: &[u8],
+        may_exist: bool,
+    ) -> Result<u64, Error> {
+        let compare = async {
+            let object = self.download(path).await?;
+            Ok((object.len() as u64, self.open(path, object).await? == body))
+        };
+        let found = if may_exist { Some(compare.await) } else { None };
+        let (bytes, is_same) = match found {
+            None | Some(Err(Error::Corrupt { .. } | Error::Missing { .. })) => {
+                self.put_kept(path, body).await?
+            }
+            Some(found) => found?,
+        };
+        if is_same { Ok(bytes) } else { Err(Error::malformed(path)) }
     }
 
     pub(crate) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
@@ -302,14 +347,18 @@ impl Archive {
 
     /// Deletes everything below `folder`, from the top down.
     pub(crate) async fn clear_tree(&self, folder: &str) -> Result<(), Error> {
-        let mut folders = vec![folder.to_owned()];
+        self.clear_trees(vec![folder.to_owned()]).await
+    }
+
+    pub(crate) async fn clear_trees(&self, mut folders: Vec<String>) -> Result<(), Error> {
+        let first = folders.first().cloned();
         while !folders.is_empty() {
-            let next = folders.split_off(folders.len().saturating_sub(REQUESTS_MAX));
+            let next = folders.split_off(folders.len().saturating_sub(DELETIONS_MAX));
             let listed =
                 futures_util::future::try_join_all(next.iter().map(|it| self.list(it))).await?;
             let mut objects = Vec::new();
             for (parent, entries) in next.iter().zip(listed) {
-                if entries.is_empty() && parent != folder {
+                if entries.is_empty() && Some(parent) != first.as_ref() {
                     // An object that was cut to nothing looks like a folder.
                     let _ = self.objects.delete(parent).await;
                 }
@@ -317,6 +366,9 @@ impl Archive {
                     if bytes == 0 { &mut folders } else { &mut objects }
                         .push(format!("{parent}/{name}"));
                 }
+            }
+            if objects.len() > DELETIONS_MAX && self.objects.delete_in_bulk(&objects).await {
+                continue;
             }
             let deletions = stream::iter(&objects).map(|path| self.delete(path));
             deletions.buffer_unordered(DELETIONS_MAX).try_collect::<()>().await?;

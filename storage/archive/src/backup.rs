@@ -132,7 +132,7 @@ impl Archive {
 
     /// Makes a backup restorable as the state of a marked time (**Rule (pins)**). Since cluster version 15.
     pub async fn pin_backup(&self, backup: &Backup, recipe: &Recipe) -> Result<Backup, Error> {
-        self.pin(&Owner::Backup(backup.id.clone()), recipe).await?;
+        self.pin(recipe.table.cluster, &Owner::Backup(backup.id.clone()), recipe).await?;
         self.put_shared(&format!("{}/recipe-{}", backup.folder(), recipe.time_micros), recipe)
             .await?;
         let (marked_micros, pinned_bytes) =
@@ -181,8 +181,14 @@ impl Archive {
         if let Some(work) = work {
             // Maintenance deletes what stays.
             let _ = work.clear().await;
+            let _ = self.delete_abandoned_copies(&complete).await;
         }
         Ok(complete)
+    }
+
+    pub(crate) async fn delete_abandoned_copies(&self, backup: &Backup) -> Result<(), Error> {
+        self.delete_abandoned(&backup.folder(), backup.contents().map(|it| it.name).as_slice())
+            .await
     }
 
     async fn advance_backup(&self, backup: Backup, state: &str) -> Result<Backup, Error> {

@@ -108,7 +108,7 @@ pub enum Error {
     #[error("cannot claim the cluster's folder in the archive: {0}")]
     Unclaimed(String),
     /// The archive has no definition of the table.
-    #[error("the archive has no table with id {0}")]
+    #[error("the archive has no table with id {0:016x}")]
     UnknownTable(u64),
     /// No backup has this id.
     #[error("the archive has no backup {0}")]
@@ -157,12 +157,17 @@ impl Error {
 
     /// Whether an object in this folder is missing or corrupt.
     pub(crate) fn is_loss_in(&self, folder: &str) -> bool {
+        self.lost_path().is_some_and(|it| it.starts_with(folder))
+    }
+
+    /// The object that is missing or corrupt. A task's error arrives as text.
+    pub(crate) fn lost_path(&self) -> Option<&str> {
         match self {
-            Error::Missing { path } | Error::Corrupt { path, .. } => path.starts_with(folder),
+            Error::Missing { path } | Error::Corrupt { path, .. } => Some(path),
             Error::Task(TaskFault::Corrupt, message) => {
-                message.contains(&format!("object {folder}"))
+                message.split_once("archive object ")?.1.split(' ').next()
             }
-            _ => false,
+            _ => None,
         }
     }
 

@@ -9,6 +9,7 @@
 //! | `tables/TABLE/snapshots/NAME` | the manifest of the table at the time in its name | verification |
 //! | `tables/TABLE/chunks/NAME/NUMBER` | that snapshot's items | verification |
 //! | `tables/TABLE/chunks/NAME/ranges`, `…/RANGE/list`, `…/RANGE/NUMBER` | the same for a large table: its key ranges, and each one's chunks. Since cluster version 15 | verification |
+//! | `tables/TABLE/chunks/NAME/abandoned` | empty; these ranges must not be published | verification |
 //! | `tables/TABLE/verifications/NAME` | a verification's result; the newest counts | verification |
 //! | `tables/TABLE/findings/KEY` | a mismatch, lost records, or a corrupt snapshot | verification |
 //! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept | retention |
@@ -24,7 +25,7 @@
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
 //! | `backup-chunks/ID/NAME/NUMBER` | its items; a large table's are in ranges, as above | backups |
 //! | `backups/ID.pinned`, `backup-chunks/ID/recipe-TIME` | the backup is restorable from the table's own objects; from which. Since cluster version 15, like the next two | backups |
-//! | `pins/TABLE-TIME-OWNER` | empty; the table's objects from that time on must stay | backups, jobs |
+//! | `pins/TABLE-TIME-OWNER` | the table's objects from that time on must stay, also in adopted folders; it holds its own time | backups, jobs |
 //! | `work/OWNER/…` | a large job's tasks, their results, and the regrouped log, until it ends | jobs |
 //! | `exports/ID.begun`, `exports/ID.ended` | an export's request and outcome; `imports/` likewise. Since cluster version 13 | transfers |
 //! | `export-steps/ID/STEP` | what it need not repeat; `import-steps/` likewise | transfers |

@@ -23,6 +23,7 @@
 //! Times are microseconds since 1970. [`layout`] names the objects, and [`mod@format`] defines their bytes.
 #![forbid(unsafe_code)]
 
+mod abandoned;
 mod access_keys;
 mod altered;
 mod archive;
@@ -74,6 +75,7 @@ pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};
 pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, RenewableKey};
 pub use owner::Owner;
+pub use pins::PinStatus;
 pub use reference::{Reference, Unsnapshotted, Verification};
 pub use replay::{ALL_HASHES, Difference, Items, Recipe, Replay};
 pub use requests::Request;
@@ -85,4 +87,6 @@ pub use table_list::TableList;
 pub use timeline::{Gap, Timeline, Window};
 pub use totals::Totals;
 pub use view::TableView;
-pub use work::{ArchiveTask, Crew, Part, Shuffle, Shuffled, ShuffledRange, Stage, Work};
+pub use work::{
+    ArchiveTask, Crew, Part, Shuffle, Shuffled, ShuffledRange, Stage, StageCache, Work,
+};

@@ -120,8 +120,13 @@ impl<'a> Rebuild<'a> {
                 recipe.check_snapshot(read)?;
                 (snapshot.chunks, snapshot.has_ranges) =
                     (ranges.iter().map(|it| it.numbers.end).sum(), true);
-                if let Some(folder) = folder {
-                    archive.put_shared(&format!("{folder}/ranges"), &ranges).await?;
+                if let Some(folder) = folder
+                    && !archive.put_ranges(&folder, &ranges).await?
+                {
+                    work.restart().await?;
+                    return Err(Error::Behind(
+                        "another run of the job has replaced this one".into(),
+                    ));
                 }
             }
         }

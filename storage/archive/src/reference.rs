@@ -8,6 +8,7 @@ use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Archive, REQUEST_COST_BYTES};
+use crate::backup::Backup;
 use crate::error::Error;
 use crate::findings::{Finding, Mismatch};
 use crate::format::Heartbeats;
@@ -167,7 +168,7 @@ impl Reference<'_> {
             timeline = timeline.with_heartbeats([&*self.shared, &self.kept]);
         }
         let Some(time_micros) = timeline.latest_micros() else { return Ok(None) };
-        let mut recipe = timeline.recipe(time_micros)?;
+        let mut recipe = self.archive.recipe(&timeline, time_micros).await?;
         let work =
             self.work.filter(|_| recipe.estimated_bytes() > self.archive.limits.small_bytes());
         if let Some(work) = work {
@@ -289,11 +290,28 @@ impl Reference<'_> {
         Ok((expected, actual))
     }
 
+    /// Deletes the chunks that interrupted snapshots and backups of the table have abandoned.
+    async fn delete_abandoned(&self, backups: &[Backup]) -> Result<(), Error> {
+        let (archive, table) = (self.archive, self.timeline.table);
+        for backup in backups.iter().filter(|it| it.stored().is_some_and(|it| it.has_ranges)) {
+            archive.delete_abandoned_copies(backup).await?;
+        }
+        if self.timeline.index.snapshots.iter().any(|it| it.has_ranges) {
+            let published = archive.names(&table.folder(Folder::Snapshots)).await?;
+            archive.delete_abandoned(&table.folder(Folder::Chunks), &published).await?;
+        }
+        Ok(())
+    }
+
     /// Checks that the objects still hold all that the index says.
     pub async fn read_everything(&mut self) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
         let mut backups = archive.backups(Some(table.cluster)).await?;
         backups.retain(|it| it.table.key == table);
+        if self.stores_findings {
+            // The next week repeats what fails.
+            let _ = self.delete_abandoned(&backups).await;
+        }
         let steps = (self.timeline.index.snapshots.len() + backups.len() + 3) as f64;
         let mut spans = (0_u32..).map(|at| f64::from(at) / steps..f64::from(at + 1) / steps);
         let mut next_span = || spans.next().expect("it has no end");

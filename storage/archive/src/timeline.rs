@@ -304,6 +304,16 @@ impl Timeline {
         self.findings.iter().filter_map(from).min()
     }
 
+    /// A time that was restorable, and is later than all that are now.
+    #[must_use]
+    pub fn lost_end_micros(&self) -> Option<u64> {
+        let latest_micros = self.latest_micros()?;
+        self.findings.iter().find_map(|finding| match *finding {
+            Finding::Vanished { from_micros } if from_micros > latest_micros => Some(from_micros),
+            _ => None,
+        })
+    }
+
     /// The mismatches that no operator has cleared.
     #[must_use]
     pub fn mismatches(&self) -> Vec<Mismatch> {
@@ -321,7 +331,7 @@ impl Timeline {
         problems.extend(self.index.corrupt.iter().map(|(_, error)| error.clone()));
         problems.extend(self.vanished_micros().map(|micros| {
             format!(
-                "the table was restorable from {} on, but objects have vanished from the store",
+                "the table was restorable at {}, but objects have vanished from the store",
                 time(micros)
             )
         }));
@@ -500,6 +510,8 @@ impl Timeline {
         }
         if self.vanished_micros().is_some_and(|it| it <= time_micros)
             && self.earliest_micros() > Some(time_micros)
+            || self.latest_micros() < Some(time_micros)
+                && self.lost_end_micros() >= Some(time_micros)
         {
             return GapCause::Lost;
         }

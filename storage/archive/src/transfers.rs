@@ -90,18 +90,25 @@ impl<'a> Uploads<'a> {
     }
 
     /// Begins an upload, and waits until there is space for another.
-    pub(crate) async fn put(&mut self, path: String, mut body: Vec<u8>) -> Result<(), Error> {
+    pub(crate) async fn put(&mut self, path: String, body: Vec<u8>) -> Result<(), Error> {
         let Uploads { archive, reads_back, .. } = *self;
+        self.put_with(body, async move |body| match reads_back {
+            true => archive.put_verified(&path, body).await,
+            false => archive.put(&path, body).await,
+        })
+        .await
+    }
+
+    /// The same with another way to store the body, which returns the object's size.
+    pub(crate) async fn put_with(
+        &mut self,
+        mut body: Vec<u8>,
+        store: impl AsyncFnOnce(&[u8]) -> Result<u64, Error> + 'a,
+    ) -> Result<(), Error> {
         body.shrink_to_fit();
         self.bytes += body.len() as u64;
-        self.running.push(Box::pin(async move {
-            let stored_bytes = match reads_back {
-                true => archive.put_verified(&path, &body).await?,
-                false => archive.put(&path, &body).await?,
-            };
-            Ok((body.len() as u64, stored_bytes))
-        }));
-        let bytes_max = archive.limits.sort_bytes as u64 / UPLOAD_COPIES;
+        self.running.push(Box::pin(async move { Ok((body.len() as u64, store(&body).await?)) }));
+        let bytes_max = self.archive.limits.sort_bytes as u64 / UPLOAD_COPIES;
         self.wait(|count, bytes| count < 2 || count < TRANSFERS_MAX && bytes < bytes_max).await
     }
 

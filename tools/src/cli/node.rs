@@ -46,9 +46,7 @@ impl Args {
         };
         match await_names(|| config::read(path)) {
             Err(failure) if failure.message.contains(UNRESOLVED) => Err(failure),
-            read => Ok(read.ok().map(|file| {
-                node::huge_pages::is_little(file.node.memory_bytes, file.archive.settings.is_some())
-            })),
+            read => Ok(read.ok().map(|file| !file.planned.has_fast_heap)),
         }
     }
 }

@@ -9,6 +9,7 @@ use forebay_core::size::ByteSize;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::hardware::Hardware;
 use forebay_net::node::plan::{Auto, Limit, Plan, Settings, plan};
+use forebay_net::replication::ArchiveSettings;
 use forebay_storage::directory::DataDirectory;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
@@ -44,6 +45,8 @@ pub struct AutoKeys {
 pub struct Planned {
     pub hardware: Hardware,
     pub plan: Plan,
+    /// See [`Planned::with_heap`].
+    pub has_fast_heap: bool,
     keys: AutoKeys,
 }
 
@@ -56,6 +59,15 @@ impl Planned {
         let existing = DataDirectory::shards_of_any(&data_dirs);
         let hardware = Hardware::here(&node.cores, &directories);
         Planned::on(hardware, existing, keys, node, colocated)
+    }
+
+    /// Chooses the heap of huge pages if it suits the node, and adds what that keeps to the plan's total.
+    #[must_use]
+    pub fn with_heap(mut self, archive: Option<&ArchiveSettings>) -> Planned {
+        let kept_bytes =
+            super::huge_pages::kept_bytes(&self.plan, archive, self.hardware.memory_bytes);
+        self.plan.total_bytes += kept_bytes.unwrap_or(0);
+        Planned { has_fast_heap: kept_bytes.is_some(), ..self }
     }
 
     fn on(
@@ -90,7 +102,7 @@ impl Planned {
             colocated.router.iter_mut().for_each(|router| router.threads = plan.router_threads);
             colocated.memds_threads = plan.memds_threads;
         }
-        Planned { hardware, plan, keys }
+        Planned { hardware, plan, has_fast_heap: false, keys }
     }
 
     /// Rejects a machine that is too small for the node's shards.

@@ -9,6 +9,7 @@ pub mod canary;
 pub mod colocated;
 pub mod dynamodb;
 pub mod encryption;
+pub mod huge_pages;
 pub mod ports;
 pub mod roles;
 pub mod samples;
@@ -246,7 +247,8 @@ pub(crate) fn parse(text: &str) -> Result<NodeFile, String> {
     let mut node = file.resolve(profile.as_ref());
     check_security(&node, insecure)?;
     let mut colocated = sections.resolve(&node, insecure)?;
-    let planned = Planned::here(keys, &mut node, &mut colocated);
+    let planned =
+        Planned::here(keys, &mut node, &mut colocated).with_heap(archive.settings.as_ref());
     node.validate().map_err(|error| with_line(text, &error))?;
     planned.check()?;
     Ok(NodeFile { node, colocated, planned, archive, encryption, log_format })

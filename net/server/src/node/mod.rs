@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`preflight`], [`clock_source`], `directory_check`, [`huge_pages`], `split_brain` | checks and preparations at startup |
+//! | [`preflight`], [`clock_source`], `directory_check`, `split_brain` | checks and preparations at startup |
 //! | [`lifecycle`] | opens the data directories, prints the ready line, handles signals, stops |
 //! | [`standalone`], `cluster_node`, `stateless`, `colocated` | the kinds of server, each a [`lifecycle::Running`] |
 //! | `archive`, `table_services`, `background` | each node's threads for the archive, and for the other background services |
@@ -19,7 +19,6 @@ pub mod cluster_node;
 mod colocated;
 mod compat;
 mod directory_check;
-pub mod huge_pages;
 pub mod lifecycle;
 mod locate;
 mod overview;

@@ -106,7 +106,7 @@ async fn reach(
     // If this fails, the request expires.
     let _ = archive.delete_request(table.cluster, request).await;
     let (timeline, time_micros) = restorable?;
-    timeline.recipe(time_micros)
+    archive.recipe(&timeline, time_micros).await
 }
 
 /// **Rule (completeness).** Waits until a marked time is restorable. The first one never is if it precedes a base

@@ -7,8 +7,10 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, ClusterId, Crew, Error, LocalBoxFuture, Owner, Stage, Work};
-use forebay_core::archive::{BoardCall, Posting, TaskFault};
+use forebay_archive::{
+    Archive, ClusterId, Crew, Error, LocalBoxFuture, Owner, Stage, StageCache, Work,
+};
+use forebay_core::archive::{ArchiveCommand, BoardCall, Posting, TaskFault};
 use futures_util::future::{Either, join_all, select};
 use tokio::sync::Mutex;
 
@@ -24,9 +26,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 const SPARE_TASKS: usize = 64;
 /// A stage reports a failure once no task has ended for so long after it.
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// Or after so many that only another node could avoid.
-const REFUSALS_MAX: u32 = 3;
-/// A stage also fails if none of its tasks has run for so long.
+/// A refusal ends its job, so it must outlast the replacement of a key. While tasks run, it may also be the fault of
+/// one node, and the longer time applies.
+const REFUSED_MAX: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(1800)];
+/// A stage also fails if none of its tasks has run for so long, and no node has workers.
 const UNSERVED_MAX: Duration = Duration::from_secs(180);
 /// A task outlasts a change of its coordinator or of the board, but not a cancelled job.
 const UNWANTED_MAX: Duration = Duration::from_secs(12);
@@ -62,15 +65,20 @@ impl Coordinator {
         self.done.get()
     }
 
+    /// They may all be busy with other jobs.
+    async fn has_workers(&self) -> bool {
+        let state = self.cluster.ask(ArchiveCommand::Describe).await;
+        state.is_ok_and(|it| it.reports.iter().any(|it| it.verifies))
+    }
+
     async fn offer(&self, stage: &Stage, wanted: Vec<u32>, span: Range<f64>) -> Result<(), Error> {
         let (runtime, JobSpec { kind, table, target, deadline, .. }) =
             (self.cluster.runtime(), self.spec.clone());
         let (folder, kind) = (stage.folder.clone(), kind.name().to_owned());
         let mut posting = Posting { folder, kind, table, target, is_behind: false };
         let (id, began, count) = (runtime.random(), runtime.elapsed(), wanted.len());
-        let (mut wanted, mut running, mut refusals, mut served_at) =
-            (VecDeque::from(wanted), 0, 0, began);
-        let mut failing_since = None;
+        let (mut wanted, mut running, mut served_at) = (VecDeque::from(wanted), 0, began);
+        let (mut failing_since, mut refused_since) = (None, None);
         let task_share = (span.end - span.start) / f64::from(stage.count.max(1));
         while !wanted.is_empty() {
             let allowed = deadline
@@ -83,26 +91,29 @@ impl Coordinator {
                 .await
                 .unwrap_or_default();
             running = reply.running;
-            if running > 0 || !reply.done.is_empty() {
+            let is_late = runtime.elapsed() > served_at + UNSERVED_MAX;
+            if running > 0 || !reply.done.is_empty() || is_late && self.has_workers().await {
                 served_at = runtime.elapsed();
-            } else if runtime.elapsed() > served_at + UNSERVED_MAX {
+            } else if is_late {
                 let words = "no node takes the job's tasks; see `forebay archive status` and `forebay jobs`";
                 return Err(Error::Task(TaskFault::Unavailable, words.to_owned()));
             }
             if !reply.done.is_empty() {
                 wanted.retain(|it| !reply.done.contains(it));
-                (refusals, failing_since) = (0, None);
+                (failing_since, refused_since) = (None, None);
                 self.done.update(|it| it.max(span.end - task_share * wanted.len() as f64));
                 self.job.set_done((self.done.get() * 1e12) as u64, 1_000_000_000_000);
             }
             if let Some((fault, message)) = reply.failure.filter(|_| !wanted.is_empty()) {
-                refusals += u32::from(fault == TaskFault::Invalid);
-                let is_refused = refusals >= REFUSALS_MAX && running == 0;
-                if fault == TaskFault::Corrupt
-                    || is_refused
-                    || runtime.elapsed()
-                        > *failing_since.get_or_insert(runtime.elapsed()) + STALL_MAX
-                {
+                let (since, patience) = match fault {
+                    TaskFault::Corrupt => (&mut failing_since, Duration::ZERO),
+                    TaskFault::Invalid => {
+                        (&mut refused_since, REFUSED_MAX[usize::from(running > 0)])
+                    }
+                    TaskFault::Unavailable | TaskFault::DiskFull => (&mut failing_since, STALL_MAX),
+                };
+                let now = runtime.elapsed();
+                if now >= *since.get_or_insert(now) + patience {
                     return Err(Error::Task(fault, message));
                 }
             }
@@ -130,7 +141,7 @@ type TaskResult = Result<(), (TaskFault, String)>;
 pub(crate) async fn take_tasks(
     cluster: &Shards,
     verify_bytes_per_second: u64,
-    perform: impl AsyncFn(String, u32, Job) -> TaskResult,
+    perform: impl AsyncFn(String, u32, Job, StageCache) -> TaskResult,
 ) {
     let runtime = cluster.runtime();
     while !cluster.shares_tasks().await.unwrap_or(false) {
@@ -140,7 +151,7 @@ pub(crate) async fn take_tasks(
     let work = async |id: u64| {
         let take = async || cluster.board(BoardCall::Take(id)).await?.task;
         let (mut next, mut last, mut pause) =
-            (None::<(Posting, u32)>, None::<(String, Job)>, FAILURE_PAUSES[0]);
+            (None::<(Posting, u32)>, None::<(String, Job, StageCache)>, FAILURE_PAUSES[0]);
         loop {
             let Some((posting, number)) = next else {
                 last = None;
@@ -156,17 +167,18 @@ pub(crate) async fn take_tasks(
                 continue;
             };
             // A job's rate rises only while the job lasts.
-            last.take_if(|(folder, _)| *folder != posting.folder);
+            last.take_if(|(folder, ..)| *folder != posting.folder);
             let new = || {
                 (
                     posting.folder.clone(),
                     cluster.job(spec_of(cluster, &posting, verify_bytes_per_second)),
+                    StageCache::default(),
                 )
             };
-            let (folder, job) = last.get_or_insert_with(new).clone();
+            let (folder, job, cache) = last.get_or_insert_with(new).clone();
             job.set_behind(posting.is_behind);
             let step = job.step(async {
-                Ok::<_, String>(Box::pin(perform(folder.clone(), number, job.clone())).await)
+                Ok::<_, String>(Box::pin(perform(folder.clone(), number, job.clone(), cache)).await)
             });
             let result =
                 match select(pin!(step), pin!(hold(cluster, id, (folder.clone(), number)))).await {

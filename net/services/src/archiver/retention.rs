@@ -89,6 +89,10 @@ pub(super) async fn expire_folder(
         if is_claimed().await? {
             break;
         }
+        // Expiry up to a pin would first read a whole snapshot, without the other nodes.
+        if archive.pinned_micros(table.key).await? < u64::MAX {
+            continue;
+        }
         expire(archive, &ArchivedTable { deleted_micros: Some(0), ..table }, retention, None)
             .await?;
     }

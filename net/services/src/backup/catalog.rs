@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use super::lineage::is_own;
-use super::{Result, SystemClient, of_archive};
+use super::{Result, SystemClient, of_archive, of_job};
 
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a call waits for the deletion of a backup's chunks.
@@ -56,14 +56,14 @@ impl Source {
     pub async fn recipe(&self, archive: &Archive) -> std::result::Result<Recipe, Error> {
         match self.find_backup(archive).await? {
             Some(backup) => archive.backup_recipe(&backup).await,
-            None => archive.timeline(self.key).await?.recipe(self.time_micros),
+            None => archive.recipe(&archive.timeline(self.key).await?, self.time_micros).await,
         }
     }
 
     /// The same in every run of a job. See [`Work::pinned`].
     pub async fn pinned(&self, work: &Work) -> Result<Recipe> {
         let name = format!("recipe-{}", self.time_micros);
-        work.pinned(&name, Box::pin(self.recipe(&work.archive))).await.map_err(of_archive)
+        work.pinned(&name, Box::pin(self.recipe(&work.archive))).await.map_err(of_job)
     }
 
     /// Reads everything that the items need, except a backup's chunks. `show` gets the downloaded bytes meanwhile.
@@ -76,7 +76,7 @@ impl Source {
         });
         loop {
             match timeout(&*archive.runtime, SHOW_INTERVAL, &mut replay).await {
-                Some(replay) => return replay.map_err(of_archive),
+                Some(replay) => return replay.map_err(of_job),
                 None => show(archive.read_bytes()),
             }
         }
@@ -156,7 +156,12 @@ impl Catalog {
         Ok(Found {
             source,
             table,
-            estimated_bytes: timeline.recipe(time_micros).map_err(of_archive)?.estimated_bytes(),
+            estimated_bytes: self
+                .archive
+                .recipe(&timeline, time_micros)
+                .await
+                .map_err(of_archive)?
+                .estimated_bytes(),
         })
     }
 
@@ -362,7 +367,7 @@ fn restorable(
         };
         return Err(BackupError::new(fault, format!("table {name} has no restorable time: {why}")));
     };
-    let time_micros = wanted_micros.unwrap_or(latest_micros);
+    let time_micros = wanted_micros.or(timeline.lost_end_micros()).unwrap_or(latest_micros);
     timeline.check(time_micros).map(|()| time_micros).map_err(|error| {
         let windows = timeline.windows().iter().rev().take(WINDOWS_SHOWN).rev();
         let windows = windows

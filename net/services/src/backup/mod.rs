@@ -58,3 +58,13 @@ pub fn of_archive(error: Error) -> BackupError {
     };
     BackupError::new(fault, error.to_string())
 }
+
+/// The same within a job, which ends if the store keeps rejecting it. A call reports that store as unavailable.
+fn of_job(error: Error) -> BackupError {
+    match error {
+        Error::Store { .. } if !error.is_transient() => {
+            BackupError::new(BackupFault::Invalid, error.to_string())
+        }
+        error => of_archive(error),
+    }
+}

@@ -37,7 +37,12 @@ impl Catalog {
         Ok(Found {
             source,
             table,
-            estimated_bytes: timeline.recipe(time_micros).map_err(of_archive)?.estimated_bytes(),
+            estimated_bytes: self
+                .archive
+                .recipe(&timeline, time_micros)
+                .await
+                .map_err(of_archive)?
+                .estimated_bytes(),
         })
     }
 

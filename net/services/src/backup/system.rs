@@ -25,6 +25,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A job that would take longer gets a larger budget.
 const JOB_DEADLINE: Duration = Duration::from_secs(3_600);
+/// A new leader of the system group has the reports of all nodes by then.
+const REPORTS_WAIT: Duration = Duration::from_secs(10);
 /// The jobs of one kind that a node coordinates at once.
 const COORDINATED_MAX: usize = 8;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -116,15 +118,28 @@ impl SystemClient {
 
     /// Whether the nodes take tasks, and read the same archive with the same keys.
     pub async fn reaches(&self, access: &Access) -> Result<bool> {
-        let (state, ours, keys) =
-            (self.archive_state().await?, &access.settings, access.keys.keyring.ids());
-        let theirs =
-            state.archive.filter(|it| it.is_on && state.shares_tasks).map(|it| it.settings);
-        let is_same = theirs.is_some_and(|it| {
-            it.url == ours.url && (ours.endpoint.is_none() || it.endpoint == ours.endpoint)
-        });
-        let mut working = state.reports.iter().filter(|it| it.verifies);
-        Ok(is_same && working.any(|it| keys.iter().all(|key| it.encryption.keys.contains(key))))
+        let (ours, keys) = (&access.settings, access.keys.keyring.ids());
+        let mut deadline = None;
+        loop {
+            let state = self.archive_state().await?;
+            let theirs =
+                state.archive.filter(|it| it.is_on && state.shares_tasks).map(|it| it.settings);
+            let is_same = theirs.is_some_and(|it| {
+                it.url == ours.url && (ours.endpoint.is_none() || it.endpoint == ours.endpoint)
+            });
+            let (mut working, now) = (
+                state.reports.iter().filter(|it| it.verifies).peekable(),
+                self.runtime().elapsed(),
+            );
+            if !is_same
+                || working.peek().is_some()
+                || now > *deadline.get_or_insert(now + REPORTS_WAIT)
+            {
+                return Ok(is_same
+                    && working.any(|it| keys.iter().all(|key| it.encryption.keys.contains(key))));
+            }
+            self.runtime().sleep(PAUSE_MAX).await;
+        }
     }
 
     pub(super) fn runtime(&self) -> &dyn Runtime {

@@ -51,4 +51,9 @@ pub trait Objects {
 
     /// Deletes an object. It succeeds if there is none.
     fn delete<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<(), ObjectError>>;
+
+    /// Deletes objects with few requests. After false, the caller must delete them one by one.
+    fn delete_in_bulk<'a>(&'a self, _paths: &'a [String]) -> LocalBoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
 
+use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{Mark, RunId, json};
-use crate::layout::{Folder, TableKey};
+use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::owner::Owner;
 use crate::snapshot::{Comparable, Snapshot, Stored};
 use crate::timeline::{Leg, Timeline};
@@ -55,6 +56,27 @@ pub(crate) struct Start {
     /// No segment with a later name can continue the run.
     pub(crate) segment_micros_max: u64,
     pub(crate) comparable: Option<Comparable>,
+}
+
+impl Archive {
+    /// [`Timeline::recipe`] with a closer estimate. An index counts whole hours, and so also segments that the
+    /// snapshot has replaced.
+    pub async fn recipe(&self, timeline: &Timeline, time_micros: u64) -> Result<Recipe, Error> {
+        let mut recipe = timeline.recipe(time_micros)?;
+        let (stored, plain) = recipe.log_bytes;
+        if recipe.snapshot.is_some() && plain > self.limits.small_bytes() {
+            let hour = recipe.from_micros / HOUR_MICROS;
+            let mut first = self.list(&recipe.table.hour(hour)).await?;
+            first.retain(|it| {
+                Name::parse(&it.name).is_some_and(|it| it.micros >= recipe.from_micros)
+            });
+            let later = timeline.index.log_bytes_between((hour + 1) * HOUR_MICROS, time_micros).0;
+            let needed = stored.min(later + first.iter().map(|it| it.bytes).sum::<u64>());
+            recipe.log_bytes =
+                (needed, (plain as f64 * needed as f64 / stored.max(1) as f64) as u64);
+        }
+        Ok(recipe)
+    }
 }
 
 impl Timeline {

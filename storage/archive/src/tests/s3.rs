@@ -1,7 +1,8 @@
 //! What a bucket sends, to a server on loopback.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
+use std::rc::Rc;
 
 use crate::{Bucket, Location, ObjectError, Objects, RenewableKey};
 
@@ -77,5 +78,48 @@ fn a_bucket_in_another_region_is_no_outage() {
         let body = format!("<Error><Code>{code}</Code></Error>");
         let error = put_answered(&server, &bucket, status, &body).0.unwrap_err();
         assert_eq!(matches!(error, ObjectError::Unavailable(_)), is_outage, "{error}");
+    }
+}
+
+#[test]
+fn a_folder_is_deleted_in_bulk_or_else_object_by_object() {
+    for (status, expected) in [("200 OK", 2), ("405 Method Not Allowed", 102)] {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));
+        let (sender, requests) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            for mut socket in server.incoming().flatten().take(expected) {
+                let mut reader = BufReader::new(&socket);
+                let head = Vec::from_iter(
+                    reader.by_ref().lines().map(Result::unwrap).take_while(|it| !it.is_empty()),
+                );
+                let length =
+                    head.iter().find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
+                let sent = std::io::read_to_string(reader.take(length.unwrap_or(0))).unwrap();
+                let object = |it| {
+                    format!(
+                        "<Contents><Key>p/w/{it}</Key><Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+                    )
+                };
+                let (status, body) = match &head[0][..3] {
+                    "GET" => ("200 OK", String::from_iter((0..100).map(object))),
+                    "POS" => (status, "<Deleted><Key>p/w/0</Key></Deleted>".to_owned()),
+                    _ => ("200 OK", String::new()),
+                };
+                sender.send(sent).unwrap();
+                write!(
+                    socket,
+                    "HTTP/1.1 {status}\r\nConnection: close\r\n\r\n<Result>{body}</Result>"
+                )
+                .ok();
+            }
+        });
+        let location = Location { endpoint, ..Location::new("s3://bucket/p") };
+        let bucket = Bucket::open_with(&location, variables("first", &[])).unwrap();
+        let archive = crate::Archive::new(Rc::new(bucket), Rc::new(super::Frozen::default()));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(archive.clear_tree("w")).unwrap();
+        let sent = Vec::from_iter(requests.try_iter());
+        assert_eq!((sent.len(), sent[1].matches("<Key>p/w/").count()), (expected, 100));
     }
 }

@@ -160,6 +160,7 @@ impl Work {
             let slices = snapshot.slices(archive).await?.into_iter();
             let tasks =
                 Vec::from_iter(slices.map(|chunks| Task::Recut { folder: folder.clone(), chunks }));
+            self.note_writer(name, &self.stage(&tasks).await?).await?;
             for (totals, filled) in self.map::<(Totals, Bins)>(&tasks, own).await? {
                 read = read + totals;
                 bins.add(filled);
@@ -169,12 +170,20 @@ impl Work {
 
         let (mut stages, mut after) = (Vec::new(), None::<Name>);
         while scan.awaits(after.map_or(0, |it| it.micros)) {
-            let plan = self.plan_round(&folder, layout, recipe, after, stages.len());
+            let plan = || Box::pin(self.plan_round(&folder, layout, recipe, after, stages.len()));
             let Round { stage, last } =
-                self.remember(&format!("{name}-{}", stages.len()), plan).await?;
+                self.remember(&format!("{name}-{}", stages.len()), plan()).await?;
             if last.is_none() {
                 break;
             }
+            // The same plan stores lost tasks again.
+            if !self.has_tasks(&stage).await? && plan().await?.stage.folder != stage.folder {
+                self.restart().await?;
+                return Err(Error::Behind(
+                    "the job begins again, because its tasks are lost".into(),
+                ));
+            }
+            self.note_writer(name, &stage).await?;
             let own;
             [own, scanning] = split(&scanning, 0.95);
             self.run(&stage, own).await?;
@@ -202,6 +211,7 @@ impl Work {
         let tasks = Vec::from_iter(groups.map(|bin| Task::Spread { folder: folder.clone(), bin }));
         if !tasks.is_empty() {
             let stage = self.stage(&tasks).await?;
+            self.note_writer(name, &stage).await?;
             self.run(&stage, spreading).await?;
             let mut results = self.results(&stage);
             while let Some(filled) = results.try_next().await? {

@@ -12,11 +12,13 @@
 //! |---|---|
 //! | `divide` | chooses a table's key ranges, and coordinates the regrouping of its log |
 //! | `regroup` | the tasks that move each write to its range, and [`Part`], which reads one range |
+//! | `repair` | has a lost temporary object made again |
 //! | `shuffle` | moves an import's items to their ranges |
 //! | `tasks` | all tasks that need only the archive |
 
 mod divide;
 mod regroup;
+mod repair;
 mod shuffle;
 pub(crate) mod tasks;
 mod watch;
@@ -41,7 +43,7 @@ use crate::layout::ClusterId;
 use crate::owner::Owner;
 use crate::replay::Recipe;
 use crate::transfers::{Downloads, Uploads};
-pub use regroup::Part;
+pub use regroup::{Part, StageCache};
 pub use shuffle::{Shuffle, Shuffled, ShuffledRange};
 pub use tasks::ArchiveTask;
 
@@ -76,7 +78,7 @@ pub(crate) fn split(span: &Range<f64>, share: f64) -> [Range<f64>; 2] {
 
 /// A coordinator's access to its folder and its crew.
 pub struct Work {
-    /// It repeats failed requests for half a minute.
+    /// It repeats failed and denied requests for half a minute.
     pub archive: Archive,
     cluster: ClusterId,
     owner: Owner,
@@ -88,7 +90,7 @@ pub struct Work {
 impl Work {
     /// It sends no request yet. `cluster` is the crew's.
     pub fn new(archive: &Archive, cluster: ClusterId, owner: Owner, crew: Rc<dyn Crew>) -> Work {
-        let (archive, folder) = (archive.patient(), owner.folder(cluster) + "/steps");
+        let (archive, folder) = (archive.persistent(), owner.folder(cluster) + "/steps");
         Work { archive, cluster, owner, folder, crew, is_used: Cell::new(false) }
     }
 
@@ -115,7 +117,7 @@ impl Work {
         self.archive.put(&path, &json::encode(&value)).await.map(|_| value)
     }
 
-    /// Remembers a recipe. In the cluster's own folder, its objects do not expire until [`Work::clear`].
+    /// Remembers a recipe. In the cluster's own and adopted folders, its objects do not expire until [`Work::clear`].
     pub async fn pinned(
         &self,
         name: &str,
@@ -123,8 +125,8 @@ impl Work {
     ) -> Result<Recipe, Error> {
         let pin = async {
             let recipe = find.await?;
-            if recipe.table.cluster == self.cluster && !recipe.starts.is_empty() {
-                self.archive.pin(&self.owner, &recipe).await?;
+            if !recipe.starts.is_empty() {
+                self.archive.pin(self.cluster, &self.owner, &recipe).await?;
             }
             Ok(recipe)
         };
@@ -154,6 +156,11 @@ impl Work {
             uploads.put(format!("{folder}/tasks/{number}"), json::encode(&page)).await?;
         }
         uploads.finish().await.map(|_| Stage { folder, count: tasks.len() as u32 })
+    }
+
+    async fn has_tasks(&self, stage: &Stage) -> Result<bool, Error> {
+        let pages = self.numbers(&format!("{}/tasks", stage.folder)).await?;
+        Ok(pages.len() * PAGE_TASKS >= stage.count as usize)
     }
 
     async fn numbers(&self, folder: &str) -> Result<BTreeSet<u32>, Error> {
@@ -196,17 +203,6 @@ impl Work {
         let stage = self.stage(tasks).await?;
         self.run(&stage, span).await?;
         self.results(&stage).try_collect().await
-    }
-
-    /// The loss of a temporary object is no corruption of the archive: the job begins again.
-    async fn checked<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        match result {
-            Err(error) if error.is_loss_in(&self.folder) => {
-                self.archive.clear_tree(&self.folder).await?;
-                Err(Error::Behind(format!("the job begins again, because {error}")))
-            }
-            result => result,
-        }
     }
 
     /// Releases the pins and deletes the folder, if this run has used it. Maintenance deletes what is left.

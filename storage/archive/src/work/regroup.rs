@@ -5,6 +5,7 @@
 //! reveals a missing or a foreign parcel.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,10 @@ impl Layout {
     }
 }
 
+/// What a worker keeps from one task of a stage to the next. A layout grows with its table.
+#[derive(Clone, Default)]
+pub struct StageCache(Arc<OnceLock<(Layout, Recipe)>>);
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Bin {
     folder: String,
@@ -63,6 +68,20 @@ impl Bin {
         }
         if sum == self.sum { Ok(parcels) } else { Err(Error::malformed(&self.folder)) }
     }
+}
+
+/// The paths of each author's parcels in a bin, by the sum of their names' hashes.
+pub(super) async fn parcels_by_sum(
+    archive: &Archive,
+    bin: &str,
+) -> Result<BTreeMap<u64, Vec<String>>, Error> {
+    let (entries, mut authors) = (archive.list(bin).await?, BTreeMap::<_, (u64, Vec<_>)>::new());
+    for entry in &entries {
+        let (sum, paths) = authors.entry(entry.name.rsplit('-').nth(2)).or_default();
+        *sum = sum.wrapping_add(xxh3_64(entry.name.as_bytes()));
+        paths.push(format!("{bin}/{}", entry.name));
+    }
+    Ok(authors.into_values().collect())
 }
 
 /// The sums of bins, by name.
@@ -93,7 +112,7 @@ impl Bins {
 pub(super) struct Packer<'a> {
     archive: &'a Archive,
     folder: &'a str,
-    layout: Layout,
+    layout: &'a Layout,
     scan: Scan,
     author: u64,
     parcels: u64,
@@ -111,15 +130,21 @@ impl<'a> Packer<'a> {
         archive: &'a Archive,
         folder: &'a str,
         task: &impl Serialize,
+        cache: &'a StageCache,
     ) -> Result<Packer<'a>, Error> {
-        let (layout, recipe): (Layout, Recipe) =
-            archive.get_json(&format!("{folder}/layout")).await?;
+        let (layout, recipe) = match cache.0.get() {
+            Some(known) => known,
+            None => {
+                let read = archive.get_json(&format!("{folder}/layout")).await?;
+                cache.0.get_or_init(|| read)
+            }
+        };
         let settled_micros = recipe.time_micros.saturating_sub(UNSETTLED_MICROS);
         Ok(Packer {
             archive,
             folder,
             layout,
-            scan: Scan { settled_micros, ..Scan::new(recipe) },
+            scan: Scan { settled_micros, ..Scan::new(recipe.clone()) },
             author: xxh3_64(&json::encode(task)),
             parcels: 0,
             team: None,

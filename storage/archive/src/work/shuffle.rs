@@ -1,19 +1,23 @@
 //! Moves the items of an import from the tasks that parse them to the tasks that load their key ranges.
 //!
 //! Two attempts at a task may cut their batches differently. So each has a random *author*, and a range takes only the
-//! batches of the attempts that have succeeded.
+//! batches of the attempts that have succeeded. Its object `authors` names them, each with its number of batches.
 
+use std::ops::Range;
 use std::pin::pin;
 
 use futures_util::{Stream, StreamExt as _, stream};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Work;
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::Batch;
+use crate::format::{Batch, json};
 use crate::sort::write_order;
 use crate::transfers::{Downloads, Uploads};
+
+pub(super) const SHUFFLE: &str = "shuffle";
 
 /// A folder for each of some equal ranges of [`write_order`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,16 +38,43 @@ pub struct Shuffled {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ShuffledRange {
     folder: String,
-    /// Each author, with the number of its batches.
-    authors: Vec<(u64, u32)>,
 }
 
 impl Work {
     /// It is deleted with the job's folder.
     #[must_use]
     pub fn shuffle(&self, ranges: usize) -> Shuffle {
-        Shuffle { folder: format!("{}/shuffle", self.folder), ranges }
+        Shuffle { folder: format!("{}/{SHUFFLE}", self.folder), ranges }
     }
+
+    /// [`Work::map_shown`] for tasks that [write](Shuffle::write) to the shuffle, and return an `R` and a [`Shuffled`].
+    /// The results are remembered, so that the next coordinator offers the loads again before their workers give up.
+    pub async fn fill<R: Serialize + DeserializeOwned>(
+        &self,
+        shuffle: &Shuffle,
+        tasks: &[impl Serialize],
+        span: Range<f64>,
+        show: impl Fn(R),
+    ) -> Result<Vec<R>, Error> {
+        let fill = async {
+            self.note_writer(SHUFFLE, &self.stage(tasks).await?).await?;
+            let all = self.map_shown(tasks, span, |it: (R, Shuffled)| show(it.0)).await?;
+            let mut uploads = Uploads::new(&self.archive, false);
+            for range in 0..shuffle.ranges {
+                let authors = all.iter().map(|(_, it)| (it.author, it.batches[range]));
+                let authors = Vec::from_iter(authors.filter(|it| it.1 > 0));
+                uploads.put(shuffle.folder_of(range) + "/authors", json::encode(&authors)).await?;
+            }
+            uploads.finish().await.map(|_| all.into_iter().map(|it| it.0).collect())
+        };
+        self.remember(SHUFFLE, fill).await
+    }
+}
+
+/// Whether the batch of this name belongs to that [`Shuffled`].
+pub(super) fn is_author(shuffled: &serde_json::Value, batch: &str) -> bool {
+    Shuffled::deserialize(shuffled)
+        .is_ok_and(|it| batch.starts_with(&format!("{:016x}", it.author)))
 }
 
 fn path(folder: &str, author: u64, number: u32) -> String {
@@ -79,29 +110,28 @@ impl Shuffle {
         format!("{}/{range}", self.folder)
     }
 
-    /// The ranges, given one result of each task.
-    pub fn ranges(&self, all: &[Shuffled]) -> impl Iterator<Item = ShuffledRange> {
-        (0..self.ranges).map(move |range| {
-            let authors = all.iter().map(|it| (it.author, it.batches[range])).filter(|it| it.1 > 0);
-            ShuffledRange { folder: self.folder_of(range), authors: authors.collect() }
-        })
+    /// They can be read after [`Work::fill`].
+    pub fn ranges(&self) -> impl Iterator<Item = ShuffledRange> {
+        (0..self.ranges).map(|range| ShuffledRange { folder: self.folder_of(range) })
     }
 }
 
 impl ShuffledRange {
     /// Its batches, which have about `batch_bytes` each.
-    pub fn read(
+    pub async fn read(
         &self,
         archive: &Archive,
         batch_bytes: u64,
-    ) -> impl Stream<Item = Result<Batch, Error>> {
+    ) -> Result<impl Stream<Item = Result<Batch, Error>>, Error> {
+        let authors: Vec<(u64, u32)> =
+            archive.get_json(&format!("{}/authors", self.folder)).await?;
         let paths =
-            self.authors.iter().flat_map(|&(author, count)| (0..count).map(move |it| (author, it)));
+            authors.into_iter().flat_map(|(author, count)| (0..count).map(move |it| (author, it)));
         let wanted = paths
             .map(move |(author, number)| ((), path(&self.folder, author, number), batch_bytes));
-        stream::try_unfold(Downloads::of(archive, wanted), |mut rest| async move {
+        Ok(stream::try_unfold(Downloads::of(archive, wanted), |mut rest| async move {
             let Some(((), path, body)) = rest.next().await? else { return Ok(None) };
             Ok(Some((Batch::parse(body?).ok_or_else(|| Error::malformed(&path))?, rest)))
-        })
+        }))
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Work;
-use super::regroup::{Bin, Packer, Part};
+use super::regroup::{Bin, Packer, Part, StageCache};
 use super::write::write_chunks;
 use crate::archive::Archive;
 use crate::chunks::{Chunks, Reader};
@@ -71,8 +71,8 @@ pub(crate) struct Rebuilt {
 
 impl ArchiveTask {
     /// Returns the result, for [`Archive::put_result`].
-    pub async fn perform(&self, archive: &Archive) -> Result<Value, Error> {
-        self.0.perform(&archive.patient()).await
+    pub async fn perform(&self, archive: &Archive, cache: &StageCache) -> Result<Value, Error> {
+        self.0.perform(&archive.patient(), cache).await
     }
 }
 
@@ -80,9 +80,10 @@ impl Task {
     fn perform<'a>(
         &'a self,
         archive: &'a Archive,
+        cache: &'a StageCache,
     ) -> crate::LocalBoxFuture<'a, Result<Value, Error>> {
         Box::pin(async move {
-            let packer = |folder| Packer::new(archive, folder, self);
+            let packer = |folder| Packer::new(archive, folder, self, cache);
             Ok(match self {
                 Task::Scan { folder, team, segments } => {
                     json!(packer(folder).await?.scan(team, segments).await?)
@@ -90,27 +91,15 @@ impl Task {
                 Task::Spread { folder, bin } => json!(packer(folder).await?.spread(bin).await?),
                 Task::Recut { folder, chunks } => json!(packer(folder).await?.recut(chunks).await?),
                 Task::Rebuild { part, folder, range_bytes } => {
-                    let mut items = part.stored_items(archive).await?;
-                    let (ranges, stored_bytes) = match folder {
-                        Some(folder) => {
-                            write_chunks(archive, &mut items, part.keys(), folder, 2 * range_bytes)
-                                .await?
-                        }
-                        None => Default::default(),
+                    let attempt = |salt| {
+                        rebuild(archive, part, folder.as_deref().map(|it| (it, salt)), *range_bytes)
                     };
-                    while items.next_batch().await?.is_some() {}
-                    let (totals, plain_totals, digest) =
-                        (items.totals(), items.plain_totals, items.digests().sum());
-                    let snapshot_totals = items.snapshot_totals();
-                    let rebuilt = Rebuilt {
-                        totals,
-                        plain_totals,
-                        snapshot_totals,
-                        digest,
-                        ranges,
-                        stored_bytes,
-                    };
-                    json!(rebuilt)
+                    json!(match attempt(0).await {
+                        // Another release may have cut the chunks differently.
+                        Err(error) if folder.as_ref().is_some_and(|it| error.is_loss_in(it)) =>
+                            attempt(archive.runtime.random()).await?,
+                        rebuilt => rebuilt?,
+                    })
                 }
                 Task::Check(chunks) => {
                     let mut reader = Reader::of(archive, vec![chunks.clone()], &[], None);
@@ -142,7 +131,7 @@ impl Task {
         let Some(work) = work else {
             for task in tasks {
                 take(
-                    serde_json::from_value(task.perform(archive).await?)
+                    serde_json::from_value(task.perform(archive, &StageCache::default()).await?)
                         .expect("it was just encoded"),
                 );
             }
@@ -156,4 +145,28 @@ impl Task {
         }
         Ok(())
     }
+}
+
+async fn rebuild(
+    archive: &Archive,
+    part: &Part,
+    target: Option<(&str, u64)>,
+    range_bytes: u64,
+) -> Result<Rebuilt, Error> {
+    let mut items = part.stored_items(archive).await?;
+    let (ranges, stored_bytes) = match target {
+        Some(target) => {
+            write_chunks(archive, &mut items, part.keys(), target, 2 * range_bytes).await?
+        }
+        None => Default::default(),
+    };
+    while items.next_batch().await?.is_some() {}
+    Ok(Rebuilt {
+        totals: items.totals(),
+        plain_totals: items.plain_totals,
+        snapshot_totals: items.snapshot_totals(),
+        digest: items.digests().sum(),
+        ranges,
+        stored_bytes,
+    })
 }

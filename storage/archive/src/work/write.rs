@@ -1,6 +1,7 @@
-//! Writes a range's merged items as chunks.
+//! Writes a range's merged items as chunks. Attempts at a task use the same names, so a killed one abandons nothing.
 
 use forebay_core::routing::{KeyRange, Separator};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::archive::Archive;
 use crate::chunks::{Chunks, Listed};
@@ -11,11 +12,12 @@ use crate::totals::Totals;
 use crate::transfers::Uploads;
 
 /// Writes the items, which have these keys, as new ranges in `parent`. Returns them, and their stored size.
+/// Another `salt` gives other names.
 pub(super) async fn write_chunks(
     archive: &Archive,
     items: &mut Items,
     keys: &KeyRange,
-    parent: &str,
+    (parent, salt): (&str, u64),
     bytes_max: u64,
 ) -> Result<(Vec<Chunks>, u64), Error> {
     let between = |first: &Separator, end| KeyRange::new(first.clone(), end).expect("keys ascend");
@@ -23,14 +25,17 @@ pub(super) async fn write_chunks(
     let (mut first, mut written) = (keys.first().clone(), Totals::default());
     let mut next = items.next_batch().await?;
     while next.is_some() {
-        // Each attempt has folders of its own, so a late one cannot harm the snapshot.
-        let folder = format!("{parent}/{:016x}", archive.runtime.random());
+        let folder = format!("{parent}/{:032x}", xxh3_128_with_seed(first.as_bytes(), salt));
+        let is_begun = !archive.list(&folder).await?.is_empty();
+        let store = |path: String| {
+            async move |body: &[u8]| archive.put_repeatable(&path, body, is_begun).await
+        };
         let mut range =
             Chunks { folder, numbers: 0..0, keys: between(&first, None), bytes: 0, has_list: true };
         let mut list = Vec::new();
         while let Some(batch) = next.take_if(|_| range.bytes < bytes_max) {
             let totals = items.totals() - std::mem::replace(&mut written, items.totals());
-            uploads.put(range.path(range.numbers.end), batch.into_bytes()).await?;
+            uploads.put_with(batch.into_bytes(), store(range.path(range.numbers.end))).await?;
             next = items.next_batch().await?;
             let end = match next.as_ref().and_then(|it| it.iter().next()) {
                 Some((key, _)) => Some(Separator::from_bytes(key).expect("a key is a separator")),
@@ -41,7 +46,7 @@ pub(super) async fn write_chunks(
             (range.numbers.end, range.bytes) = (range.numbers.end + 1, range.bytes + totals.bytes);
             first = end.unwrap_or(first);
         }
-        uploads.put(format!("{}/list", range.folder), json::encode(&list)).await?;
+        uploads.put_with(json::encode(&list), store(format!("{}/list", range.folder))).await?;
         ranges.push(range);
     }
     Ok((ranges, uploads.finish().await?))

@@ -73,8 +73,12 @@ enum Command {
     },
     /// Forget a table's mismatches and corrupt objects, after you have dealt with them; retention then resumes
     Acknowledge {
-        /// The table's name
-        table: String,
+        /// The table's name, or its id if `status` shows no name
+        #[arg(required_unless_present = "all")]
+        table: Option<String>,
+        /// Every table that has a finding
+        #[arg(long, conflicts_with = "table")]
+        all: bool,
         #[command(flatten)]
         archive: ArchiveArgs,
     },
@@ -111,8 +115,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     match &args.command {
         Command::Status(how) => block_on(status::run(Source::new(args, &how.archive)?, how)),
         Command::Verify(how) => block_on(verify::run(Source::new(args, &how.archive)?, how)),
-        Command::Acknowledge { table, archive } => {
-            block_on(acknowledge(Source::new(args, archive)?, table))
+        Command::Acknowledge { table, archive, .. } => {
+            block_on(acknowledge(Source::new(args, archive)?, table.as_deref()))
         }
         Command::Exclude { table } => block_on(exclude(Live::connect(args)?, table)),
         Command::Include { table } if is_internal_table(table) => Err(Failure::new(
@@ -132,9 +136,21 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
 }
 
-async fn acknowledge(source: Source, table: &str) -> Result<(), Failure> {
+async fn acknowledge(source: Source, table: Option<&str>) -> Result<(), Failure> {
     let archive = source.open()?;
-    for (key, _) in source.tables(&archive, Some(table)).await? {
+    let mut is_clean = true;
+    for found in source.tables(&archive, table).await? {
+        // Clearing makes the cluster index and verify the table anew.
+        if let (None, Ok(archived)) = (table, &found.1) {
+            let status = archive.status(archived).await?;
+            if status.mismatches.is_empty()
+                && status.problems.is_empty()
+                && status.verification.is_none_or(|it| it.is_ok())
+            {
+                continue;
+            }
+        }
+        let (key, table) = (found.0, table.map_or_else(|| name_of(&found), str::to_owned));
         if let Some(live) = source.live.as_ref().filter(|it| it.archived.contains_key(&key.id)) {
             live.ask(ArchiveCommand::Remember {
                 cluster_id: key.cluster.0,
@@ -142,10 +158,14 @@ async fn acknowledge(source: Source, table: &str) -> Result<(), Failure> {
             })?;
         }
         archive.clear_findings(key).await?;
+        is_clean = false;
+        console::print(&format!(
+            "cleared the findings of table {table}; the next verification reports what is still wrong\n"
+        ));
     }
-    console::print(&format!(
-        "cleared the findings of table {table}; the next verification reports what is still wrong\n"
-    ));
+    if is_clean {
+        console::print("no table has a finding\n");
+    }
     Ok(())
 }
 
@@ -207,7 +227,7 @@ struct Live {
     shards: Rc<Shards>,
     /// Some node takes tasks.
     has_workers: bool,
-    /// The earliest times that it has seen in the archive, by table.
+    /// A time that it has seen in the archive, by table.
     archived: BTreeMap<u64, u64>,
     active_key: Option<KeyId>,
 }

@@ -1,5 +1,6 @@
 //! `archive status`: what the archive holds of each table, and what the cluster adds to that.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -76,6 +77,14 @@ struct Table {
     verification: Option<Verified>,
     mismatches: Vec<String>,
     problems: Vec<String>,
+    pins: Vec<Pin>,
+}
+
+#[derive(Debug, Serialize)]
+struct Pin {
+    owner: String,
+    from_unix_micros: u64,
+    created_unix_micros: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -162,6 +171,19 @@ async fn tables(source: &Source, name: Option<&str>) -> Result<Vec<Table>, Failu
     let mut tables = Vec::new();
     for found in &found {
         tables.push((found.0, stored(&archive, found).await?));
+    }
+    for cluster in BTreeSet::from_iter(found.iter().map(|it| it.0.cluster)) {
+        for pin in archive.pin_statuses(cluster).await? {
+            if let Some((_, table)) =
+                tables.iter_mut().find(|it| it.0 == TableKey { cluster, id: pin.table })
+            {
+                table.pins.push(Pin {
+                    owner: pin.owner.to_string(),
+                    from_unix_micros: pin.from_micros,
+                    created_unix_micros: pin.created_micros,
+                });
+            }
+        }
     }
     if let Some(live) = &source.live {
         // Those of which the archive has nothing yet.
@@ -311,7 +333,7 @@ fn render(status: &Status, now_seconds: u64) -> String {
         ];
         let rows = tables().map(|table| row(table, now_seconds)).collect();
         block(&mut text, &format!("cluster {cluster}"), &header, rows);
-        for Table { name, gaps, skipped, mismatches, problems, is_ahead, .. } in tables() {
+        for Table { name, gaps, skipped, mismatches, problems, is_ahead, pins, .. } in tables() {
             if *is_ahead {
                 let _ = writeln!(
                     text,
@@ -327,6 +349,10 @@ fn render(status: &Status, now_seconds: u64) -> String {
                 let (from, until) = (time(period.from_unix_micros), time(period.until_unix_micros));
                 let _ =
                     writeln!(text, "SKIPPED   table {name}, {from} to {until}: a clock was ahead");
+            }
+            for Pin { owner, from_unix_micros, .. } in pins {
+                let from = time(*from_unix_micros);
+                let _ = writeln!(text, "PIN       table {name}, from {from}: kept for {owner}");
             }
             text += &findings(name, mismatches, problems);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use forebay_archive::{Archive, Owner, Verification};
+use forebay_archive::{Archive, Error, Owner, Verification};
 use forebay_core::calendar::utc;
 use forebay_core::size::ByteSize;
 use forebay_server::console;
@@ -16,6 +16,8 @@ use serde::Serialize;
 use super::{Reading, Source, name_of, print_json, verdict};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a verification on the nodes continues after it has lost a temporary object.
+const REPEATS_MAX: usize = 8;
 
 /// A verification's result, as `verify` and `status` print it.
 #[derive(Debug, Serialize)]
@@ -91,8 +93,19 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         let work = coordinator
             .as_ref()
             .map(|it| it.work(&archive, key.cluster, Owner::Command(archive.runtime.random())));
+        let verify = async {
+            let mut repeats = 0..REPEATS_MAX;
+            loop {
+                match verify_with(&archive, key, options, work.as_ref()).await {
+                    Err(Error::Behind(why)) if work.is_some() && repeats.next().is_some() => {
+                        console::note(&why)
+                    }
+                    result => return result,
+                }
+            }
+        };
         let mut verification = tokio::select! {
-            verification = verify_with(&archive, key, options, work.as_ref()) => verification?,
+            verification = verify => verification?,
             () = show_progress(&archive, &name, coordinator.as_ref()) => unreachable!("it never ends"),
         };
         verification.problems.extend(definition.err().map(|error| error.to_string()));

@@ -28,6 +28,8 @@ use crate::common::ArchiveArgs;
 
 const PAGE_BACKUPS: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a call waits before it looks for the cause.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 const WAITING_LINE_INTERVAL: Duration = Duration::from_secs(15);
 
 const EXAMPLES: &str = "Examples:
@@ -112,7 +114,12 @@ impl Server {
         let reply = match self {
             Server::Here(catalog) => catalog.serve(call).await,
             Server::Nodes(cluster) => {
-                match ask_leader(cluster, &AdminCommand::Backup(Box::new(call))).await? {
+                let command = AdminCommand::Backup(Box::new(call));
+                let answer = tokio::select! {
+                    answer = ask_leader(cluster, &command) => answer?,
+                    failure = explain_silence(cluster) => return Err(failure),
+                };
+                match answer {
                     AdminAnswer::Backup(result) => result,
                     _ => return Err(unexpected()),
                 }
@@ -146,6 +153,24 @@ impl Server {
             if is_last {
                 return Ok(backups);
             }
+        }
+    }
+}
+
+/// Prints what keeps the nodes from responding. It ends only if none of them can open the archive.
+async fn explain_silence(cluster: &SystemClient) -> Failure {
+    let mut is_noted = false;
+    loop {
+        tokio::time::sleep(SILENCE_MAX).await;
+        let reports = cluster.archive_state().await.unwrap_or_default().reports;
+        let Some(problem) = reports.iter().find_map(|it| it.problems.first()) else { continue };
+        if !std::mem::replace(&mut is_noted, true) {
+            console::note(&format!("waiting for the nodes, one of which reports: {problem}"));
+        } else if reports.iter().all(|it| !it.verifies && !it.problems.is_empty()) {
+            return Failure::new(
+                Exit::Unreachable,
+                format!("no node can use the archive: {problem}"),
+            );
         }
     }
 }

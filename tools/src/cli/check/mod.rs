@@ -107,7 +107,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (None, data) => {
             let mut config = NodeConfig::new(data.clone().unwrap_or_default());
             let mut colocated = ColocatedConfig::default();
-            let planned = Planned::here(AutoKeys::default(), &mut config, &mut colocated);
+            let planned =
+                Planned::here(AutoKeys::default(), &mut config, &mut colocated).with_heap(None);
             let mut points = look(&config, &colocated, &planned, root);
             points.extend(encryption::points(&Default::default(), &config.data_dirs(), root));
             ("node", points)

@@ -305,6 +305,12 @@ const ALERTS: &[Alert] = &[
         "forebay_archive_verification_overdue_seconds > 86400",
         "has a table whose verification or snapshot in the archive has been due for a day. See `forebay jobs`.",
     ),
+    soon(
+        "ForebayArchivePinned",
+        "5m",
+        "forebay_archive_pin_age_seconds > 172800",
+        "has a backup or a job that has kept archive objects from expiring for two days. `forebay archive status` names it.",
+    ),
     urgent(
         "ForebayArchiveCorrupt",
         "0m",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_archive::{GapCause, TableStatus};
+use forebay_archive::{GapCause, PinStatus, TableStatus};
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::operator::status::Health;
 use forebay_net::operator::{Family, Labelled, RoleSource};
@@ -30,6 +30,7 @@ struct State {
     /// Empty unless this node does the maintenance.
     tables: Vec<TableStatus>,
     overdue_micros: u64,
+    pins: Vec<PinStatus>,
     maintenance_error: Option<String>,
 }
 
@@ -89,6 +90,7 @@ impl Report {
         let read = maintenance.map(|it| (it.statuses(), it.overdue_micros(), it.last_error()));
         let state = &mut *self.state();
         (state.tables, state.overdue_micros, state.maintenance_error) = read.unwrap_or_default();
+        state.pins = maintenance.map(Maintenance::pins).unwrap_or_default();
     }
 
     /// What an operator has to fix; of the tables' errors only the first.
@@ -223,6 +225,16 @@ impl RoleSource for Report {
                 "verification_overdue_seconds",
                 "The longest time for which a table's verification or snapshot has been due",
                 state.overdue_micros / 1_000_000,
+            ),
+            (
+                "pins",
+                "Pins of backups and jobs, which keep objects from expiring",
+                state.pins.len() as u64,
+            ),
+            (
+                "pin_age_seconds",
+                "The age of the oldest pin",
+                state.pins.iter().filter_map(|it| it.created_micros).min().map_or(0, age_seconds),
             ),
         ];
         let [gaps, segments, bytes] = state.totals;

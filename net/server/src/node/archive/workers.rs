@@ -33,6 +33,8 @@ const STOP_FLUSH: Duration = Duration::from_secs(5);
 const FLUSHES_MAX: usize = 16;
 const FLUSH_PAUSE: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a directory is searched for staging files, and their least age.
+const STAGING_PERIOD: Duration = Duration::from_secs(86_400);
 
 /// What the workers work on.
 pub(super) struct Target {
@@ -304,6 +306,7 @@ async fn maintain(
         .adopting(adopted.map(|it| ClusterId(it.cluster_id)).collect());
     tokio::select! {
         () = maintenance.run() => {}
+        () = delete_staging_files(target) => {}
         () = every_interval(|| report.set_maintenance(Some(&maintenance))) => {}
         () = access_keys::keep(target, target.open(), report), if target.access.keys.active.is_some() => {}
         _ = stop => {}
@@ -311,4 +314,16 @@ async fn maintain(
     report.set_problem(access_keys::SOURCE, None);
     report.set_maintenance(None);
     Ok(())
+}
+
+async fn delete_staging_files(target: &Target) {
+    loop {
+        let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);
+        for folder in adopted.map(|it| ClusterId(it.cluster_id)).chain([target.id()]) {
+            let bucket = target.bucket.clone();
+            let delete = move || bucket.delete_staging_files(&folder.to_string(), STAGING_PERIOD);
+            let _ = tokio::task::spawn_blocking(delete).await;
+        }
+        tokio::time::sleep(STAGING_PERIOD).await;
+    }
 }

@@ -24,6 +24,11 @@ impl Maintenance {
             return result;
         }
         let owners = archive.owners(cluster).await?;
+        self.pins.replace(if owners.is_empty() {
+            Vec::new()
+        } else {
+            archive.pin_statuses(cluster).await?
+        });
         silent.retain(|owner, _| owners.contains(owner));
         for owner in owners {
             result = result.and(

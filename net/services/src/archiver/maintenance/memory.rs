@@ -1,7 +1,8 @@
-//! Has the system group remember each table's earliest restorable time.
+//! Has the system group remember one restorable time of each table.
 //!
 //! Later records and heartbeats reveal any hole in a table's history. The loss of its beginning, or of everything,
-//! leaves no trace in the archive itself.
+//! leaves no trace in the archive itself, so the cluster remembers the earliest time. Nothing follows the records of a
+//! deleted or excluded table, so there it remembers the latest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use forebay_core::message::SurveyScope;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 
-use super::Maintenance;
+use super::{Known, Maintenance};
 use crate::archiver::marks::list;
 
 /// Tables that are read at once. Each has several segments in memory.
@@ -49,8 +50,13 @@ impl Maintenance {
                 _ if indexed.is_err() => _ = self.outdated.borrow_mut().insert(id),
                 Some(it) if self.is_leaving(&it.table) => _ = changes.insert(id, None),
                 // Any loss is a finding in the archive by now.
-                Some(it) => changes
-                    .extend(it.view.logged.earliest_micros().map(|micros| (id, Some(micros)))),
+                Some(Known { status, view, .. }) => {
+                    let micros = match status.deleted_micros.is_some() || status.archive_disabled {
+                        true => view.logged.latest_micros(),
+                        false => view.logged.earliest_micros(),
+                    };
+                    changes.extend(micros.map(|it| (id, Some(it))));
+                }
                 None => {}
             }
             result = result.and(indexed);

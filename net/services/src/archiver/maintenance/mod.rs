@@ -29,7 +29,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ArchivedTable, ClusterId, Error, Owner, TableKey, TableStatus, TableView,
+    Archive, ArchivedTable, ClusterId, Error, Owner, PinStatus, TableKey, TableStatus, TableView,
 };
 use forebay_core::archive::Generation;
 use futures_util::future::join5;
@@ -118,7 +118,8 @@ pub struct Maintenance {
     unexpired: Queue,
     abandoned: Queue,
     shares_tasks: Cell<bool>,
-    /// The remembered tables that have no definition in the archive, with their earliest times.
+    pins: RefCell<Vec<PinStatus>>,
+    /// The remembered tables that have no definition in the archive, with their times.
     vanished: RefCell<BTreeMap<u64, u64>>,
 }
 
@@ -157,6 +158,7 @@ impl Maintenance {
             unexpired,
             abandoned: Queue::default(),
             shares_tasks: Cell::default(),
+            pins: RefCell::default(),
             vanished: RefCell::default(),
         }
     }
@@ -191,9 +193,10 @@ impl Maintenance {
         let retention = async {
             loop {
                 let mut result = self.drain(&self.unexpired, Self::expire).await;
+                let archive = self.archive.adopted_by(self.cluster.id());
                 for folder in &self.adopted {
-                    result = result
-                        .and(expire_folder(&self.archive, *folder, self.options.retention).await);
+                    result =
+                        result.and(expire_folder(&archive, *folder, self.options.retention).await);
                 }
                 note(&self.unexpired.error, result);
             }
@@ -226,6 +229,12 @@ impl Maintenance {
             .iter()
             .map(|(&id, from)| TableStatus::vanished(TableKey { cluster, id }, *from));
         self.known.borrow().values().map(|it| it.status.clone()).chain(vanished).collect()
+    }
+
+    /// The pins at the last round.
+    #[must_use]
+    pub fn pins(&self) -> Vec<PinStatus> {
+        self.pins.borrow().clone()
     }
 
     /// The longest time for which a table's verification or snapshot has been due.

@@ -143,11 +143,19 @@ impl Pump {
         for (at, reading) in readings.into_iter().enumerate() {
             lanes[at % (permits.len() + 1)].push(reading);
         }
-        let results = join_all(lanes.into_iter().map(|it| self.deliver_lane(table, it))).await;
+        // One lane's success must not hide another's failure.
+        let has_failed = &Cell::new(false);
+        let results =
+            join_all(lanes.into_iter().map(|it| self.deliver_lane(table, it, has_failed))).await;
         results.into_iter().chain([ticked]).filter_map(Result::err).max().map_or(Ok(()), Err)
     }
 
-    async fn deliver_lane(&self, table: u64, readings: Vec<Reading>) -> Result<(), Failure> {
+    async fn deliver_lane(
+        &self,
+        table: u64,
+        readings: Vec<Reading>,
+        has_failed: &Cell<bool>,
+    ) -> Result<(), Failure> {
         let space_bytes = Cell::new(self.options.segment_bytes.max(1));
         let readings = stream::iter(readings).map(|it| self.read(it, &space_bytes));
         let mut readings: Vec<_> = readings.buffered(READS_MAX).collect().await;
@@ -162,7 +170,7 @@ impl Pump {
         if readings.is_empty() {
             return Err(failure.unwrap_or(Failure::Stale));
         }
-        self.upload(table, readings).await?;
+        self.upload(table, readings, has_failed).await?;
         failure.map_or(Ok(()), Err)
     }
 
@@ -229,7 +237,12 @@ impl Pump {
         reading
     }
 
-    async fn upload(&self, id: u64, mut readings: Vec<Reading>) -> Result<(), Failure> {
+    async fn upload(
+        &self,
+        id: u64,
+        mut readings: Vec<Reading>,
+        has_failed: &Cell<bool>,
+    ) -> Result<(), Failure> {
         let (mut body, mut micros) = (Vec::new(), self.archive.runtime.now_micros());
         for reading in &mut readings {
             let records = std::mem::take(&mut reading.records);
@@ -260,7 +273,8 @@ impl Pump {
         };
         let stored: Result<u64, Failure> = stored.await;
         self.with_table(id, |table| {
-            table.is_store_failing = stored.is_err();
+            has_failed.update(|it| it || stored.is_err());
+            table.is_store_failing = has_failed.get();
             // Rule (cursors): only a verified upload lets the cursor move.
             if stored.is_err() && !planted::has(Bug::AdvanceBeforeUpload) {
                 return;

@@ -12,6 +12,8 @@ mod maintenance;
 mod model;
 mod outages;
 mod ranges;
+mod repairs;
+mod stored;
 mod transactions;
 pub(crate) mod world;
 

@@ -24,11 +24,11 @@ impl Setup {
         join_all((0..NODES).map(serve)).await;
     }
 
-    fn run_sharing(&self, test: impl Future<Output = ()>) {
+    pub(super) fn run_sharing(&self, test: impl Future<Output = ()>) {
         self.run(async |_| beside(self.take_tasks(), test).await);
     }
 
-    fn work(&self, owner: Owner) -> Work {
+    pub(super) fn work(&self, owner: Owner) -> Work {
         self.system().coordinator(JobKind::Backup, "orders", "").work(
             &self.archive,
             TABLE.cluster,
@@ -50,12 +50,15 @@ impl Setup {
         work.clear().await
     }
 
-    async fn verify_by_ranges(&self, options: VerifyOptions) -> Result<Verification, Error> {
+    pub(super) async fn verify_by_ranges(
+        &self,
+        options: VerifyOptions,
+    ) -> Result<Verification, Error> {
         verify_with(&self.archive, TABLE, options, Some(&self.work(Owner::Verification(TABLE.id))))
             .await
     }
 
-    async fn write_and_snapshot(&self) -> u64 {
+    pub(super) async fn write_and_snapshot(&self) -> u64 {
         self.write_for(1000).await;
         let time_micros = self.settle().await;
         let result = self.verify_by_ranges(SNAPSHOT).await.unwrap();
@@ -63,7 +66,7 @@ impl Setup {
         time_micros
     }
 
-    async fn pin(&self, time_micros: u64) -> (Backup, Recipe) {
+    pub(super) async fn pin(&self, time_micros: u64) -> (Backup, Recipe) {
         let begun = self
             .archive
             .begin_backup(self.table().await, "monday", Some(time_micros))
@@ -109,7 +112,7 @@ fn ranges_follow_an_older_snapshot_splits_and_hours_of_writes_to_one_key() {
 }
 
 #[test]
-fn tasks_report_a_lost_chunk_or_segment_and_a_mismatch_but_not_a_lost_parcel() {
+fn tasks_report_a_lost_chunk_or_segment_and_a_mismatch() {
     let setup = Setup::new(2);
     let lose = |part: &str| {
         setup.paths(part).pop().inspect(|it| drop(setup.world.objects.contents().remove(it)))
@@ -117,14 +120,6 @@ fn tasks_report_a_lost_chunk_or_segment_and_a_mismatch_but_not_a_lost_parcel() {
     setup.run_sharing(async {
         setup.write_and_snapshot().await;
         setup.write_for(1000).await;
-        let thief = async {
-            while lose("/writes-").is_none() {
-                setup.world.pause(1).await;
-            }
-        };
-        assert!(join(setup.verify_by_ranges(STORE), thief).await.0.unwrap_err().is_transient());
-        assert!(setup.verify_by_ranges(STORE).await.unwrap().is_ok());
-
         let list = lose("/list").unwrap();
         assert!(setup.verify_by_ranges(STORE).await.unwrap().problems[0].contains(&list));
         setup.model.partitions.borrow_mut()[1].items.pop_first();
@@ -165,13 +160,18 @@ fn a_pin_holds_against_a_deposed_leader_deletion_and_adoption_until_its_backup_i
         setup.maintenance(MaintenanceOptions { retention: Duration::from_secs(1), ..brisk() });
     world.block_on(beside(join(setup.take_tasks(), maintenance.run()), async {
         world.pause(20_000).await;
+        let [pin] = &maintenance.pins()[..] else { panic!() };
+        assert!(
+            pin.owner == Owner::Backup(backup.id.clone())
+                && pin.created_micros >= Some(backup.created_micros)
+        );
         expire_folder(archive, TABLE.cluster, Duration::ZERO).await.unwrap();
         setup.compare(&archive.replay_recipe(&recipe).await.unwrap()).await.unwrap();
         let work = setup.work(Owner::Backup(backup.id.clone()));
         let backup = copy_backup(archive, &backup, &recipe, Some(&work)).await.unwrap();
         world.pause(60_000).await;
         assert_eq!(setup.paths(""), setup.paths("/backup"));
-        assert!(maintenance.statuses().is_empty());
+        assert!(maintenance.statuses().is_empty() && maintenance.pins().is_empty());
         setup.compare(&archive.replay_backup(&backup).unwrap()).await.unwrap();
         assert!(
             serde_json::json!(backup)["contents"].is_null(),
@@ -260,6 +260,63 @@ fn an_emptied_folder_is_a_gap_also_for_a_new_leader_and_a_deleted_table() {
     setup.model.definition.take();
     empty();
     assert_eq!(setup.world.block_on(lead()).gaps.len(), 1);
+}
+
+#[test]
+fn a_deleted_table_whose_folder_is_put_back_from_an_older_copy_has_a_gap() {
+    let (setup, mut older) = (Setup::new(8), None);
+    setup.run_sharing(async {
+        setup.settle().await;
+        older = Some(setup.world.objects.contents().clone());
+        setup.write_for(1000).await;
+        setup.settle().await;
+    });
+    setup.model.definition.take();
+    let lead = || {
+        let maintenance = setup.maintenance(brisk());
+        setup.world.block_on(beside(maintenance.run(), setup.world.pause(10_000)));
+        maintenance.statuses().remove(0)
+    };
+    let before = lead();
+    assert!(before.gaps.is_empty() && before.problems.is_empty());
+    *setup.world.objects.contents() = older.unwrap();
+    let after = lead();
+    assert!(after.gaps[0].cause == GapCause::Lost && after.problems[0].contains("vanished"));
+    let catalog = crate::backup::Catalog { archive: setup.archive.clone(), own: None, only: None };
+    let latest = catalog.find("orders", None, &forebay_dynamodb::backup::RestorePoint::Latest);
+    assert!(setup.world.block_on(latest).unwrap_err().message.contains("nearest restorable time"));
+}
+
+#[test]
+fn a_restore_pins_its_source_in_an_adopted_folder() {
+    let (setup, own, mut time) = (Setup::new(9), ClusterId([7; 16]), 0);
+    setup.run_sharing(async { time = setup.write_and_snapshot().await });
+    let archive = &setup.archive.adopted_by(own);
+    let work = setup.system().coordinator(JobKind::Restore, "again", "").work(
+        &setup.archive,
+        own,
+        Owner::Restore(1),
+    );
+    setup.world.block_on(async {
+        work.pinned("source", async { archive.timeline(TABLE).await?.recipe(time) }).await.unwrap();
+        expire_folder(archive, TABLE.cluster, Duration::ZERO).await.unwrap();
+        setup.restore(time).await.unwrap();
+        work.clear().await.unwrap();
+        expire_folder(archive, TABLE.cluster, Duration::ZERO).await.unwrap();
+        assert_eq!(setup.paths("/tables/"), [""; 0]);
+    });
+}
+
+#[test]
+fn an_estimate_leaves_out_the_log_that_a_snapshot_has_replaced() {
+    let setup = Setup::new(10);
+    setup.run_sharing(async {
+        setup.write_for(30_000).await;
+        setup.write_and_snapshot().await;
+        let (time, timeline) = (setup.settle().await, setup.archive.timeline(TABLE).await.unwrap());
+        let estimate = setup.archive.recipe(&timeline, time).await.unwrap().estimated_bytes();
+        assert!(4 * estimate < timeline.recipe(time).unwrap().estimated_bytes());
+    });
 }
 
 #[test]

@@ -31,6 +31,8 @@ pub(crate) struct World {
     pub(super) store_millis: Cell<u64>,
     pub(super) store_requests: Cell<u64>,
     pub(super) segment_gets: Cell<u64>,
+    pub(super) layout_gets: Cell<u64>,
+    pub(super) result_puts: Cell<u64>,
     pub(super) scratch_files: Cell<u64>,
     /// How long the next spill of a sort blocks the thread.
     pub(super) first_spill_micros: Cell<u64>,
@@ -154,11 +156,13 @@ impl Objects for World {
         path: &'a str,
         bytes: Vec<u8>,
     ) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
+        self.result_puts.update(|it| it + u64::from(path.contains("/results/")));
         self.store(self.objects.put(path, bytes))
     }
 
     fn get<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<Vec<u8>, ObjectError>> {
         self.segment_gets.set(self.segment_gets.get() + u64::from(path.contains("/log/")));
+        self.layout_gets.update(|it| it + u64::from(path.ends_with("/layout")));
         self.store(self.objects.get(path))
     }
 

@@ -16,7 +16,7 @@ mod all;
 mod common_time;
 pub(super) mod job;
 pub(super) mod load;
-pub(super) mod ranges;
+pub(crate) mod ranges;
 mod runner;
 
 use std::pin::pin;
@@ -32,7 +32,7 @@ use futures_util::future::{Either, FutureExt as _, LocalBoxFuture, Shared, selec
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Access, Found, Result, Source, SystemClient, of_archive, on_thread};
+use super::{Access, Found, Result, Source, SystemClient, of_job, on_thread};
 use job::Lease;
 use load::{Batch, Loader};
 
@@ -112,9 +112,9 @@ impl Feeder {
         let replay = source.replay(&archive, show).await?;
         let _ = self.prepared.send(replay.totals());
         let Ok(loaded) = self.started.await else { return Ok(()) };
-        let mut items = replay.items(Some(&loaded.last_key)).await.map_err(of_archive)?;
+        let mut items = replay.items(Some(&loaded.last_key)).await.map_err(of_job)?;
         let mut batch = Batch::after(loaded);
-        while let Some(items) = items.next_batch().await.map_err(of_archive)? {
+        while let Some(items) = items.next_batch().await.map_err(of_job)? {
             for (key, item) in items.iter() {
                 if let Some(full) = batch.add(KeyRef::trusted(key), item) {
                     // An error means that the work is about to be cancelled.

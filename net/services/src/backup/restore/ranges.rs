@@ -21,9 +21,13 @@ use super::job::{Lease, Ranges, lost};
 use super::load::{Batch, Loader, under_shared_lease};
 use super::{Job, Occupant, compare, conclude, create_closed};
 use crate::backup::tasks::{Coordinator, Task};
-use crate::backup::{Access, Found, Result, Source, SystemClient, of_archive};
+use crate::backup::{Access, Found, Result, Source, SystemClient, of_archive, of_job};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// One process needs too long for a larger source, so the command takes that over only with `--here`.
+const TAKEOVER_BYTES_MAX: u64 = 16 << 30;
+/// How long the nodes may fail to begin for a cause that can pass.
+const TAKEOVER_PATIENCE: Duration = Duration::from_secs(180);
 
 /// Has the nodes load and verify the closed table `name`, and opens it.
 pub(super) async fn coordinate(
@@ -42,19 +46,16 @@ pub(super) async fn coordinate(
     lease.share().await?;
     let restore = async {
         let recipe = source.pinned(work).await?;
-        let mut parts = work
-            .divide(std::slice::from_ref(&recipe), 0.0..0.1)
-            .await
-            .map_err(of_archive)?
-            .remove(0);
+        let mut parts =
+            work.divide(std::slice::from_ref(&recipe), 0.0..0.1).await.map_err(of_job)?.remove(0);
         if planted::has(Bug::OpenAfterOneRange) {
             parts.truncate(1);
         }
         let hashes = split_evenly(parts.len() as u64).into_iter();
         let loads = parts.into_iter().map(|part| Task::Load { table: table.clone(), part });
         let results = work.map::<(Totals, Totals)>(&Vec::from_iter(loads), 0.1..0.9).await;
-        let (loaded, of_snapshot) = results.map_err(of_archive)?.into_iter().unzip();
-        recipe.check_snapshot(sum(of_snapshot)).map_err(of_archive)?;
+        let (loaded, of_snapshot) = results.map_err(of_job)?.into_iter().unzip();
+        recipe.check_snapshot(sum(of_snapshot)).map_err(of_job)?;
         let loaded = sum(loaded);
         lease.unshare();
         // A copy of the cluster from before this moment must not accept the digests of the original.
@@ -62,9 +63,9 @@ pub(super) async fn coordinate(
         let check = known.unwrap_or_else(|| work.archive.runtime.random());
         update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
         let digests = hashes.map(|hashes| Task::Digest { table: table.clone(), hashes, check });
-        let read = sum(work.map(&Vec::from_iter(digests), 0.9..1.0).await.map_err(of_archive)?);
+        let read = sum(work.map(&Vec::from_iter(digests), 0.9..1.0).await.map_err(of_job)?);
         if let Err(error) = compare((read.items, read.digest), loaded) {
-            return work.restart().await.map_err(of_archive).and(Err(error));
+            return work.restart().await.map_err(of_job).and(Err(error));
         }
         Ok(())
     };
@@ -93,11 +94,11 @@ pub(crate) async fn load(
     (name, id): &(String, u64),
     part: &Part,
 ) -> Result<(Totals, Totals)> {
-    let mut items = part.items(archive).await.map_err(of_archive)?;
+    let mut items = part.items(archive).await.map_err(of_job)?;
     let (sender, mut receiver) = mpsc::channel(1);
     let feed = async move {
         let mut batch = Batch::default();
-        while let Some(chunk) = items.next_batch().await.map_err(of_archive)? {
+        while let Some(chunk) = items.next_batch().await.map_err(of_job)? {
             for (key, item) in chunk.iter() {
                 if let Some(full) = batch.add(KeyRef::trusted(key), item) {
                     let _ = sender.send(Ok(full)).await;
@@ -140,18 +141,25 @@ pub async fn delegate(
     access: &Access,
     name: &str,
     (source, found): (&Source, Option<&Found>),
-    mut show: impl FnMut(u64),
+    show: impl FnMut(u64),
     note: impl Fn(&str),
 ) -> Result<Delegated> {
-    if !cluster.reaches(access).await? {
-        return Ok(Delegated::Declined);
-    }
-    match (cluster.occupant(name).await?, found) {
-        (Occupant::Unfinished(job), _) if job.source == *source && job.by_ranges.is_some() => {}
+    let estimate = async || {
+        source.recipe(&access.open()?).await.map(|it| it.estimated_bytes()).map_err(of_archive)
+    };
+    let bytes = match (cluster.occupant(name).await?, found) {
+        (Occupant::Unfinished(job), _) if job.source == *source && job.by_ranges.is_some() => {
+            estimate().await.unwrap_or(u64::MAX)
+        }
         (Occupant::None, Some(found)) => {
-            let estimated_bytes =
-                source.recipe(&access.open()?).await.map_err(of_archive)?.estimated_bytes();
+            let estimated_bytes = estimate().await?;
             if !cluster.restores_by_ranges(estimated_bytes).await? {
+                return Ok(Delegated::Declined);
+            }
+            if !cluster.reaches(access).await? {
+                note(&format!(
+                    "no node uses this archive with its keys, so this command restores {name}"
+                ));
                 return Ok(Delegated::Declined);
             }
             match create_closed(cluster, Found { estimated_bytes, ..found.clone() }, name, true)
@@ -161,10 +169,23 @@ pub async fn delegate(
                 Err(error) if error.fault == BackupFault::TableExists => {}
                 created => created?,
             }
+            estimated_bytes
         }
         _ => return Ok(Delegated::Declined),
-    }
-    let (mut watched, mut items, mut noted) = (None, None, None);
+    };
+    watch(cluster, name, (source, bytes), show, note).await
+}
+
+/// Waits for the nodes to restore a source of about so many bytes, or takes it away if they cannot begin.
+pub(crate) async fn watch(
+    cluster: &SystemClient,
+    name: &str,
+    (source, bytes): (&Source, u64),
+    mut show: impl FnMut(u64),
+    note: impl Fn(&str),
+) -> Result<Delegated> {
+    let (mut watched, mut items, mut noted, mut failing_since) = (None, None, None, None);
+    let began = cluster.runtime().elapsed();
     loop {
         let mut state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
         let stored = state
@@ -180,7 +201,13 @@ pub async fn delegate(
         items = ranges.items;
         let permille = ranges.permille;
         show(permille);
-        match ranges.error.take() {
+        let (mut error, now) = (ranges.error.take(), cluster.runtime().elapsed());
+        if error.is_none() && watched.is_some() && job.is_neglected(state.unix_millis, now - began)
+        {
+            let words = "no node runs it; see `forebay jobs` and `forebay archive status`";
+            error = Some(BackupError::new(BackupFault::Unavailable, words));
+        }
+        match error {
             // The operator may have removed the cause of an earlier failure.
             Some(_) if watched.is_none() => {
                 job.failure = None;
@@ -196,24 +223,23 @@ pub async fn delegate(
             Some(error) if matches!(error.fault, BackupFault::Corrupt | BackupFault::DiskFull) => {
                 return Err(error);
             }
-            // The nodes may lack the rights, the keys or the space in the store that they need.
-            Some(error) if permille == 0 => {
-                note(&format!("the nodes cannot restore {name}, so this command does: {error}"));
-                break;
-            }
-            Some(error) if error.fault != BackupFault::Unavailable => return Err(error),
-            Some(error) => {
-                if noted.replace(error.clone()).as_ref() != Some(&error) {
-                    note(&format!("the nodes retry the restore of {name}: {error}"));
+            Some(mut error) => {
+                let is_lasting = error.fault != BackupFault::Unavailable;
+                let is_overdue = now > *failing_since.get_or_insert(now) + TAKEOVER_PATIENCE;
+                // The nodes may lack the rights, the keys or the space in the store that they need.
+                if permille == 0 && bytes <= TAKEOVER_BYTES_MAX && (is_lasting || is_overdue) {
+                    note(&format!(
+                        "the nodes cannot restore {name}, so this command does: {error}"
+                    ));
+                    break;
                 }
-            }
-            None if job.is_neglected(state.unix_millis)
-                && watched.is_some()
-                && permille == 0
-                && !cluster.reaches(access).await? =>
-            {
-                note(&format!("no node restores {name}, so this command does"));
-                break;
+                error.message += "; with --here, this command does the work itself";
+                if is_lasting {
+                    return Err(error);
+                }
+                if noted.replace(error.clone()).as_ref() != Some(&error) {
+                    note(&format!("the restore of {name} waits for the nodes: {error}"));
+                }
             }
             None => watched = Some(stored.table),
         }

@@ -33,14 +33,23 @@ pub async fn serve_restores(cluster: &SystemClient, own: (&Archive, ClusterId), 
     let read = async |source: &Source, job: &scheduler::Job| {
         let source = source.clone();
         Reader::prepare(|feeder| {
-            on_job_thread(access, job, async move |archive, _| {
-                feeder.run(archive, source, |_| {}).await
+            on_job_thread(access, job, async move |archive: Archive, _| {
+                feeder.run(archive.persistent(), source, |_| {}).await
             })
         })
         .await
     };
     let report = |name: &str, source: &Source, result: &Result<()>| match result {
         Ok(()) => tracing::info!("restored {source} to table {name}"),
+        Err(error) if error.fault == BackupFault::TableInUse => {
+            tracing::info!("this node no longer restores table {name}: {}", error.message)
+        }
+        Err(error) if error.fault == BackupFault::Unavailable => {
+            tracing::warn!(
+                "the restore of {source} to table {name} will be retried: {}",
+                error.message
+            )
+        }
         Err(error) => tracing::error!(
             "the restore of {source} to table {name} was interrupted: {}; the table stays closed. \
              `forebay restore {} --to {name}` shows whether it can be completed",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use forebay_archive::{Archive, ArchiveTask, Part};
+use forebay_archive::{Archive, ArchiveTask, Part, StageCache};
 use forebay_core::archive::TaskFault;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::access::on_job_thread;
 use super::restore::ranges;
 use super::transfer::{Buckets, ExportTask, ImportTask};
 use super::worker::Connect;
-use super::{Access, Result, SystemClient, of_archive};
+use super::{Access, Result, SystemClient, of_job};
 pub use crate::archiver::Coordinator;
 use crate::archiver::{Shards, take_tasks};
 use crate::scheduler::Job;
@@ -40,11 +40,11 @@ pub async fn serve_tasks(
     access: &Access,
     allowed_buckets: &[String],
 ) {
-    let run = async |folder: String, number: u32, job: Job| {
+    let run = async |folder: String, number: u32, job: Job, cache: StageCache| {
         let connect = Arc::clone(&connect);
         let buckets = Buckets { access: access.clone(), allowed: allowed_buckets.to_vec() };
         let work = async move |archive: Archive, job: Job| {
-            perform(&archive, &connect(), Some((&buckets, &job)), &folder, number).await
+            perform(&archive, &connect(), Some((&buckets, &job)), &folder, number, &cache).await
         };
         on_job_thread(access, &job, work).await.map_err(failure)
     };
@@ -53,8 +53,8 @@ pub async fn serve_tasks(
 
 /// The same on this thread, for tests and the simulator.
 pub async fn run_tasks(own: &Shards, cluster: &SystemClient, archive: &Archive) {
-    let run = async |folder: String, number: u32, _: Job| {
-        perform(archive, cluster, None, &folder, number).await.map_err(failure)
+    let run = async |folder: String, number: u32, _: Job, cache: StageCache| {
+        perform(archive, cluster, None, &folder, number, &cache).await.map_err(failure)
     };
     take_tasks(own, u64::MAX, run).await;
 }
@@ -66,12 +66,13 @@ pub(crate) async fn perform(
     node: Option<(&Buckets, &Job)>,
     folder: &str,
     number: u32,
+    cache: &StageCache,
 ) -> Result<()> {
     let archive = &archive.patient();
     let node = || node.expect("only a real node has exports and imports");
-    let result = match archive.task(folder, number).await.map_err(of_archive)? {
+    let result = match archive.task(folder, number).await.map_err(of_job)? {
         None => return Ok(()),
-        Some(Task::Archive(task)) => task.perform(archive).await.map_err(of_archive)?,
+        Some(Task::Archive(task)) => task.perform(archive, cache).await.map_err(of_job)?,
         Some(Task::Export(task)) => Box::pin(task.perform(archive, node().0)).await?,
         Some(Task::Import(task)) => {
             Box::pin(task.perform(archive, cluster, node().0, node().1)).await?
@@ -83,10 +84,10 @@ pub(crate) async fn perform(
             json!(ranges::digest(cluster, &table, hashes).await?)
         }
     };
-    archive.put_result(folder, number, &result).await.map_err(of_archive)
+    archive.put_result(folder, number, &result).await.map_err(of_job)
 }
 
-/// [`of_archive`] gives the fault back to the coordinator.
+/// [`of_job`] gives the fault back to the coordinator.
 pub(crate) fn failure(BackupError { fault, message }: BackupError) -> (TaskFault, String) {
     let fault = match fault {
         BackupFault::Unavailable | BackupFault::TableInUse => TaskFault::Unavailable,

@@ -2,12 +2,15 @@
 
 mod foreign;
 mod key;
+mod staging;
 
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
+use futures_util::{StreamExt as _, stream};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -53,11 +56,27 @@ pub struct Location {
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
     marker: Option<Path>,
+    directory: Option<PathBuf>,
+    bulk: Option<Arc<Bulk>>,
+}
+
+/// A second client, which deletes with DeleteObjects. Some servers lack that, so single deletions avoid it.
+struct Bulk {
+    builder: AmazonS3Builder,
+    prefix: Path,
+    store: OnceLock<Option<PrefixStore<AmazonS3>>>,
+}
+
+/// The builder would show its key.
+impl std::fmt::Debug for Bulk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Bulk")
+    }
 }
 
 impl Bucket {
     fn new(store: impl ObjectStore) -> Bucket {
-        Bucket { store: Arc::new(store), marker: None }
+        Bucket { store: Arc::new(store), marker: None, directory: None, bulk: None }
     }
 
     /// Makes requests fail while this object is absent. An unmounted directory would otherwise accept uploads that
@@ -109,7 +128,8 @@ impl Bucket {
             }
             let store =
                 LocalFileSystem::new_with_prefix(directory).map_err(|it| location.invalid(it))?;
-            return Ok(Bucket::new(store.with_fsync(true).with_automatic_cleanup(true)));
+            let store = store.with_fsync(true).with_automatic_cleanup(true);
+            return Ok(Bucket { directory: Some(directory.into()), ..Bucket::new(store) });
         }
         let (mut builder, prefix) = location.s3(variables)?;
         if key.current().is_some() {
@@ -118,14 +138,19 @@ impl Bucket {
         // reqwest takes the process's provider. An error means that one is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let store = builder.clone().build().map_err(|error| {
-            match builder.with_config(NO_SYSTEM_CAS, "true").build() {
+            match builder.clone().with_config(NO_SYSTEM_CAS, "true").build() {
                 Ok(_) => location.invalid(
                     "this system has no CA certificates; install the package ca-certificates, or set AWS_CA_BUNDLE",
                 ),
                 Err(_) => location.invalid(error),
             }
         })?;
-        Ok(Bucket::new(PrefixStore::new(store, prefix)))
+        let bucket = Bucket::new(PrefixStore::new(store, prefix.clone()));
+        let builder = builder.with_disable_bulk_delete(false);
+        Ok(Bucket {
+            bulk: Some(Arc::new(Bulk { builder, prefix, store: OnceLock::new() })),
+            ..bucket
+        })
     }
 }
 
@@ -301,6 +326,19 @@ impl Objects for Bucket {
                 Err(error) if is_absent(&error) => Ok(()),
                 result => result.map_err(failure),
             }
+        })
+    }
+
+    fn delete_in_bulk<'a>(&'a self, paths: &'a [String]) -> LocalBoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(Bulk { builder, prefix, store }) = self.bulk.as_deref() else { return false };
+            let open = || Some(PrefixStore::new(builder.clone().build().ok()?, prefix.clone()));
+            let Some(store) = store.get_or_init(open) else { return false };
+            let paths = Vec::from_iter(paths.iter().map(|it| Path::from(it.as_str())));
+            store
+                .delete_stream(stream::iter(paths).map(Ok).boxed())
+                .all(async |it| it.is_ok())
+                .await
         })
     }
 }

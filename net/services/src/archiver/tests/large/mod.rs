@@ -3,6 +3,7 @@
 //! `FOREBAY_LARGE_TABLES=1` takes tables of 100 MB and 1 GB, and compares the process's peak memory. Run each test alone.
 
 mod rig;
+mod takeover;
 
 use futures_util::future::join;
 use rig::Rig;

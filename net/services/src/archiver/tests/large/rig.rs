@@ -42,6 +42,8 @@ pub(super) struct Rig {
     pub(super) job: RefCell<StoredJob>,
     /// Each request takes 100 ms, and one in twenty fails after its transfer.
     pub(super) is_stormy: Cell<bool>,
+    /// Uploads whose paths contain the text fail like this, until then.
+    pub(super) fault: RefCell<Option<(&'static str, ObjectError, Duration)>>,
     /// By node.
     pub(super) downloaded: RefCell<[u64; 3]>,
     pub(super) uploaded: Cell<u64>,
@@ -73,6 +75,7 @@ impl Rig {
             versions: [1, 0].map(|version| vec![version; items].into()),
             job: StoredJob { table: TABLE.id, name: "restored".into(), revision: 0, job: None }
                 .into(),
+            fault: RefCell::default(),
             feeds,
             board,
             is_stormy,
@@ -288,6 +291,12 @@ impl Node {
 
 impl Objects for Node {
     fn put<'a>(&'a self, path: &'a str, bytes: Vec<u8>) -> Response<'a, ()> {
+        if let Some((part, error, until)) = self.0.fault.borrow().clone()
+            && path.contains(part)
+            && self.elapsed() < until
+        {
+            return Box::pin(async { Err(error) });
+        }
         self.0.uploaded.update(|it| it + bytes.len() as u64);
         self.request(path, |path| {
             fs::create_dir_all(path.parent()?).and_then(|()| fs::write(path, bytes)).ok()

@@ -91,8 +91,10 @@ impl Job {
         }
     }
 
-    pub(super) fn is_neglected(&self, unix_millis: u64) -> bool {
+    /// A new job has had no lease, so the caller must also have `watched` it for long enough.
+    pub(super) fn is_neglected(&self, unix_millis: u64, watched: Duration) -> bool {
         self.lease_until_unix_millis + NEGLECT_MILLIS < unix_millis
+            && watched > Duration::from_millis(NEGLECT_MILLIS)
     }
 
     /// None if the table is open, or the job is of a later release.

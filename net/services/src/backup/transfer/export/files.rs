@@ -19,7 +19,7 @@ use crate::backup::system::unexpected;
 use crate::backup::transfer::Progress;
 use crate::backup::transfer::buckets::{Buckets, of_bucket, open_for_task};
 use crate::backup::transfer::pipe::{abandoned, pipe};
-use crate::backup::{Result, of_archive};
+use crate::backup::{Result, of_archive, of_job};
 use crate::formats::export::{DataEncoder, DataFile};
 
 /// An empty object that the coordinator writes first, as DynamoDB does.
@@ -45,10 +45,10 @@ impl ExportTask {
         let sort_bytes = archive.limits.sort_bytes / if self.earlier.is_some() { 4 } else { 2 };
         let archive = &archive.patient().with_limits(Limits { sort_bytes, ..archive.limits });
         let earlier = match &self.earlier {
-            Some(part) => Some(part.items(archive).await.map_err(of_archive)?),
+            Some(part) => Some(part.items(archive).await.map_err(of_job)?),
             None => None,
         };
-        let items = self.part.items(archive).await.map_err(of_archive)?;
+        let items = self.part.items(archive).await.map_err(of_job)?;
         Ok(serde_json::json!(
             self.files.write(archive, buckets, items, earlier, Progress::default()).await?
         ))
@@ -117,7 +117,7 @@ impl Files {
                 }
                 None => items.next_batch().await.map(|it| it.map(Lines::Items)),
             };
-            let Some(lines) = lines.map_err(of_archive)? else { return Ok(()) };
+            let Some(lines) = lines.map_err(of_job)? else { return Ok(()) };
             if output.send(lines).await.is_err() {
                 return Ok(());
             }

@@ -10,8 +10,9 @@ mod files;
 
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::time::Duration;
 
-use forebay_archive::{Bucket, ObjectError, Recipe, Runtime, Totals};
+use forebay_archive::{Archive, Bucket, ObjectError, Recipe, Runtime, Totals};
 use forebay_core::digest::Digest;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer};
@@ -25,7 +26,7 @@ use super::records::Transfers;
 use super::{Attempt, Buckets};
 use crate::backup::access::on_job_thread;
 use crate::backup::tasks::Task;
-use crate::backup::{Result, Source, of_archive, time};
+use crate::backup::{Result, Source, of_archive, of_job, time};
 use crate::formats::definition::Definition;
 use crate::formats::export::{DataFile, Summary, manifests};
 use crate::scheduler::JobKind;
@@ -96,6 +97,7 @@ pub(super) async fn abandon(
     let delete = async {
         let (bucket, runtime) =
             (buckets::open(buckets, Direction::Export, &export.request)?, all.cluster.runtime());
+        delete_staging_files(&bucket, &export).await;
         for prefix in [export.folder() + "/manifest-", export.folder() + "/", data_prefix(&export)]
         {
             delete_except(runtime, &bucket, &prefix, &[]).await.map_err(of_bucket)?;
@@ -116,6 +118,19 @@ fn data_prefix(export: &Transfer) -> String {
         Some(_) => format!("{}data/{}-", export.folder().trim_end_matches(&export.id), export.id),
         None => export.folder() + "/data/",
     }
+}
+
+/// A killed task leaves them in a directory.
+async fn delete_staging_files(bucket: &Bucket, export: &Transfer) {
+    let (bucket, own, prefix) = (bucket.clone(), export.folder(), data_prefix(export));
+    let delete = move || {
+        bucket.delete_staging_files(&own, Duration::ZERO);
+        // Other exports may be writing to the folder of increments.
+        if let Some((data, _)) = prefix.rsplit_once('/') {
+            bucket.delete_staging_files(data, Duration::from_secs(86_400));
+        }
+    };
+    let _ = tokio::task::spawn_blocking(delete).await;
 }
 
 async fn delete_except(
@@ -153,6 +168,7 @@ async fn write(attempt: &Attempt<'_>) -> Result<Outcome> {
     {
         return Err(of_bucket(error));
     }
+    delete_staging_files(&bucket, export).await;
     let archived = source.table(&attempt.work.archive).await?.definition;
     let capacity = archived.record.capacity.unwrap_or_default();
     let definition = Definition::new(archived.record.schema, capacity, archived.settings);
@@ -186,8 +202,8 @@ async fn write_data(attempt: &Attempt<'_>, source: &Source) -> Result<Vec<Writte
         return write_here(attempt, files, source.clone()).await;
     }
     let file_bytes = ready(Ok(file_bytes(bytes, limits.sort_bytes)));
-    let file_bytes: u64 = work.remember("file-bytes", file_bytes).await.map_err(of_archive)?;
-    let mut states = work.divide(&recipes, 0.0..0.3).await.map_err(of_archive)?.into_iter();
+    let file_bytes: u64 = work.remember("file-bytes", file_bytes).await.map_err(of_job)?;
+    let mut states = work.divide(&recipes, 0.0..0.3).await.map_err(of_job)?.into_iter();
     let (parts, mut earlier) = (states.next().unwrap_or_default(), states.flatten());
     let tasks = Vec::from_iter(parts.into_iter().enumerate().map(|(at, part)| {
         let cut =
@@ -197,7 +213,7 @@ async fn write_data(attempt: &Attempt<'_>, source: &Source) -> Result<Vec<Writte
         Task::Export(ExportTask { files, part, earlier: earlier.next() }.into())
     }));
     let show = |it: Written| count(&attempt.progress, &it.files, it.text_bytes);
-    let written = work.map_shown(&tasks, 0.3..1.0, show).await.map_err(of_archive)?;
+    let written = work.map_shown(&tasks, 0.3..1.0, show).await.map_err(of_job)?;
     let read = written.iter().fold(Totals::default(), |sum, it| sum + it.snapshot_totals);
     recipes[0].check_snapshot(read).map_err(of_archive)?;
     Ok(written)
@@ -221,7 +237,7 @@ async fn pinned(
     for (name, micros) in [("to", source.time_micros), ("from", from_micros)] {
         let find =
             async { work.archive.timeline(source.key).await?.recipe_since(from_micros, micros) };
-        recipes.push(work.pinned(name, find).await.map_err(of_archive)?);
+        recipes.push(work.pinned(name, find).await.map_err(of_job)?);
     }
     Ok(recipes)
 }
@@ -230,9 +246,9 @@ async fn write_here(attempt: &Attempt<'_>, files: Files, source: Source) -> Resu
     let Attempt { all, buckets, transfer, .. } = *attempt;
     let job = all.cluster.job(JobKind::Export, &transfer.table, &transfer.id);
     let (own, progress) = (buckets.clone(), attempt.progress.clone());
-    let write = async move |archive, _| {
-        let replay = source.replay(&archive, |_| {}).await?;
-        let items = replay.items(None).await.map_err(of_archive)?;
+    let write = async move |archive: Archive, _| {
+        let replay = source.replay(&archive.persistent(), |_| {}).await?;
+        let items = replay.items(None).await.map_err(of_job)?;
         let written = files.write(&archive, &own, items, None, progress).await?;
         let (found, total) =
             (written.files.iter().map(|it| it.item_count).sum::<u64>(), replay.totals().items);

@@ -19,7 +19,7 @@ mod tasks;
 
 use std::pin::pin;
 
-use forebay_archive::{ALL_HASHES, ArchivedTable, Definition, Error, Shuffled, TableKey};
+use forebay_archive::{ALL_HASHES, ArchivedTable, Definition, Error, TableKey};
 use forebay_core::table::{TableStatus, split_evenly};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{CANCELLED, Direction, Outcome, Transfer};
@@ -31,7 +31,7 @@ use crate::backup::restore::create_closed;
 use crate::backup::restore::job::Lease;
 use crate::backup::restore::load::Loader;
 use crate::backup::tasks::{Task, failure};
-use crate::backup::{Found, Result, Source, of_archive};
+use crate::backup::{Found, Result, Source, of_archive, of_job};
 use crate::scheduler::JobKind;
 use objects::Object;
 pub(super) use objects::{OBJECTS_MAX, estimate, inspect};
@@ -147,7 +147,7 @@ async fn plan(Attempt { buckets, transfer, work, shares_tasks, .. }: &Attempt<'_
     }
     let compute =
         async { compute.await.map_err(failure).map_err(|(fault, why)| Error::Task(fault, why)) };
-    work.remember("objects", compute).await.map_err(of_archive)
+    work.remember("objects", compute).await.map_err(of_job)
 }
 
 /// Less than `small_bytes` make one range.
@@ -244,22 +244,16 @@ async fn load_on_all_nodes(
     let shuffle = work.shuffle(ranges);
     let sorts =
         Vec::from_iter(groups.into_iter().map(|it| task(Action::Sort(it, shuffle.clone()))));
-    let show =
-        |(parsed, _): (Outcome, Shuffled)| progress.send_modify(|it| add_counts(it, &parsed));
-    // The next coordinator must offer the loads again before their workers give them up.
-    let sorted = work
-        .remember("sorted", work.map_shown(&sorts, 0.0..0.4, show))
-        .await
-        .map_err(of_archive)?;
-    let (parsed, shuffled): (Vec<_>, Vec<_>) = sorted.into_iter().unzip();
+    let show = |parsed: Outcome| progress.send_modify(|it| add_counts(it, &parsed));
+    let parsed = work.fill(&shuffle, &sorts, 0.0..0.4, show).await.map_err(of_job)?;
     let mut outcome = Outcome::default();
     parsed.iter().for_each(|it| add_counts(&mut outcome, it));
     progress.send_replace(outcome.clone());
-    let loads = Vec::from_iter(shuffle.ranges(&shuffled).map(Action::Load).map(task));
-    work.map::<()>(&loads, 0.4..0.95).await.map_err(of_archive)?;
+    let loads = Vec::from_iter(shuffle.ranges().map(Action::Load).map(task));
+    work.map::<()>(&loads, 0.4..0.95).await.map_err(of_job)?;
     let counts =
         Vec::from_iter(split_evenly(ranges as u64).into_iter().map(Action::Count).map(task));
-    let items = work.map::<u64>(&counts, 0.95..1.0).await.map_err(of_archive)?.iter().sum();
+    let items = work.map::<u64>(&counts, 0.95..1.0).await.map_err(of_job)?.iter().sum();
     Ok((Outcome { failure: parsed.into_iter().find_map(|it| it.failure), ..outcome }, items))
 }
 

@@ -18,7 +18,7 @@ use crate::backup::restore::load::{Batch, Loader, under_shared_lease};
 use crate::backup::transfer::Progress;
 use crate::backup::transfer::buckets::{Buckets, open_for_task};
 use crate::backup::transfer::pipe::{abandoned, pipe};
-use crate::backup::{Result, SystemClient, of_archive};
+use crate::backup::{Result, SystemClient, of_job};
 use crate::runtime::client::Rows;
 use crate::scheduler::Job;
 
@@ -64,13 +64,14 @@ impl ImportTask {
         };
         match &self.action {
             Action::Sort(objects, shuffle) => {
-                let store = async |sorted| shuffle.write(archive, sorted).await.map_err(of_archive);
+                let store = async |sorted| shuffle.write(archive, sorted).await.map_err(of_job);
                 reader.read(objects, store).await.map(|it| json!(it))
             }
             Action::Load(range) => {
                 let read = async |inputs: Sender<Input>| {
-                    let mut batches = pin!(range.read(archive, piece_bytes() as u64));
-                    while let Some(batch) = batches.try_next().await.map_err(of_archive)?
+                    let mut batches =
+                        pin!(range.read(archive, piece_bytes() as u64).await.map_err(of_job)?);
+                    while let Some(batch) = batches.try_next().await.map_err(of_job)?
                         && inputs.send(Input::Items(batch)).await.is_ok()
                     {}
                     Ok(())

@@ -13,6 +13,10 @@
 //! Nothing is lost where it does not work: with another C library, with huge pages forbidden, or
 //! when the operator has set these tunables, which then stand.
 
+use forebay_net::node::plan::{JobPlan, Plan};
+use forebay_net::replication::ArchiveSettings;
+use forebay_services::backup::location;
+
 /// What glibc reads as it starts.
 const VARIABLE: &str = "GLIBC_TUNABLES";
 /// Marks the second exec. glibc hides the variable above from a binary with file capabilities,
@@ -25,9 +29,14 @@ const STARTED_AGAIN: &str = "FOREBAY_STARTED_AGAIN";
 const TUNABLES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=262144:\
                         glibc.malloc.top_pad=33554432";
 
+/// The `top_pad` above. Each thread's heap keeps up to so much that was freed.
+const KEPT_BYTES: u64 = 32 << 20;
+/// The threads of the archive, the canary and the operator's HTTP server. Those that only watch hardly allocate.
+const SERVICE_THREADS: usize = 10;
+
 /// Less configured memory than this is little.
 const LITTLE_BYTES: u64 = 128 << 20;
-/// The same with an archive. Its jobs run on many threads, and each thread's heap keeps up to 32 MiB that were freed.
+/// The same with an archive. Its jobs run on many threads.
 const LITTLE_BYTES_WITH_ARCHIVE: u64 = 4 << 30;
 /// What is larger gets a mapping of its own, which goes when it is freed.
 const TUNABLES_LITTLE: &str = "glibc.malloc.mmap_threshold=262144";
@@ -36,6 +45,26 @@ const TUNABLES_LITTLE: &str = "glibc.malloc.mmap_threshold=262144";
 #[must_use]
 pub fn is_little(memory_bytes: u64, has_archive: bool) -> bool {
     memory_bytes < if has_archive { LITTLE_BYTES_WITH_ARCHIVE } else { LITTLE_BYTES }
+}
+
+/// What the fast heap adds to a plan's total. None if the node needs the small heap, or has no memory for that.
+pub(crate) fn kept_bytes(
+    plan: &Plan,
+    archive: Option<&ArchiveSettings>,
+    machine_bytes: u64,
+) -> Option<u64> {
+    // A shard may have an indexer and a backfill, a router's loop has a worker, and a turn has up to three threads.
+    let shards = usize::from(plan.shards);
+    let threads = 3 * shards
+        + 2 * usize::from(plan.router_threads)
+        + usize::from(plan.memds_threads)
+        + 3 * (JobPlan::turns(shards) + 1)
+        + SERVICE_THREADS;
+    let bytes = threads as u64 * KEPT_BYTES;
+    // A directory takes a thread for each request in flight.
+    let is_bounded = archive.is_none_or(|it| location(it).directory().is_none());
+    let fits = plan.total_bytes.saturating_add(bytes) <= machine_bytes;
+    (is_bounded && fits && !is_little(plan.memory_bytes, archive.is_some())).then_some(bytes)
 }
 
 /// The tunables to start again with; None if there is nothing to add, or it was tried.
@@ -100,6 +129,22 @@ mod tests {
             None,
             "so that it starts again once"
         );
+    }
+
+    #[test]
+    fn the_fast_heap_is_used_only_if_what_it_keeps_is_bounded_and_fits() {
+        use forebay_net::node::hardware::Hardware;
+        use forebay_net::node::plan::{Settings, plan};
+        let kept_mib = |cores, mib: u64, url: Option<&str>| {
+            let hardware = Hardware { memory_bytes: mib << 20, ..Hardware::typical(cores, 1, 1) };
+            let archive = url.map(|it| crate::archive::default_settings(it.to_owned()));
+            kept_bytes(&plan(&hardware, &Settings::PLANNED), archive.as_ref(), mib << 20)
+                .map(|it| it >> 20)
+        };
+        assert!(TUNABLES.ends_with(&format!("top_pad={KEPT_BYTES}")));
+        assert_eq!([597, 16 << 10].map(|mib| kept_mib(2, mib, None)), [None, Some(800)]);
+        assert!(kept_mib(64, 256 << 10, Some("s3://bucket")).is_some());
+        assert_eq!(kept_mib(64, 256 << 10, Some("/mnt/archive")), None);
     }
 
     #[test]
