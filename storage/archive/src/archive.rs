@@ -1,7 +1,6 @@
 //! [`Archive`]: the handle through which every other module reads and writes checked objects.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
@@ -15,6 +14,7 @@ use crate::format::{FormatError, Heartbeats, Keys, json};
 use crate::layout::{ClusterId, Folder, HOUR_MICROS, Name, TableKey};
 use crate::objects::retries::Retries;
 use crate::objects::{Entry, ObjectError, Objects};
+use crate::remembered::Remembered;
 use crate::runtime::Runtime;
 use crate::sort::Sorter;
 
@@ -103,7 +103,7 @@ pub struct Archive {
     /// Releases before cluster version 15 must reject what it writes.
     needs_ranges: bool,
     /// See [`Archive::remembering`].
-    pub(crate) remembered: Rc<BTreeMap<u64, u64>>,
+    pub(crate) remembered: Rc<Remembered>,
     /// See [`Archive::adopted_by`].
     pub(crate) adopter: Option<ClusterId>,
 }
@@ -140,10 +140,10 @@ impl Archive {
         Archive { limits, ..self }
     }
 
-    /// The same archive, whose timelines have a gap if they lack the time that their cluster remembers, by the table's id.
+    /// The same archive, whose timelines have a gap if they lack a time that their cluster remembers.
     #[must_use]
-    pub fn remembering(self, micros: BTreeMap<u64, u64>) -> Archive {
-        Archive { remembered: Rc::new(micros), ..self }
+    pub fn remembering(self, times: Remembered) -> Archive {
+        Archive { remembered: Rc::new(times), ..self }
     }
 
     /// The same archive, in whose other folders this cluster's pins hold too.

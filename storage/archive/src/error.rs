@@ -132,6 +132,14 @@ pub enum Error {
         "expiry is suspended, because the pin {0} is unreadable; it goes when its backup or job ends, and if it has none, delete it"
     )]
     UnreadablePin(String),
+    /// A job has lost this temporary object. Its next run makes it again.
+    #[error("a temporary object was lost, so the job {} ({path})", if *is_restarted { "begins again" } else { "repeats a task" })]
+    Repeating {
+        /// The object or its folder.
+        path: String,
+        /// All tasks are repeated.
+        is_restarted: bool,
+    },
     /// A task has failed, perhaps on another node.
     #[error("{1}")]
     Task(TaskFault, String),
@@ -148,11 +156,18 @@ impl Error {
             self,
             Error::Store { source: ObjectError::Unavailable(_), .. }
                 | Error::Behind(_)
+                | Error::Repeating { .. }
                 | Error::Unclaimed(_)
                 | Error::Scratch(_)
                 | Error::Task(TaskFault::Unavailable | TaskFault::DiskFull, _)
                 | Error::NotRestorable { cause: GapCause::NotYetArchived, .. }
         )
+    }
+
+    /// Whether a message is that of an [`Error::Store`], perhaps from another node.
+    #[must_use]
+    pub fn is_text_of_store(message: &str) -> bool {
+        message.contains("(archive path /")
     }
 
     /// Whether an object in this folder is missing or corrupt.

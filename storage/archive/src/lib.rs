@@ -45,6 +45,7 @@ mod owner;
 mod pins;
 mod rebuild;
 mod reference;
+mod remembered;
 mod replay;
 mod requests;
 mod run;
@@ -77,6 +78,7 @@ pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, 
 pub use owner::Owner;
 pub use pins::PinStatus;
 pub use reference::{Reference, Unsnapshotted, Verification};
+pub use remembered::Remembered;
 pub use replay::{ALL_HASHES, Difference, Items, Recipe, Replay};
 pub use requests::Request;
 pub use run::GapCause;

@@ -123,17 +123,18 @@ impl Archive {
         }
         let (findings, unreadable) = self.findings(table).await?;
         let mut timeline = Timeline::new(table, index.clone(), findings, unreadable);
-        let vanished = self.vanished(&timeline).filter(|it| !timeline.findings.contains(it));
+        let mut vanished = self.vanished(&timeline);
+        vanished.retain(|it| !timeline.findings.contains(it));
         timeline.findings.extend(vanished);
         Ok(timeline)
     }
 
     /// Compares the times that records prove with what the cluster [remembers](Archive::remembering).
-    pub(crate) fn vanished(&self, logged: &Timeline) -> Option<Finding> {
-        let from_micros = *self.remembered.get(&logged.table.id)?;
-        let is_gone = logged.first_from(from_micros) != Some(from_micros);
-        (is_gone && logged.index.expired_micros <= from_micros)
-            .then_some(Finding::Vanished { from_micros })
+    pub(crate) fn vanished(&self, logged: &Timeline) -> Vec<Finding> {
+        let is_gone =
+            |it: &u64| logged.first_from(*it) != Some(*it) && logged.index.expired_micros <= *it;
+        let gone = self.remembered.times(logged.table.id).filter(is_gone);
+        gone.map(|from_micros| Finding::Vanished { from_micros }).collect()
     }
 }
 
@@ -275,7 +276,11 @@ impl Timeline {
     pub fn gaps(&self) -> Vec<Gap> {
         let gap = |(at, window): (usize, &Window)| {
             let from_micros = window.until_micros.saturating_add(1);
-            let until_micros = self.windows.get(at + 1).map(|next| next.from_micros - 1);
+            let until_micros = self
+                .windows
+                .get(at + 1)
+                .map(|next| next.from_micros - 1)
+                .or(self.lost_end_micros());
             let Err(Error::NotRestorable { range, cause, .. }) = self.plan(from_micros) else {
                 return None;
             };
@@ -308,10 +313,11 @@ impl Timeline {
     #[must_use]
     pub fn lost_end_micros(&self) -> Option<u64> {
         let latest_micros = self.latest_micros()?;
-        self.findings.iter().find_map(|finding| match *finding {
+        let later = self.findings.iter().filter_map(|finding| match *finding {
             Finding::Vanished { from_micros } if from_micros > latest_micros => Some(from_micros),
             _ => None,
-        })
+        });
+        later.max()
     }
 
     /// The mismatches that no operator has cleared.

@@ -97,7 +97,7 @@ impl Archive {
     /// Stores the view's index, if it is new, and any finding that its history has vanished.
     pub async fn update_index(&self, view: &TableView) -> Result<(), Error> {
         let key = view.logged.table;
-        if let Some(finding) = self.vanished(&view.logged) {
+        for finding in self.vanished(&view.logged) {
             self.put_json(&finding.path(key), &finding).await?;
         }
         if let Some(index) = &view.new_index {

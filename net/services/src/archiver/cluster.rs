@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{ClusterId, Definition, Error, Runtime};
+use forebay_archive::{ClusterId, Definition, Error, Remembered, Runtime};
 use forebay_client::availability::is_internal_table;
 use forebay_core::archive::{
     ArchiveCommand, ArchiveState, BoardCall, BoardReply, Generation, retired_name,
@@ -118,12 +118,9 @@ impl Shards {
     }
 
     /// See [`ArchiveCommand::Remember`].
-    pub async fn remember(
-        &self,
-        changes: BTreeMap<u64, Option<u64>>,
-    ) -> Result<BTreeMap<u64, u64>, Error> {
+    pub async fn remember(&self, changes: BTreeMap<u64, Option<u64>>) -> Result<Remembered, Error> {
         let state = self.ask(ArchiveCommand::Remember { cluster_id: self.id.0, changes }).await;
-        Ok(state.map_err(|it| Error::Behind(it.message))?.archived)
+        Ok(Remembered(state.map_err(|it| Error::Behind(it.message))?.archived))
     }
 
     /// None if the system group's leader does not respond, as in the next.

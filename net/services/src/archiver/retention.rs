@@ -90,7 +90,10 @@ pub(super) async fn expire_folder(
             break;
         }
         // Expiry up to a pin would first read a whole snapshot, without the other nodes.
-        if archive.pinned_micros(table.key).await? < u64::MAX {
+        let pinned_micros = archive.pinned_micros(table.key).await?;
+        if pinned_micros < u64::MAX
+            && Some(pinned_micros) <= archive.timeline(table.key).await?.newest_object_micros()
+        {
             continue;
         }
         expire(archive, &ArchivedTable { deleted_micros: Some(0), ..table }, retention, None)

@@ -149,7 +149,14 @@ impl Catalog {
                 self.archive.check_time_of_day(table.key, micros).await.map_err(of_archive)?;
             }
         }
-        let timeline = self.archive.timeline(table.key).await.map_err(of_archive)?;
+        let mut archive = self.archive.clone();
+        // Maintenance may not have noticed yet that the latest time has vanished.
+        if let Some((cluster, id)) =
+            self.own.as_ref().filter(|it| it.1 == table.key.cluster && time_micros.is_none())
+        {
+            archive = archive.remembering(cluster.remembered(*id).await?);
+        }
+        let timeline = archive.timeline(table.key).await.map_err(of_archive)?;
         self.archive.check_unaltered(&timeline, time_micros).await.map_err(of_archive)?;
         let time_micros = restorable(&table, &timeline, time_micros)?;
         let source = Source { name: name.to_owned(), key: table.key, time_micros, backup: None };

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{ClusterId, Definition, Runtime};
+use forebay_archive::{ClusterId, Definition, Error, Remembered, Runtime};
 use forebay_core::archive::{ArchiveCommand, ArchiveState};
 use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
@@ -170,8 +170,34 @@ impl SystemClient {
 
     /// The cluster's archive and its keys.
     pub async fn archive_state(&self) -> Result<ArchiveState> {
-        let describe = to_json(&archiver::Admin::Archive(ArchiveCommand::Describe));
-        self.admin(describe.as_ref(), from_json).await.map(|archiver::Admin::Archive(state)| state)
+        self.ask_archive(ArchiveCommand::Describe).await
+    }
+
+    pub(super) async fn remembered(&self, id: ClusterId) -> Result<Remembered> {
+        if !self.archive_state().await?.shares_tasks {
+            return Ok(Remembered::default());
+        }
+        let read = ArchiveCommand::Remember { cluster_id: id.0, changes: Default::default() };
+        Ok(Remembered(self.ask_archive(read).await?.archived))
+    }
+
+    /// A rejection by the archive's store does not end a job while a node reports a problem with archiving. Other nodes
+    /// may succeed, and an alert has the operator repair that one.
+    pub(super) async fn unless_reported<T>(&self, result: Result<T>) -> Result<T> {
+        let Err(mut error) = result else { return result };
+        let is_calm = |state: ArchiveState| state.reports.iter().all(|it| it.problems.is_empty());
+        if error.fault == BackupFault::Invalid
+            && Error::is_text_of_store(&error.message)
+            && !self.archive_state().await.is_ok_and(is_calm)
+        {
+            error.fault = BackupFault::Unavailable;
+        }
+        Err(error)
+    }
+
+    async fn ask_archive(&self, command: ArchiveCommand) -> Result<ArchiveState> {
+        let command = to_json(&archiver::Admin::Archive(command));
+        self.admin(command.as_ref(), from_json).await.map(|archiver::Admin::Archive(state)| state)
     }
 
     /// The definition of the table that has this name.

@@ -179,9 +179,7 @@ impl Work {
             // The same plan stores lost tasks again.
             if !self.has_tasks(&stage).await? && plan().await?.stage.folder != stage.folder {
                 self.restart().await?;
-                return Err(Error::Behind(
-                    "the job begins again, because its tasks are lost".into(),
-                ));
+                return Err(Error::Repeating { path: stage.folder, is_restarted: true });
             }
             self.note_writer(name, &stage).await?;
             let own;

@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 use super::regroup::parcels_by_sum;
-use super::shuffle::{SHUFFLE, is_author};
+use super::shuffle::{SHUFFLE, lacks_batch};
 use super::{Stage, Work, result_path};
 use crate::error::Error;
 use crate::format::json;
@@ -25,11 +25,11 @@ impl Work {
         let Some(path) = error.lost_path().filter(|it| it.starts_with(&self.folder)) else {
             return result;
         };
-        if Box::pin(self.repair(path)).await? {
-            return Err(Error::Behind(format!("the job repeats a task, because {error}")));
+        let is_restarted = !Box::pin(self.repair(path)).await?;
+        if is_restarted {
+            self.restart().await?;
         }
-        self.restart().await?;
-        Err(Error::Behind(format!("the job begins again, because {error}")))
+        Err(Error::Repeating { path: path.to_owned(), is_restarted })
     }
 
     /// False if it cannot tell what to repeat.
@@ -41,12 +41,15 @@ impl Work {
         }
         // First, so that the next run notices the absent results even if this one is interrupted.
         self.archive.delete(&format!("{}/{name}.json", self.folder)).await?;
+        let folder = format!("{}/{name}/{bin}", self.folder);
         let stale = match (name, bin, rest) {
             (_, "tasks" | "results" | "layout", _) | (SHUFFLE, _, ["authors"]) => return Ok(true),
-            (SHUFFLE, _, [batch]) => self.results_where(name, |it| is_author(it, batch)).await?,
+            (SHUFFLE, ..) => {
+                let batches = self.archive.list(&folder).await?;
+                self.results_where(name, |it| lacks_batch(it, bin, &batches)).await?
+            }
             _ => {
-                let mut unclaimed =
-                    parcels_by_sum(&self.archive, &format!("{}/{name}/{bin}", self.folder)).await?;
+                let mut unclaimed = parcels_by_sum(&self.archive, &folder).await?;
                 let is_lost = |bins: &Value| {
                     bins[bin].as_u64().is_some_and(|it| unclaimed.remove(&it).is_none())
                 };

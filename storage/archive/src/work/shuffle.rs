@@ -14,6 +14,7 @@ use super::Work;
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{Batch, json};
+use crate::objects::Entry;
 use crate::sort::write_order;
 use crate::transfers::{Downloads, Uploads};
 
@@ -71,10 +72,15 @@ impl Work {
     }
 }
 
-/// Whether the batch of this name belongs to that [`Shuffled`].
-pub(super) fn is_author(shuffled: &serde_json::Value, batch: &str) -> bool {
-    Shuffled::deserialize(shuffled)
-        .is_ok_and(|it| batch.starts_with(&format!("{:016x}", it.author)))
+/// Whether the sorted listing of a range lacks a batch of that [`Shuffled`].
+pub(super) fn lacks_batch(shuffled: &serde_json::Value, range: &str, listed: &[Entry]) -> bool {
+    let (Ok(Shuffled { author, batches }), Ok(range)) =
+        (Shuffled::deserialize(shuffled), range.parse::<usize>())
+    else {
+        return false;
+    };
+    let mut names = (0..batches[range]).map(|it| path("", author, it));
+    names.any(|name| listed.binary_search_by(|it| it.name[..].cmp(&name[1..])).is_err())
 }
 
 fn path(folder: &str, author: u64, number: u32) -> String {

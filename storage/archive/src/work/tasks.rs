@@ -94,8 +94,10 @@ impl Task {
                     let attempt = |salt| {
                         rebuild(archive, part, folder.as_deref().map(|it| (it, salt)), *range_bytes)
                     };
-                    json!(match attempt(0).await {
-                        // Another release may have cut the chunks differently.
+                    // Another release may cut the chunks differently.
+                    let salt = xxhash_rust::xxh3::xxh3_64(env!("CARGO_PKG_VERSION").as_bytes());
+                    json!(match attempt(salt).await {
+                        // A chunk with other contents is never replaced.
                         Err(error) if folder.as_ref().is_some_and(|it| error.is_loss_in(it)) =>
                             attempt(archive.runtime.random()).await?,
                         rebuilt => rebuilt?,

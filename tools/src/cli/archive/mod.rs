@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Keys, TableKey};
+use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Keys, Remembered, TableKey};
 use forebay_core::keyring::KeyId;
 use forebay_core::message::{PartitionFeed, list_feeds};
 use forebay_core::version::ClusterVersion;
@@ -76,7 +76,7 @@ enum Command {
         /// The table's name, or its id if `status` shows no name
         #[arg(required_unless_present = "all")]
         table: Option<String>,
-        /// Every table that has a finding
+        /// Every table that `status` shows with a finding
         #[arg(long, conflicts_with = "table")]
         all: bool,
         #[command(flatten)]
@@ -151,11 +151,15 @@ async fn acknowledge(source: Source, table: Option<&str>) -> Result<(), Failure>
             }
         }
         let (key, table) = (found.0, table.map_or_else(|| name_of(&found), str::to_owned));
-        if let Some(live) = source.live.as_ref().filter(|it| it.archived.contains_key(&key.id)) {
-            live.ask(ArchiveCommand::Remember {
-                cluster_id: key.cluster.0,
-                changes: [(key.id, None)].into(),
-            })?;
+        for change in Remembered::changes(key.id, None, None) {
+            if let Some(live) =
+                source.live.as_ref().filter(|it| it.archived.0.contains_key(&change.0))
+            {
+                live.ask(ArchiveCommand::Remember {
+                    cluster_id: key.cluster.0,
+                    changes: [change].into(),
+                })?;
+            }
         }
         archive.clear_findings(key).await?;
         is_clean = false;
@@ -164,7 +168,7 @@ async fn acknowledge(source: Source, table: Option<&str>) -> Result<(), Failure>
         ));
     }
     if is_clean {
-        console::print("no table has a finding\n");
+        console::print("no table in `forebay archive status` has a finding\n");
     }
     Ok(())
 }
@@ -227,8 +231,8 @@ struct Live {
     shards: Rc<Shards>,
     /// Some node takes tasks.
     has_workers: bool,
-    /// A time that it has seen in the archive, by table.
-    archived: BTreeMap<u64, u64>,
+    /// The times that it has seen in the archive.
+    archived: Remembered,
     active_key: Option<KeyId>,
 }
 
@@ -254,10 +258,11 @@ impl Live {
             Failure::new(Exit::Usage, message)
         })?;
         let shards = archived_cluster(ClusterId(archive.cluster_id), all_shards(address, &node));
-        let (shards, cluster_id, archived) = (Rc::new(shards), archive.cluster_id, BTreeMap::new());
+        let (shards, cluster_id, archived) =
+            (Rc::new(shards), archive.cluster_id, Remembered::default());
         let mut live = Live { address, node, archive, shards, has_workers, archived, active_key };
         if shares_tasks {
-            live.archived = live
+            live.archived.0 = live
                 .ask(ArchiveCommand::Remember { cluster_id, changes: BTreeMap::new() })?
                 .archived;
         }
@@ -359,8 +364,8 @@ impl Source {
             let mut keys = BTreeMap::from_iter(
                 archive.table_keys(cluster).await?.into_iter().map(|it| (it, false)),
             );
-            let remembered = self.live.iter().flat_map(|it| it.archived.keys());
-            keys.extend(remembered.map(|&id| (TableKey { cluster, id }, true)));
+            let remembered = self.live.iter().flat_map(|it| it.archived.tables());
+            keys.extend(remembered.map(|(id, _)| (TableKey { cluster, id }, true)));
             for (key, is_remembered) in keys {
                 let vanished = is_remembered.then_some(Err(Error::UnknownTable(key.id)));
                 let Some(table) = archive.table_unless_empty(key).await.transpose().or(vanished)

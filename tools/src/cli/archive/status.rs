@@ -1,10 +1,9 @@
 //! `archive status`: what the archive holds of each table, and what the cluster adds to that.
 
-use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
 
-use forebay_archive::{Archive, GapCause, TableKey};
+use forebay_archive::{Archive, ClusterId, GapCause, Owner, TableKey};
 use forebay_core::calendar::utc;
 use forebay_core::changes::feed::{Base, FeedStatus};
 use forebay_core::clock::SKEW_MICROS_MAX;
@@ -35,8 +34,18 @@ struct Status {
     nodes: Vec<Node>,
     forks: Vec<Fork>,
     tables: Vec<Table>,
+    pins: Vec<Pin>,
     /// Why the archive could not be read.
     error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Pin {
+    /// Its name, or its id if the table is in another folder.
+    table: String,
+    job: String,
+    from_unix_micros: u64,
+    created_unix_micros: Option<u64>,
 }
 
 /// A folder that the cluster has left.
@@ -77,14 +86,6 @@ struct Table {
     verification: Option<Verified>,
     mismatches: Vec<String>,
     problems: Vec<String>,
-    pins: Vec<Pin>,
-}
-
-#[derive(Debug, Serialize)]
-struct Pin {
-    owner: String,
-    from_unix_micros: u64,
-    created_unix_micros: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -107,14 +108,20 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         status.retention_days = Some(live.archive.settings.retention_days);
         status.nodes = nodes(live).await?;
         status.forks.extend(live.archive.ancestors.iter().map(|it| Fork {
-            cluster: forebay_archive::ClusterId(it.cluster_id).to_string(),
+            cluster: ClusterId(it.cluster_id).to_string(),
             shared_until_unix_micros: it.shared_micros,
             forked_unix_micros: it.forked_micros,
             is_adopted: it.is_adopted,
         }));
     }
     // The nodes' problems matter most when the archive cannot be read.
-    let read = tables(&source, how.table.as_deref()).await.map(|tables| status.tables = tables);
+    let read = async {
+        status.tables = tables(&source, how.table.as_deref()).await?;
+        status.pins = pins(&source, &status.tables).await?;
+        status.pins.retain(|pin| how.table.as_ref().is_none_or(|it| *it == pin.table));
+        Ok::<_, Failure>(())
+    }
+    .await;
     status.error = read.as_ref().err().map(|failure| failure.message.clone());
     match how.json {
         true => print_json(&status),
@@ -128,6 +135,40 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             .filter(|it| !it.mismatches.is_empty() || !it.problems.is_empty())
             .count(),
     )
+}
+
+async fn pins(source: &Source, tables: &[Table]) -> Result<Vec<Pin>, Failure> {
+    let (archive, mut pins) = (source.open()?, Vec::new());
+    let folders = match &source.live {
+        Some(live) => live
+            .archive
+            .ancestors
+            .iter()
+            .map(|it| ClusterId(it.cluster_id))
+            .chain([live.shards.id()])
+            .collect(),
+        None => archive.clusters().await?,
+    };
+    let name = |id: u64| {
+        let id = format!("{id:016x}");
+        tables.iter().find(|it| it.id == id).map_or(id, |it| it.name.clone())
+    };
+    for folder in folders {
+        pins.extend(archive.pin_statuses(folder).await?.into_iter().map(|pin| Pin {
+            table: name(pin.table),
+            job: match pin.owner {
+                Owner::Restore(table) => format!("the restore to table {}", name(table)),
+                Owner::Backup(id) => format!("backup {id}"),
+                Owner::Export(id) | Owner::Import(id) => format!("transfer {id}"),
+                Owner::Verification(_) | Owner::Expiry(_) | Owner::Command(_) => {
+                    "a verification".to_owned()
+                }
+            },
+            from_unix_micros: pin.from_micros,
+            created_unix_micros: pin.created_micros,
+        }));
+    }
+    Ok(pins)
 }
 
 async fn nodes(live: &Live) -> Result<Vec<Node>, Failure> {
@@ -171,19 +212,6 @@ async fn tables(source: &Source, name: Option<&str>) -> Result<Vec<Table>, Failu
     let mut tables = Vec::new();
     for found in &found {
         tables.push((found.0, stored(&archive, found).await?));
-    }
-    for cluster in BTreeSet::from_iter(found.iter().map(|it| it.0.cluster)) {
-        for pin in archive.pin_statuses(cluster).await? {
-            if let Some((_, table)) =
-                tables.iter_mut().find(|it| it.0 == TableKey { cluster, id: pin.table })
-            {
-                table.pins.push(Pin {
-                    owner: pin.owner.to_string(),
-                    from_unix_micros: pin.from_micros,
-                    created_unix_micros: pin.created_micros,
-                });
-            }
-        }
     }
     if let Some(live) = &source.live {
         // Those of which the archive has nothing yet.
@@ -333,7 +361,7 @@ fn render(status: &Status, now_seconds: u64) -> String {
         ];
         let rows = tables().map(|table| row(table, now_seconds)).collect();
         block(&mut text, &format!("cluster {cluster}"), &header, rows);
-        for Table { name, gaps, skipped, mismatches, problems, is_ahead, pins, .. } in tables() {
+        for Table { name, gaps, skipped, mismatches, problems, is_ahead, .. } in tables() {
             if *is_ahead {
                 let _ = writeln!(
                     text,
@@ -350,12 +378,15 @@ fn render(status: &Status, now_seconds: u64) -> String {
                 let _ =
                     writeln!(text, "SKIPPED   table {name}, {from} to {until}: a clock was ahead");
             }
-            for Pin { owner, from_unix_micros, .. } in pins {
-                let from = time(*from_unix_micros);
-                let _ = writeln!(text, "PIN       table {name}, from {from}: kept for {owner}");
-            }
             text += &findings(name, mismatches, problems);
         }
+    }
+    for Pin { table, job, from_unix_micros, .. } in &status.pins {
+        let _ = writeln!(
+            text,
+            "PIN       table {table}, from {}: kept for {job}",
+            time(*from_unix_micros)
+        );
     }
     if status.tables.is_empty() && status.error.is_none() {
         text += "no tables\n";

@@ -97,8 +97,8 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             let mut repeats = 0..REPEATS_MAX;
             loop {
                 match verify_with(&archive, key, options, work.as_ref()).await {
-                    Err(Error::Behind(why)) if work.is_some() && repeats.next().is_some() => {
-                        console::note(&why)
+                    Err(why @ Error::Repeating { .. }) if repeats.next().is_some() => {
+                        console::note(&why.to_string())
                     }
                     result => return result,
                 }

@@ -317,6 +317,8 @@ async fn maintain(
 }
 
 async fn delete_staging_files(target: &Target) {
+    // A search cannot be cancelled, so a leadership that keeps moving must begin none.
+    tokio::time::sleep(STAGING_PERIOD / 24).await;
     loop {
         let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);
         for folder in adopted.map(|it| ClusterId(it.cluster_id)).chain([target.id()]) {

@@ -24,11 +24,9 @@ impl Maintenance {
             return result;
         }
         let owners = archive.owners(cluster).await?;
-        self.pins.replace(if owners.is_empty() {
-            Vec::new()
-        } else {
-            archive.pin_statuses(cluster).await?
-        });
+        let pins =
+            if owners.is_empty() { Ok(Vec::new()) } else { archive.pin_statuses(cluster).await };
+        result = result.and(pins.map(|it| *self.pins.borrow_mut() = it));
         silent.retain(|owner, _| owners.contains(owner));
         for owner in owners {
             result = result.and(

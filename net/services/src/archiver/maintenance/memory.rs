@@ -1,12 +1,14 @@
-//! Has the system group remember one restorable time of each table.
+//! Has the system group remember which times each table has had.
 //!
 //! Later records and heartbeats reveal any hole in a table's history. The loss of its beginning, or of everything,
 //! leaves no trace in the archive itself, so the cluster remembers the earliest time. Nothing follows the records of a
-//! deleted or excluded table, so there it remembers the latest.
+//! deleted or excluded table, so there it also remembers the latest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_archive::{ArchivedTable, Error, Heartbeats, Runtime, TableKey, TableStatus, micros};
+use forebay_archive::{
+    ArchivedTable, Error, Heartbeats, Remembered, Runtime, TableKey, TableStatus, micros,
+};
 use forebay_core::archive::ArchiveCommand;
 use forebay_core::ids::TableId;
 use forebay_core::message::SurveyScope;
@@ -32,7 +34,8 @@ impl Maintenance {
         };
         let unknown = remembered
             .iter()
-            .flat_map(BTreeMap::keys)
+            .flat_map(Remembered::tables)
+            .map(|it| it.0)
             .filter(|id| !self.known.borrow().contains_key(id));
         ids.extend(unknown);
         let archive = self.archive.clone().remembering(remembered.clone().unwrap_or_default());
@@ -43,36 +46,38 @@ impl Maintenance {
             )
         };
         let results: Vec<_> =
-            stream::iter(ids).map(read).buffer_unordered(READS_MAX).collect().await;
+            stream::iter(ids.clone()).map(read).buffer_unordered(READS_MAX).collect().await;
         let (mut result, mut changes) = (Ok(()), BTreeMap::new());
         for (id, indexed) in results {
             match self.known.borrow().get(&id) {
                 _ if indexed.is_err() => _ = self.outdated.borrow_mut().insert(id),
-                Some(it) if self.is_leaving(&it.table) => _ = changes.insert(id, None),
+                Some(it) if self.is_leaving(&it.table) => {
+                    changes.extend(Remembered::changes(id, None, None))
+                }
                 // Any loss is a finding in the archive by now.
                 Some(Known { status, view, .. }) => {
-                    let micros = match status.deleted_micros.is_some() || status.archive_disabled {
-                        true => view.logged.latest_micros(),
-                        false => view.logged.earliest_micros(),
-                    };
-                    changes.extend(micros.map(|it| (id, Some(it))));
+                    let has_ended = status.deleted_micros.is_some() || status.archive_disabled;
+                    if let Some(first) = view.logged.earliest_micros() {
+                        let last = view.logged.latest_micros().filter(|_| has_ended);
+                        changes.extend(Remembered::changes(id, Some(first), last));
+                    }
                 }
                 None => {}
             }
             result = result.and(indexed);
         }
         let Some(mut remembered) = remembered else { return result };
-        changes.retain(|id, micros| remembered.get(id) != micros.as_ref());
+        changes.retain(|id, micros| remembered.0.get(id) != micros.as_ref());
         if !changes.is_empty() {
-            match self.cluster.remember(changes.clone()).await {
+            match self.cluster.remember(changes).await {
                 Ok(changed) => remembered = changed,
-                Err(_) => self.outdated.borrow_mut().extend(changes.keys()),
+                Err(_) => self.outdated.borrow_mut().extend(ids),
             }
         }
-        remembered.retain(|id, _| {
+        let vanished = remembered.tables().filter(|(id, _)| {
             !self.known.borrow().contains_key(id) && !self.outdated.borrow().contains(id)
         });
-        self.vanished.replace(remembered);
+        self.vanished.replace(vanished.collect());
         result
     }
 

@@ -29,7 +29,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ArchivedTable, ClusterId, Error, Owner, PinStatus, TableKey, TableStatus, TableView,
+    Archive, ArchivedTable, ClusterId, Error, Owner, PinStatus, Remembered, TableKey, TableStatus,
+    TableView,
 };
 use forebay_core::archive::Generation;
 use futures_util::future::join5;
@@ -119,7 +120,7 @@ pub struct Maintenance {
     abandoned: Queue,
     shares_tasks: Cell<bool>,
     pins: RefCell<Vec<PinStatus>>,
-    /// The remembered tables that have no definition in the archive, with their times.
+    /// The remembered tables that have no definition in the archive, with their earliest times.
     vanished: RefCell<BTreeMap<u64, u64>>,
 }
 
@@ -295,7 +296,7 @@ impl Maintenance {
     async fn expire(&self, table: ArchivedTable, view: Rc<TableView>) -> Result<(), Error> {
         let (coordinator, TableKey { cluster, id }) = (self.coordinator(&table), table.key);
         if self.is_leaving(&table) && self.cluster.shares_tasks().await? {
-            self.cluster.remember([(id, None)].into()).await?;
+            self.cluster.remember(Remembered::changes(id, None, None).into()).await?;
         }
         let work = self
             .shares_tasks

@@ -263,11 +263,12 @@ fn an_emptied_folder_is_a_gap_also_for_a_new_leader_and_a_deleted_table() {
 }
 
 #[test]
-fn a_deleted_table_whose_folder_is_put_back_from_an_older_copy_has_a_gap() {
+fn a_deleted_table_that_loses_its_last_or_first_times_has_a_gap() {
     let (setup, mut older) = (Setup::new(8), None);
     setup.run_sharing(async {
         setup.settle().await;
         older = Some(setup.world.objects.contents().clone());
+        setup.write_and_snapshot().await;
         setup.write_for(1000).await;
         setup.settle().await;
     });
@@ -279,12 +280,19 @@ fn a_deleted_table_whose_folder_is_put_back_from_an_older_copy_has_a_gap() {
     };
     let before = lead();
     assert!(before.gaps.is_empty() && before.problems.is_empty());
-    *setup.world.objects.contents() = older.unwrap();
+    let mut newer = std::mem::replace(&mut *setup.world.objects.contents(), older.clone().unwrap());
     let after = lead();
     assert!(after.gaps[0].cause == GapCause::Lost && after.problems[0].contains("vanished"));
     let catalog = crate::backup::Catalog { archive: setup.archive.clone(), own: None, only: None };
     let latest = catalog.find("orders", None, &forebay_dynamodb::backup::RestorePoint::Latest);
     assert!(setup.world.block_on(latest).unwrap_err().message.contains("nearest restorable time"));
+    assert_eq!(after.gaps[0].until_micros, Some(before.windows[0].until_micros));
+
+    let is_early =
+        |path: &String| path.contains("/log/") && older.iter().any(|it| it.contains_key(path));
+    newer.retain(|path, _| !is_early(path) && !path.contains("/indexes/"));
+    *setup.world.objects.contents() = newer;
+    assert_eq!(lead().gaps[0].from_micros, before.windows[0].from_micros);
 }
 
 #[test]

@@ -213,7 +213,7 @@ fn compare((items, digest): (u64, Digest), archived: Totals) -> Result<()> {
 /// Keeps the lease while `work` loads and verifies, and until the table may open. It records a failure in the job.
 async fn conclude(lease: &Lease<'_>, work: impl Future<Output = Result<()>>) -> Result<()> {
     let work = async {
-        work.await?;
+        lease.cluster.unless_reported(work.await).await?;
         lease.outlast_doubts().await;
         Result::Ok(())
     };

@@ -184,7 +184,7 @@ pub(crate) async fn watch(
     mut show: impl FnMut(u64),
     note: impl Fn(&str),
 ) -> Result<Delegated> {
-    let (mut watched, mut items, mut noted, mut failing_since) = (None, None, None, None);
+    let (mut watched, mut items, mut noted, mut failing) = (None, None, None, None);
     let began = cluster.runtime().elapsed();
     loop {
         let mut state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
@@ -225,7 +225,12 @@ pub(crate) async fn watch(
             }
             Some(mut error) => {
                 let is_lasting = error.fault != BackupFault::Unavailable;
-                let is_overdue = now > *failing_since.get_or_insert(now) + TAKEOVER_PATIENCE;
+                // The first and the last time of a series of errors.
+                let since = failing
+                    .filter(|(_, last)| now < *last + TAKEOVER_PATIENCE)
+                    .map_or(now, |it: (Duration, Duration)| it.0);
+                failing = Some((since, now));
+                let is_overdue = now > since + TAKEOVER_PATIENCE;
                 // The nodes may lack the rights, the keys or the space in the store that they need.
                 if permille == 0 && bytes <= TAKEOVER_BYTES_MAX && (is_lasting || is_overdue) {
                     note(&format!(
@@ -233,7 +238,9 @@ pub(crate) async fn watch(
                     ));
                     break;
                 }
-                error.message += "; with --here, this command does the work itself";
+                if permille == 0 {
+                    error.message += "; with --here, this command does the work alone";
+                }
                 if is_lasting {
                     return Err(error);
                 }

@@ -120,8 +120,13 @@ pub async fn run_restores(
         let (is_stepping, has_failed) = (Cell::new(false), Cell::new(false));
         let step = async || {
             is_stepping.set(true);
-            match stored(table).and_then(|it| it.failure) {
-                Some(failure) => Err(BackupError::new(BackupFault::Corrupt, failure)),
+            match stored(table).and_then(|it| Some((it.source.name, it.failure?))) {
+                Some((source, failure)) => {
+                    let words = format!(
+                        "failed; resume with `forebay restore {source} --to {name}`: {failure}"
+                    );
+                    Err(BackupError::new(BackupFault::Corrupt, words))
+                }
                 None => Box::pin(attempt(&name, &job, coordinator.as_ref())).await,
             }
         };

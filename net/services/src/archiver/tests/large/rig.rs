@@ -12,7 +12,7 @@ use forebay_archive::format::{RunId, Section};
 use forebay_archive::{
     Archive, Entry, Limits, LocalBoxFuture, ObjectError, Objects, Runtime, Scratch,
 };
-use forebay_core::archive::{ArchiveCommand, ArchiveState, Board};
+use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport, Board};
 use forebay_core::changes::feed::{Base, Feed, RunUpdate, Stamp, Times, push_record};
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
@@ -42,7 +42,7 @@ pub(super) struct Rig {
     pub(super) job: RefCell<StoredJob>,
     /// Each request takes 100 ms, and one in twenty fails after its transfer.
     pub(super) is_stormy: Cell<bool>,
-    /// Uploads whose paths contain the text fail like this, until then.
+    /// Uploads whose paths contain the text fail like this, until then. If all do, a node reports a problem.
     pub(super) fault: RefCell<Option<(&'static str, ObjectError, Duration)>>,
     /// By node.
     pub(super) downloaded: RefCell<[u64; 3]>,
@@ -185,6 +185,11 @@ impl Rig {
         let reply = |state: Value| Reply::Admin(state.to_string().into_bytes());
         if let Ok(command) = from_value(command["archive"].take()) {
             let mut state = ArchiveState { shares_tasks: true, ..ArchiveState::default() };
+            if self.fault.borrow().as_ref().is_some_and(|it| it.0.is_empty()) {
+                state
+                    .reports
+                    .push(ArchiverReport { problems: vec!["denied".into()], ..Default::default() });
+            }
             if let ArchiveCommand::Board(call) = command {
                 state.board = self
                     .board

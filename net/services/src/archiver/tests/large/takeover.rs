@@ -59,3 +59,8 @@ fn a_lasting_rejection_of_a_coordinator_or_of_its_tasks_ends_the_job_with_its_ca
         }
     }
 }
+
+#[test]
+fn a_restore_outlasts_a_denial_that_a_node_reports() {
+    assert_eq!(restore(HUGE, "", ObjectError::Denied, 150), Ok(RESTORED));
+}

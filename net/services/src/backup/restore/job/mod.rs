@@ -167,7 +167,7 @@ impl SystemClient {
 
 /// A job that this process runs, or does a task for.
 pub(crate) struct Lease<'a> {
-    cluster: &'a SystemClient,
+    pub(super) cluster: &'a SystemClient,
     pub(crate) table: u64,
     revision: Cell<u64>,
     /// What the next renewal stores.

@@ -69,7 +69,7 @@ pub(super) async fn fixed_source(all: &Transfers, export: &Transfer) -> Result<S
 pub(super) async fn run(attempt: &Attempt<'_>) -> Result<()> {
     let (all, mut export) = (attempt.all, attempt.transfer.clone());
     if export.outcome.failure.is_none() {
-        export = match Box::pin(write(attempt)).await {
+        export = match all.cluster.unless_reported(Box::pin(write(attempt)).await).await {
             Ok(outcome) => match all.get(&export.id).await? {
                 cancelled if cancelled.outcome.failure.is_some() => cancelled,
                 _ => return all.end(Transfer { outcome, ..export }).await,

@@ -197,7 +197,7 @@ async fn load(
         }
         Err(error) => Err(error),
     };
-    let (mut outcome, items) = match loaded {
+    let (mut outcome, items) = match all.cluster.unless_reported(loaded).await {
         Err(BackupError {
             fault: fault @ (BackupFault::Invalid | BackupFault::Corrupt),
             message,
