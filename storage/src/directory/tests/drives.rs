@@ -184,7 +184,7 @@ fn golden_bytes_of_the_layout() {
         set: "5e".into(),
         generation: 3,
         paths: [("d1".into(), "/mnt/a".into())].into(),
-        shards: vec![ShardEntry { drive: "d1".into(), incarnation: 9 }],
+        shards: vec![ShardEntry { drive: "d1".into(), incarnation: 9, is_barred: false }],
     };
     layout.write(dir.path()).unwrap();
     let text = "# Written by forebay. Do not edit. 0c10bc40\ndrive = \"d1\"\nset = \"5e\"\ngeneration = 3\n\n\
