@@ -56,8 +56,13 @@ pub(crate) async fn archived(archive: &Archive, folder: ClusterId) -> crate::Res
     Ok(copy)
 }
 
-/// Takes what is newer in the archive's copy, whose tables have no feature states.
-pub(crate) fn merge_archived(catalog: &mut CatalogImage, archived: &CatalogImage, now_micros: u64) {
+/// Takes what is newer in the archive's copy, whose tables have no feature states. Returns warnings.
+pub(crate) fn merge_archived(
+    catalog: &mut CatalogImage,
+    archived: &CatalogImage,
+    now_micros: u64,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
     for (id, table) in &archived.tables {
         let known = catalog.tables.get(id);
         if known.is_some_and(|it| {
@@ -70,11 +75,16 @@ pub(crate) fn merge_archived(catalog: &mut CatalogImage, archived: &CatalogImage
             (known.map(|it| it.settings.clone()).unwrap_or_default(), table.clone());
         new.settings.feature_state = old.feature_state;
         new.settings.feature_state.follow(&old.features, &new.settings.features, now_micros);
+        if old.features != new.settings.features {
+            new.settings.feature_state.resync(id.0, now_micros);
+        }
+        warnings.push(format!("Table {} takes its settings from the archive. Its stream may be a new one; check its replicas.", new.record.name));
         catalog.tables.insert(*id, new);
     }
     if archived.policy.revision > catalog.policy.revision {
         catalog.policy = archived.policy.clone();
     }
+    warnings
 }
 
 /// Takes what is newer in the nodes' copies of the definitions, which have no partitions.

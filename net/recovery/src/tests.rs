@@ -131,7 +131,7 @@ fn a_definition_from_the_archive_gets_a_feature_state_or_keeps_the_known_one() {
         let settings = &known.tables[&TABLE].settings;
         assert_eq!(
             (settings.revision, settings.feature_state.stream().map(|it| it.created)),
-            (revision, Some(5_000))
+            (revision, Some(7_000))
         );
     }
 }

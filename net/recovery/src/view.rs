@@ -133,7 +133,11 @@ impl View {
         let copies = try_join_all(first_shards.map(|it| definitions(nodes, it))).await?;
         reconcile::merge_copies(&mut self.catalog, &copies, &self.groups);
         if let Some(archived) = archived {
-            reconcile::merge_archived(&mut self.catalog, archived, now_micros);
+            self.warnings.extend(reconcile::merge_archived(
+                &mut self.catalog,
+                archived,
+                now_micros,
+            ));
         }
         for (id, groups) in ranges::by_table(&self.groups) {
             if self.catalog.tables.contains_key(&id) || groups.iter().all(|it| is_new(it.newest()))

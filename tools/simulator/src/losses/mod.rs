@@ -301,8 +301,8 @@ impl Script<'_> {
         self.world.inform_indexers();
         let nodes = &self.world.nodes;
         // Delays let faults hit between any two steps.
-        let is_slow =
-            self.world.options.seed % 3 > 0 && self.desk.borrow().task == Some(Task::Recover);
+        let is_slow = !self.world.options.seed.is_multiple_of(3)
+            && self.desk.borrow().task == Some(Task::Recover);
         self.shared()
             .borrow_mut()
             .leave_out(nodes.iter().filter(|it| it.is_lost).map(Node::place), is_slow);

@@ -97,7 +97,9 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             let mut repeats = 0..REPEATS_MAX;
             loop {
                 match verify_with(&archive, key, options, work.as_ref()).await {
-                    Err(why @ Error::Repeating { .. }) if repeats.next().is_some() => {
+                    Err(why @ (Error::Repeating { .. } | Error::Behind { .. }))
+                        if work.is_some() && repeats.next().is_some() =>
+                    {
                         console::note(&why.to_string())
                     }
                     result => return result,

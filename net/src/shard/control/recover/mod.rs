@@ -38,7 +38,7 @@ use crate::shard::request::dispatch::Outcome;
 pub(in crate::shard) struct Recovering {
     session: Option<u64>,
     /// See [`ReplicaDetails::chosen_micros`].
-    chosen_micros: BTreeMap<GroupId, u64>,
+    chosen_micros: BTreeMap<GroupId, Option<u64>>,
     pub(in crate::shard) drive: Drive,
     /// The node has yet to store that the drive is barred.
     pub(in crate::shard) must_bar_drive: bool,
@@ -47,29 +47,31 @@ pub(in crate::shard) struct Recovering {
 impl Recovering {
     /// Notes how far a replica's chosen records reach, before a step forces it.
     fn prepare(&mut self, groups: &mut Groups, step: &RecoverStep) -> Result<(), Blocked> {
-        if let RecoverStep::Force { replica, .. } = step
-            && let Some((group, None)) =
-                running(groups, *replica).map(|(at, it)| (at, it.survivors()))
-        {
-            let details = reports::inspect(groups, group)?;
-            // A forced parent's log may just have created it.
-            let (stored, applied) = (&groups.store.groups, groups.store.groups.applied_slot(group));
-            let origin =
-                stored.lineage(group).and_then(|it| it.origin()).filter(|it| it.slot == applied);
-            let parent = origin.and_then(|it| groups.running(it.parent));
-            let inherited =
-                parent.and_then(|it| self.chosen_micros(groups, it)).unwrap_or(u64::MAX);
-            self.chosen_micros.insert(
-                replica.group,
-                details.feed_micros.max(details.queue_micros).min(inherited),
-            );
-        }
+        let RecoverStep::Force { replica: id, .. } = step else { return Ok(()) };
+        let Some((group, replica)) = running(groups, *id).filter(|it| it.1.survivors().is_none())
+        else {
+            return Ok(());
+        };
+        // A follower's entries precede any election that it has missed.
+        let own = replica.configuration().and_then(|it| it.configuration.find(id.member));
+        let has_led = own.is_some_and(|it| it.number == replica.figures().promised.number());
+        let details = reports::inspect(groups, group)?;
+        let own = has_led.then(|| details.feed_micros.max(details.queue_micros));
+        // A forced parent's log may just have created it.
+        let stored = &groups.store.groups;
+        let origin = stored
+            .lineage(group)
+            .and_then(|it| it.origin())
+            .filter(|it| it.slot == stored.applied_slot(group));
+        let inherited =
+            origin.and_then(|it| self.chosen_micros(groups, groups.running(it.parent)?));
+        self.chosen_micros.insert(id.group, inherited.or(own));
         Ok(())
     }
 
     fn chosen_micros(&self, groups: &Groups, group: GroupOrdinal) -> Option<u64> {
         groups.cluster()?.replica(group)?.survivors()?;
-        self.chosen_micros.get(&groups.store.groups.id(group)).copied()
+        self.chosen_micros.get(&groups.store.groups.id(group)).copied().flatten()
     }
 
     fn inspect(&self, groups: &mut Groups, group: GroupOrdinal) -> Result<ReplicaDetails, Blocked> {
