@@ -255,6 +255,11 @@ impl Client {
             return Ok(known);
         }
         let found = self.survey(&[table], |found| found.iter().any(|it| it.contains(key))).await;
+        // A recovery can merge partitions, whose old routes would then hide the new one.
+        if let Some(first) = found.iter().filter(|it| it.contains(key)).map(|it| &it.first).max() {
+            let hiding = (table, first.clone())..=(table, key.to_vec());
+            self.routes.borrow_mut().extract_if(hiding, |_, _| true).for_each(drop);
+        }
         found.into_iter().for_each(|partition| _ = self.learn(partition));
         self.known(table, key).ok_or(ClusterError::Stale)
     }

@@ -131,6 +131,17 @@ fn a_throttle_keeps_the_route_and_its_delay_is_honoured() {
 }
 
 #[test]
+fn an_old_route_does_not_hide_a_partition_that_a_recovery_has_merged() {
+    let world = run(Vec::new(), async |client| {
+        let mut old = client.survey(&[1], |_| false).await.remove(0);
+        (old.first, old.end) = (b"a".to_vec(), Some(b"b".to_vec()));
+        client.learn(old);
+        tick(client).await;
+    });
+    assert_eq!(ports(&world), [1, 1]);
+}
+
+#[test]
 fn only_a_lost_route_causes_a_search() {
     let world = run(vec![redirect(3)], tick);
     assert_eq!((ports(&world), world.lists.get()), (vec![1, 3, 3], 1));
