@@ -48,11 +48,15 @@ fn every_write_is_in_the_addressed_cluster_despite_reused_addresses_clones_and_r
 #[test]
 fn a_recovery_of_lost_quorums_loses_only_the_writes_that_it_reports() {
     let (mut recovered, mut refilled, mut lost) = (0, 0, 0);
-    for seed in 0..or_soak(4, 40) {
+    for seed in 0..40 {
         let stats = clean(&Options { losses: true, shards: 2, ..Options::new(seed, 6) });
         recovered += stats.recovered_ranges;
         refilled += stats.refilled_ranges;
         lost += stats.lost_writes;
+        // Only about every second run needs the archive.
+        if seed >= or_soak(3, 39) && refilled > 0 && lost > 0 {
+            break;
+        }
     }
     assert!(recovered > refilled && refilled > 0 && lost > 0, "{recovered} {refilled} {lost}");
 }
