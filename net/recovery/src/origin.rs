@@ -127,20 +127,22 @@ pub(crate) fn seal(
     };
     let is_same =
         archived.zip(survivor).is_some_and(|(it, own)| it.written_micros == own.feed_micros);
-    let logged = survivor.and_then(|it| it.chosen_micros).or(logged).max(refilled);
+    let (chosen, has_led) = survivor.and_then(|it| it.chosen_micros).unzip();
+    let chosen = chosen.or(logged).max(refilled);
     let restorable = archived.map(|it| it.restorable_micros);
-    let is_ahead = !is_same
-        && archived.is_some_and(|it| {
-            Some(it.written_micros.min(it.restorable_micros))
-                > logged.max(earlier.map(|it| it.floor_micros))
-        });
+    let written =
+        archived.filter(|_| !is_same).map(|it| it.written_micros.min(it.restorable_micros));
+    let has_later = |micros: Option<u64>| written > micros.max(earlier.map(|it| it.floor_micros));
+    // A follower's last entries were most likely chosen, so they are kept, but the report does not rely on them.
+    let is_ahead = has_later(if has_led == Some(true) { chosen } else { logged });
     let Some(survivor) = survivor.filter(|_| !is_ahead) else {
         let source = if is_ahead { Source::Archive } else { Source::Empty };
         return Seal { source, complete_micros: restorable, is_estimate: false, floor_micros };
     };
     // A timestamp in the future says nothing about the time of day.
-    let proved =
-        logged.max(restorable).filter(|it| (1..=now_micros + SKEW_MICROS_MAX).contains(it));
+    let proved = chosen
+        .max(restorable.filter(|_| !has_later(chosen)))
+        .filter(|it| (1..=now_micros + SKEW_MICROS_MAX).contains(it));
     let estimated =
         survivor.current_micros.checked_sub(HEARTBEAT_MARGIN_MICROS).filter(|_| archived.is_none());
     Seal {

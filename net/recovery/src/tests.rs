@@ -194,10 +194,13 @@ fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survi
     assert_eq!(choose(Some(&survivor), 120, 90), (Source::Replica, 100));
     assert_eq!(choose(Some(&survivor), 120, 150), (Source::Archive, 150));
     assert_eq!(choose(None, 80, 90), (Source::Archive, 90));
-    let deposed = ReplicaDetails { feed_micros: 180, chosen_micros: Some(100), ..survivor.clone() };
+    let deposed =
+        ReplicaDetails { feed_micros: 180, chosen_micros: Some((100, true)), ..survivor.clone() };
     assert_eq!(choose(Some(&deposed), 80, 90), (Source::Replica, 100));
     assert_eq!(choose(Some(&deposed), 120, 150), (Source::Archive, 150));
     assert_eq!(choose(Some(&deposed), 180, 190), (Source::Replica, 190));
+    let follower = ReplicaDetails { chosen_micros: Some((100, false)), ..deposed.clone() };
+    assert_eq!(choose(Some(&follower), 120, 150), (Source::Replica, 100));
     assert_eq!(seal(None, None, 1_000).source, Source::Empty);
 }
 

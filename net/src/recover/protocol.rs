@@ -222,9 +222,9 @@ pub struct ReplicaDetails {
     pub feed_micros: u64,
     /// The time of its last record for other consumers.
     pub queue_micros: u64,
-    /// Of a former leader that is forced: the later of those two times before that. If it was deposed, its log goes
+    /// If it is forced: the later of those two times before that, and whether it had led. A deposed leader's log goes
     /// on with entries that were never chosen, and whose times prove nothing.
-    pub chosen_micros: Option<u64>,
+    pub chosen_micros: Option<(u64, bool)>,
     /// When heartbeats last showed it to be current. A restart forgets that.
     pub current_micros: u64,
     /// No transaction that began until this time can commit here.

@@ -94,7 +94,7 @@ forebay_core::catches! {
     Bug::BackupByWallClock => by_seed(clocks, 1, "lacks the acknowledged"),
     Bug::TrustOwnClock => by_seed(clocks, 2, "into the future"),
     Bug::IgnoreUncovered => by_seed(archive, 0, "the chosen history"),
-    Bug::CopyStale => by_seed(archive, 3, "a base has an item"),
+    Bug::CopyStale => by_seed(archive, 4, "a base has an item"),
     Bug::ExpireNeeded => by_seed(archive, 4, "should be restorable"),
     Bug::RejectCursorWhenFull => by_seed(archive, 13, "a full disk keeps"),
     Bug::WriteThroughLock => by_seed(transactions, 2, "has a cycle"),

@@ -38,7 +38,7 @@ use crate::shard::request::dispatch::Outcome;
 pub(in crate::shard) struct Recovering {
     session: Option<u64>,
     /// See [`ReplicaDetails::chosen_micros`].
-    chosen_micros: BTreeMap<GroupId, Option<u64>>,
+    chosen_micros: BTreeMap<GroupId, (u64, bool)>,
     pub(in crate::shard) drive: Drive,
     /// The node has yet to store that the drive is barred.
     pub(in crate::shard) must_bar_drive: bool,
@@ -52,11 +52,10 @@ impl Recovering {
         else {
             return Ok(());
         };
-        // A follower's entries precede any election that it has missed.
         let own = replica.configuration().and_then(|it| it.configuration.find(id.member));
         let has_led = own.is_some_and(|it| it.number == replica.figures().promised.number());
         let details = reports::inspect(groups, group)?;
-        let own = has_led.then(|| details.feed_micros.max(details.queue_micros));
+        let own = (details.feed_micros.max(details.queue_micros), has_led);
         // A forced parent's log may just have created it.
         let stored = &groups.store.groups;
         let origin = stored
@@ -65,13 +64,13 @@ impl Recovering {
             .filter(|it| it.slot == stored.applied_slot(group));
         let inherited =
             origin.and_then(|it| self.chosen_micros(groups, groups.running(it.parent)?));
-        self.chosen_micros.insert(id.group, inherited.or(own));
+        self.chosen_micros.insert(id.group, inherited.unwrap_or(own));
         Ok(())
     }
 
-    fn chosen_micros(&self, groups: &Groups, group: GroupOrdinal) -> Option<u64> {
+    fn chosen_micros(&self, groups: &Groups, group: GroupOrdinal) -> Option<(u64, bool)> {
         groups.cluster()?.replica(group)?.survivors()?;
-        self.chosen_micros.get(&groups.store.groups.id(group)).copied().flatten()
+        self.chosen_micros.get(&groups.store.groups.id(group)).copied()
     }
 
     fn inspect(&self, groups: &mut Groups, group: GroupOrdinal) -> Result<ReplicaDetails, Blocked> {
