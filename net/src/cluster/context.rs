@@ -108,6 +108,18 @@ impl Context {
         self.writes.push_back(Write { key, item, table: record.table, then, shows: false });
     }
 
+    pub(super) fn delete_partition(&mut self, record: &PartitionRecord) {
+        let mut key = KeyBuf::new();
+        items::partition_key(record, &mut key);
+        self.writes.push_back(Write {
+            key,
+            item: None,
+            table: record.table,
+            then: None,
+            shows: false,
+        });
+    }
+
     pub(super) fn is_gone(&self, peer: Peer) -> bool {
         peer == super::image::PHANTOM.1
             || self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
-use forebay_core::key::{KeyBuf, KeyRef};
+use forebay_core::key::KeyRef;
 use forebay_core::table::{TableDescription, TableRecord, TableSettings, TableStatus};
 use forebay_core::time::Nanos;
 
 use super::Topology;
-use super::items::{Known, partition_key, read};
-use super::{SLICE, SystemState, Write};
+use super::items::{Known, read};
+use super::{SLICE, SystemState};
 use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::catalog::{Partitions, Table};
 use crate::cluster::tables::changes::Change;
@@ -202,16 +202,7 @@ impl SystemState {
             self.placement.forget(record.group);
             self.dirty.remove(&record.group);
             if have_items {
-                let mut key = KeyBuf::new();
-                partition_key(&record, &mut key);
-                let table = record.table;
-                self.context.writes.push_back(Write {
-                    key,
-                    item: None,
-                    table,
-                    then: None,
-                    shows: false,
-                });
+                self.context.delete_partition(&record);
             }
         }
     }

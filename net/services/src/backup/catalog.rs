@@ -160,16 +160,18 @@ impl Catalog {
         self.archive.check_unaltered(&timeline, time_micros).await.map_err(of_archive)?;
         let time_micros = restorable(&table, &timeline, time_micros)?;
         let source = Source { name: name.to_owned(), key: table.key, time_micros, backup: None };
-        Ok(Found {
-            source,
-            table,
-            estimated_bytes: self
-                .archive
-                .recipe(&timeline, time_micros)
-                .await
-                .map_err(of_archive)?
-                .estimated_bytes(),
-        })
+        self.found(source, table, &timeline).await
+    }
+
+    /// Adds the size estimate to a source at a restorable time.
+    pub(super) async fn found(
+        &self,
+        source: Source,
+        table: ArchivedTable,
+        timeline: &Timeline,
+    ) -> Result<Found> {
+        let recipe = self.archive.recipe(timeline, source.time_micros).await.map_err(of_archive)?;
+        Ok(Found { source, table, estimated_bytes: recipe.estimated_bytes() })
     }
 
     async fn table(

@@ -34,16 +34,7 @@ impl Catalog {
         let source =
             Source { name: table.name().to_owned(), key: table.key, time_micros, backup: None };
         self.check_current(&source, false).await?;
-        Ok(Found {
-            source,
-            table,
-            estimated_bytes: self
-                .archive
-                .recipe(&timeline, time_micros)
-                .await
-                .map_err(of_archive)?
-                .estimated_bytes(),
-        })
+        self.found(source, table, &timeline).await
     }
 
     /// Says what a table's latest restorable state lacks.

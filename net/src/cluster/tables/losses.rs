@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use forebay_core::ids::TableId;
-use forebay_core::key::KeyBuf;
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableStatus;
 
-use crate::cluster::items::partition_key;
-use crate::cluster::{Chosen, SystemState, Write};
+use crate::cluster::{Chosen, SystemState};
 
 impl SystemState {
     /// The number of all groups, including the system group.
@@ -35,15 +33,7 @@ impl SystemState {
         if let Some(old) = old {
             self.catalog.forget(old.group);
             self.placement.forget(old.group);
-            let (mut key, table) = (KeyBuf::new(), old.table);
-            partition_key(&old, &mut key);
-            self.context.writes.push_back(Write {
-                key,
-                item: None,
-                table,
-                then: None,
-                shows: false,
-            });
+            self.context.delete_partition(&old);
         } else {
             self.changes.make_place(new.table, place);
         }

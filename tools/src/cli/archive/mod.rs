@@ -140,7 +140,7 @@ async fn acknowledge(source: Source, table: Option<&str>) -> Result<(), Failure>
     let archive = source.open()?;
     let mut is_clean = true;
     for found in source.tables(&archive, table).await? {
-        // Clearing makes the cluster index and verify the table anew.
+        // Healthy tables are skipped, because the cluster verifies a table again once its findings are cleared.
         if let (None, Ok(archived)) = (table, &found.1) {
             let status = archive.status(archived).await?;
             if status.mismatches.is_empty()
