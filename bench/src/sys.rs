@@ -345,14 +345,19 @@ impl Hardware {
                 .find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':'))
                 .map(|value| value.trim().to_owned())
         };
-        let unknown = || "unknown".to_owned();
+        let cpuinfo = read("/proc/cpuinfo");
+        // arm64 has numbers instead of a name.
+        let numbers = || match (field(&cpuinfo, "CPU implementer"), field(&cpuinfo, "CPU part")) {
+            (Some(maker), Some(part)) => format!("arm64 implementer {maker} part {part}"),
+            _ => "unknown".to_owned(),
+        };
         let governor = read("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
         let memory = field(&read("/proc/meminfo"), "MemTotal").unwrap_or_default();
         let memory_kib: u64 =
             memory.split_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0);
         let load = read("/proc/loadavg");
         Hardware {
-            cpu_model: field(&read("/proc/cpuinfo"), "model name").unwrap_or_else(unknown),
+            cpu_model: field(&cpuinfo, "model name").unwrap_or_else(numbers),
             cores: core_affinity::get_core_ids().map_or(0, |ids| ids.len()).max(online_cores()),
             cpu_governor: match governor.trim() {
                 "" => "not reported".to_owned(),

@@ -193,7 +193,8 @@ fn garbage_cut_frames_and_slow_halves_harm_nobody() {
 
 fn resident_bytes(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap();
-    text.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 4096
+    let pages: u64 = text.split_whitespace().nth(1).unwrap().parse().unwrap();
+    pages * forebay_storage::block::page_bytes() as u64
 }
 
 #[test]

@@ -89,6 +89,8 @@ pub fn prefer(is_little: bool) {
     let present = std::env::var_os(VARIABLE);
     let present = present.as_ref().map(|set| set.to_str().unwrap_or("glibc.malloc."));
     let has_tried = std::env::var_os(STARTED_AGAIN).is_some();
+    // With 64 KiB pages a huge page has 512 MiB, which no plan allows the heap to keep.
+    let is_little = is_little || forebay_storage::block::page_bytes() >= 64 << 10;
     let Some(tunables) = wanted(present, has_tried, is_little) else { return };
     let Ok(program) = std::env::current_exe() else { return };
     let mut arguments = std::env::args_os();
