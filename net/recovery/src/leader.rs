@@ -94,6 +94,7 @@ impl Leader {
             let floor_micros = own.transaction_floor_micros.max(seal.floor_micros);
             rows.push((TransactionRow::Floor.key(group), floor_micros.to_le_bytes().to_vec()));
         }
+        let seal = Seal { era: self.ballot.era(), ..seal };
         rows.push((rows::seal_key(group), to_json(&seal).into_bytes()));
         let rows =
             Vec::from_iter(rows.into_iter().map(|(key, it)| (Bytes(key.to_vec()), Bytes(it))));

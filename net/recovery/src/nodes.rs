@@ -211,6 +211,17 @@ impl Nodes {
         }
     }
 
+    pub(crate) async fn has_record(
+        &self,
+        replica: ReplicaId,
+        (position, hash): (u64, u64),
+    ) -> Result<bool> {
+        match self.ask(replica.peer, RecoverCommand::HasRecord(replica, position, hash)).await? {
+            RecoverAnswer::HasRecord(has_record) => Ok(has_record),
+            _ => Err(Error::Corrupt(replica)),
+        }
+    }
+
     /// One page of a replica's rows, and where the next one starts.
     pub(crate) async fn read(
         &self,

@@ -14,6 +14,8 @@ use crate::view::View;
 
 /// Heartbeats overtake the entries that are queued on a link, and a leader notices a lost lease late.
 const HEARTBEAT_MARGIN_MICROS: u64 = 5_000_000;
+/// An archive whose last writes are not restorable replaces a survivor only if that costs less than this.
+const UNRESTORABLE_MICROS_MAX: u64 = 5_000_000;
 /// Timestamps that a wrong clock has left in the future rise by one for each record. This allows for the lost ones.
 const LOST_RECORDS_MAX: u64 = 100_000_000;
 
@@ -26,6 +28,8 @@ pub(crate) struct Archived {
     pub(crate) restorable_micros: u64,
     /// The time of the last record, other than a tick, of the survivor's group or its later children.
     pub(crate) written_micros: u64,
+    /// The survivor has that record.
+    pub(crate) is_held: bool,
     pub(crate) newest_micros: u64,
 }
 
@@ -52,23 +56,32 @@ impl History {
         Ok(History(timelines))
     }
 
-    fn latest(
+    async fn latest(
         &self,
+        nodes: &Nodes,
         range: &KeyRange,
         survivor: Option<&ReplicaReport>,
-    ) -> Option<(Timeline, Archived)> {
-        self.0.iter().find_map(|(timeline, own_micros)| {
-            let written_micros = survivor
-                .map_or(u64::MAX, |it| timeline.written_micros(it.id.group.0, &it.range, range));
-            let timeline = timeline.narrowed(range);
-            let window = timeline.windows().iter().rfind(|it| it.from_micros <= *own_micros)?;
+    ) -> Result<Option<(Timeline, Archived)>> {
+        for (whole, own_micros) in &self.0 {
+            let timeline = whole.narrowed(range);
+            let Some(window) = timeline.windows().iter().rfind(|it| it.from_micros <= *own_micros)
+            else {
+                continue;
+            };
+            let (written_micros, record) = survivor
+                .map_or((u64::MAX, None), |it| whole.last_written(it.id.group.0, &it.range, range));
             let archived = Archived {
                 restorable_micros: window.until_micros.min(*own_micros),
                 written_micros,
+                is_held: match survivor.zip(record) {
+                    Some((survivor, record)) => nodes.has_record(survivor.id, record).await?,
+                    None => false,
+                },
                 newest_micros: timeline.newest_record_micros().unwrap_or(0),
             };
-            Some((timeline, archived))
-        })
+            return Ok(Some((timeline, archived)));
+        }
+        Ok(None)
     }
 }
 
@@ -102,7 +115,7 @@ pub(crate) async fn choose(
     if let Some(seal) = survivor.as_ref().filter(|it| is_new(&it.0)).and_then(|it| it.1.seal) {
         return Ok(Origin { seal, survivor, recipe: None });
     }
-    let latest = history.latest(range, survivor.as_ref().map(|it| &it.0));
+    let latest = history.latest(nodes, range, survivor.as_ref().map(|it| &it.0)).await?;
     let now_micros = view.now_micros();
     let seal = seal(survivor.as_ref().map(|it| &it.1), latest.as_ref().map(|it| it.1), now_micros);
     let latest = latest.filter(|_| seal.source == Source::Archive);
@@ -115,40 +128,39 @@ pub(crate) fn seal(
     archived: Option<Archived>,
     now_micros: u64,
 ) -> Seal {
-    // A range that was recovered a moment ago has no records yet.
-    let earlier = survivor.and_then(|it| it.seal);
-    let refilled = earlier.filter(|it| !it.is_estimate).and_then(|it| it.complete_micros);
-    let logged = survivor.map(|it| it.feed_micros.max(it.queue_micros)).max(refilled);
-    let newest =
-        logged.max(archived.map(|it| it.newest_micros)).max(earlier.map(|it| it.floor_micros));
-    let floor_micros = match newest.unwrap_or(0) {
-        newest if newest > now_micros + 2 * SKEW_MICROS_MAX => newest + LOST_RECORDS_MAX,
-        newest => now_micros.max(newest + 1),
+    let logged = survivor.map_or(0, |it| it.feed_micros.max(it.queue_micros));
+    let earlier_floor = survivor.and_then(|it| it.seal).map_or(0, |it| it.floor_micros);
+    let floor_micros =
+        match logged.max(earlier_floor).max(archived.map_or(0, |it| it.newest_micros)) {
+            newest if newest > now_micros + 2 * SKEW_MICROS_MAX => newest + LOST_RECORDS_MAX,
+            newest => now_micros.max(newest + 1),
+        };
+    let seal = |source, complete_micros, is_estimate| Seal {
+        source,
+        complete_micros,
+        is_estimate,
+        floor_micros,
+        era: 0,
     };
-    let is_same =
-        archived.zip(survivor).is_some_and(|(it, own)| it.written_micros == own.feed_micros);
-    let (chosen, has_led) = survivor.and_then(|it| it.chosen_micros).unzip();
-    let chosen = chosen.or(logged).max(refilled);
     let restorable = archived.map(|it| it.restorable_micros);
-    let written =
-        archived.filter(|_| !is_same).map(|it| it.written_micros.min(it.restorable_micros));
-    let has_later = |micros: Option<u64>| written > micros.max(earlier.map(|it| it.floor_micros));
-    // A follower's last entries were most likely chosen, so they are kept, but the report does not rely on them.
-    let is_ahead = has_later(if has_led == Some(true) { chosen } else { logged });
-    let Some(survivor) = survivor.filter(|_| !is_ahead) else {
-        let source = if is_ahead { Source::Archive } else { Source::Empty };
-        return Seal { source, complete_micros: restorable, is_estimate: false, floor_micros };
+    let Some(survivor) = survivor else {
+        return seal(archived.map_or(Source::Empty, |_| Source::Archive), restorable, false);
     };
+    let chosen = survivor.chosen_micros;
+    let lacking = archived.filter(|it| !it.is_held && it.written_micros > chosen);
+    let is_ahead = lacking.is_some_and(|it| {
+        // The survivor's history parts from the archive's before both of their ends.
+        let presumed = logged.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX));
+        it.written_micros.min(it.restorable_micros) > chosen.max(presumed).max(earlier_floor)
+    });
+    if is_ahead {
+        return seal(Source::Archive, restorable, false);
+    }
     // A timestamp in the future says nothing about the time of day.
-    let proved = chosen
-        .max(restorable.filter(|_| !has_later(chosen)))
+    let proved = Some(chosen)
+        .max(restorable.filter(|_| lacking.is_none()))
         .filter(|it| (1..=now_micros + SKEW_MICROS_MAX).contains(it));
     let estimated =
         survivor.current_micros.checked_sub(HEARTBEAT_MARGIN_MICROS).filter(|_| archived.is_none());
-    Seal {
-        source: Source::Replica,
-        complete_micros: proved.max(estimated),
-        is_estimate: estimated > proved,
-        floor_micros,
-    }
+    seal(Source::Replica, proved.max(estimated), estimated > proved)
 }

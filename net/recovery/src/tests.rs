@@ -180,33 +180,47 @@ fn a_later_table_takes_the_name_of_its_deleted_namesake() {
 
 #[test]
 fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survivor_lacks() {
-    let survivor = ReplicaDetails { feed_micros: 100, ..ReplicaDetails::default() };
-    let choose = |survivor, written_micros, restorable_micros| {
-        let seal = seal(
-            survivor,
-            Some(Archived { restorable_micros, written_micros, newest_micros: 200 }),
-            1_000,
-        );
-        (seal.source, seal.complete_micros.unwrap())
+    const SECOND: u64 = 1_000_000;
+    // The survivor's chosen and last record; the archive's last write, and its restorable time.
+    let choose = |survivor: Option<(u64, u64)>, (written, restorable): (u64, u64), is_held| {
+        let survivor = survivor.map(|(chosen, last)| ReplicaDetails {
+            chosen_micros: chosen * SECOND,
+            feed_micros: last * SECOND,
+            ..ReplicaDetails::default()
+        });
+        let archived = Archived {
+            restorable_micros: restorable * SECOND,
+            written_micros: written * SECOND,
+            is_held,
+            newest_micros: 200 * SECOND,
+        };
+        let seal = seal(survivor.as_ref(), Some(archived), 1_000 * SECOND);
+        (seal.source, seal.complete_micros.map(|it| it / SECOND))
     };
-    assert_eq!(choose(Some(&survivor), 80, 90), (Source::Replica, 100));
-    assert_eq!(choose(Some(&survivor), 100, 150), (Source::Replica, 150));
-    assert_eq!(choose(Some(&survivor), 120, 90), (Source::Replica, 100));
-    assert_eq!(choose(Some(&survivor), 120, 150), (Source::Archive, 150));
-    assert_eq!(choose(None, 80, 90), (Source::Archive, 90));
-    let deposed =
-        ReplicaDetails { feed_micros: 180, chosen_micros: Some((100, true)), ..survivor.clone() };
-    assert_eq!(choose(Some(&deposed), 80, 90), (Source::Replica, 100));
-    assert_eq!(choose(Some(&deposed), 120, 150), (Source::Archive, 150));
-    assert_eq!(choose(Some(&deposed), 180, 190), (Source::Replica, 190));
-    let follower = ReplicaDetails { chosen_micros: Some((100, false)), ..deposed.clone() };
-    assert_eq!(choose(Some(&follower), 120, 150), (Source::Replica, 100));
+    let (follower, forced, restarted) = (Some((100, 100)), Some((100, 180)), Some((0, 180)));
+    assert_eq!(choose(None, (80, 90), false), (Source::Archive, Some(90)));
+    assert_eq!(choose(follower, (100, 150), true), (Source::Replica, Some(150)));
+    for survivor in [follower, forced] {
+        assert_eq!(choose(survivor, (80, 90), true), (Source::Replica, Some(100)));
+        assert_eq!(choose(survivor, (120, 90), false), (Source::Replica, Some(100)));
+        assert_eq!(choose(survivor, (120, 150), false), (Source::Archive, Some(150)));
+    }
+    for survivor in [forced, restarted] {
+        assert_eq!(choose(survivor, (120, 150), true), (Source::Replica, Some(150)));
+        assert_eq!(choose(survivor, (120, 119), false), (Source::Archive, Some(119)));
+    }
+    assert_eq!(choose(restarted, (80, 90), true), (Source::Replica, Some(90)));
+    assert_eq!(choose(restarted, (120, 10), false), (Source::Replica, None));
     assert_eq!(seal(None, None, 1_000).source, Source::Empty);
 }
 
 #[test]
 fn timestamps_continue_above_those_that_a_wrong_clock_has_left() {
-    let survivor = ReplicaDetails { queue_micros: 1 << 40, ..ReplicaDetails::default() };
+    let survivor = ReplicaDetails {
+        queue_micros: 1 << 40,
+        chosen_micros: 1 << 40,
+        ..ReplicaDetails::default()
+    };
     let seal = seal(Some(&survivor), None, 1_000);
     assert!(seal.floor_micros > (1 << 40) + 1_000_000);
     assert_eq!(seal.complete_micros, None);

@@ -48,4 +48,7 @@ pub struct Seal {
     pub is_estimate: bool,
     /// Its timestamps continue from here, above those that consumers have of the lost history.
     pub floor_micros: u64,
+    /// The [era](forebay_core::ids::Ballot::era) in which the row was written.
+    #[serde(default)]
+    pub era: u64,
 }

@@ -37,6 +37,8 @@ pub enum RecoverCommand {
     Definitions(TableId),
     /// Reads a replica's reserved rows.
     Inspect(ReplicaId),
+    /// Asks whether a replica has applied the archive's record with this position and hash.
+    HasRecord(ReplicaId, u64, u64),
     /// Reads a replica's items from this key on, or from a reserved key its reserved rows. The system group's items
     /// come without secrets and audit records.
     Read(ReplicaId, Bytes),
@@ -104,6 +106,8 @@ pub enum RecoverAnswer {
     Definitions(Vec<(TableId, Bytes)>, Option<ClusterArchive>, Policy),
     /// To [`RecoverCommand::Inspect`].
     Details(ReplicaDetails),
+    /// To [`RecoverCommand::HasRecord`].
+    HasRecord(bool),
     /// To [`RecoverCommand::Read`], with the key at which the next page starts.
     Rows(Vec<(Bytes, Bytes)>, Option<Bytes>),
     /// So many rows were proposed.
@@ -217,14 +221,13 @@ pub struct OpenTransaction {
 pub struct ReplicaDetails {
     /// Its table's description.
     pub description: Bytes,
-
     /// The time of its last record for the archive.
     pub feed_micros: u64,
     /// The time of its last record for other consumers.
     pub queue_micros: u64,
-    /// If it is forced: the later of those two times before that, and whether it had led. A deposed leader's log goes
-    /// on with entries that were never chosen, and whose times prove nothing.
-    pub chosen_micros: Option<(u64, bool)>,
+    /// It has the writes that were acknowledged until this time. A forced replica's later records prove nothing,
+    /// because they may be a deposed leader's, which no quorum has chosen.
+    pub chosen_micros: u64,
     /// When heartbeats last showed it to be current. A restart forgets that.
     pub current_micros: u64,
     /// No transaction that began until this time can commit here.

@@ -114,6 +114,9 @@ pub(crate) struct Run {
     /// The time of its last record that is no tick; 0 if an earlier release has indexed that.
     #[serde(default)]
     pub(crate) written_micros: u64,
+    /// The position and the hash of that record.
+    #[serde(default)]
+    pub(crate) written: Option<(u64, u64)>,
 }
 
 impl Run {
@@ -128,6 +131,7 @@ impl Run {
             breaks: Vec::new(),
             segment_micros_max: 0,
             written_micros: 0,
+            written: None,
         }
     }
 
@@ -138,14 +142,19 @@ impl Run {
         if known.any(|mark| section.contradicts(mark)) {
             self.add_break(Break { after: section.start, cause: GapCause::Conflict });
         }
+        let mut written = None;
         for record in section.records() {
             let control = record.control();
             if !control.as_ref().is_some_and(|it| matches!(it.event, Event::Tick(_))) {
-                self.written_micros = self.written_micros.max(record.time_micros());
+                written = Some(record);
             }
             if let Some(control) = control {
                 self.add_control(record, control);
             }
+        }
+        if let Some(head) = written.map(|it| it.head()) {
+            self.written_micros = self.written_micros.max(head.time_micros);
+            self.written = self.written.max(Some((head.position, head.hash)));
         }
         self.spans.push((section.start, section.end));
         self.join_spans();
@@ -165,6 +174,7 @@ impl Run {
         self.complete_micros = self.complete_micros.into_iter().chain(other.complete_micros).min();
         self.segment_micros_max = self.segment_micros_max.max(other.segment_micros_max);
         self.written_micros = self.written_micros.max(other.written_micros);
+        self.written = self.written.max(other.written);
         other.coverage.into_iter().for_each(|it| self.cover(it.range, it.until_micros));
         other.breaks.into_iter().for_each(|it| self.add_break(it));
         for &(after, _) in &other.spans {

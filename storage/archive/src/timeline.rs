@@ -226,14 +226,21 @@ impl Timeline {
     }
 
     /// The time of the newest record that is no tick, of a group that has had the keys `held`, and of those of its
-    /// later children that have any of the keys `wanted`.
+    /// later children that have any of the keys `wanted`. If it is the group's own, also its position and hash.
     #[must_use]
-    pub fn written_micros(&self, group: u64, held: &KeyRange, wanted: &KeyRange) -> u64 {
+    pub fn last_written(
+        &self,
+        group: u64,
+        held: &KeyRange,
+        wanted: &KeyRange,
+    ) -> (u64, Option<(u64, u64)>) {
         let is_child = |range: &KeyRange| range.first() > held.first() && range.overlaps(wanted);
         let runs = self.index.runs.iter().filter(|run| {
             run.id.group == group || run.coverage.iter().any(|it| is_child(&it.range))
         });
-        runs.map(|run| run.written_micros).max().unwrap_or(0)
+        runs.map(|run| (run.written_micros, run.written.filter(|_| run.id.group == group)))
+            .max()
+            .unwrap_or_default()
     }
 
     /// The restorable times, oldest first.

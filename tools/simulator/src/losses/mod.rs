@@ -219,6 +219,7 @@ impl Script<'_> {
             let (place, group) = (self.pick(&self.survivors()), self.pick_group());
             match (self.random.below(3), self.holders(group).pop()) {
                 (0, Some(number)) => self.lose(number),
+                (1, _) if place % 2 == 1 => self.cut_power(&self.survivors())?,
                 (1, _) => self.cut_power(&[place])?,
                 _ => {
                     self.say("the command is interrupted".to_owned());

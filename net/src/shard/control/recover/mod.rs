@@ -1,8 +1,7 @@
 //! The shard's part in `forebay admin recover`: it takes [single steps](crate::recover), and keeps no plan.
 
+mod chosen;
 mod reports;
-
-use std::collections::BTreeMap;
 
 use forebay_core::changes::rows;
 use forebay_core::entry::Write;
@@ -17,14 +16,14 @@ use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::AccessKey;
 use forebay_storage::store::{GroupOrdinal, Read, Refused};
 
+use self::chosen::ChosenTimes;
 use super::Control;
 use crate::cluster::security::encryption::Credentials;
 use crate::cluster::{self, Topology, member_payload};
 use crate::partition::Blocked;
 use crate::recover::RecoverAnswer::{self, Changed, Done};
 use crate::recover::{
-    Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaDetails, ReplicaId,
-    TableImage,
+    Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, TableImage,
 };
 use crate::refusal::Refusal;
 use crate::replication::{AdminAnswer, MemberState, Proposal};
@@ -37,48 +36,10 @@ use crate::shard::request::dispatch::Outcome;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Recovering {
     session: Option<u64>,
-    /// See [`ReplicaDetails::chosen_micros`].
-    chosen_micros: BTreeMap<GroupId, (u64, bool)>,
+    chosen: ChosenTimes,
     pub(in crate::shard) drive: Drive,
     /// The node has yet to store that the drive is barred.
     pub(in crate::shard) must_bar_drive: bool,
-}
-
-impl Recovering {
-    /// Notes how far a replica's chosen records reach, before a step forces it.
-    fn prepare(&mut self, groups: &mut Groups, step: &RecoverStep) -> Result<(), Blocked> {
-        let RecoverStep::Force { replica: id, .. } = step else { return Ok(()) };
-        let Some((group, replica)) = running(groups, *id).filter(|it| it.1.survivors().is_none())
-        else {
-            return Ok(());
-        };
-        let own = replica.configuration().and_then(|it| it.configuration.find(id.member));
-        let has_led = own.is_some_and(|it| it.number == replica.figures().promised.number());
-        let details = reports::inspect(groups, group)?;
-        let own = (details.feed_micros.max(details.queue_micros), has_led);
-        // A forced parent's log may just have created it.
-        let stored = &groups.store.groups;
-        let origin = stored
-            .lineage(group)
-            .and_then(|it| it.origin())
-            .filter(|it| it.slot == stored.applied_slot(group));
-        let inherited =
-            origin.and_then(|it| self.chosen_micros(groups, groups.running(it.parent)?));
-        self.chosen_micros.insert(id.group, inherited.unwrap_or(own));
-        Ok(())
-    }
-
-    fn chosen_micros(&self, groups: &Groups, group: GroupOrdinal) -> Option<(u64, bool)> {
-        groups.cluster()?.replica(group)?.survivors()?;
-        self.chosen_micros.get(&groups.store.groups.id(group)).copied()
-    }
-
-    fn inspect(&self, groups: &mut Groups, group: GroupOrdinal) -> Result<ReplicaDetails, Blocked> {
-        Ok(ReplicaDetails {
-            chosen_micros: self.chosen_micros(groups, group),
-            ..reports::inspect(groups, group)?
-        })
-    }
 }
 
 fn later(awaited: &str) -> RecoverAnswer {
@@ -133,8 +94,10 @@ impl Control {
                 Ok(reports::definitions(groups, &requests.policy, after))
             }
             RecoverCommand::Inspect(id) => reports::find(groups, id).map_or(Ok(Changed), |it| {
-                self.recovering.inspect(groups, it).map(RecoverAnswer::Details)
+                self.recovering.chosen.inspect(groups, it).map(RecoverAnswer::Details)
             }),
+            RecoverCommand::HasRecord(id, position, hash) => reports::find(groups, id)
+                .map_or(Ok(Changed), |it| reports::has_record(groups, it, position, hash)),
             RecoverCommand::Read(id, from) => reports::find(groups, id)
                 .map_or(Ok(Changed), |it| reports::read(groups, it, &from.0)),
             _ if cluster.version() < ClusterVersion::FORCED_RECOVERY => {
@@ -146,7 +109,7 @@ impl Control {
             RecoverCommand::Step(session, _) if self.recovering.session != Some(session) => {
                 return Err(invalid("the shard has restarted, or another recovery has taken over"));
             }
-            RecoverCommand::Step(_, step) => match self.recovering.prepare(groups, &step) {
+            RecoverCommand::Step(_, step) => match self.recovering.chosen.prepare(groups, &step) {
                 Ok(()) => Ok(self.recover_step(groups, requests, step)?),
                 Err(blocked) => Err(blocked),
             },

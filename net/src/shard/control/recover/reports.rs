@@ -140,7 +140,7 @@ pub(super) fn inspect(groups: &mut Groups, group: GroupOrdinal) -> Result<Replic
         description,
         feed_micros: head.map(|it| it.time_micros).max(inherited).unwrap_or(0),
         queue_micros: groups.store.change_log(group).tail()?.place.time_micros,
-        chosen_micros: None,
+        chosen_micros: 0,
         current_micros: current_at
             .map_or(0, |at| now_micros.saturating_sub(now.since(at) / Nanos::PER_MICRO)),
         transaction_floor_micros: locks.inheritance(0).map_or(0, |it| it.floor_micros),
@@ -148,6 +148,23 @@ pub(super) fn inspect(groups: &mut Groups, group: GroupOrdinal) -> Result<Replic
         seal: groups.replica(group).json_row(rows::seal_key)?,
         transactions: overdue(&locks, u64::MAX),
     })
+}
+
+pub(super) fn has_record(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    position: u64,
+    hash: u64,
+) -> Result<RecoverAnswer, Blocked> {
+    if !groups.store.has_rows(group) {
+        return Ok(RecoverAnswer::Changed);
+    }
+    let mut log = groups.store.change_log(group);
+    Ok(RecoverAnswer::HasRecord(match log.head_at(position)? {
+        Some(head) if head.position == position => head.hash == hash,
+        // Only archived records are trimmed.
+        _ => log.head_at(u64::MAX)?.is_some_and(|it| it.position > position),
+    }))
 }
 
 pub(super) fn read(
