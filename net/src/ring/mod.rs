@@ -371,7 +371,9 @@ fn spin(queues: &mut Queues<'_>, until: Nanos) -> Result<(), RingError> {
     if queues.has_submissions() {
         queues.enter(0, None)?;
     }
-    while !queues.has_events() && clock::now() < until {
+    // The clock of `dev` can stand still.
+    let until = until + skipped_nanos();
+    while !queues.has_events() && since_boot() < until {
         std::hint::spin_loop();
     }
     Ok(())

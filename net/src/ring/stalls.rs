@@ -1,4 +1,4 @@
-//! For `forebay dev`: a clock that stands still while any event loop of the process is late.
+//! For `forebay dev`: a clock that stands still while any event loop of the process is late for a timer or in a turn.
 //!
 //! All nodes of `dev` share one process, so a silent one has not failed: the machine is starved or asleep. No lease or
 //! deadline ends meanwhile. Leases stay safe because all their parties read this clock: no other node can join

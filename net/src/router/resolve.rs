@@ -269,10 +269,10 @@ impl Router {
             self.names = Names::default();
         }
         self.complete[at as usize] = is_complete;
+        self.observe();
         if is_complete {
             has_been_ready.set(1);
         }
-        self.observe();
     }
 
     fn answer(&mut self, asked: &Asked, answer: RouteAnswer<'_>) {

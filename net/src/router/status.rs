@@ -84,8 +84,9 @@ impl RoleSource for RouterRole {
     }
 
     fn health(&self) -> Health {
+        let is_ready = self.is_ready();
         let complete = self.threads.iter().map(|thread| thread.memds_complete.get()).min();
-        let (ready, state, reason) = match (self.is_ready(), complete) {
+        let (ready, state, reason) = match (is_ready, complete) {
             _ if self.drain.has_begun() => (false, "stopping", Some("the router is stopping")),
             (false, _) => (false, "waiting", Some("no MemDS server is complete yet")),
             _ if self.guard.with(|it| it.has_outdated(&self.memds.get())) => {

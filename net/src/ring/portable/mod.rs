@@ -130,11 +130,11 @@ impl Portable {
             set.watch(Source::Wakeup, wakeup, libc::POLLIN);
         }
         self.sockets.watch(set);
-        let spin_until = now() + self.busy_poll_nanos;
+        let spin_until = super::since_boot() + self.busy_poll_nanos;
         loop {
             let now = now();
             let left = set.until.map(|until| until.since(now));
-            let spins = now < spin_until && left != Some(0);
+            let spins = super::since_boot() < spin_until && left != Some(0);
             add(&self.counters.enters, 1);
             if system::poll(&mut set.descriptors, if spins { Some(0) } else { left })? || !spins {
                 return Ok(());
