@@ -216,7 +216,7 @@ pub enum ArchiveCommand {
     Remember {
         /// The folder.
         cluster_id: [u8; 16],
-        /// By the table's id. None forgets the table.
+        /// None removes an entry.
         changes: BTreeMap<u64, Option<u64>>,
     },
 }
@@ -248,7 +248,7 @@ pub struct ArchiveState {
     /// In response to [`ArchiveCommand::Board`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub board: BoardReply,
-    /// In response to [`ArchiveCommand::Remember`]: each table's earliest restorable time, in microseconds since 1970.
+    /// In response to [`ArchiveCommand::Remember`]: the tables' restorable times. The archive's crate defines the entries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub archived: BTreeMap<u64, u64>,
 }

@@ -531,10 +531,13 @@ impl Replica {
             return;
         }
         let lost_at = *leadership.lease_lost_at.get_or_insert(at.now);
-        if leadership.serving {
-            self.lease_lost_at = Some(lost_at);
-        }
         leadership.give_up_nanos = give_up_nanos;
+        // A leader that was paused notices the loss long after it.
+        if leadership.serving
+            && let until @ Nanos(1..) = self.lease_until(at)
+        {
+            self.lease_lost_at = Some(lost_at.min(until));
+        }
         if at.now.since(lost_at) >= give_up_nanos {
             self.relinquish(None, effects);
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use forebay_archive::LastWrite;
 use forebay_archive::{Runtime, timeout};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
@@ -214,7 +215,7 @@ impl Nodes {
     pub(crate) async fn has_record(
         &self,
         replica: ReplicaId,
-        (position, hash): (u64, u64),
+        LastWrite { position, hash, .. }: LastWrite,
     ) -> Result<bool> {
         match self.ask(replica.peer, RecoverCommand::HasRecord(replica, position, hash)).await? {
             RecoverAnswer::HasRecord(has_record) => Ok(has_record),

@@ -26,10 +26,12 @@ pub(crate) struct History(Vec<(Timeline, u64)>);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Archived {
     pub(crate) restorable_micros: u64,
-    /// The time of the last record, other than a tick, of the survivor's group or its later children.
+    /// The time of the last record, other than a tick, that can concern the range.
     pub(crate) written_micros: u64,
-    /// The survivor has that record.
-    pub(crate) is_held: bool,
+    /// Whether the survivor has all records until then. None if only timestamps can tell.
+    pub(crate) is_held: Option<bool>,
+    /// Each of the survivor's writes has a record for the archive.
+    pub(crate) is_fed: bool,
     pub(crate) newest_micros: u64,
 }
 
@@ -56,11 +58,12 @@ impl History {
         Ok(History(timelines))
     }
 
+    /// `lineage` is the survivor, if any, and the replica whose split has created it. That split may never have been chosen.
     async fn latest(
         &self,
         nodes: &Nodes,
         range: &KeyRange,
-        survivor: Option<&ReplicaReport>,
+        lineage: &[&ReplicaReport],
     ) -> Result<Option<(Timeline, Archived)>> {
         for (whole, own_micros) in &self.0 {
             let timeline = whole.narrowed(range);
@@ -68,15 +71,24 @@ impl History {
             else {
                 continue;
             };
-            let (written_micros, record) = survivor
-                .map_or((u64::MAX, None), |it| whole.last_written(it.id.group.0, &it.range, range));
+            let written_micros = lineage
+                .first()
+                .map_or(0, |it| whole.written_micros(it.id.group.0, &it.range, range));
+            let last =
+                lineage.iter().find_map(|it| Some((it.id, whole.last_write(it.id.group.0)?)));
+            let last = last.filter(|(_, it)| it.time_micros <= *own_micros);
+            let is_held = match last {
+                Some((replica, it)) if nodes.has_record(replica, it).await? => {
+                    (it.time_micros >= written_micros).then_some(true)
+                }
+                Some((_, it)) => (it.time_micros <= written_micros).then_some(false),
+                None => None,
+            };
             let archived = Archived {
                 restorable_micros: window.until_micros.min(*own_micros),
                 written_micros,
-                is_held: match survivor.zip(record) {
-                    Some((survivor, record)) => nodes.has_record(survivor.id, record).await?,
-                    None => false,
-                },
+                is_held,
+                is_fed: last.is_some_and(|(_, it)| !it.is_stopped),
                 newest_micros: timeline.newest_record_micros().unwrap_or(0),
             };
             return Ok(Some((timeline, archived)));
@@ -115,7 +127,16 @@ pub(crate) async fn choose(
     if let Some(seal) = survivor.as_ref().filter(|it| is_new(&it.0)).and_then(|it| it.1.seal) {
         return Ok(Origin { seal, survivor, recipe: None });
     }
-    let latest = history.latest(nodes, range, survivor.as_ref().map(|it| &it.0)).await?;
+    let own = survivor.as_ref().map(|it| &it.0);
+    let parent = own.and_then(|own| {
+        view.groups
+            .get(&own.parent?)?
+            .replicas
+            .iter()
+            .find(|it| it.id.peer == own.id.peer && has_state(it))
+    });
+    let latest =
+        history.latest(nodes, range, &Vec::from_iter(own.into_iter().chain(parent))).await?;
     let now_micros = view.now_micros();
     let seal = seal(survivor.as_ref().map(|it| &it.1), latest.as_ref().map(|it| it.1), now_micros);
     let latest = latest.filter(|_| seal.source == Source::Archive);
@@ -146,21 +167,33 @@ pub(crate) fn seal(
     let Some(survivor) = survivor else {
         return seal(archived.map_or(Source::Empty, |_| Source::Archive), restorable, false);
     };
-    let chosen = survivor.chosen_micros;
-    let lacking = archived.filter(|it| !it.is_held && it.written_micros > chosen);
+    // Another region's clock can advance the queue's time, but not the feed's.
+    let (chosen, logged) = match archived.is_some_and(|it| it.is_fed) {
+        true => (survivor.chosen_micros.min(survivor.feed_micros), survivor.feed_micros),
+        false => (survivor.chosen_micros, logged),
+    };
+    let lacking = archived.filter(|it| it.is_held != Some(true) && it.written_micros > chosen);
     let is_ahead = lacking.is_some_and(|it| {
-        // The survivor's history parts from the archive's before both of their ends.
-        let presumed = logged.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX));
+        // If the survivor lacks a record, its later ones were never chosen.
+        let presumed = match it.is_held {
+            Some(_) => logged.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX)),
+            None => logged,
+        };
         it.written_micros.min(it.restorable_micros) > chosen.max(presumed).max(earlier_floor)
     });
     if is_ahead {
         return seal(Source::Archive, restorable, false);
     }
     // A timestamp in the future says nothing about the time of day.
-    let proved = Some(chosen)
-        .max(restorable.filter(|_| lacking.is_none()))
-        .filter(|it| (1..=now_micros + SKEW_MICROS_MAX).contains(it));
+    let proved = restorable
+        .filter(|_| lacking.is_none())
+        .into_iter()
+        .chain([chosen])
+        .filter(|it| (1..=now_micros + SKEW_MICROS_MAX).contains(it))
+        .max();
     let estimated =
         survivor.current_micros.checked_sub(HEARTBEAT_MARGIN_MICROS).filter(|_| archived.is_none());
-    seal(Source::Replica, proved.max(estimated), estimated > proved)
+    let sealed = survivor.seal.and_then(|it| Some((it.complete_micros?, !it.is_estimate)));
+    let best = proved.map(|it| (it, true)).max(estimated.map(|it| (it, false))).max(sealed);
+    seal(Source::Replica, best.map(|it| it.0), best.is_some_and(|(_, is_proved)| !is_proved))
 }

@@ -192,26 +192,46 @@ fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survi
             restorable_micros: restorable * SECOND,
             written_micros: written * SECOND,
             is_held,
+            is_fed: true,
             newest_micros: 200 * SECOND,
         };
         let seal = seal(survivor.as_ref(), Some(archived), 1_000 * SECOND);
         (seal.source, seal.complete_micros.map(|it| it / SECOND))
     };
     let (follower, forced, restarted) = (Some((100, 100)), Some((100, 180)), Some((0, 180)));
-    assert_eq!(choose(None, (80, 90), false), (Source::Archive, Some(90)));
-    assert_eq!(choose(follower, (100, 150), true), (Source::Replica, Some(150)));
+    assert_eq!(choose(None, (80, 90), Some(false)), (Source::Archive, Some(90)));
+    assert_eq!(choose(follower, (100, 150), Some(true)), (Source::Replica, Some(150)));
     for survivor in [follower, forced] {
-        assert_eq!(choose(survivor, (80, 90), true), (Source::Replica, Some(100)));
-        assert_eq!(choose(survivor, (120, 90), false), (Source::Replica, Some(100)));
-        assert_eq!(choose(survivor, (120, 150), false), (Source::Archive, Some(150)));
+        assert_eq!(choose(survivor, (80, 90), Some(true)), (Source::Replica, Some(100)));
+        assert_eq!(choose(survivor, (120, 90), Some(false)), (Source::Replica, Some(100)));
+        assert_eq!(choose(survivor, (120, 150), Some(false)), (Source::Archive, Some(150)));
     }
     for survivor in [forced, restarted] {
-        assert_eq!(choose(survivor, (120, 150), true), (Source::Replica, Some(150)));
-        assert_eq!(choose(survivor, (120, 119), false), (Source::Archive, Some(119)));
+        assert_eq!(choose(survivor, (120, 150), Some(true)), (Source::Replica, Some(150)));
+        assert_eq!(choose(survivor, (120, 119), Some(false)), (Source::Archive, Some(119)));
     }
-    assert_eq!(choose(restarted, (80, 90), true), (Source::Replica, Some(90)));
-    assert_eq!(choose(restarted, (120, 10), false), (Source::Replica, None));
+    assert_eq!(choose(restarted, (80, 90), Some(true)), (Source::Replica, Some(90)));
+    assert_eq!(choose(restarted, (120, 10), Some(false)), (Source::Replica, None));
+    assert_eq!(choose(restarted, (120, 120), None), (Source::Replica, None));
+    assert_eq!(choose(follower, (120, 150), None), (Source::Archive, Some(150)));
+    let with_remote_clock = Some((160, 100));
+    assert_eq!(choose(with_remote_clock, (120, 150), Some(false)), (Source::Archive, Some(150)));
     assert_eq!(seal(None, None, 1_000).source, Source::Empty);
+}
+
+#[test]
+fn a_repeated_recovery_keeps_the_sealed_estimate() {
+    let first = seal(
+        Some(&ReplicaDetails { current_micros: 7_000_000, ..ReplicaDetails::default() }),
+        None,
+        9_000_000,
+    );
+    let second = seal(
+        Some(&ReplicaDetails { seal: Some(first), ..ReplicaDetails::default() }),
+        None,
+        20_000_000,
+    );
+    assert_eq!((second.complete_micros, second.is_estimate), (Some(2_000_000), true));
 }
 
 #[test]

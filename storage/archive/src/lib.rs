@@ -86,7 +86,7 @@ pub use runtime::{Runtime, Scratch, micros, timeout};
 pub use sort::{RunSorter, SortedRun, write_order};
 pub use status::TableStatus;
 pub use table_list::TableList;
-pub use timeline::{Gap, Timeline, Window};
+pub use timeline::{Gap, LastWrite, Timeline, Window};
 pub use totals::Totals;
 pub use view::TableView;
 pub use work::{

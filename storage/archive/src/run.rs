@@ -114,7 +114,7 @@ pub(crate) struct Run {
     /// The time of its last record that is no tick; 0 if an earlier release has indexed that.
     #[serde(default)]
     pub(crate) written_micros: u64,
-    /// The position and the hash of that record.
+    /// The position and the hash of that record. Release 0.2.0 does not index them.
     #[serde(default)]
     pub(crate) written: Option<(u64, u64)>,
 }
@@ -153,8 +153,7 @@ impl Run {
             }
         }
         if let Some(head) = written.map(|it| it.head()) {
-            self.written_micros = self.written_micros.max(head.time_micros);
-            self.written = self.written.max(Some((head.position, head.hash)));
+            self.note_written(head.time_micros, Some((head.position, head.hash)));
         }
         self.spans.push((section.start, section.end));
         self.join_spans();
@@ -173,8 +172,7 @@ impl Run {
         (self.begin, self.stop) = (other.begin.or(self.begin), other.stop.or(self.stop));
         self.complete_micros = self.complete_micros.into_iter().chain(other.complete_micros).min();
         self.segment_micros_max = self.segment_micros_max.max(other.segment_micros_max);
-        self.written_micros = self.written_micros.max(other.written_micros);
-        self.written = self.written.max(other.written);
+        self.note_written(other.written_micros, other.written);
         other.coverage.into_iter().for_each(|it| self.cover(it.range, it.until_micros));
         other.breaks.into_iter().for_each(|it| self.add_break(it));
         for &(after, _) in &other.spans {
@@ -188,6 +186,11 @@ impl Run {
         }
         self.spans.extend(other.spans);
         self.join_spans();
+    }
+
+    fn note_written(&mut self, micros: u64, record: Option<(u64, u64)>) {
+        (self.written_micros, self.written) =
+            (self.written_micros, self.written).max((micros, record));
     }
 
     fn join_spans(&mut self) {

@@ -138,6 +138,19 @@ impl Archive {
     }
 }
 
+/// See [`Timeline::last_write`].
+#[derive(Clone, Copy, Debug)]
+pub struct LastWrite {
+    /// In microseconds since 1970.
+    pub time_micros: u64,
+    /// Of that record, or of a later tick.
+    pub position: u64,
+    /// Of the record at that position, and thereby of all before it.
+    pub hash: u64,
+    /// The group's later writes have no records.
+    pub is_stopped: bool,
+}
+
 impl Timeline {
     pub(crate) fn new(
         table: TableKey,
@@ -225,22 +238,31 @@ impl Timeline {
         narrowed
     }
 
-    /// The time of the newest record that is no tick, of a group that has had the keys `held`, and of those of its
-    /// later children that have any of the keys `wanted`. If it is the group's own, also its position and hash.
+    /// The time of the newest record that is no tick, of a group that has had the keys `held`, and of the groups that
+    /// have taken or kept any of the keys `wanted`.
     #[must_use]
-    pub fn last_written(
-        &self,
-        group: u64,
-        held: &KeyRange,
-        wanted: &KeyRange,
-    ) -> (u64, Option<(u64, u64)>) {
+    pub fn written_micros(&self, group: u64, held: &KeyRange, wanted: &KeyRange) -> u64 {
         let is_child = |range: &KeyRange| range.first() > held.first() && range.overlaps(wanted);
         let runs = self.index.runs.iter().filter(|run| {
-            run.id.group == group || run.coverage.iter().any(|it| is_child(&it.range))
+            run.id.group == group
+                || run.coverage.iter().any(|it| is_child(&it.range))
+                || run.coverage.last().is_some_and(|it| it.range.overlaps(wanted))
         });
-        runs.map(|run| (run.written_micros, run.written.filter(|_| run.id.group == group)))
-            .max()
-            .unwrap_or_default()
+        runs.map(|run| run.written_micros).max().unwrap_or(0)
+    }
+
+    /// The group's newest record that is no tick.
+    #[must_use]
+    pub fn last_write(&self, group: u64) -> Option<LastWrite> {
+        let runs = self.index.runs.iter().filter(|run| run.id.group == group);
+        let run = runs.max_by_key(|run| run.written_micros)?;
+        let (position, hash) = run.written.or(run.end().map(|it| (it.position, it.hash)))?;
+        Some(LastWrite {
+            time_micros: run.written_micros,
+            position,
+            hash,
+            is_stopped: run.stop.is_some(),
+        })
     }
 
     /// The restorable times, oldest first.

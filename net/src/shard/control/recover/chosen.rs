@@ -11,9 +11,9 @@ use crate::partition::Blocked;
 use crate::recover::{RecoverStep, ReplicaDetails};
 use crate::shard::groups::Groups;
 
-/// The time of each replica before it was last forced.
+/// Each replica's chosen and [current](ReplicaDetails::current_micros) time before it was last forced.
 #[derive(Debug, Default)]
-pub(super) struct ChosenTimes(BTreeMap<GroupId, u64>);
+pub(super) struct ChosenTimes(BTreeMap<GroupId, (u64, u64)>);
 
 impl ChosenTimes {
     /// Precedes each step.
@@ -26,7 +26,8 @@ impl ChosenTimes {
             && let Some((group, replica)) = running(groups, *id)
             && replica.survivors().is_none()
         {
-            self.0.insert(id.group, self.inspect(groups, group)?.chosen_micros);
+            let details = self.inspect(groups, group)?;
+            self.0.insert(id.group, (details.chosen_micros, details.current_micros));
         }
         Ok(())
     }
@@ -40,11 +41,14 @@ impl ChosenTimes {
         let (stored, replica) =
             (&groups.store.groups, groups.cluster().and_then(|it| it.replica(group)));
         if replica.is_some_and(|it| it.survivors().is_some()) {
-            let chosen_micros = self.0.get(&stored.id(group)).copied().unwrap_or(0);
-            return Ok(ReplicaDetails { chosen_micros, ..details });
+            let (chosen_micros, current_micros) =
+                self.0.get(&stored.id(group)).copied().unwrap_or_default();
+            return Ok(ReplicaDetails { chosen_micros, current_micros, ..details });
         }
-        let mut chosen_micros =
-            stored_micros(&details, replica.map_or(0, |it| it.figures().promised.era()));
+        let era = replica.map_or(0, |it| it.figures().promised.era());
+        let mut chosen_micros = stored_micros(&details, era);
+        // A forced leader's heartbeats prove nothing either.
+        let current_micros = if is_sealed(&details, era) { details.current_micros } else { 0 };
         // A forced parent's log may just have created it.
         let origin = stored
             .lineage(group)
@@ -59,15 +63,19 @@ impl ChosenTimes {
                 }
             }
         }
-        Ok(ReplicaDetails { chosen_micros, ..details })
+        Ok(ReplicaDetails { chosen_micros, current_micros, ..details })
     }
+}
+
+/// Whether no recovery has begun since the replica's last seal.
+fn is_sealed(details: &ReplicaDetails, era: u64) -> bool {
+    era <= details.seal.map_or(0, |it| it.era)
 }
 
 /// The time that follows from a replica's rows and the era of its promise.
 fn stored_micros(details: &ReplicaDetails, era: u64) -> u64 {
     let logged_micros = details.feed_micros.max(details.queue_micros);
-    let (sealed_era, floor_micros) = details.seal.map_or((0, 0), |it| (it.era, it.floor_micros));
-    if era <= sealed_era && logged_micros >= floor_micros {
+    if is_sealed(details, era) && details.seal.is_none_or(|it| logged_micros >= it.floor_micros) {
         return logged_micros;
     }
     details.seal.filter(|it| !it.is_estimate).and_then(|it| it.complete_micros).unwrap_or(0)

@@ -162,7 +162,7 @@ pub(super) fn has_record(
     let mut log = groups.store.change_log(group);
     Ok(RecoverAnswer::HasRecord(match log.head_at(position)? {
         Some(head) if head.position == position => head.hash == hash,
-        // Only archived records are trimmed.
+        // Only archived or discarded records are trimmed.
         _ => log.head_at(u64::MAX)?.is_some_and(|it| it.position > position),
     }))
 }
