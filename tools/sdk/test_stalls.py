@@ -30,8 +30,14 @@ class Stalls(Case):
                 done += 1
                 self.assertEqual(client.get_item(**keys[0])["Item"]["n"], {"N": str(done)})
 
-        with ThreadPoolExecutor(8) as pool:
-            writers = [pool.submit(count, it) for it in range(8)]
+        def read_archive():
+            while not stop.is_set():
+                client.describe_continuous_backups(TableName=table.name)
+                self.assertEqual(len(client.list_backups()["BackupSummaries"]), 1)
+
+        client.create_backup(TableName=table.name, BackupName="before")
+        with ThreadPoolExecutor(10) as pool:
+            writers = [pool.submit(count, it) for it in range(8)] + [pool.submit(read_archive) for _ in range(2)]
             time.sleep(0.3)
             # Each pause outlasts a lease, and the last one a request's deadline.
             for seconds in [0.5] * 6 + [11]:
@@ -39,6 +45,7 @@ class Stalls(Case):
                 self.dev.process.send_signal(signal.SIGSTOP)
                 time.sleep(seconds)
                 self.dev.process.send_signal(signal.SIGCONT)
+            time.sleep(0.3)
             stop.set()
         for it in writers:
             it.result()

@@ -89,7 +89,7 @@ impl Nodes {
         if list.version < ClusterVersion::FORCED_RECOVERY {
             let (needed, active) = (ClusterVersion::FORCED_RECOVERY, list.version);
             return Err(Error::Refused(format!(
-                "an online recovery requires cluster version {needed} (active: {active}); see `forebay recover --help`"
+                "an online recovery requires cluster version {needed} (active: {active}); see the manual's page on upgrades"
             )));
         }
         for (place, node) in list.nodes.iter().enumerate().filter(|(_, it)| !it.is_gone()) {

@@ -192,6 +192,7 @@ pub(crate) fn run(mut args: Args) -> Result<(), Failure> {
     }
     driver::choose(&args.data)?;
     ring::skip_stalls();
+    forebay_services::host::pause_timers_with(ring::now);
     match regions::count(&args)? {
         1 => run_cluster(args, Supervisor::of_process()?),
         count => regions::run(&args, count),

@@ -4,12 +4,26 @@ mod resources;
 
 use std::io;
 use std::rc::Rc;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use forebay_archive::{LocalBoxFuture, Runtime, Scratch};
+use forebay_core::time::Nanos;
 
 pub use resources::{Resources, limit, limits};
+
+static PAUSING_CLOCK: OnceLock<fn() -> Nanos> = OnceLock::new();
+
+/// For `forebay dev`: no timer ends while `clock` stands still. [`Runtime::elapsed`] goes on, because services compute
+/// the time of day from it.
+pub fn pause_timers_with(clock: fn() -> Nanos) {
+    PAUSING_CLOCK.get_or_init(|| clock);
+}
+
+/// Whether the process has called [`pause_timers_with`].
+pub fn pauses_timers() -> bool {
+    PAUSING_CLOCK.get().is_some()
+}
 
 /// The clocks and timers of the thread that runs [`block_on`].
 pub fn runtime() -> Rc<dyn Runtime> {
@@ -41,7 +55,16 @@ impl Runtime for Tokio {
     }
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()> {
-        Box::pin(tokio::time::sleep(duration))
+        let timer = tokio::time::sleep(duration);
+        let Some(clock) = PAUSING_CLOCK.get() else { return Box::pin(timer) };
+        let began = clock();
+        Box::pin(async move {
+            timer.await;
+            while let Some(left) = duration.checked_sub(Duration::from_nanos(clock().since(began)))
+            {
+                tokio::time::sleep(left).await;
+            }
+        })
     }
 
     fn random(&self) -> u64 {

@@ -12,7 +12,7 @@ use forebay_core::message::ErrorCode;
 use forebay_net::client::guard::SharedGuard;
 use forebay_net::client::{ClientConfig, ClientError, ShardLink};
 use forebay_net::tls::ClientTls;
-use forebay_services::{CallError, Reply, Request};
+use forebay_services::{CallError, Reply, Request, host};
 
 use crate::admin_client::{certificates, client_certificates};
 
@@ -20,6 +20,8 @@ use crate::admin_client::{certificates, client_certificates};
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// No service waits longer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// A link's own timers cannot pause, so within `forebay dev` it leaves timeouts to the services.
+const PAUSE_MAX: Duration = Duration::from_hours(24);
 /// On each of two connections. Requests of up to 1 MiB share a shard's memory for waiting requests with its clients.
 const IN_FLIGHT_MAX: usize = 8;
 
@@ -106,11 +108,12 @@ impl Links {
     fn config(&self, tls: Option<ClientTls>) -> ClientConfig {
         let defaults = ClientConfig::default();
         let is_remote = matches!(self.identity, Identity::Region(..));
+        let pause = if host::pauses_timers() && !is_remote { PAUSE_MAX } else { Duration::ZERO };
         ClientConfig {
             tls,
-            request_timeout: REQUEST_TIMEOUT,
-            connect_timeout: SILENCE_MAX,
-            silence_max: SILENCE_MAX,
+            request_timeout: REQUEST_TIMEOUT + pause,
+            connect_timeout: SILENCE_MAX + pause,
+            silence_max: SILENCE_MAX + pause,
             in_flight_max: if is_remote { defaults.in_flight_max } else { IN_FLIGHT_MAX },
             ..defaults
         }
