@@ -90,7 +90,7 @@ async fn check_index(table: &Table, name: &str, attributes: &[&str]) {
 }
 
 /// The rows of a table's partitions that have a leader now. It bypasses the followers' limit of 24 hours.
-fn rows(node: &Node, table: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
+pub(super) fn rows(node: &Node, table: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut rows = BTreeMap::new();
     for mut shard in shards(node) {
         let Ok(Answer::Change(listed)) =

@@ -1,7 +1,7 @@
 //! Data directories that released programs wrote open whole in this one.
 //!
 //! ```text
-//!   FORMAT/CASE.tar.gz ── unpack ──► start ──► everything in CASE.items is there, nothing else
+//!   FORMAT/CASE.tar.xz ── unpack ──► start ──► everything in CASE.items is there, nothing else
 //!                                      ▲                 │ a write more
 //!                                      └──── stop ◄──────┘
 //! ```
@@ -13,10 +13,13 @@ mod backlog;
 mod expected;
 mod features;
 mod games;
+mod notes;
 mod placement;
+mod records;
 mod regions;
 mod security;
 mod transactions;
+mod trees;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,23 +60,43 @@ fn stored() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored")
 }
 
+/// The case's tarball of each format that has one.
+fn tarballs(case: &str) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(stored()).unwrap().map(|it| it.unwrap().path().join(case));
+    let paths = paths.flat_map(|path| ["tar.gz", "tar.xz"].map(|it| path.with_extension(it)));
+    let found: Vec<_> = paths.filter(|it| it.exists()).collect();
+    assert!(!found.is_empty(), "no stored directory is called {case}");
+    found
+}
+
+fn format_of(tarball: &Path) -> ClusterVersion {
+    let number = tarball.parent().and_then(|it| text(it).rsplit_once('-')?.1.parse().ok());
+    ClusterVersion(number.expect("a directory format-N"))
+}
+
 impl Case {
     /// Serves the data in `dir`, with the smallest geometry that a program takes. New data gets an archive.
-    fn start(self, mut program: Command, dir: &Path) -> Node {
+    fn start(self, program: Command, dir: &Path) -> Node {
+        self.start_with(program, dir, "1")
+    }
+
+    fn start_with(self, mut program: Command, dir: &Path, checkpoint_seconds: &str) -> Node {
         let data = dir.join("data");
         program.current_dir(dir);
         if self.nodes == 1 {
             let file = dir.join("forebay.toml");
             smallest_config(&file, &data, self.shards);
+            let interval = format!("checkpoint_seconds = {checkpoint_seconds}");
+            let mut text = std::fs::read_to_string(&file)
+                .unwrap()
+                .replace("checkpoint_seconds = 1", &interval);
             if !data.exists() {
-                let text = std::fs::read_to_string(&file).unwrap();
-                std::fs::write(&file, format!("{text}[archive]\nurl = {:?}\n", archive::URL))
-                    .unwrap();
+                text += &format!("[archive]\nurl = {:?}\n", archive::URL);
             }
             if dir.join(security::KEY_FILE).exists() {
-                let (text, key) = (std::fs::read_to_string(&file).unwrap(), security::KEY_FILE);
-                std::fs::write(&file, format!("{text}[encryption]\nkey_file = {key:?}\n")).unwrap();
+                text += &format!("[encryption]\nkey_file = {:?}\n", security::KEY_FILE);
             }
+            std::fs::write(&file, text).unwrap();
             program.arg("node").arg("--config").arg(file);
         } else {
             program.arg("dev").arg("--data").arg(&data).args(security::key_options(dir));
@@ -81,7 +104,8 @@ impl Case {
                 program.args(["--nodes", &self.nodes.to_string(), "--archive", archive::URL]);
             }
             program.args(["--native", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-            program.args(["--memory", "256MiB", "--log", "64MiB", "--checkpoint-seconds", "1"]);
+            program.args(["--memory", "256MiB", "--log", "64MiB"]);
+            program.args(["--checkpoint-seconds", checkpoint_seconds]);
         }
         piped(&mut program);
         Node::spawn(program)
@@ -135,17 +159,11 @@ async fn updates_the_deepest(client: &Client) {
 
 /// Opens the case's directory of every format, twice.
 async fn opens_whole(case: Case) {
-    let mut formats = 0;
-    for format in std::fs::read_dir(stored()).unwrap() {
-        let tarball = format.unwrap().path().join(case.name).with_extension("tar.gz");
-        if !tarball.exists() {
-            continue;
-        }
-        formats += 1;
+    for tarball in tarballs(case.name) {
         println!("{}", tarball.display());
         let Some(dir) = scratch() else { return };
         let mut tar = Command::new("tar");
-        tar.args(["-xzf", text(&tarball)]).arg("-C").arg(dir.path());
+        tar.args(["-xf", text(&tarball)]).arg("-C").arg(dir.path());
         assert!(tar.status().expect("tar is there").success(), "{}", tarball.display());
         let items = std::fs::read_to_string(tarball.with_extension("").with_extension("items"));
         let mut expected = Expected::parse(&items.expect("what must be there"));
@@ -156,21 +174,23 @@ async fn opens_whole(case: Case) {
             serde_json::from_slice::<Placement>(&json.expect("where it must be")).unwrap()
         });
 
-        let format = tarball.parent().and_then(|it| text(it).rsplit_once('-')?.1.parse().ok());
-        let has_features = format.map(ClusterVersion) >= Some(ClusterVersion::INDEXES);
-        let has_change_log = format.map(ClusterVersion) >= Some(ClusterVersion::CHANGE_LOG);
+        let format = format_of(&tarball);
+        let has_features = format >= ClusterVersion::INDEXES;
+        let has_change_log = format >= ClusterVersion::CHANGE_LOG;
+        let dropped = (format >= ClusterVersion::VECTORS).then(|| trees::check(dir.path()));
         let has_archive = dir.path().join("archive").exists();
         if has_archive {
             archive::verify(dir.path());
         }
-        // The cluster that was closed wrote one more segment as it stopped.
-        if has_change_log && case.name != CLUSTER_CLOSED.name {
+        // The other closed cases wrote one more segment as they stopped.
+        let is_idle = case.killed || (case.nodes == 1 && format == ClusterVersion::CHANGE_LOG);
+        if has_change_log && is_idle {
             assert!(archive::relies_on_heartbeat(dir.path()));
         }
 
         let node = case.start(support::process::command(), dir.path());
         let client = connect(&node).await;
-        if format.map(ClusterVersion) >= Some(ClusterVersion::TRANSACTIONS) {
+        if format >= ClusterVersion::TRANSACTIONS {
             transactions::wait_for_recovery(&client).await;
         }
         expected.check(&client).await;
@@ -201,11 +221,17 @@ async fn opens_whole(case: Case) {
         if has_features {
             features::check(&node, &client).await;
         }
-        if format.map(ClusterVersion) >= Some(ClusterVersion::AUDIT) {
+        if format >= ClusterVersion::AUDIT {
             security::check(dir.path(), &node);
             if case.nodes > 1 {
                 games::check(&node);
             }
+        }
+        if let Some(dropped) = dropped {
+            notes::check_rows(&node, &client).await;
+            notes::check(&client, (case.nodes > 1).then(|| placement::dynamodb_address(&node)))
+                .await;
+            trees::wait_until_freed(dir.path(), &dropped);
         }
         if has_archive {
             archive::check_restores(dir.path(), &node, &client).await;
@@ -213,7 +239,6 @@ async fn opens_whole(case: Case) {
         drop(client);
         node.stop();
     }
-    assert!(formats > 0, "no stored directory is called {}", case.name);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

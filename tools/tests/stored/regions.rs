@@ -2,16 +2,17 @@
 
 use std::process::Command;
 
+use forebay_core::version::ClusterVersion;
 use forebay_net::client::{BatchWrite, Item, KeySchema, KeyType, Table};
 
-use super::{all_items, stored};
-use crate::support::nodes::PATIENCE;
+use super::{all_items, format_of, notes, stored, tarballs, trees};
+use crate::support::nodes::{PATIENCE, wait_for};
 use crate::support::process::command;
 use crate::support::regions::DevRegions;
 use crate::support::writers::put_patiently;
 use crate::support::{scratch, text};
 
-const TARBALL: &str = "regions.tar.gz";
+const CASE: &str = "regions";
 const TABLE: &str = "global";
 
 fn key(number: u64) -> Item {
@@ -40,19 +41,17 @@ async fn wait_until(table: &Table, is_done: impl Fn(&[Item]) -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn two_regions_open_whole_and_go_on_replicating() {
-    let tarballs =
-        std::fs::read_dir(stored()).unwrap().map(|format| format.unwrap().path().join(TARBALL));
-    let tarballs: Vec<_> = tarballs.filter(|it| it.exists()).collect();
-    assert!(!tarballs.is_empty());
-    for tarball in tarballs {
+    for tarball in tarballs(CASE) {
         let Some(dir) = scratch() else { return };
         assert!(
             Command::new("tar")
-                .args(["-xzf", text(&tarball), "-C", text(dir.path())])
+                .args(["-xf", text(&tarball), "-C", text(dir.path())])
                 .status()
                 .unwrap()
                 .success()
         );
+        let dropped =
+            (format_of(&tarball) >= ClusterVersion::VECTORS).then(|| trees::check(dir.path()));
         let (dev, mut expected) =
             (DevRegions::start(command(), &dir.path().join("data")), expected());
         for region in [0, 1, 0] {
@@ -64,6 +63,10 @@ async fn two_regions_open_whole_and_go_on_replicating() {
             expected.push(key(100 + expected.len() as u64));
             put_patiently(&table, expected.last().unwrap()).await;
         }
+        if let Some(dropped) = dropped {
+            notes::check(&dev.connect(0).await, Some(dev.address(0, "dynamodb"))).await;
+            trees::wait_until_freed(dir.path(), &dropped);
+        }
     }
 }
 
@@ -71,10 +74,13 @@ async fn two_regions_open_whole_and_go_on_replicating() {
 #[ignore = "writes the stored directories anew, with the release that FOREBAY_RELEASED names"]
 async fn write_the_directories() {
     let dir = scratch().expect("io_uring and O_DIRECT");
-    let dev = DevRegions::start(super::write::program(), &dir.path().join("data"));
+    let (data, options) = (dir.path().join("data"), ["--checkpoint-seconds", "1"]);
+    let dev = DevRegions::start_with(super::write::program(), &data, &options);
     let schema = KeySchema::partition_only("id", KeyType::N);
     let first =
         dev.connect(0).await.create_table(TABLE, schema).partitions(2).send().await.unwrap();
+    trees::create_dropped(first.client()).await;
+    notes::create(dir.path(), first.client()).await;
     put_round(&first, 0).await;
     first.add_replica("region-2").await.unwrap();
     while !first.replicas().await.unwrap().iter().all(|it| it.is_ready) {
@@ -91,12 +97,15 @@ async fn write_the_directories() {
     first.client().admin(nowhere).await.unwrap();
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     put_round(&first, 2).await;
+    first.client().delete_table(trees::DROPPED).await.unwrap();
+    wait_for("dropped", || !trees::dropped(dir.path()).is_empty());
     for number in (0..60).step_by(7) {
         first.delete(&key(number)).send().await.unwrap();
     }
     assert_eq!(all_items(second.scan()).await.len(), 60);
     drop(dev);
+    trees::check(dir.path());
     let format = stored().join(std::env::var_os("FOREBAY_STORED").expect("the directory's name"));
     std::fs::create_dir_all(&format).unwrap();
-    super::write::pack(dir.path(), &["data"], &format.join(TARBALL));
+    super::write::pack(dir.path(), &["data"], &format.join(CASE).with_extension("tar.xz"));
 }

@@ -16,7 +16,7 @@ use super::placement::{Placement, call_on_table};
 use super::security::KEY_FILE;
 use super::{
     CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, archive, backlog,
-    connect, features, games, stored, transactions,
+    connect, features, games, notes, stored, transactions, trees,
 };
 use crate::support::process::{Node, stderr};
 use crate::support::writers::{put_patiently, repeat};
@@ -37,6 +37,13 @@ struct Book {
 }
 
 impl Book {
+    fn of(table: Table, items: impl IntoIterator<Item = Item>) -> Book {
+        let schema = table.description().schema.clone();
+        let items =
+            items.into_iter().map(|it| (key_of(&schema, &it), vec![Some(digest(&it))])).collect();
+        Book { table, schema, items }
+    }
+
     async fn create(client: &Client, name: &str, schema: KeySchema, partitions: u32) -> Book {
         let create = client.create_table(name, schema.clone()).partitions(partitions);
         let table = create.send().await.expect("it is created");
@@ -175,10 +182,7 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
 
 async fn fill_things(node: &Node, client: &Client) -> Book {
     let things = backlog::create(node, client).await;
-    let schema = things.table.description().schema.clone();
-    let mut items = BTreeMap::new();
-    items.extend(things.written.iter().map(|it| (key_of(&schema, it), vec![Some(digest(it))])));
-    Book { table: things.table, schema, items }
+    Book::of(things.table, things.written)
 }
 
 async fn fill_games(node: &Node, client: &Client) -> Book {
@@ -258,8 +262,16 @@ async fn write(case: Case) {
         packed.push(KEY_FILE);
     }
     let mut node = case.start(program(), dir.path());
-    let client = connect(&node).await;
+    let mut client = connect(&node).await;
     let mut books = fill(case, &node, &client).await;
+    trees::create_dropped(&client).await;
+    books.push(Book::of(notes::create(dir.path(), &client).await, notes::items()));
+    if !case.killed {
+        // Only the shutdown's checkpoint may follow the last deletion: a second one would free its trees.
+        node.stop();
+        node = case.start_with(program(), dir.path(), "600");
+        client = connect(&node).await;
+    }
     let mut backup = program();
     backup.current_dir(dir.path()).args(["backup", "create"]).args(archive::BACKUP);
     let output =
@@ -285,9 +297,13 @@ async fn write(case: Case) {
             |writer| tokio::spawn(write_until_killed(table.clone(), writer, Arc::clone(&over)));
         let writers: Vec<_> = (0..WRITERS).map(begin).collect();
         tokio::time::sleep(Duration::from_millis(500)).await;
-        // The kill comes right after a split.
+        // The kill comes soon after a split.
         admin(&node, "split", "--table mixed");
         placement = observe(&node);
+        client.delete_table(trees::DROPPED).await.expect("it is deleted");
+        support::nodes::wait_for("dropped", || !trees::dropped(dir.path()).is_empty());
+        // The writers add to the WAL. The next checkpoint, a second later, would free the tree.
+        tokio::time::sleep(Duration::from_millis(200)).await;
         transactions::abandon(&node, &books[1].table);
         over.store(true, Relaxed);
         node.kill();
@@ -300,16 +316,18 @@ async fn write(case: Case) {
         }
     } else {
         placement = observe(&node);
+        client.delete_table(trees::DROPPED).await.expect("it is deleted");
         transactions::abandon(&node, &books[1].table);
         node.stop();
     }
+    trees::check(dir.path());
     let json = serde_json::to_string(&placement).unwrap() + "\n";
     std::fs::write(format.join(case.name).with_extension("json"), json).unwrap();
     let tables = books.into_iter();
     let tables = tables.map(|book| (book.table.name().to_owned(), (book.schema, book.items)));
     let expected = Expected(tables.collect());
     std::fs::write(format.join(case.name).with_extension("items"), expected.to_text()).unwrap();
-    pack(dir.path(), &packed, &format.join(case.name).with_extension("tar.gz"));
+    pack(dir.path(), &packed, &format.join(case.name).with_extension("tar.xz"));
 }
 
 pub(super) fn pack(dir: &std::path::Path, folders: &[&str], tarball: &std::path::Path) {
@@ -324,7 +342,7 @@ pub(super) fn pack(dir: &std::path::Path, folders: &[&str], tarball: &std::path:
     tar.args(["--sparse", "--owner=0", "--group=0", "--numeric-owner"]);
     // A node would take that file's age for a jump of the clock.
     tar.arg("--exclude=clock");
-    tar.arg("-C").arg(holes).args(["-czf", text(tarball)]).args(folders);
+    tar.arg("-C").arg(holes).args(["-I", "xz -3", "-cf", text(tarball)]).args(folders);
     assert!(tar.status().expect("tar is there").success());
 }
 
@@ -332,6 +350,8 @@ pub(super) fn pack(dir: &std::path::Path, folders: &[&str], tarball: &std::path:
 #[ignore = "writes the stored directories anew, with the release that FOREBAY_RELEASED names"]
 async fn write_the_directories() {
     for case in [LONE_CLOSED, LONE_KILLED, CLUSTER_CLOSED, CLUSTER_KILLED] {
-        write(case).await;
+        if std::env::var("FOREBAY_CASE").ok().is_none_or(|it| it == case.name) {
+            write(case).await;
+        }
     }
 }

@@ -17,9 +17,14 @@ pub struct DevRegions {
 
 impl DevRegions {
     /// Two standalone nodes on free ports.
-    pub fn start(mut program: Command, data: &Path) -> DevRegions {
+    pub fn start(program: Command, data: &Path) -> DevRegions {
+        DevRegions::start_with(program, data, &[])
+    }
+
+    /// The same with more options.
+    pub fn start_with(mut program: Command, data: &Path, more: &[&str]) -> DevRegions {
         let options = "dev --regions 2 --nodes 1 --memory 128MiB --log 64MiB --native 127.0.0.1:0 --http 127.0.0.1:0";
-        program.args(options.split(' ')).arg("--data").arg(data).stdout(Stdio::piped());
+        program.args(options.split(' ')).args(more).arg("--data").arg(data).stdout(Stdio::piped());
         let mut child = OwnedChild(program.spawn().unwrap());
         let ready = ["region-1", "region-2"].map(|region| {
             let line = ReadyLine::read(child.0.stdout.as_mut().unwrap()).unwrap();
