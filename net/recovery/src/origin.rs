@@ -128,13 +128,12 @@ pub(crate) async fn choose(
         return Ok(Origin { seal, survivor, recipe: None });
     }
     let own = survivor.as_ref().map(|it| &it.0);
-    let parent = own.and_then(|own| {
-        view.groups
-            .get(&own.parent?)?
-            .replicas
-            .iter()
-            .find(|it| it.id.peer == own.id.peer && has_state(it))
-    });
+    let parent =
+        own.and_then(|own| {
+            view.groups.get(&own.parent?)?.replicas.iter().find(|it| {
+                it.id.peer == own.id.peer && has_state(it) && !it.range.overlaps(&own.range)
+            })
+        });
     let latest =
         history.latest(nodes, range, &Vec::from_iter(own.into_iter().chain(parent))).await?;
     let now_micros = view.now_micros();
@@ -177,6 +176,8 @@ pub(crate) fn seal(
         // If the survivor lacks a record, its later ones were never chosen.
         let presumed = match it.is_held {
             Some(_) => logged.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX)),
+            // It was split off while no feed ran, so its writes have no records.
+            None if survivor.feed_micros == 0 => return false,
             None => logged,
         };
         it.written_micros.min(it.restorable_micros) > chosen.max(presumed).max(earlier_floor)
@@ -191,8 +192,10 @@ pub(crate) fn seal(
         .chain([chosen])
         .filter(|it| (1..=now_micros + SKEW_MICROS_MAX).contains(it))
         .max();
-    let estimated =
-        survivor.current_micros.checked_sub(HEARTBEAT_MARGIN_MICROS).filter(|_| archived.is_none());
+    let estimated = survivor
+        .current_micros
+        .checked_sub(HEARTBEAT_MARGIN_MICROS)
+        .filter(|_| archived.is_none_or(|it| !it.is_fed));
     let sealed = survivor.seal.and_then(|it| Some((it.complete_micros?, !it.is_estimate)));
     let best = proved.map(|it| (it, true)).max(estimated.map(|it| (it, false))).max(sealed);
     seal(Source::Replica, best.map(|it| it.0), best.is_some_and(|(_, is_proved)| !is_proved))

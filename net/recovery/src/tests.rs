@@ -220,6 +220,20 @@ fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survi
 }
 
 #[test]
+fn a_survivor_that_was_split_off_after_its_table_left_the_archive_is_kept() {
+    let survivor = ReplicaDetails { current_micros: 7_000_000, ..ReplicaDetails::default() };
+    let stopped = Archived {
+        restorable_micros: 100,
+        written_micros: 100,
+        is_held: None,
+        is_fed: false,
+        newest_micros: 100,
+    };
+    let seal = seal(Some(&survivor), Some(stopped), 9_000_000);
+    assert_eq!((seal.source, seal.complete_micros), (Source::Replica, Some(2_000_000)));
+}
+
+#[test]
 fn a_repeated_recovery_keeps_the_sealed_estimate() {
     let first = seal(
         Some(&ReplicaDetails { current_micros: 7_000_000, ..ReplicaDetails::default() }),
