@@ -116,13 +116,16 @@ async fn leave_behind(nodes: &Nodes, table: &Table, before: &Members) {
 
 /// Reads an item of a table of one partition from the replica on this node.
 async fn read_from(nodes: &Nodes, place: usize, table: &Table, key: &Item) -> Option<Item> {
-    let (node, shard) = (nodes.natives[place].to_string(), (256 * place).to_string());
+    let node = nodes.natives[place].to_string();
     let group = table.description().partitions[0].group.0;
     // A new member may refuse to lead for a moment.
     nodes.wait_for("led by that node", |groups| {
-        if groups.get(&group)?.iter().any(|(at, member)| *at == place && leads(member)) {
+        let (_, member) = groups.get(&group)?.iter().find(|(at, _)| *at == place)?;
+        if leads(member) {
             return Some(());
         }
+        let mut shards = member["members"].as_array()?.iter().filter_map(|it| it[0].as_u64());
+        let shard = shards.find(|it| it / 256 == place as u64)?.to_string();
         nodes.admin(&["move-leader", &node, "--group", &group.to_string(), "--to", &shard]);
         std::thread::sleep(Duration::from_millis(200));
         None
