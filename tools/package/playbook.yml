@@ -11,7 +11,17 @@
     folder: "{{ cluster }}/{{ inventory_hostname }}"
     host: "{{ inventory_hostname | regex_replace('^(.*:.*)$', '[\\1]') }}"
     admin: [forebay, admin, --certificates, "{{ cluster }}/certificates"]
+    earlier: "{{ ansible_play_hosts_all[:ansible_play_hosts_all.index(inventory_hostname)] }}"
+    # A node that waits for `admin init` or `join` has nothing to lose, and cannot become ready.
+    restarts_member: "{{ node.stdout == 'outdated' and health.json.state | default('') != 'waiting' }}"
   tasks:
+    # Empty servers alone would become a second cluster, with the first one's certificates and id.
+    - name: Check that a new cluster gets all its servers
+      ansible.builtin.assert:
+        that: query('pipe', 'cd ' + cluster | quote + ' && dirname */forebay.toml')[0].split() | sort == ansible_play_hosts_all | sort
+        fail_msg: init=true needs every server in {{ cluster }}. To add or replace one, omit it, and run `forebay admin join`.
+      when: init | default(false) | bool
+
     - name: Copy the package
       ansible.builtin.copy: { src: "{{ package }}", dest: /var/cache/forebay.deb, mode: "0644" }
 
@@ -31,17 +41,33 @@
     - name: Compare the running node with its files
       ansible.builtin.shell: |
         set -e
-        if ! systemctl is-active --quiet forebay; then echo stopped; exit; fi
+        if [ "$(systemctl show forebay --value --property MainPID)" = 0 ]; then echo stopped; exit; fi
         since=$(systemctl show forebay --value --property ExecMainStartTimestamp --timestamp us+utc)
         newer=$(find /usr/bin/forebay /etc/forebay /etc/systemd/system/forebay.service.d -type f -newerct "$since")
         if [ -n "$newer" ]; then echo outdated; fi
       register: node
       changed_when: false
 
+    - name: Find out whether it is in a cluster
+      ansible.builtin.uri: { url: "http://{{ host }}:4690/health", use_proxy: false, status_code: [200, 503] }
+      when: node.stdout == 'outdated'
+      register: health
+
+    # A large cluster can do without a node that an earlier run has broken, and would lose the next one too.
+    - name: Wait for the earlier nodes that this run has not restarted
+      ansible.builtin.uri: { url: "http://{{ item | regex_replace('^(.*:.*)$', '[\\1]') }}:4690/ready", use_proxy: false }
+      loop: "{{ earlier }}"
+      delegate_to: "{{ item }}"
+      when: restarts_member and hostvars[item].ready is skipped
+      register: other
+      until: other.status == 200
+      retries: 720
+      delay: 5
+
     - name: Wait until the cluster can do without the node
       ansible.builtin.command:
         argv: "{{ admin + ['can-stop', host + ':4700', '--wait', '--timeout', '1h'] }}"
-      when: node.stdout == 'outdated'
+      when: restarts_member
       delegate_to: localhost
       become: false
       changed_when: false
@@ -62,7 +88,7 @@
 
     - name: Wait until it has caught up
       ansible.builtin.uri: { url: "http://{{ host }}:4690/ready", use_proxy: false }
-      when: node.stdout == 'outdated'
+      when: restarts_member
       register: ready
       until: ready.status == 200
       retries: 720
