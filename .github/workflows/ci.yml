@@ -13,7 +13,7 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 240
     # The scripts need Debian, root, io_uring, namespaces, FUSE and loop devices.
     container:
       image: rust:1-bookworm
@@ -40,6 +40,9 @@ jobs:
           cargo install --locked cargo-deb
           bash .ci/soak dist
           bash tools/package/build
+          apt-get install -y --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          rustup target add aarch64-unknown-linux-gnu
+          FOREBAY_ARCH=aarch64 bash tools/package/build
       - uses: actions/upload-artifact@v4
         if: github.ref_type == 'tag'
         with:
@@ -48,3 +51,5 @@ jobs:
           path: |
             target/debian/*.deb
             target/archives/*
+            target/aarch64-*/debian/*.deb
+            target/aarch64-*/archives/*

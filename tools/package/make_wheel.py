@@ -1,11 +1,10 @@
-"""Packs a built `forebay` into a Python wheel: make_wheel.py VERSION BINARY LICENCES DIR
+"""Packs a built `forebay` into a Python wheel: make_wheel.py VERSION ARCH BINARY LICENCES DIR
 
 The binary is the wheel's script, so no Python process stands between it and a test suite's signals.
 """
 
 import base64
 import hashlib
-import platform
 import re
 import stat
 import subprocess
@@ -14,11 +13,11 @@ import zipfile
 from pathlib import Path
 
 
-def platform_tag(binary):
+def platform_tag(arch, binary):
     """Names the oldest glibc that runs the binary, so that pip rejects older systems."""
-    headers = subprocess.check_output(["objdump", "--private-headers", binary], text=True)
+    headers = subprocess.check_output(["readelf", "--version-info", binary], text=True)
     minor = max(map(int, re.findall(r"GLIBC_2\.(\d+)", headers)))
-    return f"manylinux_2_{minor}_{platform.machine()}"
+    return f"manylinux_2_{minor}_{arch}"
 
 
 def record(path, content):
@@ -26,8 +25,8 @@ def record(path, content):
     return f"{path},sha256={digest},{len(content)}\n"
 
 
-def main(version, binary, licences, folder):
-    name, tag = f"forebay-{version}", f"py3-none-{platform_tag(binary)}"
+def main(version, arch, binary, licences, folder):
+    name, tag = f"forebay-{version}", f"py3-none-{platform_tag(arch, binary)}"
     script, info = f"{name}.data/scripts/forebay", f"{name}.dist-info"
     files = {
         script: Path(binary).read_bytes(),

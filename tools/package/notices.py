@@ -1,4 +1,4 @@
-"""Prints the licences and notices of the crates that the shipped binaries are built from, each text once."""
+"""Prints the licences and notices of the crates in the shipped binaries, each text once: notices.py TARGET"""
 
 import json
 import re
@@ -21,20 +21,19 @@ def output(command):
     return subprocess.check_output(command.split(), encoding="utf-8")
 
 
-def shipped_crates():
+def shipped_crates(target):
     # `cargo metadata` alone would add the dependencies of tests.
-    tree = output("cargo tree --locked -p forebay-tools -p forebay-bench --edges normal --prefix none")
+    tree = output(f"cargo tree --locked --target {target} -p forebay-tools -p forebay-bench --edges normal --prefix none")
     shipped = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
-    host = output("rustc --print host-tuple")
-    crates = json.loads(output(f"cargo metadata --locked --format-version 1 --filter-platform {host}"))["packages"]
+    crates = json.loads(output(f"cargo metadata --locked --format-version 1 --filter-platform {target}"))["packages"]
     return [crate for crate in crates if crate["source"] and (crate["name"], crate["version"]) in shipped]
 
 
-def main():
+def main(target):
     sys.stdout.reconfigure(encoding="utf-8")
     print(f"\n{'=' * 80}\n{INTRODUCTION}")
     files_by_text = defaultdict(list)
-    for crate in shipped_crates():
+    for crate in shipped_crates(target):
         name, folder = f"{crate['name']} {crate['version']}", Path(crate["manifest_path"]).parent
         print(f"{name}: {crate['license']}; by {', '.join(crate['authors']) or 'its contributors'}")
         # Subfolders have the licences of bundled code, such as liburing and LMDB.
@@ -47,4 +46,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])
