@@ -32,6 +32,8 @@ pub(crate) struct Archived {
     pub(crate) is_held: Option<bool>,
     /// Each of the survivor's writes has a record for the archive.
     pub(crate) is_fed: bool,
+    /// The cluster has left this folder, whose last writes it may have abandoned.
+    pub(crate) is_former: bool,
     pub(crate) newest_micros: u64,
 }
 
@@ -89,6 +91,7 @@ impl History {
                 written_micros,
                 is_held,
                 is_fed: last.is_some_and(|(_, it)| !it.is_stopped),
+                is_former: *own_micros != u64::MAX,
                 newest_micros: timeline.newest_record_micros().unwrap_or(0),
             };
             return Ok(Some((timeline, archived)));
@@ -129,7 +132,7 @@ pub(crate) async fn choose(
     }
     let own = survivor.as_ref().map(|it| &it.0);
     let parent =
-        own.and_then(|own| {
+        survivor.as_ref().filter(|it| it.1.feed_micros > 0).and_then(|(own, _)| {
             view.groups.get(&own.parent?)?.replicas.iter().find(|it| {
                 it.id.peer == own.id.peer && has_state(it) && !it.range.overlaps(&own.range)
             })
@@ -172,13 +175,13 @@ pub(crate) fn seal(
         false => (survivor.chosen_micros, logged),
     };
     let lacking = archived.filter(|it| it.is_held != Some(true) && it.written_micros > chosen);
-    let is_ahead = lacking.is_some_and(|it| {
+    // A survivor that was split off while no feed ran has writes without records, of any age.
+    let last_write = if survivor.feed_micros == 0 { u64::MAX } else { logged };
+    let is_ahead = lacking.filter(|it| !it.is_former).is_some_and(|it| {
         // If the survivor lacks a record, its later ones were never chosen.
         let presumed = match it.is_held {
-            Some(_) => logged.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX)),
-            // It was split off while no feed ran, so its writes have no records.
-            None if survivor.feed_micros == 0 => return false,
-            None => logged,
+            Some(_) => last_write.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX)),
+            None => last_write,
         };
         it.written_micros.min(it.restorable_micros) > chosen.max(presumed).max(earlier_floor)
     });

@@ -193,6 +193,7 @@ fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survi
             written_micros: written * SECOND,
             is_held,
             is_fed: true,
+            is_former: false,
             newest_micros: 200 * SECOND,
         };
         let seal = seal(survivor.as_ref(), Some(archived), 1_000 * SECOND);
@@ -214,6 +215,9 @@ fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survi
     assert_eq!(choose(restarted, (120, 10), Some(false)), (Source::Replica, None));
     assert_eq!(choose(restarted, (120, 120), None), (Source::Replica, None));
     assert_eq!(choose(follower, (120, 150), None), (Source::Archive, Some(150)));
+    let without_feed = Some((0, 0));
+    assert_eq!(choose(without_feed, (120, 10), Some(false)), (Source::Replica, None));
+    assert_eq!(choose(without_feed, (120, 150), Some(false)), (Source::Archive, Some(150)));
     let with_remote_clock = Some((160, 100));
     assert_eq!(choose(with_remote_clock, (120, 150), Some(false)), (Source::Archive, Some(150)));
     assert_eq!(seal(None, None, 1_000).source, Source::Empty);
@@ -227,10 +231,28 @@ fn a_survivor_that_was_split_off_after_its_table_left_the_archive_is_kept() {
         written_micros: 100,
         is_held: None,
         is_fed: false,
+        is_former: false,
         newest_micros: 100,
     };
     let seal = seal(Some(&survivor), Some(stopped), 9_000_000);
     assert_eq!((seal.source, seal.complete_micros), (Source::Replica, Some(2_000_000)));
+}
+
+#[test]
+fn a_folder_that_the_cluster_has_left_replaces_no_survivor() {
+    let survivor =
+        ReplicaDetails { feed_micros: 50, chosen_micros: 50, ..ReplicaDetails::default() };
+    let former = Archived {
+        restorable_micros: 100,
+        written_micros: 100,
+        is_held: Some(false),
+        is_fed: true,
+        is_former: true,
+        newest_micros: 100,
+    };
+    let kept = seal(Some(&survivor), Some(former), 1_000);
+    assert_eq!((kept.source, kept.complete_micros), (Source::Replica, Some(50)));
+    assert_eq!(seal(None, Some(former), 1_000).source, Source::Archive);
 }
 
 #[test]
