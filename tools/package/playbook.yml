@@ -13,7 +13,7 @@
     admin: [forebay, admin, --certificates, "{{ cluster }}/certificates"]
     earlier: "{{ ansible_play_hosts_all[:ansible_play_hosts_all.index(inventory_hostname)] }}"
     # A node that waits for `admin init` or `join` has nothing to lose, and cannot become ready.
-    restarts_member: "{{ node.stdout == 'outdated' and health.json.state | default('') != 'waiting' }}"
+    restarts_member: "{{ node.stdout == 'outdated' and 'in no cluster' not in health.json.reason | default('', true) }}"
   tasks:
     # Empty servers alone would become a second cluster, with the first one's certificates and id.
     - name: Check that a new cluster gets all its servers
@@ -54,7 +54,7 @@
       register: health
 
     # A large cluster can do without a node that an earlier run has broken, and would lose the next one too.
-    - name: Wait for the earlier nodes that this run has not restarted
+    - name: Wait for the earlier nodes that this run has not restarted (an empty one needs `admin join`)
       ansible.builtin.uri: { url: "http://{{ item | regex_replace('^(.*:.*)$', '[\\1]') }}:4690/ready", use_proxy: false }
       loop: "{{ earlier }}"
       delegate_to: "{{ item }}"
