@@ -113,6 +113,12 @@ impl Agreement {
         self.said.remove(&whose);
     }
 
+    /// The group may begin again at its first slot.
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.entries.remove(&group.0);
+        self.digests.retain(|(of, _), _| *of != group.0);
+    }
+
     /// A member's state of this group is not what was written.
     pub(super) fn distrust(&mut self, group: GroupId) {
         self.distrusted.insert(group.0);

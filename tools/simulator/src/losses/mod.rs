@@ -348,6 +348,10 @@ impl Script<'_> {
                 self.inform();
             }
             let desk = &mut *self.desk.borrow_mut();
+            // Without a surviving state, a new system group takes the id of one whose log replica has outlived the loss.
+            if desk.lines.iter().any(|it| it.ends_with("recovering the system group")) {
+                self.world.agreement.forget(GroupId::SYSTEM);
+            }
             desk.lines.drain(..).for_each(|line| self.world.trace.say(now, || line));
             if let Some(violation) = desk.violation.take() {
                 self.world.fail(FailureKind::Answer, violation);
