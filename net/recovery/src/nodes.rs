@@ -6,8 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::LastWrite;
-use forebay_archive::{Runtime, timeout};
+use forebay_archive::{LastWrite, Runtime, timeout};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// A field that is no longer read, or is written differently, fails the comparison.
+/// A field that `T` ignores, or writes differently, fails the comparison.
 fn assert_round_trip<T: Serialize + DeserializeOwned>(stored: &Value) {
     let read: T = serde_json::from_str(&stored.to_string()).expect("it is read");
     assert_eq!(json!(read), *stored);
