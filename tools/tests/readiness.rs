@@ -1,9 +1,11 @@
 //! Rolling procedures that rely on `/ready` and `admin can-stop`.
 
+use std::io::{BufRead, BufReader};
+
 use forebay_core::item::Item;
 
 use crate::support::nodes::{Layout, Nodes, wait_for};
-use crate::support::process::{code, stderr};
+use crate::support::process::{code, command, piped, stderr};
 use crate::support::writers::{create, put_patiently};
 use crate::support::{http, scratch};
 
@@ -11,6 +13,30 @@ fn can_stop(nodes: &Nodes, places: &[usize], more: &[&str]) -> (i32, String) {
     let names = Vec::from_iter(places.iter().map(|it| nodes.natives[*it].to_string())).join(",");
     let output = nodes.admin(&[&["can-stop", &names], more].concat());
     (code(&output), stderr(&output))
+}
+
+#[test]
+fn can_stop_waits_for_a_node_that_stalls_before_the_first_request() {
+    let Some(dir) = scratch() else { return };
+    let nodes = Layout::of(3).start(dir.path());
+    nodes.init(3);
+    nodes.node(0).signal("STOP");
+    let mut command = command();
+    command.args([
+        "admin",
+        "can-stop",
+        &nodes.natives[0].to_string(),
+        "--wait",
+        "--timeout",
+        "60s",
+    ]);
+    piped(&mut command);
+    let mut waiting = command.spawn().unwrap();
+    let first = BufReader::new(waiting.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    nodes.node(0).signal("CONT");
+    let output = waiting.wait_with_output().unwrap();
+    assert!(first.contains("did not respond within 5 s"), "{first}");
+    assert_eq!(code(&output), 0, "{}", stderr(&output));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -84,7 +84,7 @@ pub fn read_response(
     let (mut piece, mut received, mut joined) = ([0; 16 << 10], Vec::new(), Vec::new());
     // The framing of chunks has no limit of its own.
     while received.len() < 2 * body_bytes_max {
-        match read_some(&mut stream, &mut piece)? {
+        match read_some(&mut stream, &mut piece).map_err(name_timeout)? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
             count => received.extend_from_slice(&piece[..count]),
         }
@@ -96,6 +96,12 @@ pub fn read_response(
         }
     }
     Err(Error::other("the response has no length, or is too large"))
+}
+
+/// A socket reports its timeout as "Resource temporarily unavailable".
+#[must_use]
+pub fn name_timeout(error: Error) -> Error {
+    if error.kind() == ErrorKind::WouldBlock { ErrorKind::TimedOut.into() } else { error }
 }
 
 /// One read. On a socket with a timeout any signal interrupts it, such as the exit of another test's child.
@@ -143,6 +149,14 @@ mod tests {
         assert_eq!(connection.get("/").unwrap(), b"hello");
         assert_eq!(connection.get("/").unwrap(), b"");
         assert!(connection.get("/").is_err(), "the server has hung up");
+    }
+
+    #[test]
+    fn a_silent_server_times_out() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut connection = Connection::open(silent.local_addr().unwrap()).unwrap();
+        connection.stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        assert_eq!(connection.get("/").unwrap_err().to_string(), "timed out");
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::identity;
 
 /// The timeout for connecting, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(5);
+const STALLED: &str = "it accepted the connection, but did not respond";
 
 /// An open connection to one shard. It is of no further use after an error.
 pub struct Connection {
@@ -34,9 +35,19 @@ pub struct Connection {
     pub(super) is_closed: bool,
 }
 
+/// Whether a server accepted the connection and then timed out, as a paused or overloaded node does.
+#[must_use]
+pub fn is_stall(failure: &Failure) -> bool {
+    failure.exit == Exit::Unreachable && failure.message.contains(STALLED)
+}
+
 fn unreachable(address: SocketAddr, error: &std::io::Error) -> Failure {
     let hint = "check that a node is running there, and that this is its client (native) address";
-    Failure::new(Exit::Unreachable, format!("{address} is unreachable: {error}; {hint}"))
+    let cause = match error.kind() {
+        ErrorKind::WouldBlock => format!("{STALLED} within {} s", TIMEOUT.as_secs()),
+        _ => error.to_string(),
+    };
+    Failure::new(Exit::Unreachable, format!("{address} is unreachable: {cause}; {hint}"))
 }
 
 impl Connection {

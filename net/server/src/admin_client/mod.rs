@@ -28,7 +28,7 @@ use forebay_services::{CallError, Reply};
 use crate::address;
 use crate::exit::{Exit, Failure};
 
-pub use connection::Connection;
+pub use connection::{Connection, is_stall};
 pub use leader::Cluster;
 pub use leader::system_leader;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use forebay_server::exit::{Exit, Failure};
-use forebay_server::{console, redundancy};
+use forebay_server::{admin_client, console, redundancy};
 
 use super::cluster_changes::find;
 use super::drain::cluster_around;
@@ -45,8 +45,9 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
     loop {
         let begun = Instant::now();
         let Err(failure) = check(args) else { break };
-        // A wrong address fails at once, but a node that stalls during a long wait does not end it.
+        // A wrong address fails at once, but a node that stalls, or restarts during a long wait, does not end it.
         let may_pass = failure.exit == Exit::CannotStop
+            || admin_client::is_stall(&failure)
             || (failure.exit == Exit::Unreachable && !shown.is_empty());
         if !args.wait || !may_pass || deadline.is_some_and(|it| Instant::now() >= it) {
             return Err(failure);

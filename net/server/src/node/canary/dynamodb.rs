@@ -108,12 +108,7 @@ impl Api {
         let api = Arc::clone(self);
         let exchange = tokio::task::spawn_blocking(move || api.exchange(&request));
         let response = match tokio::time::timeout(TIMEOUT, exchange).await {
-            // A socket's own timeout says only "Resource temporarily unavailable".
-            Ok(Ok(response))
-                if !response.as_ref().is_err_and(|it| it.kind() == ErrorKind::WouldBlock) =>
-            {
-                response
-            }
+            Ok(Ok(response)) => response.map_err(http_client::name_timeout),
             _ => Err(ErrorKind::TimedOut.into()),
         };
         let (status, body) = response.map_err(|error| Fault {
