@@ -183,6 +183,8 @@ None => format!("Indexes of table {name} may differ from it until they are rebui
 pub enum Event<'a> {
     /// A step begins.
     Step(&'a str),
+    /// The system group has no survivor, so a new one takes its id.
+    RecreatingSystem,
     /// One of the report's warnings about the system group.
     Warning(&'a str),
     /// The report has the transactions that wait for lost ranges. They end after the first release.

@@ -266,6 +266,7 @@ impl Recovery {
             Some(leader) => leader.clone(),
             None if !self.request.may_start_empty => return Err(worse_than_planned()),
             None => {
+                (self.host.observe)(Event::RecreatingSystem);
                 let is_free = |peer: Peer| {
                     peer.is_first_shard() && replicas.iter().all(|it| it.id.peer != peer)
                 };

@@ -349,7 +349,7 @@ impl Script<'_> {
             }
             let desk = &mut *self.desk.borrow_mut();
             // Without a surviving state, a new system group takes the id of one whose log replica has outlived the loss.
-            if desk.lines.iter().any(|it| it.ends_with("recovering the system group")) {
+            if std::mem::take(&mut desk.recreates_system) {
                 self.world.agreement.forget(GroupId::SYSTEM);
             }
             desk.lines.drain(..).for_each(|line| self.world.trace.say(now, || line));

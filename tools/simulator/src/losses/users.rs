@@ -53,6 +53,8 @@ pub(super) struct Desk {
     pub(super) ledger: Ledger,
     /// For the trace.
     pub(super) lines: Vec<String>,
+    /// The recovery has just decided to replace the system group.
+    pub(super) recreates_system: bool,
     pub(super) violation: Option<String>,
     obstacle: String,
 }
@@ -193,6 +195,10 @@ impl Users {
             desk.obstacle = match event {
                 Event::Step(step) => step.to_owned(),
                 Event::Releasing(loss) => format!("{}, {loss}", loss.table),
+                Event::RecreatingSystem => {
+                    desk.recreates_system = true;
+                    return;
+                }
                 Event::Interrupted(_) | Event::Warning(_) | Event::Filled(..) => return,
             };
             desk.steps += 1;

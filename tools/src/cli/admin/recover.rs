@@ -117,6 +117,9 @@ fn host(args: &Args, node: &NodeDescription, certificates: Option<&Path>) -> Hos
         Event::Interrupted(report) => transactions(report)
             .for_each(|it| console::note(&format!("interrupted transaction {it}"))),
         Event::Step(words) | Event::Warning(words) => console::note(words),
+        Event::RecreatingSystem => {
+            console::note("no full replica of it survives: creating a new one")
+        }
         Event::Releasing(loss) if loss.has_items() => {
             console::note(&format!("{}, {loss}", loss.table))
         }
