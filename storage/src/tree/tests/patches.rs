@@ -50,7 +50,9 @@ fn patched(seed: u64) -> (Store, Model, SimRandom) {
     assert_eq!(merge(&mut store, &mut model, &changes(30, 0, &mut random)).patched_pages, 0);
     store.cache.raise_page_version(PageVersion::V3);
     merge(&mut store, &mut model, &changes(30, 0, &mut random));
-    assert!(merge(&mut store, &mut model, &changes(30, 0, &mut random)).patched_pages > 3);
+    // By chance, one merge can overflow most patches, and so rewrite their pages.
+    let mut reports = (0..4).map(|_| merge(&mut store, &mut model, &changes(30, 0, &mut random)));
+    assert!(reports.any(|it| it.patched_pages > 3), "seed {seed}");
     (store, model, random)
 }
 
