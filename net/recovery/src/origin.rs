@@ -30,7 +30,9 @@ pub(crate) struct Archived {
     pub(crate) written_micros: u64,
     /// Whether the survivor has all records until then. None if only timestamps can tell.
     pub(crate) is_held: Option<bool>,
-    /// Each of the survivor's writes has a record for the archive.
+    /// A run of these keys began at this time, after all chosen writes of a survivor that has never had a feed.
+    pub(crate) missed_run_micros: Option<u64>,
+    /// The group's last run has not stopped, so its writes have records for the archive.
     pub(crate) is_fed: bool,
     /// The cluster has left this folder, whose last writes it may have abandoned.
     pub(crate) is_former: bool,
@@ -65,8 +67,11 @@ impl History {
         &self,
         nodes: &Nodes,
         range: &KeyRange,
-        lineage: &[&ReplicaReport],
+        lineage: &[&(ReplicaReport, ReplicaDetails)],
     ) -> Result<Option<(Timeline, Archived)>> {
+        // A parent's records say nothing about a child that was split off while no feed ran.
+        let has_feed = lineage.first().is_some_and(|it| it.1.feed_micros > 0);
+        let recorded = lineage.iter().take(1 + usize::from(has_feed));
         for (whole, own_micros) in &self.0 {
             let timeline = whole.narrowed(range);
             let Some(window) = timeline.windows().iter().rfind(|it| it.from_micros <= *own_micros)
@@ -75,9 +80,10 @@ impl History {
             };
             let written_micros = lineage
                 .first()
-                .map_or(0, |it| whole.written_micros(it.id.group.0, &it.range, range));
-            let last =
-                lineage.iter().find_map(|it| Some((it.id, whole.last_write(it.id.group.0)?)));
+                .map_or(0, |(it, _)| whole.written_micros(it.id.group.0, &it.range, range));
+            let last = recorded
+                .clone()
+                .find_map(|(it, _)| Some((it.id, whole.last_write(it.id.group.0)?)));
             let last = last.filter(|(_, it)| it.time_micros <= *own_micros);
             let is_held = match last {
                 Some((replica, it)) if nodes.has_record(replica, it).await? => {
@@ -86,10 +92,16 @@ impl History {
                 Some((_, it)) => (it.time_micros <= written_micros).then_some(false),
                 None => None,
             };
+            let missed_runs = lineage.iter().filter_map(|(it, details)| {
+                // An earlier recovery has abandoned the runs before its floor.
+                let floor_micros = details.seal.map_or(0, |it| it.floor_micros);
+                timeline.next_run_micros(it.id.group.0, details.feed_micros.max(floor_micros))
+            });
             let archived = Archived {
                 restorable_micros: window.until_micros.min(*own_micros),
                 written_micros,
                 is_held,
+                missed_run_micros: missed_runs.min(),
                 is_fed: last.is_some_and(|(_, it)| !it.is_stopped),
                 is_former: *own_micros != u64::MAX,
                 newest_micros: timeline.newest_record_micros().unwrap_or(0),
@@ -130,15 +142,18 @@ pub(crate) async fn choose(
     if let Some(seal) = survivor.as_ref().filter(|it| is_new(&it.0)).and_then(|it| it.1.seal) {
         return Ok(Origin { seal, survivor, recipe: None });
     }
-    let own = survivor.as_ref().map(|it| &it.0);
     let parent =
-        survivor.as_ref().filter(|it| it.1.feed_micros > 0).and_then(|(own, _)| {
+        survivor.as_ref().and_then(|(own, _)| {
             view.groups.get(&own.parent?)?.replicas.iter().find(|it| {
                 it.id.peer == own.id.peer && has_state(it) && !it.range.overlaps(&own.range)
             })
         });
+    let parent = match parent {
+        Some(it) => Some((it.clone(), nodes.inspect(it.id).await?)),
+        None => None,
+    };
     let latest =
-        history.latest(nodes, range, &Vec::from_iter(own.into_iter().chain(parent))).await?;
+        history.latest(nodes, range, &Vec::from_iter(survivor.iter().chain(&parent))).await?;
     let now_micros = view.now_micros();
     let seal = seal(survivor.as_ref().map(|it| &it.1), latest.as_ref().map(|it| it.1), now_micros);
     let latest = latest.filter(|_| seal.source == Source::Archive);
@@ -175,9 +190,12 @@ pub(crate) fn seal(
         false => (survivor.chosen_micros, logged),
     };
     let lacking = archived.filter(|it| it.is_held != Some(true) && it.written_micros > chosen);
-    // A survivor that was split off while no feed ran has writes without records, of any age.
-    let last_write = if survivor.feed_micros == 0 { u64::MAX } else { logged };
     let is_ahead = lacking.filter(|it| !it.is_former).is_some_and(|it| {
+        let last_write = match survivor.feed_micros {
+            // Its writes have no records, so only a run that it has missed limits their age.
+            0 => it.missed_run_micros.unwrap_or(u64::MAX),
+            _ => logged,
+        };
         // If the survivor lacks a record, its later ones were never chosen.
         let presumed = match it.is_held {
             Some(_) => last_write.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX)),

@@ -192,6 +192,7 @@ fn the_archive_replaces_a_survivor_only_if_it_can_restore_a_write_that_the_survi
             restorable_micros: restorable * SECOND,
             written_micros: written * SECOND,
             is_held,
+            missed_run_micros: None,
             is_fed: true,
             is_former: false,
             newest_micros: 200 * SECOND,
@@ -230,12 +231,34 @@ fn a_survivor_that_was_split_off_after_its_table_left_the_archive_is_kept() {
         restorable_micros: 100,
         written_micros: 100,
         is_held: None,
+        missed_run_micros: None,
         is_fed: false,
         is_former: false,
         newest_micros: 100,
     };
     let seal = seal(Some(&survivor), Some(stopped), 9_000_000);
     assert_eq!((seal.source, seal.complete_micros), (Source::Replica, Some(2_000_000)));
+}
+
+#[test]
+fn the_archive_replaces_a_survivor_without_a_feed_once_a_missed_run_is_restorable() {
+    let source = |restorable_micros, is_held| {
+        let archived = Archived {
+            restorable_micros,
+            written_micros: 900_000_000,
+            is_held,
+            missed_run_micros: Some(99),
+            is_fed: true,
+            is_former: false,
+            newest_micros: 900_000_000,
+        };
+        seal(Some(&ReplicaDetails::default()), Some(archived), 1_000_000_000).source
+    };
+    // The run is of its own group, or of the parent whose split was never chosen.
+    for is_held in [Some(false), None] {
+        assert_eq!(source(99, is_held), Source::Replica);
+        assert_eq!(source(100, is_held), Source::Archive);
+    }
 }
 
 #[test]
@@ -246,6 +269,7 @@ fn a_folder_that_the_cluster_has_left_replaces_no_survivor() {
         restorable_micros: 100,
         written_micros: 100,
         is_held: Some(false),
+        missed_run_micros: None,
         is_fed: true,
         is_former: true,
         newest_micros: 100,

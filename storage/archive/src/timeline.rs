@@ -265,6 +265,13 @@ impl Timeline {
         })
     }
 
+    /// The start of the group's first run that begins after this time.
+    #[must_use]
+    pub fn next_run_micros(&self, group: u64, after_micros: u64) -> Option<u64> {
+        let runs = self.index.runs.iter().filter(|run| run.id.group == group);
+        runs.map(Run::start_micros).filter(|it| *it > after_micros).min()
+    }
+
     /// The restorable times, oldest first.
     #[must_use]
     pub fn windows(&self) -> &[Window] {
