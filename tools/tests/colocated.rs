@@ -40,7 +40,9 @@ async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
     let Some(dir) = scratch() else { return };
     let mut nodes =
         Layout::of(4).secured().with_roles().sections("servers = 3\n").start(dir.path());
-    assert_eq!(http::get(nodes.node(0).http(), "/health").code, 503, "it is in no cluster");
+    let health = http::get(nodes.node(0).http(), "/health");
+    // The playbook matches this phrase.
+    assert!(health.code == 503 && health.body.contains("in no cluster"), "{}", health.body);
     nodes.init(3);
     let shards = 3 * u64::from(nodes.shape.shards[0]);
     for place in 0..3 {

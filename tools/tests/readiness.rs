@@ -32,10 +32,13 @@ fn can_stop_waits_for_a_node_that_stalls_before_the_first_request() {
     ]);
     piped(&mut command);
     let mut waiting = command.spawn().unwrap();
+    let both = format!("{},{}", nodes.natives[0], nodes.natives[1]);
+    let listed = nodes.admin(&["nodes", &both]);
     let first = BufReader::new(waiting.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
     nodes.node(0).signal("CONT");
     let output = waiting.wait_with_output().unwrap();
     assert!(first.contains("did not respond within 5 s"), "{first}");
+    assert_eq!(code(&listed), 0, "a list skips the stalled node: {}", stderr(&listed));
     assert_eq!(code(&output), 0, "{}", stderr(&output));
 }
 

@@ -13,14 +13,15 @@ pub(crate) fn default_nodes() -> String {
     nodes.unwrap_or_else(|| "127.0.0.1:4700".to_owned())
 }
 
-/// The first address of a list that accepts connections, and has the cluster whose id was given; or else the last.
+/// The first address of a list that responds, and has the cluster whose id was given; or else the last.
 pub(crate) fn first_reachable(nodes: &str) -> &str {
     let all: Vec<&str> = list(nodes).collect();
     let Some((last, others)) = all.split_last() else { return nodes };
     let is_reachable = |node: &&&str| {
         parse(node).is_ok_and(|at| {
             TcpStream::connect_timeout(&at, Duration::from_secs(1)).is_ok()
-                && (identity::given().is_none() || admin_client::identify(at).is_ok())
+                && !admin_client::identify(at)
+                    .is_err_and(|it| identity::given().is_some() || admin_client::is_stall(&it))
         })
     };
     others.iter().find(is_reachable).unwrap_or(last)

@@ -45,7 +45,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
     loop {
         let begun = Instant::now();
         let Err(failure) = check(args) else { break };
-        // A wrong address fails at once, but a node that stalls, or restarts during a long wait, does not end it.
+        // A refused connection fails at once, but a node that stalls, or restarts during a long wait, does not end it.
         let may_pass = failure.exit == Exit::CannotStop
             || admin_client::is_stall(&failure)
             || (failure.exit == Exit::Unreachable && !shown.is_empty());
