@@ -30,7 +30,7 @@ pub(crate) struct Archived {
     pub(crate) written_micros: u64,
     /// Whether the survivor has all records until then. None if only timestamps can tell.
     pub(crate) is_held: Option<bool>,
-    /// A run of these keys began at this time, after all chosen writes of a survivor that has never had a feed.
+    /// A run began at this time, after all chosen writes of a survivor that has never had a feed.
     pub(crate) missed_run_micros: Option<u64>,
     /// The group's last run has not stopped, so its writes have records for the archive.
     pub(crate) is_fed: bool,
@@ -92,11 +92,13 @@ impl History {
                 Some((_, it)) => (it.time_micros <= written_micros).then_some(false),
                 None => None,
             };
-            let missed_runs = lineage.iter().filter_map(|(it, details)| {
-                // An earlier recovery has abandoned the runs before its floor.
-                let floor_micros = details.seal.map_or(0, |it| it.floor_micros);
-                timeline.next_run_micros(it.id.group.0, details.feed_micros.max(floor_micros))
-            });
+            // Only a parent's run that has the child's keys shows that the split was never chosen.
+            let missed_runs =
+                lineage.iter().zip([whole, &timeline]).filter_map(|((it, details), runs)| {
+                    // An earlier recovery has abandoned the runs before its floor.
+                    let floor_micros = details.seal.map_or(0, |it| it.floor_micros);
+                    runs.next_run_micros(it.id.group.0, details.feed_micros.max(floor_micros))
+                });
             let archived = Archived {
                 restorable_micros: window.until_micros.min(*own_micros),
                 written_micros,
@@ -142,12 +144,15 @@ pub(crate) async fn choose(
     if let Some(seal) = survivor.as_ref().filter(|it| is_new(&it.0)).and_then(|it| it.1.seal) {
         return Ok(Origin { seal, survivor, recipe: None });
     }
-    let parent =
-        survivor.as_ref().and_then(|(own, _)| {
-            view.groups.get(&own.parent?)?.replicas.iter().find(|it| {
-                it.id.peer == own.id.peer && has_state(it) && !it.range.overlaps(&own.range)
-            })
-        });
+    let parent = survivor.as_ref().and_then(|(own, details)| {
+        let group = view.groups.get(&own.parent?)?;
+        // Only a forced parent applies a split that was never chosen.
+        (details.feed_micros > 0 || group.quorum == Quorum::Lost).then_some(())?;
+        group
+            .replicas
+            .iter()
+            .find(|it| it.id.peer == own.id.peer && has_state(it) && !it.range.overlaps(&own.range))
+    });
     let parent = match parent {
         Some(it) => Some((it.clone(), nodes.inspect(it.id).await?)),
         None => None,
@@ -191,17 +196,21 @@ pub(crate) fn seal(
     };
     let lacking = archived.filter(|it| it.is_held != Some(true) && it.written_micros > chosen);
     let is_ahead = lacking.filter(|it| !it.is_former).is_some_and(|it| {
-        let last_write = match survivor.feed_micros {
-            // Its writes have no records, so only a run that it has missed limits their age.
-            0 => it.missed_run_micros.unwrap_or(u64::MAX),
-            _ => logged,
+        let (last_write, floor_micros) = match survivor.feed_micros {
+            // Its writes have no records, so only a run that it has missed limits their age. A child has no seal,
+            // but inherits the floor of its parent's with that for transactions.
+            0 => (
+                it.missed_run_micros.unwrap_or(u64::MAX),
+                earlier_floor.max(survivor.transaction_floor_micros),
+            ),
+            _ => (logged, earlier_floor),
         };
         // If the survivor lacks a record, its later ones were never chosen.
         let presumed = match it.is_held {
             Some(_) => last_write.min(it.written_micros.saturating_sub(UNRESTORABLE_MICROS_MAX)),
             None => last_write,
         };
-        it.written_micros.min(it.restorable_micros) > chosen.max(presumed).max(earlier_floor)
+        it.written_micros.min(it.restorable_micros) > chosen.max(presumed).max(floor_micros)
     });
     if is_ahead {
         return seal(Source::Archive, restorable, false);

@@ -242,7 +242,8 @@ fn a_survivor_that_was_split_off_after_its_table_left_the_archive_is_kept() {
 
 #[test]
 fn the_archive_replaces_a_survivor_without_a_feed_once_a_missed_run_is_restorable() {
-    let source = |restorable_micros, is_held| {
+    let source = |restorable_micros, is_held, transaction_floor_micros| {
+        let survivor = ReplicaDetails { transaction_floor_micros, ..ReplicaDetails::default() };
         let archived = Archived {
             restorable_micros,
             written_micros: 900_000_000,
@@ -252,12 +253,13 @@ fn the_archive_replaces_a_survivor_without_a_feed_once_a_missed_run_is_restorabl
             is_former: false,
             newest_micros: 900_000_000,
         };
-        seal(Some(&ReplicaDetails::default()), Some(archived), 1_000_000_000).source
+        seal(Some(&survivor), Some(archived), 1_000_000_000).source
     };
     // The run is of its own group, or of the parent whose split was never chosen.
     for is_held in [Some(false), None] {
-        assert_eq!(source(99, is_held), Source::Replica);
-        assert_eq!(source(100, is_held), Source::Archive);
+        assert_eq!(source(99, is_held, 0), Source::Replica);
+        assert_eq!(source(100, is_held, 0), Source::Archive);
+        assert_eq!(source(100, is_held, 101), Source::Replica, "a recovery has abandoned the run");
     }
 }
 

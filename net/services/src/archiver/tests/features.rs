@@ -173,6 +173,26 @@ fn a_backup_outlives_its_table_which_expires_entirely() {
 }
 
 #[test]
+fn a_run_that_begins_after_a_split_is_not_on_the_timeline_of_the_childs_keys() {
+    let setup = Setup::new(7);
+    setup.run(async |_| {
+        setup.settle().await;
+        setup.model.set_archive_disabled(true);
+        setup.write_for(3000).await;
+        setup.model.split(0);
+        let child = setup.model.partitions.borrow().last().unwrap().range.clone();
+        let split_micros = setup.world.now_micros() - 1_000;
+        setup.model.set_archive_disabled(false);
+        setup.write_for(3000).await;
+        let whole = setup.archive.timeline(TABLE).await.unwrap();
+        let first = whole.next_run_micros(0, 0);
+        assert!(first.unwrap() < split_micros && whole.next_run_micros(0, split_micros) > first);
+        let narrowed = whole.narrowed(&child);
+        assert_eq!([0, split_micros].map(|it| narrowed.next_run_micros(0, it)), [first, None]);
+    });
+}
+
+#[test]
 fn a_table_that_has_opted_out_is_archived_only_for_a_backup() {
     let setup = Setup::new(7);
     let Setup { archive, model, .. } = &setup;

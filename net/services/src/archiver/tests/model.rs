@@ -81,7 +81,7 @@ pub(super) struct Partition {
     pub(super) table: u64,
     group: u64,
     pub(super) leader: u16,
-    range: KeyRange,
+    pub(super) range: KeyRange,
     pub(super) feed: Feed,
     pub(super) rows: BTreeMap<u64, Vec<u8>>,
     pub(super) items: Contents,
