@@ -14,6 +14,8 @@ use forebay_storage::store::{BlockingDisk, GroupDescriptor, Read, Store, sole};
 use super::sim::{self, Disk};
 use super::{Input, put};
 
+const RECORD_BYTES_MAX: u32 = 16 << 10;
+
 const GROUP: GroupId = GroupId(7);
 const DAMAGES_MAX: usize = 6;
 const SECTOR: usize = 512;
@@ -30,7 +32,7 @@ pub fn run(data: &[u8]) {
                 changed += usize::from(damage(&mut disk, &mut input));
             }
         }
-        match sim::open(&mut disk) {
+        match sim::open(&mut disk, RECORD_BYTES_MAX) {
             Ok(opened) => check(opened.store, &mut disk, image, changed),
             Err(error) => assert!(changed > 0 && !error.to_string().is_empty(), "{error}"),
         }
@@ -131,8 +133,8 @@ thread_local! {
 }
 
 fn image() -> Image {
-    let mut disk = Disk::blank();
-    let mut store = sim::open(&mut disk).expect("a new shard").store;
+    let mut disk = Disk::blank(RECORD_BYTES_MAX);
+    let mut store = sim::open(&mut disk, RECORD_BYTES_MAX).expect("a new shard").store;
     let descriptor = GroupDescriptor { id: GROUP, payload: b"a group" };
     let (group, _) = sole::create(&mut store, descriptor).expect("a new shard has room");
     let mut history = Vec::new();

@@ -28,6 +28,8 @@ use forebay_storage::sim_disk::SimRandom;
 use super::sim::{self, Disk};
 use super::{Input, frame as frames, item, message, u32_at};
 
+/// As in production, one record holds the description of a table with the most partitions.
+const RECORD_BYTES_MAX: u32 = 112 << 10;
 const A: ConnId = ConnId { slot: 0, generation: 1 };
 const B: ConnId = ConnId { slot: 1, generation: 1 };
 
@@ -73,7 +75,8 @@ pub fn run(data: &[u8]) {
             host.machine.stop();
             host.settle();
             let mut disk = host.disk;
-            let opened = sim::open(&mut disk).expect("a stopped shard opens again");
+            let opened =
+                sim::open(&mut disk, RECORD_BYTES_MAX).expect("a stopped shard opens again");
             assert_eq!(opened.warning, None);
         }
     });
@@ -94,7 +97,7 @@ struct Host {
 
 impl Host {
     fn open(mut disk: Disk) -> Host {
-        let opened = sim::open(&mut disk).expect("an undamaged shard");
+        let opened = sim::open(&mut disk, RECORD_BYTES_MAX).expect("an undamaged shard");
         assert_eq!(opened.warning, None);
         let context = ShardContext {
             shard: ShardId(0),
@@ -267,7 +270,7 @@ fn own_key() -> Vec<u8> {
 }
 
 fn base() -> Base {
-    let mut host = Host::open(Disk::blank());
+    let mut host = Host::open(Disk::blank(RECORD_BYTES_MAX));
     host.machine.connected(A, 0, None, host.now);
     host.machine.connected(B, 0, None, host.now);
     host.settle();

@@ -20,8 +20,8 @@ pub(super) struct Disk(pub(super) SimDisk);
 
 impl Disk {
     /// A new shard's files: a log of zeros, and room for two superblocks.
-    pub(super) fn blank() -> Disk {
-        Disk(SimDisk::new(config().log.capacity_bytes(), 2 * BLOCK_BYTES as u64))
+    pub(super) fn blank(record_bytes_max: u32) -> Disk {
+        Disk(SimDisk::new(config(record_bytes_max).log.capacity_bytes(), 2 * BLOCK_BYTES as u64))
     }
 
     /// Another disk of the same contents.
@@ -38,13 +38,13 @@ impl BlockingDisk for Disk {
     }
 }
 
-pub(super) fn config() -> StoreConfig {
+fn config(record_bytes_max: u32) -> StoreConfig {
     let log = LogConfig {
         shard: SHARD,
         log_id: 0x1122_3344,
-        segment_bytes: 64 << 10,
+        segment_bytes: 4 * u64::from(record_bytes_max),
         segments: 4,
-        record_bytes_max: 16 << 10,
+        record_bytes_max,
         reserve_bytes: 16 << 10,
         batch_bytes_max: 16 << 10,
         in_flight_max: 2,
@@ -64,8 +64,8 @@ pub(super) fn config() -> StoreConfig {
     }
 }
 
-pub(super) fn open(disk: &mut Disk) -> Result<Opened, OpenError> {
-    let config = config();
+pub(super) fn open(disk: &mut Disk, record_bytes_max: u32) -> Result<Opened, OpenError> {
+    let config = config(record_bytes_max);
     let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
     let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
     store::open(config, NODE, buffers, disk, Nanos(0), 1, &mut |_| {})
