@@ -41,14 +41,15 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
     let deadline = args.timeout.map(|it| Instant::now() + Duration::from_secs(it.into()));
-    let mut shown = String::new();
+    let (mut shown, mut has_responded) = (String::new(), false);
     loop {
         let begun = Instant::now();
         let Err(failure) = check(args) else { break };
+        has_responded |= failure.exit == Exit::CannotStop;
         // A refused connection fails at once, but a node that stalls, or restarts during a long wait, does not end it.
         let may_pass = failure.exit == Exit::CannotStop
             || admin_client::is_stall(&failure)
-            || (failure.exit == Exit::Unreachable && !shown.is_empty());
+            || (failure.exit == Exit::Unreachable && has_responded);
         if !args.wait || !may_pass || deadline.is_some_and(|it| Instant::now() >= it) {
             return Err(failure);
         }
@@ -56,7 +57,9 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
             console::note(&failure.message);
             shown = failure.message;
         }
-        std::thread::sleep(begun.elapsed().max(Duration::from_secs(1)));
+        let left =
+            deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(Instant::now()));
+        std::thread::sleep(begun.elapsed().max(Duration::from_secs(1)).min(left));
     }
     console::print(&format!(
         "{} can stop: every group with a replica there keeps a quorum and a full copy\n",
