@@ -77,6 +77,8 @@ pub struct Request {
     pub drives: BTreeSet<([u8; 16], String)>,
     /// A range with neither a survivor nor an archive may start empty.
     pub may_start_empty: bool,
+    /// The archive, in case that it was set up while all survivors were away.
+    pub archive: Option<ArchiveSettings>,
 }
 
 /// Why a recovery has stopped. It can always be repeated.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_archive::{Archive, ClusterId, Definition};
+use forebay_core::archive::ClusterArchive;
 use forebay_core::digest::Digest;
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
@@ -35,6 +36,25 @@ pub(crate) fn sole_record(
         members,
         addresses: Vec::new(),
     }
+}
+
+/// Adds the operator's archive to a catalog without one. Returns a warning.
+pub(crate) fn merge_named_archive(
+    catalog: &mut CatalogImage,
+    named: Option<&ClusterArchive>,
+) -> Option<String> {
+    if catalog.archive.is_some() {
+        return None;
+    }
+    catalog.archive = named.cloned();
+    Some(String::from(match named {
+        Some(_) => {
+            "No survivor knew of the archive. Archiving resumes when a node starts with `[archive]`."
+        }
+        None => {
+            "No survivor knows of an archive. If one was set up while they were away, add --archive."
+        }
+    }))
 }
 
 /// The archive's copy, which has the tables and changes that only lost nodes knew.

@@ -84,8 +84,17 @@ impl Recovery {
     /// They are not.
     pub async fn check(host: Host, request: Request) -> Result<Recovery> {
         let nodes = checked(&host, &request).await?;
-        let (surveyor, archive, leaders, planned_empty, resynced, created, report) =
-            Default::default();
+        let mut surveyor = Surveyor::default();
+        surveyor.named_archive = request.archive.clone().map(|settings| ClusterArchive {
+            cluster_id: request.topology.cluster_id,
+            started_by: [0; 16],
+            // The command's settings may not suit the nodes.
+            is_on: false,
+            settings,
+            ancestors: Vec::new(),
+            claims: Default::default(),
+        });
+        let (archive, leaders, planned_empty, resynced, created, report) = Default::default();
         Ok(Recovery {
             host,
             request,

@@ -1,5 +1,6 @@
 //! The decisions, from made-up surveys. The simulator runs whole recoveries.
 
+use forebay_core::archive::{ArchiveSettings, ClusterArchive};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
@@ -12,7 +13,7 @@ use forebay_net::recover::{
 use crate::origin::{Archived, seal};
 use crate::quorums::{Quorum, judge};
 use crate::ranges::lost;
-use crate::reconcile::{follow_shards, merge_copies, sole_record};
+use crate::reconcile::{follow_shards, merge_copies, merge_named_archive, sole_record};
 
 const TABLE: TableId = TableId(1);
 
@@ -261,6 +262,23 @@ fn the_archive_replaces_a_survivor_without_a_feed_once_a_missed_run_is_restorabl
         assert_eq!(source(100, is_held, 0), Source::Archive);
         assert_eq!(source(100, is_held, 101), Source::Replica, "a recovery has abandoned the run");
     }
+}
+
+#[test]
+fn a_named_archive_stands_in_only_if_no_survivor_knows_of_one() {
+    let archive = |id| ClusterArchive {
+        cluster_id: [id; 16],
+        started_by: [0; 16],
+        is_on: false,
+        settings: ArchiveSettings::default(),
+        ancestors: Vec::new(),
+        claims: Default::default(),
+    };
+    let mut catalog = CatalogImage::default();
+    assert!(merge_named_archive(&mut catalog, None).unwrap().contains("add --archive"));
+    assert!(merge_named_archive(&mut catalog, Some(&archive(1))).is_some());
+    assert_eq!(merge_named_archive(&mut catalog, Some(&archive(2))), None);
+    assert_eq!(catalog.archive, Some(archive(1)));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use forebay_core::archive::ClusterArchive;
 use forebay_core::derived;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
@@ -43,6 +44,8 @@ pub(crate) struct Surveyor {
     pub(crate) corrupt: BTreeSet<ReplicaId>,
     /// The archive's definitions and rights.
     pub(crate) archived: Option<CatalogImage>,
+    /// It stands in if no survivor knows of an archive.
+    pub(crate) named_archive: Option<ClusterArchive>,
 }
 
 impl View {
@@ -222,6 +225,10 @@ impl Surveyor {
         }
         if view.has_lost_system() {
             view.reconcile(nodes, self.archived.as_ref()).await?;
+            view.warnings.extend(reconcile::merge_named_archive(
+                &mut view.catalog,
+                self.named_archive.as_ref(),
+            ));
         }
         view.lost = ranges::lost(&view.catalog, &view.groups);
         view.index();

@@ -314,6 +314,7 @@ impl Script<'_> {
                 nodes: nodes.iter().filter(|it| it.is_lost).map(Node::node_id).collect(),
                 drives: failed.map(|it| (it.node_id(), drive_of(it))).collect(),
                 may_start_empty: true,
+                archive: None,
             });
         for node in &mut self.world.nodes {
             let path = drive_of(node);

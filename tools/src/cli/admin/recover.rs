@@ -97,7 +97,13 @@ fn request(args: &Args, topology: &Topology) -> Result<Request, Failure> {
             None => nodes.insert(id),
         };
     }
-    Ok(Request { topology: topology.clone(), nodes, drives, may_start_empty: args.start_empty })
+    Ok(Request {
+        topology: topology.clone(),
+        nodes,
+        drives,
+        may_start_empty: args.start_empty,
+        archive: args.store.settings(),
+    })
 }
 
 fn host(args: &Args, node: &NodeDescription, certificates: Option<&Path>) -> Host {
