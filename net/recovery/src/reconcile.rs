@@ -49,7 +49,7 @@ pub(crate) fn merge_named_archive(
     catalog.archive = named.cloned();
     Some(String::from(match named {
         Some(_) => {
-            "No survivor knew of the archive. Archiving resumes when a node starts with `[archive]`."
+            "No survivor knew of the archive. Archiving resumes once a node runs with `[archive]`."
         }
         None => {
             "No survivor knows of an archive. If one was set up while they were away, add --archive."

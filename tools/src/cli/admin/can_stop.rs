@@ -31,7 +31,7 @@ pub(super) struct Args {
     /// Wait until the nodes can stop
     #[arg(long)]
     wait: bool,
-    /// Give up waiting after this time, such as 90s, 15min or 2h
+    /// Check for the last time after this long, such as 90s, 15min or 2h
     #[arg(long, value_name = "TIME", requires = "wait", value_parser = |it: &str| parse_seconds(it, 30 * 86_400))]
     timeout: Option<u32>,
     /// Another node of the cluster, to contact if the first one is unreachable or is named by its id
