@@ -198,7 +198,7 @@ pub(crate) fn seal(
     let is_ahead = lacking.filter(|it| !it.is_former).is_some_and(|it| {
         let (last_write, floor_micros) = match survivor.feed_micros {
             // Its writes have no records, so only a run that it has missed limits their age. A child has no seal,
-            // but inherits the floor of its parent's with that for transactions.
+            // but its inherited transaction floor is at least that of its parent's seal.
             0 => (
                 it.missed_run_micros.unwrap_or(u64::MAX),
                 earlier_floor.max(survivor.transaction_floor_micros),
