@@ -383,6 +383,12 @@ bugs! {
         WriteUnconfigured,
         /// A copy of a cluster's files keeps the original's folder in the archive if it uploads first.
         IgnoreCopiedFiles,
+        /// A restore reads the run of a recovery's lost members instead of the run that supersedes it.
+        ReadSupersededRun,
+        /// A table is deleted although an accepted backup can get its items only from that table.
+        DeleteUnderBackup,
+        /// Maintenance deletes a backup's chunks because a listing lacks its manifest.
+        DeleteWithoutIntent,
         /// A change of a global table's TTL stays in its region.
         KeepTtlRegional,
     }

@@ -76,8 +76,14 @@ impl ClusterVersion {
     pub const RANGES: ClusterVersion = ClusterVersion(15);
     /// An operator can continue groups without a quorum, and their last replicas publish their routes.
     pub const FORCED_RECOVERY: ClusterVersion = ClusterVersion(15);
+    /// While a zone is lost, two voters of a group may share one of the remaining zones.
+    pub const SHARED_ZONES: ClusterVersion = ClusterVersion(16);
+    /// After a recovery, the archive's new runs name the runs that they supersede.
+    pub const SUPERSEDING_RUNS: ClusterVersion = ClusterVersion(16);
+    /// The deletion of a table respects the backups and exports that still need the table.
+    pub const GUARDED_DELETION: ClusterVersion = ClusterVersion(16);
     /// The newest version that this binary supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::IDENTITY;
+    pub const NEWEST: ClusterVersion = ClusterVersion::SHARED_ZONES;
 
     /// Its number in a link's handshake.
     #[must_use]

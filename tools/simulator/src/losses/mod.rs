@@ -9,8 +9,10 @@
 //! of the other runs' clients.
 
 mod archiver;
+mod backups;
 mod ledger;
 mod users;
+mod zones;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -76,6 +78,7 @@ impl Script<'_> {
         });
         self.pass(6_000, 7_000)?;
         self.perform(Task::Audit)?;
+        self.lose_zone()?;
         for _ in 0..(self.world.options.nanos / LOSS_NANOS).max(1) {
             self.lose_quorum()?;
             self.recover()?;
@@ -83,7 +86,7 @@ impl Script<'_> {
             self.wait(|it| what_is_missing(&it.world.nodes, it.world.now))?;
             self.perform(Task::Audit)?;
         }
-        Some(())
+        self.back_up_and_delete()
     }
 
     fn say(&mut self, words: String) {
