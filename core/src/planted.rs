@@ -136,6 +136,8 @@ bugs! {
         ReportDrivelessWal,
         /// An absent node's replicas are rebuilt without the delay.
         RebuildAtOnce,
+        /// A zone counts as lost after half of the rebuild delay.
+        ShareZoneEarly,
         /// A leader whose log stands still goes on leading.
         LeadOnDeadDisk,
         /// A client sends a write again whose connection ended before the answer.

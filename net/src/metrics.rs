@@ -304,8 +304,10 @@ shard_metrics! {
     Gauge members_without_leader;
     /// Log replicas: members that keep a log but no data.
     Gauge members_log_only;
-    /// Groups led here that cannot survive the loss of another member.
+    /// Groups led here that have fewer than three current replicas, or cannot survive the loss of another member.
     Gauge groups_at_risk;
+    /// Groups led here whose acknowledged writes may be in one zone only, in a cluster that has had three zones.
+    Gauge groups_in_one_zone;
     /// Members that wait for a snapshot, because their peers have trimmed the entries that they need.
     Gauge members_awaiting_snapshot;
     /// The largest number of chosen but unapplied entries of any member.

@@ -145,6 +145,7 @@ const CASES: &[(&str, &str, &str)] = &[
         "0x30 9x30",
     ),
     ("ForebayAtRisk", "forebay_shard_groups_at_risk{instance=\"a\"}", "0x30 3x30"),
+    ("ForebaySharedZone", "forebay_shard_groups_in_one_zone{instance=\"a\"}", "0x30 3x30"),
     (
         "ForebayConnectionsMax",
         "forebay_shard_connections_refused_since_boottime_nanoseconds{instance=\"a\"}",

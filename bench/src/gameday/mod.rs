@@ -9,6 +9,7 @@
 
 mod ledger;
 mod losses;
+mod lost_zone;
 mod page;
 mod regions;
 mod results;
@@ -85,6 +86,10 @@ pub(crate) struct GamedayArgs {
     #[arg(long, value_enum, value_name = "KINDS", value_delimiter = ',', num_args = 0..)]
     #[arg(conflicts_with_all = ["duration", "rounds", "faults", "previous", "nodes_per_zone", "rate", "skip_flushes", "report", "regions"])]
     losses: Option<Vec<losses::Kind>>,
+    /// Another scenario: five nodes lose a zone for good, and one more node after the rebuild
+    #[arg(long)]
+    #[arg(conflicts_with_all = ["duration", "rounds", "faults", "previous", "nodes_per_zone", "rate", "skip_flushes", "report", "regions", "losses"])]
+    lost_zone: bool,
     /// Parent of the temporary directory for disk images and logs
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
@@ -130,6 +135,9 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
     let runtime = runner::runtime(1)?;
     if let Some(kinds) = &args.losses {
         return losses::run(&runtime, &args.data_dir, kinds, seed);
+    }
+    if args.lost_zone {
+        return lost_zone::run(&runtime, &args.data_dir, seed);
     }
     if args.regions {
         return regions::run(&runtime, &args.data_dir, seed);
@@ -184,7 +192,7 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         // After a loss, the slow checks would only wait for states that cannot come.
         if !has_lost {
             checks.extend(load.map(|load| transfers::check(&runtime, load)));
-            checks.push(verify::replicas(&site));
+            checks.push(verify::replicas(&site, ZONES));
             if site.has_archive() {
                 let mut archive = verify::archive(&site, items, Duration::ZERO);
                 if !archive.passed {
@@ -240,6 +248,15 @@ fn open_tables(runtime: &Runtime, site: &Site) -> Result<Vec<Table>, BenchError>
     }
     until("waiting for the first leaders", || verify::leaders(site))?;
     Ok(tables)
+}
+
+/// Waits until so many further writes are acknowledged.
+fn wait_for_writes(traffic: &Traffic, writes: u64) -> Result<(), BenchError> {
+    let wanted = traffic.acknowledged_writes() + writes;
+    until("waiting for writes", || match traffic.acknowledged_writes() >= wanted {
+        true => Ok(()),
+        false => Err(format!("the last error was: {}", traffic.last_error())),
+    })
 }
 
 /// A game day under way.
@@ -335,11 +352,7 @@ impl Day<'_> {
 
     fn wait_until_recovered(&self) -> Result<(), BenchError> {
         until("waiting for leaders", || verify::leaders(self.site))?;
-        let wanted = self.traffic.acknowledged_writes() + RECOVERY_WRITES;
-        until("waiting for writes", || match self.traffic.acknowledged_writes() >= wanted {
-            true => Ok(()),
-            false => Err(format!("the last error was: {}", self.traffic.last_error())),
-        })
+        wait_for_writes(&self.traffic, RECOVERY_WRITES)
     }
 
     /// Lets the traffic run, unless a signal has arrived.

@@ -95,8 +95,8 @@ pub(super) fn table(runtime: &Runtime, table: &Table, ledger: &Ledger) -> (Check
     (Check::of("The table agrees with the ledger", outcome), count)
 }
 
-/// Waits until every group has compared the digests of a replica in each zone, after its last write.
-pub(super) fn replicas(site: &Site) -> Check {
+/// Waits until every group has compared the digests of its replicas in so many zones, after its last write.
+pub(super) fn replicas(site: &Site, zone_count: usize) -> Check {
     let (mut last_slots, mut equal) = (BTreeMap::new(), BTreeSet::new());
     let compared = until("waiting for the replicas to be compared", || {
         let mut missing = None;
@@ -108,7 +108,7 @@ pub(super) fn replicas(site: &Site) -> Check {
             let is_equal = compared.as_ref().is_some_and(|it| {
                 it.slot >= last_slot && it.members >= ZONES as u64 && it.result == "same"
             });
-            if is_equal && zones.len() == ZONES {
+            if is_equal && zones.len() == zone_count {
                 equal.insert(*group);
             } else if !equal.contains(group) {
                 missing = Some(format!("group {group} has members {members:?} and {compared:?}"));
@@ -116,7 +116,7 @@ pub(super) fn replicas(site: &Site) -> Check {
         }
         missing.map_or(Ok(equal.len()), Err)
     });
-    let detail = |groups| format!("{groups} groups have equal digests in {ZONES} zones");
+    let detail = |groups| format!("{groups} groups have equal digests in {zone_count} zones");
     Check::of("Replicas are equal", compared.map(detail).map_err(|error| error.to_string()))
 }
 

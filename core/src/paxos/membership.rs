@@ -41,9 +41,9 @@
 //! ```
 //!
 //! Invariants of [`Configuration`]: ids, numbers and shards are distinct. At least one member is a
-//! storage replica. Learners are log replicas. If the cluster has three or more AZs, no two voters
-//! share one, with two exceptions: a promoted learner and the member that it is about to replace,
-//! and a member whose node has moved.
+//! storage replica. Learners are log replicas. If the cluster has three or more AZs, no third voter
+//! is added to one. The system group's leader is stricter, because it knows which AZs are usable: it
+//! lets two voters share an AZ only during a move, or while fewer than three AZs are usable.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -54,6 +54,8 @@ use crate::planted::{self, Bug};
 
 /// The most members that a group can have: five, plus room for an operator's change.
 pub const MEMBERS_MAX: usize = 7;
+/// The most voters of a group in one AZ, in a cluster of three or more AZs.
+pub const VOTERS_PER_AZ_MAX: usize = 2;
 
 /// A member's identity. It is random, is stored with the member's data, and is lost with that data.
 #[derive(
@@ -154,8 +156,8 @@ pub enum ChangeRefused {
     /// Promote a log replica first.
     #[error("the group would be left with log replicas only")]
     OnlyLogReplicas,
-    /// Choose a node in another AZ, or remove the member there first.
-    #[error("AZ {az} already has a member, and the cluster has {cluster_azs} AZs")]
+    /// Choose a node in another AZ, or remove a member there first.
+    #[error("AZ {az} already has two voters, and the cluster has {cluster_azs} AZs")]
     AzTaken {
         /// The AZ.
         az: u16,
@@ -442,8 +444,8 @@ impl Configuration {
         id: Option<MemberId>,
         cluster_azs: u16,
     ) -> Result<(), ChangeRefused> {
-        let mut others = self.voters().filter(|other| Some(other.id) != id);
-        match cluster_azs >= 3 && others.any(|other| other.az == az) {
+        let others = self.voters().filter(|other| Some(other.id) != id && other.az == az);
+        match cluster_azs >= 3 && others.count() >= VOTERS_PER_AZ_MAX {
             true => Err(ChangeRefused::AzTaken { az: az.0, cluster_azs }),
             false => Ok(()),
         }
@@ -509,11 +511,13 @@ mod tests {
     }
 
     #[test]
-    fn two_members_share_an_az_only_where_fewer_than_three_exist() {
-        let add = Change::AddLogReplica { id: MemberId(4), peer: Peer(4), az: Az(2) };
+    fn three_voters_share_an_az_only_where_fewer_than_three_azs_exist() {
+        let add =
+            |n: u32| Change::AddLogReplica { id: MemberId(n.into()), peer: Peer(n), az: Az(2) };
+        let pair = three().changed(add(4), 3).unwrap();
         let taken = ChangeRefused::AzTaken { az: 2, cluster_azs: 3 };
-        assert_eq!(three().changed(add, 3), Err(taken));
-        assert!(three().changed(add, 2).is_ok());
+        assert_eq!(pair.changed(add(5), 3), Err(taken));
+        assert!(pair.changed(add(5), 2).is_ok());
     }
 
     #[test]
@@ -554,10 +558,8 @@ mod tests {
         assert_eq!((promoted.votes(), promoted.quorum()), (4, 3));
         let left = promoted.changed(Change::Remove { id: MemberId(1) }, 3).unwrap();
         assert_eq!((left.votes(), left.quorum(), left.is_learner(id)), (3, 2, false));
-        // Or another one is lost: then it votes at once, if its AZ is free.
+        // Or another one is lost: then it votes at once.
         let vote = Change::AddLogReplica { id, peer: Peer(4), az: beside };
-        let taken = ChangeRefused::AzTaken { az: 1, cluster_azs: 3 };
-        assert_eq!(four.changed(vote, 3), Err(taken));
         let two = four.changed(Change::Remove { id: MemberId(1) }, 3).unwrap();
         assert!(two.is_learner(id) && two.votes() == 2, "its place is another one now");
         let again = two.changed(vote, 3).unwrap();

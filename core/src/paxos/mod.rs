@@ -115,6 +115,7 @@ pub use leader::{NotBegun, NotProposed, PeerProgress};
 pub use lease::{NotServed, ReadGrant};
 pub use membership::{
     Az, Change, ChangeRefused, Configuration, MEMBERS_MAX, Member, MemberId, MemberRole,
+    VOTERS_PER_AZ_MAX,
 };
 pub use message::{
     ConfigurationAt, EntryKind, Message, Offered, Payload, PromiseReport, Refusal, Run,

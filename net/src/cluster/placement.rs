@@ -26,8 +26,8 @@
 //! **The spare** is created before anything is removed, and the dead member is removed before the spare is added.
 //! {A B} needs the same two votes as {A B C} without C, whereas {A B C d} would need all three live members. Also,
 //! with three AZs, a spare in C's AZ could not be added while C is a member. The spare goes into the dead member's
-//! AZ if possible, never into another member's AZ if the cluster has three, and where the fewest members are.
-//! Module `selection` chooses the shard.
+//! AZ if possible, and where the fewest members are. It goes into another member's AZ only if fewer than three are
+//! usable (module `zones`). Module `selection` chooses the shard.
 //!
 //! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
 //! those moves, after all lost replicas are replaced.
@@ -42,6 +42,7 @@ mod after_split;
 mod maintenance;
 mod moving;
 mod selection;
+mod zones;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,6 +169,7 @@ pub(crate) struct Placement {
     relief: Relief,
     pub(crate) balance: Balance,
     moving: Moving,
+    zones: zones::Zones,
 }
 
 /// The liveness of a shard, as the system group's leader currently sees it.
@@ -247,6 +249,7 @@ impl Placement {
             relief: Relief::default(),
             balance: Balance::default(),
             moving: Moving::default(),
+            zones: zones::Zones::default(),
         }
     }
 
@@ -256,6 +259,7 @@ impl Placement {
         self.nodes = topology.nodes.iter().map(node).collect();
         self.balance.changes_numbers = topology.version >= ClusterVersion::SHARD_MOVES;
         self.balance.set_nodes(topology.nodes.iter().map(|it| (Az(it.az), it.kept_shards())));
+        self.set_zones(topology);
         self.all_from = Some(GroupId(0));
         self.moving.changed_at = None;
         self.absences.may_demote = topology.version >= ClusterVersion::MAINTENANCE;
@@ -296,6 +300,7 @@ impl Placement {
         self.balance.forget(group);
         self.moving.forget(group);
         self.absences.forget(group);
+        self.zones.short_of_space.remove(&group);
     }
 
     fn set_spare(&mut self, id: GroupId, spare: Option<Spare>) {
@@ -464,6 +469,7 @@ impl Placement {
         self.next_sick = last.map_or(GroupId(0), |last| GroupId(last.0.wrapping_add(1)));
         for id in some {
             self.filling.retain(|_, filled| *filled != id);
+            self.zones.short_of_space.remove(&id);
             let next = self.next(id, &mut random);
             let group = self.groups.get_mut(&id).expect("sick groups are known");
             let due = now >= group.retry_at;
@@ -505,6 +511,7 @@ impl Placement {
         if self.looked_at.is_some_and(|last| now.since(last) < LOOK_NANOS) {
             return;
         }
+        self.look_at_zones(now, &see);
         // A draining node's members leave anyway, so a longer configured timeout does not apply.
         let patience = |peer: Peer| match self.balance.drains(node_of(peer)) {
             true => self.dead_after_nanos.min(DEAD_AFTER_NANOS),
@@ -667,7 +674,12 @@ impl Placement {
             });
             self.set_spare(id, spare);
             let Some(Spare { member, peer, az, created, .. }) = spare else {
-                let waits = !may_begin || self.occupied.iter().any(|(group, _, _)| *group == id);
+                let waits = !may_begin
+                    || self.awaits_sizes(id)
+                    || self.occupied.iter().any(|(group, _, _)| *group == id);
+                if !waits && self.lacks_only_space(id, dead, &left) {
+                    self.zones.short_of_space.insert(id);
+                }
                 let otherwise = if waits { Next::Wait } else { Next::Nothing };
                 return self.copy_without_spare(&left).unwrap_or(otherwise);
             };
@@ -699,20 +711,6 @@ impl Placement {
 
     fn is_occupied(&self, group: GroupId, peer: Peer) -> bool {
         self.occupied.iter().any(|(id, at, _)| (*id, *at) == (group, peer))
-    }
-
-    /// Whether the shard shares no node with these members, and no AZ where there are enough.
-    fn fits_beside(&self, peer: Peer, members: &[Member]) -> bool {
-        let node = node_of(peer);
-        let shares = |member: &Member| {
-            node_of(member.peer) == node || (self.azs() >= 3 && member.az == self.nodes[node].az)
-        };
-        !members.iter().any(shares)
-    }
-
-    fn azs(&self) -> usize {
-        let nodes = self.nodes.iter().filter(|node| node.shards > 0);
-        nodes.map(|node| node.az).collect::<BTreeSet<Az>>().len()
     }
 }
 

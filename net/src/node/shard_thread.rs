@@ -382,6 +382,7 @@ fn open_shard(
     shard.set_copy_budget(plan.copy_budget.clone());
     shard.give_back_after(forebay_storage::store::UNUSED_NANOS);
     shard.set_balance(config.balance);
+    shard.set_share_zones(config.share_zones);
     shard.set_encryption(config.encryption.clone());
     if config.recalls_clock
         && let Some(last) = plan.log_path.ancestors().nth(2).and_then(super::clock_file::read)

@@ -21,8 +21,8 @@ pub struct Health {
     /// What is in the way, if something is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Why groups that this node leads could not outlive the loss of another member, if there are any. They
-    /// serve all the same.
+    /// Why groups that this node leads lack a replica or could not survive the loss of another, if there are
+    /// any. They serve all the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_risk: Option<String>,
 }
@@ -34,7 +34,8 @@ impl Health {
         let (mut state, mut risks) = (None, Vec::new());
         for metrics in shards {
             risks.extend(metrics.risks().iter().map(|risk| {
-                format!("{} group(s) cannot survive another failure: {}", risk.groups, risk.reason)
+                let subject = if risk.groups == 1 { "group is" } else { "groups are" };
+                format!("{} {subject} at risk: {}", risk.groups, risk.reason)
             }));
             let phase = metrics.phase();
             if phase == ShardPhase::Serving {
@@ -253,9 +254,11 @@ pub struct ReplicationStatus {
     /// The first of them: the one that receives its copy, then those that wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyStatus>,
-    /// Groups that are led here and could not outlive the loss of another member, by reason.
+    /// Groups that are led here and at risk, by reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub at_risk: Vec<RiskStatus>,
+    #[serde(default)]
+    pub groups_in_one_zone: u64,
     /// Which members and leads move, where this shard leads the system group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<MovesStatus>,
@@ -311,6 +314,7 @@ impl ReplicationStatus {
                 .iter()
                 .map(|risk| RiskStatus::of(risk, now_boottime_nanos))
                 .collect(),
+            groups_in_one_zone: m.groups_in_one_zone.get(),
             moves: m.moves(),
             member_lag_slots_max: m.member_lag_slots_max.get(),
             leads_won: m.leads_won.get(),
@@ -335,7 +339,7 @@ impl ReplicationStatus {
     }
 }
 
-/// Groups that could not outlive the loss of another member.
+/// Groups that lack a replica, or could not survive the loss of another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RiskStatus {
     /// How many.

@@ -407,6 +407,37 @@ pub struct MovesStatus {
     /// Nodes in maintenance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<MaintenanceStatus>,
+    /// Zones whose nodes are all draining, or have been down for the rebuild delay.
+    #[serde(default)]
+    pub lost_zones: Vec<u16>,
+    /// Groups with two replicas in one zone, in a cluster that has had three zones.
+    #[serde(default)]
+    pub groups_sharing_zone: u64,
+    /// How many more running nodes three replicas of each group need.
+    #[serde(default)]
+    pub nodes_to_add: u64,
+    /// Why lost replicas are not being rebuilt, and what to do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuilds_blocked_by: Option<String>,
+}
+
+impl MovesStatus {
+    /// What reduces the cluster's redundancy, as sentences for operators.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let zones = self.lost_zones.iter().map(|zone| format!("Zone {zone} has no usable node."));
+        let shared = Some(self.groups_sharing_zone).filter(|groups| *groups > 0).map(|groups| {
+            let subject = if groups == 1 { "group has" } else { "groups have" };
+            format!(
+                "{groups} {subject} two replicas in one zone, so acknowledged writes may be in that zone only."
+            )
+        });
+        let blocked = self
+            .rebuilds_blocked_by
+            .iter()
+            .map(|why| format!("Lost replicas cannot be rebuilt now: {why}."));
+        zones.chain(shared).chain(blocked).collect()
+    }
 }
 
 /// A node whose absence is announced.

@@ -315,9 +315,21 @@ impl Replication {
         self.members_of(group).filter(is_unreached).map(|other| other.peer)
     }
 
-    /// Why groups that are led here would not survive another loss, and since when. Call it periodically.
+    /// Why groups that are led here are at risk, and since when. Call it periodically.
     pub fn risks(&mut self, now: Nanos) -> impl Iterator<Item = &Risk> {
-        self.risks.update(&mut self.members, now)
+        self.risks.update(&mut self.members, self.mesh.topology.as_deref(), now)
+    }
+
+    /// How many groups the last call of [`Replication::risks`] found at risk, each counted once.
+    #[must_use]
+    pub fn groups_at_risk(&self) -> u64 {
+        self.risks.groups
+    }
+
+    /// How many groups that call found with a quorum in one zone.
+    #[must_use]
+    pub fn groups_in_one_zone(&self) -> u64 {
+        self.risks.groups_in_one_zone
     }
 
     /// Stops the corrupt states of groups that are no longer needed, so that checkpoints do not wait for them.

@@ -1,17 +1,20 @@
-//! Finds the groups led here that would not survive the loss of another member, for operators.
+//! Finds the groups led here that lack a replica or would not survive the loss of another, for operators.
 //!
 //! A group survives any single loss while a quorum plus one of its members are healthy (reachable, with a WAL
-//! that advances and has what was chosen a second ago), and two of those have the state. Risks are grouped by cause and
-//! shard, because one dead node affects thousands of groups. A risk is reported after [`NEWS_NANOS`], which
-//! hides elections and short device stalls.
+//! that advances and has what was chosen a second ago), and two of those have the state. Once
+//! the cluster has had three nodes, a group with fewer than three complete replicas is at risk too.
+//!
+//! Risks are grouped by cause and shard, because one dead node affects thousands of groups. A risk is reported
+//! after [`NEWS_NANOS`], which hides elections and short device stalls.
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;
-use forebay_core::paxos::{Member as ConfiguredMember, MemberRole};
+use forebay_core::paxos::{Configuration, Member as ConfiguredMember, MemberRole};
 use forebay_core::time::Nanos;
 
 use super::flow::Trouble;
 use super::member::{Member, Members};
+use crate::cluster::{MEMBERS_WANTED, Topology};
 
 /// A shorter risk is not reported.
 const NEWS_NANOS: u64 = 2 * Nanos::PER_SECOND;
@@ -87,15 +90,15 @@ impl Cause {
                 format!("the WAL of {node} accepts no writes: its disk is full or hangs")
             }
             Cause::Slow => format!("the WAL of {node} is far slower than the others"),
-            Cause::Copying => format!("{node} is getting a copy of the data"),
+            Cause::Copying => format!("{node} has no complete copy of the data yet"),
             Cause::Behind => format!("{node} is catching up"),
-            Cause::Few => "there are too few members".to_owned(),
+            Cause::Few => "the group has fewer than three replicas".to_owned(),
             Cause::Missing => format!("{node} does not have its replica"),
         }
     }
 }
 
-/// Groups that would not survive a loss, for one cause.
+/// Groups that are at risk for one cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Risk {
     /// What is wrong.
@@ -112,47 +115,84 @@ pub struct Risk {
 
 /// The risks of the last check.
 #[derive(Debug, Default)]
-pub(super) struct Risks(Vec<Risk>);
+pub(super) struct Risks {
+    list: Vec<Risk>,
+    /// The groups with a reported risk. A group may have several.
+    pub(super) groups: u64,
+    /// The groups with a quorum in one zone, where zones restrict placement.
+    pub(super) groups_in_one_zone: u64,
+}
+
+/// A cause, with the shard of the member that it is about.
+type Finding = (Cause, Option<Peer>);
+
+/// The complete replicas that a group needs to survive the loss of one.
+const SURVIVING_COPIES: usize = 2;
+
+fn has_quorum_in_one_zone(configuration: &Configuration) -> bool {
+    configuration.voters().any(|one| configuration.has_quorum(|other| other.az == one.az))
+}
 
 impl Risks {
     pub(super) fn update<'a>(
         &'a mut self,
         members: &mut Members,
+        topology: Option<&Topology>,
         now: Nanos,
     ) -> impl Iterator<Item = &'a Risk> + use<'a> {
         for member in members.list.iter_mut().flatten() {
             member.chosen_earlier.note(member.replica.figures().chosen_slot, now);
         }
-        let mut found: Vec<Risk> = Vec::new();
+        let expects_three = topology.is_some_and(Topology::has_had_three_nodes);
+        let copies_min = if expects_three { MEMBERS_WANTED } else { SURVIVING_COPIES };
+        let has_zones = topology.is_some_and(Topology::spreads_over_zones);
+        // A member that returns and catches up has been a risk all along.
+        let since = |peer| self.list.iter().find(|it| it.peer == peer).map_or(now, |it| it.since);
+        let (mut found, mut groups, mut groups_in_one_zone) = (Vec::new(), 0, 0);
         for member in members.list.iter().filter_map(|member| member.as_deref()) {
             let known = member.replica.configuration().filter(|_| member.serves);
-            // A group of one is not expected to survive a loss.
-            if known.is_some_and(|known| known.configuration.votes() > 1) {
-                find_risks(members, member, None, now, &mut found);
+            let Some(configuration) = known.map(|known| &known.configuration) else { continue };
+            let is_replicated = configuration.votes() > 1;
+            groups_in_one_zone +=
+                u64::from(has_zones && is_replicated && has_quorum_in_one_zone(configuration));
+            // A cluster that has always been small does not expect a group of one to survive a loss.
+            if is_replicated || expects_three {
+                let causes = causes_of(members, member, None, copies_min, now);
+                groups += u64::from(causes.iter().any(|it| now.since(since(it.1)) >= NEWS_NANOS));
+                add_group(&mut found, member, causes, now);
             }
         }
-        for risk in &mut found {
-            // A member that returns and catches up has been a risk all along.
-            let same = |known: &&Risk| known.peer == risk.peer;
-            if let Some(known) = self.0.iter().find(same) {
-                risk.since = known.since;
-            }
-        }
-        self.0 = found;
-        self.0.iter().filter(move |risk| now.since(risk.since) >= NEWS_NANOS)
+        found.iter_mut().for_each(|risk| risk.since = since(risk.peer));
+        *self = Risks { list: found, groups, groups_in_one_zone };
+        self.list.iter().filter(move |risk| now.since(risk.since) >= NEWS_NANOS)
     }
 }
 
-/// Looks what is wrong with the group's members. Whether it has no majority that is well without the one on
-/// `gone`; or, without `gone`, could not survive the loss of another one.
+/// Returns whether the group has no healthy majority with a complete replica without the member on `gone`, and adds
+/// the causes to `found`.
 pub(super) fn find_risks(
     members: &Members,
     member: &Member,
-    gone: Option<Peer>,
+    gone: Peer,
     now: Nanos,
     found: &mut Vec<Risk>,
 ) -> bool {
-    let Some(known) = member.replica.configuration() else { return false };
+    let causes = causes_of(members, member, Some(gone), 1, now);
+    let is_at_risk = !causes.is_empty();
+    add_group(found, member, causes, now);
+    is_at_risk
+}
+
+/// What is wrong with the group's members. Empty if it has `copies_min` healthy, complete replicas, and a healthy
+/// majority without the member on `gone`, or without any one member.
+fn causes_of(
+    members: &Members,
+    member: &Member,
+    gone: Option<Peer>,
+    copies_min: usize,
+    now: Nanos,
+) -> Vec<Finding> {
+    let Some(known) = member.replica.configuration() else { return Vec::new() };
     let (voters, figures) = (known.configuration.voters(), member.replica.figures());
     let (mut well, mut keep_state, mut causes) = (0, 0, Vec::new());
     for other in voters.filter(|other| gone != Some(other.peer)) {
@@ -167,12 +207,17 @@ pub(super) fn find_risks(
         causes.extend(cause.map(|cause| (cause, Some(other.peer))));
     }
     let more = usize::from(gone.is_none());
-    if well >= known.configuration.quorum() + more && keep_state > more {
-        return false;
+    if well >= known.configuration.quorum() + more && keep_state >= copies_min {
+        return Vec::new();
     }
     if causes.is_empty() {
         causes.push((Cause::Few, None));
     }
+    causes
+}
+
+/// Counts the member's group in the risk of each cause.
+fn add_group(found: &mut Vec<Risk>, member: &Member, causes: Vec<Finding>, now: Nanos) {
     for (cause, peer) in causes {
         let same = |risk: &&mut Risk| (risk.cause, risk.peer) == (cause, peer);
         let risk = match found.iter_mut().find(same) {
@@ -187,7 +232,6 @@ pub(super) fn find_risks(
             risk.named.push(member.group);
         }
     }
-    true
 }
 
 /// What is wrong with another member of a group that is led here.

@@ -231,7 +231,7 @@ fn stopped_without(members: &Members, peer: Peer, now: Nanos) -> (u64, Option<Ri
         if !is_in || known.votes() == 1 {
             continue;
         }
-        if find_risks(members, member, Some(peer), now, &mut found) {
+        if find_risks(members, member, peer, now, &mut found) {
             stopped += 1;
         } else if !hold_together(members, &known, peer, now) {
             stopped += 1;

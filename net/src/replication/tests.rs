@@ -9,6 +9,7 @@ mod moves;
 mod pacing;
 mod reach;
 mod rebuild;
+mod risks;
 mod snapshot;
 mod split;
 

@@ -336,6 +336,12 @@ impl Shard {
         self.control.system.balances = balances;
     }
 
+    /// Sets whether two replicas of a group may share a zone while another zone is lost. Used while this shard leads
+    /// the system group. Call it before the first turn.
+    pub fn set_share_zones(&mut self, shares_zones: bool) {
+        self.control.settings.shares_zones = shares_zones;
+    }
+
     /// Sets the keys that wrap secrets while this shard leads the system group. Call it before the first turn.
     pub fn set_encryption(&mut self, encryption: crate::replication::NodeEncryption) {
         self.control.system.encryption = encryption;

@@ -74,6 +74,8 @@ pub(super) struct Variant {
     pub(super) segment_bytes: u64,
     /// The fourth node shares the first one's zone.
     shares_zone: bool,
+    /// The nodes take turns in three zones.
+    pub(super) has_three_zones: bool,
     /// See [`StoreConfig::marker_nanos`]: nearly every write's batch gets a marker, or few do.
     pub(super) marker_nanos: u64,
     /// Old entries are copied to the log's head, whether or not they might be trimmed.
@@ -109,6 +111,7 @@ impl Variant {
             shape,
             segment_bytes,
             shares_zone,
+            has_three_zones: false,
             marker_nanos,
             keeps_old,
             moves_pages: false,
@@ -198,7 +201,8 @@ fn listed(node: usize, shards: usize, life: u32, home: u8, variant: Variant) -> 
 
 /// Every other home of a node is in another zone.
 fn zone(node: usize, home: u8, variant: Variant) -> u16 {
-    let first = if node == 3 && variant.shares_zone { 0 } else { node as u16 };
+    let wraps = variant.has_three_zones || (node == 3 && variant.shares_zone);
+    let first = if wraps { node % 3 } else { node } as u16;
     first + 10 * u16::from(home % 2)
 }
 

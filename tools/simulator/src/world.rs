@@ -140,6 +140,7 @@ impl World {
         variant.moves_pages = options.page_moves;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
         variant.balances = options.shard_moves;
+        variant.has_three_zones = options.loses_zone();
         if options.rebuilds {
             variant.segment_bytes = rebuilds::SEGMENT_BYTES;
         }

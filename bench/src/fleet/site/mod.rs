@@ -99,6 +99,8 @@ pub(crate) struct Region {
     pub(crate) is_generated: bool,
     /// Each node has two drives with one shard each, and a zone of its own.
     pub(crate) has_losses: bool,
+    /// None: an absent node's replicas are rebuilt as soon as they are replaced.
+    pub(crate) rebuild_after_seconds: Option<u64>,
 }
 
 /// A running cluster whose nodes can lose power. Nodes are numbered from 0, and node `n` is in zone `n % ZONES`.
@@ -183,6 +185,9 @@ impl Site {
         let plan = &mut self.plan;
         (plan.natives[node], plan.https[node], plan.peers[node]) = (native, http, peer);
         let stop_wait = if self.limits_stop_wait { "stop_wait_seconds = 5\n" } else { "" };
+        let delay =
+            self.region.rebuild_after_seconds.map(|it| format!("rebuild_after_seconds = {it}\n"));
+        let delay = delay.unwrap_or_default();
         let roles = if self.has_routers { "[router]\n[memds]\n[gac]\n" } else { "" };
         let seconds = if self.region.has_losses { LOSSES_ARCHIVE_INTERVAL.as_secs() } else { 1 };
         let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = {seconds}\n");
@@ -193,7 +198,7 @@ impl Site {
                 node,
                 &dir.join("disk/data"),
                 "",
-                &format!("{stop_wait}{roles}{archive}"),
+                &format!("{stop_wait}{delay}{roles}{archive}"),
             ),
         };
         if let all @ [first, _] = &Vec::from_iter(drives.iter().map(data_directory))[..] {

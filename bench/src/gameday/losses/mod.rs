@@ -21,7 +21,7 @@ use tokio::runtime::Runtime;
 use super::verify::{self, Check, until};
 use super::{TABLE, open_tables};
 use crate::error::BenchError;
-use crate::fleet::site::{LOSSES_ARCHIVE_INTERVAL, Region, Site};
+use crate::fleet::site::{LOSSES_ARCHIVE_INTERVAL, Region, Site, ZONES};
 use ledger::{Report, now_micros};
 use writers::Writers;
 
@@ -134,7 +134,7 @@ fn play(
         Check::of("Only reported writes are missing", report.check_items(&ledger, &items)),
         Check::of("The index equals its table", shown(check_index(runtime, table, &items))),
         Check::of("The stream shows the break", shown(check_stream(runtime, table, &mut follower))),
-        verify::replicas(site),
+        verify::replicas(site, ZONES),
         verify::archive(site, items.len() as u64, Duration::ZERO),
     ])
 }

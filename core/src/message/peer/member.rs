@@ -61,7 +61,8 @@
 //!
 //! Partition uses only its body, a bare [`PartitionRecord`]. Recorded has the epoch in `ballot`.
 //! DiskFull has the claim in `ballot`, or `u64::MAX`, and the longest extent in `slot`, or 0.
-//! Loads has the disk's free space in `ballot`, the drive in `az`, and the [loads](super::load) in its body.
+//! Loads has the disk's free space in `ballot`, its size or 0 in `member`, the drive in `az`, and the
+//! [loads](super::load) in its body.
 //!
 //! Unused fields are zero, and receivers ignore them. The steps from Unborn on concern only groups
 //! that were split, so all nodes already support them. Learn, Loads and SetAz need cluster version
@@ -347,6 +348,8 @@ pub enum MemberStep {
     Loads {
         /// On the disk of the sender; None: it does not know.
         room_bytes: Option<u64>,
+        /// The size of that disk. None if the sender does not know it, or runs 0.3.0 or older.
+        drive_bytes: Option<u64>,
         /// The lowest number among the node's shards on that disk.
         drive: u16,
         /// Some groups.
@@ -492,8 +495,8 @@ impl MemberStep {
                 of(20, group, member);
                 (frame.slot, frame.peer, frame.az) = (slot.0, peer.0, az.0);
             }
-            MemberStep::Loads { room_bytes, drive, loads } => {
-                frame.az = *drive;
+            MemberStep::Loads { room_bytes, drive_bytes, drive, loads } => {
+                (frame.az, frame.member) = (*drive, drive_bytes.unwrap_or(0));
                 load::encode(loads, scratch);
                 (frame.step, frame.ballot, frame.body) =
                     (21, room_bytes.unwrap_or(UNKNOWN), scratch);
@@ -597,7 +600,13 @@ impl ArchivedMemberFrame<'_> {
             21 => {
                 let room_bytes = Some(ballot.0).filter(|room| *room != UNKNOWN);
                 let drive = self.az.to_native();
-                MemberStep::Loads { room_bytes, drive, loads: load::decode(&self.body)? }
+                let drive_bytes = Some(member.0).filter(|bytes| *bytes > 0);
+                MemberStep::Loads {
+                    room_bytes,
+                    drive_bytes,
+                    drive,
+                    loads: load::decode(&self.body)?,
+                }
             }
             22 => MemberStep::SetAz { group, slot, member, az: Az(self.az.to_native()) },
             23 => MemberStep::Demote { group, slot, member },
@@ -679,9 +688,10 @@ mod tests {
             MemberStep::Learn { group, slot, member, peer: Peer(256), az: Az(2) },
             MemberStep::SetAz { group, slot, member, az: Az(2) },
             MemberStep::Demote { group, slot, member },
-            MemberStep::Loads { room_bytes: None, drive: 0, loads: Vec::new() },
+            MemberStep::Loads { room_bytes: None, drive_bytes: None, drive: 0, loads: Vec::new() },
             MemberStep::Loads {
                 room_bytes: Some(1 << 40),
+                drive_bytes: Some(1 << 41),
                 drive: 3,
                 loads: vec![GroupLoad { group, bytes: 5, units: 6 }, GroupLoad::default()],
             },

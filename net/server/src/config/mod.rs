@@ -161,6 +161,7 @@ struct FileCluster {
     replace_after_seconds: Option<u32>,
     rebuild_after_seconds: Option<u32>,
     balance: Option<bool>,
+    share_zones: Option<bool>,
     stop_wait_seconds: Option<u32>,
 }
 
@@ -327,6 +328,7 @@ impl FileConfig {
                 config.rebuild_after_seconds.filter(|_| file.replace_after_seconds.is_none());
             config.rebuild_after_seconds = file.rebuild_after_seconds.or(delay);
             set(&mut config.balance, file.balance);
+            set(&mut config.share_zones, file.share_zones);
             set(&mut config.stop_wait_seconds, file.stop_wait_seconds);
         }
         config.snapshot_bytes_per_second = bytes(self.snapshot_bytes_per_second);
@@ -460,6 +462,13 @@ mod tests {
         assert_eq!(delay(""), Some(600));
         assert_eq!(delay("replace_after_seconds = 5"), None);
         assert_eq!(delay("replace_after_seconds = 5\nrebuild_after_seconds = 9"), Some(9));
+    }
+
+    #[test]
+    fn zones_are_shared_unless_the_file_turns_that_off() {
+        let head = "data = \"d\"\ninsecure = true\n[cluster]\npeer = \"127.0.0.1:4800\"\n";
+        assert!(parse(head).unwrap().share_zones);
+        assert!(!parse(&format!("{head}share_zones = false")).unwrap().share_zones);
     }
 
     #[test]

@@ -138,7 +138,10 @@ impl Census<'_> {
                 leader.members.len() < MEMBERS_WANTED || lists(leader, |at| self.is_gone(at));
             let waits = match was_empty {
                 true => has_vacancy || (storage_count(leader) < MEMBERS_WANTED && !awaits_return),
-                false => has_vacancy && !lists(leader, |at| at == place),
+                // A rolling restart must not wait for a replica that the node cannot get.
+                false => {
+                    has_vacancy && !lists(leader, |at| at == place) && !self.are_rebuilds_blocked
+                }
             };
             (waits && can_heal).then(|| "have lost a replica that is not rebuilt yet".to_owned())
         });

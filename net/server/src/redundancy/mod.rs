@@ -1,6 +1,6 @@
 //! Which replicas are complete and caught up, for `/ready` and `admin can-stop`.
 //!
-//! A [`Census`] uses only commands that every release has, because a rolling upgrade depends on it. A replica counts
+//! A [`Census`] needs only commands that every release has, because a rolling upgrade depends on it. A replica counts
 //! only if its own shard and its leader agree on it, so a shard that does not respond never causes a wrong "yes".
 
 mod judge;
@@ -13,6 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_core::version::ClusterVersion;
 use forebay_net::client::availability::lock;
 use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription, Topology};
 
@@ -34,6 +35,8 @@ pub struct Census<'a> {
     silent: BTreeSet<usize>,
     /// Each group's chosen slot in the previous census.
     earlier: BTreeMap<u64, u64>,
+    /// The system group's leader cannot place lost replicas at the moment.
+    are_rebuilds_blocked: bool,
 }
 
 /// A node's place in the list, and where to reach its shards.
@@ -68,7 +71,7 @@ pub fn check(
 impl<'a> Census<'a> {
     fn new(list: &'a Topology) -> Census<'a> {
         let (groups, silent, earlier) = Default::default();
-        Census { list, groups, silent, earlier }
+        Census { list, groups, silent, earlier, are_rebuilds_blocked: false }
     }
 
     /// Asks the shards of these nodes.
@@ -114,7 +117,14 @@ fn take_node(list: &Topology, (place, shards): Source<'_>, census: &Mutex<Census
     for (Peer(shard), address) in list.peers_of(place).zip(shards) {
         match ask(*address, &AdminCommand::Groups) {
             Ok(AdminAnswer::Groups(replicas)) => {
+                let is_blocked = list.version >= ClusterVersion::SHARED_ZONES
+                    && replicas.iter().any(|it| it.group == 0 && it.lease)
+                    && matches!(
+                        ask(*address, &AdminCommand::Moves),
+                        Ok(AdminAnswer::Moves(moves)) if moves.rebuilds_blocked_by.is_some()
+                    );
                 let mut census = lock(census);
+                census.are_rebuilds_blocked |= is_blocked;
                 replicas.into_iter().for_each(|replica| census.add(shard, replica));
             }
             // Each further shard could take a timeout too.

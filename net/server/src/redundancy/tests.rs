@@ -118,3 +118,12 @@ fn a_node_is_not_ready_at_any_step_of_replacing_its_predecessor() {
         }
     }
 }
+
+#[test]
+fn blocked_rebuilds_delay_only_the_readiness_of_a_node_that_started_empty() {
+    let list = list("c");
+    let census = Census { are_rebuilds_blocked: true, ..census(&list, "AB", "") };
+    assert_says(&census.against_readiness(3, false), "", ());
+    assert_says(&census.against_readiness(3, true), "lost a replica", ());
+    assert_says(&census.against_stopping(&[1].into()), "quorum", ());
+}

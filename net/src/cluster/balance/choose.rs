@@ -13,13 +13,14 @@
 //! move, so rebalancing terminates.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::Az;
 use forebay_core::time::Nanos;
 
-use super::{Balance, FULL_BYTES, LEAD_UNITS, Load, MEMBER_BYTES, shard_of};
+use super::{Balance, FULL_BYTES, LEAD_UNITS, Load, MEMBER_BYTES, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
 /// Leads that move at a time.
@@ -76,6 +77,8 @@ pub(crate) struct Sight<'a> {
     /// Nothing is lost, nothing has changed for a while, and operators want it: members and leads are balanced.
     /// Nodes are emptied in any case.
     pub(crate) balances: bool,
+    /// Members that share a zone may move to a free one. It is true whenever `balances` is.
+    pub(crate) spreads: bool,
 }
 
 /// A shard, with what the moves of this look make of it.
@@ -125,7 +128,11 @@ impl Balance {
     /// Some of the next moves. One column is looked at each time.
     pub(crate) fn next(&mut self, now: Nanos, sight: &Sight<'_>, moves: &mut Vec<Move>) {
         self.begun.clear();
-        self.renumber(now, sight, moves);
+        self.renumber(
+            now,
+            &Sight { balances: sight.balances && self.is_spread(), ..*sight },
+            moves,
+        );
         if !self.begun.is_empty() {
             // The shards' sums do not include those moves yet.
             return;
@@ -151,13 +158,18 @@ impl Balance {
         {
             moves.push(self.begin(&mut spots, found));
         }
-        while sight.balances
+        let open_zones = BTreeSet::from_iter(spots.iter().filter(|it| !it.drains).map(|it| it.az));
+        let spreads = sight.spreads && open_zones.len() >= MEMBERS_WANTED;
+        let can_spread = spreads && self.next_crowded(&spots, |_| true).is_some();
+        self.columns[column].is_spread = sight.spreads && !can_spread;
+        while can_spread
             && self.begun.len() < MEMBERS_AT_ONCE
-            && let Some(found) = self.next_crowded(&spots)
+            && let Some(found) = self.next_crowded(&spots, |to| !to.busy)
         {
             moves.push(self.begin(&mut spots, found));
         }
-        let zones = if sight.balances { self.zones_apart(&spots) } else { Vec::new() };
+        let zones =
+            if sight.balances && self.is_spread() { self.zones_apart(&spots) } else { Vec::new() };
         for zone in zones {
             while self.begun.len() < MEMBERS_AT_ONCE
                 && let Some(found) = self.next_balanced(&spots, zone)
@@ -168,6 +180,11 @@ impl Balance {
         }
         self.columns[column].members_at =
             if self.begun.is_empty() { now + REST_NANOS } else { now };
+    }
+
+    /// Whether every member that can leave a shared zone has done so. Rebalancing waits for that.
+    fn is_spread(&self) -> bool {
+        self.crowded.is_empty() || self.columns.iter().all(|column| column.is_spread)
     }
 
     /// The move, and what it makes of both shards.
@@ -301,9 +318,9 @@ impl Balance {
         for to in free {
             for &from in &drained {
                 let (here, there) = (spots[from].peer, &spots[to]);
-                // With three zones a member stays in its own, unless it shares that.
+                // With three zones a member stays in its own, unless it shares that or zones may be shared.
                 let is_abroad = self.zones == MEMBERS_WANTED && spots[from].az != there.az;
-                if is_abroad && self.crowded.is_empty() {
+                if is_abroad && self.crowded.is_empty() && self.zone_rule != ZoneRule::Pairs {
                     continue;
                 }
                 let mut members = self.members_of(here);
@@ -317,7 +334,7 @@ impl Balance {
     }
 
     /// A member that shares its zone with another one, and the shard with least in a zone without one.
-    fn next_crowded(&self, spots: &[Spot]) -> Option<Found> {
+    fn next_crowded(&self, spots: &[Spot], is_ready: fn(&Spot) -> bool) -> Option<Found> {
         let waits = self.crowded.iter().filter(|id| !self.begun.contains(*id));
         let here = waits.filter_map(|id| {
             let group = &self.groups[id];
@@ -328,7 +345,7 @@ impl Balance {
         here.take(LOOKED_AT).find_map(|(id, from)| {
             let free = |at: &usize| {
                 let to = &spots[*at];
-                !to.drains && !to.busy && self.may_move(id, spots[from].peer, to)
+                !to.drains && is_ready(to) && self.may_move(id, spots[from].peer, to)
             };
             let free = (0..spots.len()).filter(free);
             Some((id, from, free.min_by_key(|at| (spots[*at].load[BYTES], spots[*at].peer))?))

@@ -19,8 +19,9 @@
 //! must bring both shards closer, and a group does not soon return to a shard that it left.
 //!
 //! **Order.** Lost replicas are replaced before any rebalancing. Leaders move before replicas, because that copies
-//! no data. A shard receives one replica at a time. With three zones, a group that has two members in one zone is
-//! fixed before others move; that happens if the cluster had fewer zones, or the group lost a member during a move.
+//! no data. A shard receives one replica at a time. With three zones, groups that have two members in one zone are
+//! spread before any replica moves for balance. Members share a zone after a zone was lost, if the cluster had fewer
+//! zones, or if the group lost a member during a move.
 //!
 //! | file | contents |
 //! |---|---|
@@ -28,6 +29,7 @@
 //! | `numbers` | alignment, and the best shard of a node |
 //! | `renumber` | the next moves between shard numbers |
 //! | `refusals` | whether a node can be drained |
+//! | `zones` | when two members may share a zone, and the disk space for that |
 
 mod choose;
 mod numbers;
@@ -35,6 +37,7 @@ mod refusals;
 mod renumber;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +48,7 @@ use forebay_core::time::Nanos;
 
 use crate::cluster::nodes::topology::{node_of, peer_of};
 pub(crate) use choose::{Move, Sight};
+pub(crate) use zones::{SHARED_FILL_PERCENT, ZoneFacts, ZoneRule};
 
 /// What a member costs its shard beside its bytes: so that empty ones are spread, too.
 const MEMBER_BYTES: u64 = 1 << 20;
@@ -106,10 +110,14 @@ struct Shard {
     lead_units: u64,
     /// Members that get the state.
     incoming: u32,
+    /// The sizes of their groups.
+    incoming_bytes: u64,
     /// Equal for the shards of a node that share a disk.
     drive: u16,
     /// On its disk, if that is known.
     room_bytes: Option<u64>,
+    /// The size of its disk, if that is known.
+    drive_bytes: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -130,6 +138,8 @@ struct Column {
     members_at: Nanos,
     /// When the last moves of leads will have been reported.
     leads_at: Nanos,
+    /// The last look found no member that could leave a shared zone.
+    is_spread: bool,
 }
 
 /// The sizes and loads of groups and shards, from which moves are chosen.
@@ -139,8 +149,10 @@ pub(crate) struct Balance {
     nodes: Vec<Node>,
     /// Of the cluster, as the rules for a group's members count them.
     zones: usize,
+    zone_facts: ZoneFacts,
+    zone_rule: ZoneRule,
     groups: BTreeMap<GroupId, Group>,
-    /// Those with two members in a zone, where there are three.
+    /// Those with two members in a zone, unless the rule is [`ZoneRule::Any`].
     crowded: BTreeSet<GroupId>,
     /// As many as the smallest node has shards.
     columns: Vec<Column>,
@@ -159,10 +171,11 @@ pub(crate) struct Balance {
 impl Balance {
     /// Learns the cluster's nodes, by place: the zone of each, and how many shards it keeps; none if it is gone.
     pub(crate) fn set_nodes(&mut self, nodes: impl Iterator<Item = (Az, u16)>) {
-        let mut is_resized = false;
+        let (mut is_resized, mut has_new_zones) = (false, false);
         for (place, (az, shards)) in nodes.enumerate() {
             let node = self.node_mut(place);
             is_resized |= node.size != shards;
+            has_new_zones |= node.az != az;
             (node.az, node.exists, node.size) = (az, shards > 0, shards);
             if node.shards.len() < usize::from(shards) {
                 node.shards.resize_with(shards.into(), Shard::default);
@@ -172,6 +185,7 @@ impl Balance {
         let columns = nodes.clone().map(|node| usize::from(node.size)).min().unwrap_or(0);
         self.columns = vec![Column::default(); columns];
         self.zones = nodes.map(|node| node.az).collect::<BTreeSet<Az>>().len();
+        self.update_zone_rule(has_new_zones);
         if is_resized {
             let misaligned = self.groups.iter().filter(|(_, it)| !self.is_aligned(it.places()));
             self.misaligned = misaligned.map(|(id, _)| *id).collect();
@@ -184,6 +198,7 @@ impl Balance {
             node.drains = places.contains(&place);
         }
         self.columns.fill(Column::default());
+        self.update_zone_rule(false);
     }
 
     /// Whether the node in this place is to be emptied.
@@ -239,6 +254,15 @@ impl Balance {
         self.groups.get(&id).map_or(Load::default(), |group| group.load)
     }
 
+    /// Whether the group's leader has reported its load since the last split.
+    pub(crate) fn is_weighed(&self, id: GroupId) -> bool {
+        self.groups.get(&id).is_some_and(|group| group.is_weighed)
+    }
+
+    pub(crate) fn set_drive_bytes(&mut self, peer: Peer, bytes: Option<u64>) {
+        self.shard_mut(peer).drive_bytes = bytes;
+    }
+
     pub(crate) fn set_drive(&mut self, peer: Peer, drive: u16) {
         self.shard_mut(peer).drive = drive;
     }
@@ -271,16 +295,14 @@ impl Balance {
         has_members || !self.groups.is_empty()
     }
 
-    /// Who goes where a group has one member more than it needs: one that shares its node, or one of three zones;
+    /// Who goes where a group has one member more than it needs: one that shares its node, or breaks the zone rule;
     /// of those, one whose node is to be emptied; then who is not the newest, and then the one of the fuller shard.
     pub(crate) fn leaver(&self, seats: &[Seat]) -> Option<Peer> {
-        let has_zones = self.zones >= 3;
         let shares = |seat: &Seat| {
-            let mut others = seats.iter().filter(|other| other.peer != seat.peer);
-            others.any(|other| {
-                node_of(other.peer) == node_of(seat.peer)
-                    || has_zones && self.az(other.peer) == self.az(seat.peer)
-            })
+            let others = || seats.iter().filter(|other| other.peer != seat.peer);
+            let near = others().filter(|other| self.az(other.peer) == self.az(seat.peer));
+            others().any(|other| node_of(other.peer) == node_of(seat.peer))
+                || near.count() >= self.zone_rule.voters_max()
         };
         let is_crowded = seats.iter().any(shares);
         let newest = seats.iter().map(|seat| seat.number).max();
@@ -326,14 +348,14 @@ impl Balance {
         self.nodes.get(node_of(peer)).map(|node| node.az)
     }
 
-    /// Of two members that share a zone, where there are three, the one on the fuller shard.
+    /// Of two members that share a zone, where zones matter, the one on the fuller shard.
     fn beside_another(&self, group: &Group) -> Option<Peer> {
         let shares = |place: &Peer| {
             let mut others = group.places().iter().filter(|other| *other != place);
             others.any(|other| self.az(*other) == self.az(*place))
         };
         let bytes = |place: &Peer| self.shard(*place).map_or(0, |shard| shard.bytes);
-        let places = group.places().iter().copied().filter(|_| self.zones >= 3);
+        let places = group.places().iter().copied().filter(|_| self.zone_rule != ZoneRule::Any);
         places.filter(shares).max_by_key(bytes)
     }
 
@@ -350,14 +372,26 @@ impl Balance {
             to.shard() == number
                 || to.shard() > number && stay.clone().all(|it| it.shard() == number)
         };
-        has_right_number && self.fits_node(group, from, node_of(to))
+        has_right_number && self.fits_node(group, from, node_of(to)) && self.may_fill(id, from, to)
     }
 
     /// The same for any shard of the node in this place.
     fn fits_node(&self, group: &Group, from: Peer, to: usize) -> bool {
-        let mut stay = group.places().iter().filter(|place| **place != from);
+        self.fits_node_under(self.zone_rule, group, (from, true), to)
+    }
+
+    /// The same under another rule. A member that `is_running` keeps its vote until its successor has one.
+    fn fits_node_under(
+        &self,
+        rule: ZoneRule,
+        group: &Group,
+        (from, is_running): (Peer, bool),
+        to: usize,
+    ) -> bool {
+        // Not even for that moment does a zone hold three voters.
+        let ignored = Some(from).filter(|_| !is_running || rule != ZoneRule::Pairs);
         group.places().iter().all(|place| node_of(*place) != to)
-            && (self.zones < 3 || stay.all(|place| self.az(*place) != Some(self.nodes[to].az)))
+            && self.members_near(group, ignored, to) < rule.voters_max()
     }
 
     fn enter(&mut self, id: GroupId, group: Group) {
@@ -369,7 +403,9 @@ impl Balance {
             shard.units += units;
         }
         if let Some(incoming) = group.incoming {
-            self.shard_mut(incoming).incoming += 1;
+            let shard = self.shard_mut(incoming);
+            shard.incoming += 1;
+            shard.incoming_bytes += bytes;
         }
         if let Some(leader) = group.leader {
             self.shard_mut(leader).lead_units += units + LEAD_UNITS;
@@ -396,7 +432,9 @@ impl Balance {
             shard.units -= units;
         }
         if let Some(incoming) = group.incoming {
-            self.shard_mut(incoming).incoming -= 1;
+            let shard = self.shard_mut(incoming);
+            shard.incoming -= 1;
+            shard.incoming_bytes -= bytes;
         }
         if let Some(leader) = group.leader {
             self.shard_mut(leader).lead_units -= units + LEAD_UNITS;

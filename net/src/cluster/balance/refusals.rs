@@ -11,7 +11,8 @@ use forebay_core::paxos::Az;
 use forebay_core::size::ByteSize;
 
 use super::choose::has_room;
-use super::{Balance, shard_of};
+use super::zones::reserve_bytes;
+use super::{Balance, SHARED_FILL_PERCENT, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
 /// Why a node cannot be emptied.
@@ -45,6 +46,24 @@ pub(crate) enum Refusal {
         "no other node can take its member of group {group}: add a node (`forebay admin join`)"
     )]
     Place {
+        /// The group.
+        group: GroupId,
+    },
+    /// Let a node join in another zone.
+    #[error(
+        "its member of group {group} could only move to an AZ that has two of the group's voters: add a node in \
+         another AZ (`forebay admin join`)"
+    )]
+    Crowded {
+        /// The group.
+        group: GroupId,
+    },
+    /// Let a node join.
+    #[error(
+        "its member of group {group} would have to share an AZ, and would fill a disk there beyond \
+         {SHARED_FILL_PERCENT} %: free up disk space, or add a node (`forebay admin join`)"
+    )]
+    SharedRoom {
         /// The group.
         group: GroupId,
     },
@@ -105,18 +124,19 @@ impl Balance {
         if others.len() < MEMBERS_WANTED {
             return Err(Refusal::Nodes { left: others.len() });
         }
-        let has_zones = self.zones >= 3;
+        let rule = self.zone_rule_without(Some(place));
         let zones: BTreeSet<Az> = others.iter().map(|at| self.nodes[*at].az).collect();
         let own = self.nodes[place].az;
-        if has_zones && zones.len() < MEMBERS_WANTED && !zones.contains(&own) {
+        if zones.len().saturating_mul(rule.voters_max()) < MEMBERS_WANTED && !zones.contains(&own) {
             return Err(Refusal::Zone { az: own.0 });
         }
-        let mut drives = BTreeMap::new();
+        let (mut drives, mut reserves) = (BTreeMap::new(), BTreeMap::new());
         for at in others {
             for shard in self.kept_shards(at).filter(|it| hears(*it)).map(|it| self.shard(it)) {
                 let (drive, bytes) = shard.map_or((0, None), |it| (it.drive, it.room_bytes));
                 let room = drives.entry((at, drive)).or_insert(u64::MAX);
                 *room = bytes.unwrap_or(u64::MAX).min(*room);
+                reserves.insert((at, drive), reserve_bytes(shard.and_then(|it| it.drive_bytes)));
             }
         }
         let mut rooms = BTreeSet::from_iter(drives.into_iter().map(|(at, room)| (room, at)));
@@ -129,9 +149,21 @@ impl Balance {
                     continue;
                 }
                 let bytes = group.load.bytes;
-                let fits = |(_, (at, _)): &&(u64, (usize, u16))| self.fits_node(group, here, *at);
-                let Some((room, at)) = rooms.iter().rev().find(fits).copied() else {
-                    return Err(Refusal::Place { group: *id });
+                let fits = |(_, (at, _)): &&(u64, (usize, u16))| {
+                    self.fits_node_under(rule, group, (here, hears(here)), *at)
+                };
+                let is_within_limit = |(room, at): &&(u64, (usize, u16))| {
+                    rule != ZoneRule::Pairs
+                        || self.members_near(group, Some(here), at.0) == 0
+                        || *room >= bytes + reserves[at]
+                };
+                let mut candidates = rooms.iter().rev().filter(fits);
+                let Some((room, at)) = candidates.clone().find(is_within_limit).copied() else {
+                    return Err(match (candidates.next(), rule) {
+                        (Some(_), _) => Refusal::SharedRoom { group: *id },
+                        (None, ZoneRule::Pairs) => Refusal::Crowded { group: *id },
+                        (None, _) => Refusal::Place { group: *id },
+                    });
                 };
                 if !has_room(room, bytes) {
                     return Err(Refusal::Room { group: *id, bytes: ByteSize(bytes) });

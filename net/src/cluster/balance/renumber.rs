@@ -191,7 +191,7 @@ impl Balance {
             return None;
         }
         let rank = |to: &Peer| (self.misfits(*to, &beside), self.pressure(*to, outlook.means));
-        nodes.filter_map(best).min_by_key(rank)
+        nodes.filter_map(best).filter(|to| self.may_fill(id, from, *to)).min_by_key(rank)
     }
 
     /// Gives some misaligned groups the number of one of their members.

@@ -77,7 +77,11 @@ impl Cluster {
     fn next(&mut self, balances: bool) -> Vec<Move> {
         self.now = self.now + 2 * Nanos::PER_SECOND;
         let mut moves = Vec::new();
-        self.balance.next(self.now, &Sight { hears: &|_| true, balances }, &mut moves);
+        self.balance.next(
+            self.now,
+            &Sight { hears: &|_| true, balances, spreads: balances },
+            &mut moves,
+        );
         moves
     }
 
@@ -362,7 +366,7 @@ fn a_group_with_two_members_in_a_zone_is_spread_when_there_are_three() {
         let mut moves = Vec::new();
         balance.next(
             Nanos(u64::from(balances) * Nanos::PER_SECOND),
-            &Sight { hears: &|_| true, balances },
+            &Sight { hears: &|_| true, balances, spreads: balances },
             &mut moves,
         );
         moves.into_iter().find(|next| matches!(next, Move::Member { .. }))

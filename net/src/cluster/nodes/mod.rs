@@ -8,6 +8,7 @@ pub(super) mod location;
 pub(super) mod maintenance;
 pub(super) mod resize;
 pub(super) mod topology;
+pub(super) mod zones;
 
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
@@ -128,7 +129,7 @@ impl SystemState {
             )),
             _ => Err(format!(
                 "holds members of {told} group(s). They are replaced automatically if another node can take them: \
-                 check `forebay admin groups`, add a node with `forebay admin join` if there are fewer than three \
+                 check `forebay admin moves`, add a node with `forebay admin join` if there are fewer than three \
                  others, and repeat this command. `forebay admin drain` replaces them without waiting for \
                  rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`"
             )),

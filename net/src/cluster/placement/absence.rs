@@ -45,13 +45,18 @@ pub(crate) struct Absences {
     doubts: BTreeMap<GroupId, Nanos>,
     /// The time of the current step.
     now: Nanos,
-    /// Until when each shard counts as driveless.
-    driveless: BTreeMap<Peer, Nanos>,
+    /// Since when, and until when, each shard counts as driveless.
+    driveless: BTreeMap<Peer, (Nanos, Nanos)>,
 }
 
 impl Absences {
     pub(crate) fn note_driveless(&mut self, peer: Peer, now: Nanos) {
-        self.driveless.insert(peer, now + DRIVELESS_NANOS);
+        self.driveless.entry(peer).or_insert((now, now)).1 = now + DRIVELESS_NANOS;
+    }
+
+    /// For how long the shard has been without a drive; 0 if it has one.
+    pub(super) fn driveless_nanos(&self, peer: Peer) -> u64 {
+        self.driveless.get(&peer).map_or(0, |(since, _)| self.now.since(*since))
     }
 
     /// Whether the shard responds, but can hold no member.
@@ -93,7 +98,7 @@ impl Placement {
     pub(super) fn time_absences(&mut self, now: Nanos, missed_nanos: impl Fn(Peer) -> u64) {
         let absences = &mut self.absences;
         absences.now = now;
-        absences.driveless.retain(|_, until| now < *until);
+        absences.driveless.retain(|_, (_, until)| now < *until);
         for (group, stand_in, absent) in std::mem::take(&mut absences.untimed) {
             let delay_nanos = absences.rebuild_after_nanos.unwrap_or(0);
             let end = now + delay_nanos.saturating_sub(missed_nanos(absent));
@@ -132,7 +137,9 @@ impl Placement {
     fn would_complete(&self, configuration: &Configuration, member: &Member) -> bool {
         configuration.is_learner(member.id) && !self.is_gone(member.peer) && {
             let storage = storage_replicas(configuration);
-            storage.len() == MEMBERS_WANTED - 1 && self.fits_beside(member.peer, &storage)
+            storage.len() == MEMBERS_WANTED - 1
+                && self.fits_beside(member.peer, &storage)
+                && !self.would_be_third_in_zone(configuration, member)
         }
     }
 

@@ -25,7 +25,7 @@ use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
-use crate::cluster::balance::{Load, Move, Seat, Sight};
+use crate::cluster::balance::{Load, Move, Seat, Sight, ZoneRule};
 use crate::cluster::nodes::topology::node_of;
 
 /// Members and leads are balanced when nodes have neither come nor gone for so long, nor links.
@@ -131,11 +131,12 @@ impl Placement {
     pub(crate) fn weigh(
         &mut self,
         from: Peer,
-        (drive, room_bytes): (u16, Option<u64>),
+        (drive, room_bytes, drive_bytes): (u16, Option<u64>, Option<u64>),
         loads: &[GroupLoad],
     ) {
         self.balance.set_drive(from, drive);
         self.balance.set_room(from, room_bytes);
+        self.balance.set_drive_bytes(from, drive_bytes);
         for GroupLoad { group, bytes, units } in loads {
             self.balance.weigh(*group, Load { bytes: *bytes, units: *units });
         }
@@ -157,7 +158,15 @@ impl Placement {
         let members = configuration.members();
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let mut seats: Vec<Seat> = members.iter().map(seat).collect();
-        let copies = members.iter().find(|member| member.role == MemberRole::Log);
+        let mut logs = members.iter().filter(|member| member.role == MemberRole::Log);
+        // A stand-in that shares its zone reserves disk space, although the absent member is listed before it.
+        let shares = |it: &&Member| {
+            let near = configuration.voters().filter(|other| other.az == it.az);
+            self.balance.zone_rule() != ZoneRule::Any
+                && !configuration.is_learner(it.id)
+                && near.count() > 1
+        };
+        let copies = logs.clone().find(shares).or_else(|| logs.next());
         let mut incoming = copies.map(|member| member.peer);
         if let Some(spare) = group.spare.filter(|spare| seats.iter().all(|s| s.peer != spare.peer))
         {
@@ -222,8 +231,10 @@ impl Placement {
         let since = |at: Nanos| now.since(at) * self.moving.haste.max(1);
         let is_calm = since(changed_at) >= CALM_NANOS && since(began_at) >= FIRST_NANOS;
         let heard = &self.heard;
-        let balances = self.moving.balances && is_calm && self.lacking.is_empty();
-        let sight = Sight { hears: &|peer| heard.contains(&peer), balances };
+        let is_settled = is_calm && self.lacking.is_empty();
+        let balances = is_settled && self.moving.balances;
+        let spreads = balances || (is_settled && self.always_spreads());
+        let sight = Sight { hears: &|peer| heard.contains(&peer), balances, spreads };
         let mut moves = Vec::new();
         self.balance.next(now, &sight, &mut moves);
         for next in moves {
@@ -274,7 +285,9 @@ impl Placement {
         let learner = configuration.members().iter().find(|m| configuration.is_learner(m.id));
         if let Some(learner) = learner {
             self.set_spare(id, None);
-            if !self.balance.takes_members(learner.peer) {
+            if !self.balance.takes_members(learner.peer)
+                || self.would_be_third_in_zone(configuration, learner)
+            {
                 let order = MemberStep::Remove { group: id, slot, member: learner.id };
                 return Next::Order(leader, order, RETRY_NANOS);
             }

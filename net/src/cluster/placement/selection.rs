@@ -8,6 +8,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Member};
 
 use super::{MEMBERS_WANTED, Node, Placement, node_of, peer_of};
+use crate::cluster::balance::ZoneRule;
 
 impl Placement {
     /// The only node is this one.
@@ -33,25 +34,55 @@ impl Placement {
         dead: Option<Member>,
         left: &[Member],
     ) -> Option<(Peer, Az)> {
+        self.choose_with(id, dead, left, true)
+    }
+
+    /// Whether the group would find a shard without the disk limit for shared zones.
+    pub(super) fn lacks_only_space(
+        &self,
+        id: GroupId,
+        dead: Option<Member>,
+        left: &[Member],
+    ) -> bool {
+        self.balance.zone_rule() == ZoneRule::Pairs
+            && self.choose_with(id, dead, left, false).is_some()
+    }
+
+    fn choose_with(
+        &self,
+        id: GroupId,
+        dead: Option<Member>,
+        left: &[Member],
+        limits_space: bool,
+    ) -> Option<(Peer, Az)> {
+        let is_shared = |az: Az| left.iter().any(|member| member.az == az);
+        let is_pair = |az: Az| self.balance.zone_rule() == ZoneRule::Pairs && is_shared(az);
         let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
         let shard_on = |place: usize| {
+            let is_limited = limits_space && is_pair(self.nodes[place].az);
+            if is_limited && self.awaits_sizes(id) {
+                return None;
+            }
+            let limit = is_limited.then(|| self.balance.space_to_share(place, id));
+            let has_space = |peer: &Peer| limit.as_ref().is_none_or(|allows| allows(*peer));
             let own = dead.filter(|it| node_of(it.peer) == place && self.stays_on_shard(it));
             if let Some(own) = own {
-                Some(own.peer)
+                Some(own.peer).filter(has_space)
             } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
-                Some(peer_of(place, self.groups[&id].shard))
+                Some(peer_of(place, self.groups[&id].shard)).filter(has_space)
             } else {
-                let is_usable = |peer| !self.is_dead(peer) && !self.is_occupied(id, peer);
+                let is_usable =
+                    |peer| !self.is_dead(peer) && !self.is_occupied(id, peer) && has_space(&peer);
                 self.balance.best_shard(place, &beside, means, is_usable)
             }
         };
         let rank = |(peer, az): &(Peer, Az)| {
-            let shared = left.iter().any(|member| member.az == *az);
-            let elsewhere = dead.is_some_and(|dead| dead.az != *az);
+            // The dead member's zone is preferred, unless its return would make three voters there.
+            let wrong_zone = dead.is_some_and(|dead| (dead.az == *az) == is_pair(*az));
             let drains = self.balance.drains(node_of(*peer));
             let leaves = drains || self.is_in_maintenance(*peer);
             let misfits = self.balance.misfits(*peer, &beside);
-            (leaves, shared, elsewhere, misfits, self.members_on(*peer), *peer)
+            (leaves, is_shared(*az), wrong_zone, misfits, self.members_on(*peer), *peer)
         };
         let nodes = self.nodes.iter().enumerate();
         let candidates = nodes.filter_map(|(place, node)| Some((shard_on(place)?, node.az)));
@@ -107,18 +138,33 @@ impl Placement {
             // The system group takes no space worth counting.
             let has_system = system.is_some_and(|it| it.holders().any(|at| node_of(at) == place));
             let members = u64::from(self.members_from(place, 0) - u32::from(has_system));
-            let shards = (0..self.balance.usable_shards(place)).map(ShardId);
-            let live = shards.filter(|it| !self.is_dead(peer_of(place, *it))).count() as u64;
+            let live = self.live_shards(place);
             (live == 0, self.balance.drains(place), (members << 16) / live.max(1), turn(place))
         });
         let mut chosen: Vec<usize> = Vec::with_capacity(MEMBERS_WANTED);
-        while chosen.len() < MEMBERS_WANTED && !ranked.is_empty() {
+        let rule = self.balance.zone_rule();
+        let lost_zones = (rule == ZoneRule::Pairs).then(|| self.balance.lost_zones());
+        while chosen.len() < MEMBERS_WANTED {
             let az = |place: &usize| self.nodes[*place].az;
-            let apart = ranked.iter().position(|it| chosen.iter().all(|other| az(other) != az(it)));
-            chosen.push(ranked.remove(apart.unwrap_or(0)));
+            let near = |place: &usize| chosen.iter().filter(|other| az(other) == az(place)).count();
+            // Where zones may be shared, a running node comes before a zone of its own.
+            let unfitness = |place: &usize| {
+                let lost_zones = lost_zones.as_ref()?;
+                Some((self.live_shards(*place) == 0, lost_zones.contains(&az(place))))
+            };
+            let allowed = ranked.iter().enumerate().filter(|(_, it)| near(it) < rule.voters_max());
+            let best = allowed.min_by_key(|(_, it)| (unfitness(it), near(it) > 0));
+            let Some((at, _)) = best else { break };
+            chosen.push(ranked.remove(at));
         }
         chosen.sort_by_key(|place| turn(*place));
         chosen
+    }
+
+    /// How many of the node's shards that can found groups are not dead.
+    fn live_shards(&self, place: usize) -> u64 {
+        let shards = (0..self.balance.usable_shards(place)).map(ShardId);
+        shards.filter(|it| !self.is_dead(peer_of(place, *it))).count() as u64
     }
 }
 

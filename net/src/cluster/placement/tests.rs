@@ -3,6 +3,7 @@
 mod absence;
 mod maintenance;
 mod moving;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -73,7 +73,8 @@ impl Control {
             Some(GroupLoad { group, bytes, units })
         };
         let loads = (first..places.min(first + count)).filter_map(load).collect();
-        let step = MemberStep::Loads { room_bytes, drive: self.loads.drive, loads };
+        let drive_bytes = Some(metrics.disk_size_bytes.get()).filter(|bytes| *bytes > 0);
+        let step = MemberStep::Loads { room_bytes, drive_bytes, drive: self.loads.drive, loads };
         self.send_step(groups, requests, watcher, step, now);
     }
 
@@ -169,7 +170,7 @@ impl Control {
         };
         let nodes = topology.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone());
         let partial = nodes.filter_map(|(place, it)| Some(drain(place, Some(it.resize.keeps?))));
-        let moved = placement.moved();
+        let (moved, obstacle) = (placement.moved(), placement.obstacle(topology, hears));
         Some(MovesStatus {
             members_moved: moved.members,
             bytes_moved: moved.bytes,
@@ -183,6 +184,10 @@ impl Control {
                 .chain(partial)
                 .collect(),
             maintenance: placement.maintenance(now).map(maintenance).collect(),
+            lost_zones: placement.balance.lost_zones().into_iter().map(|az| az.0).collect(),
+            groups_sharing_zone: placement.balance.groups_sharing_zone() as u64,
+            nodes_to_add: obstacle.map_or(0, |it| it.nodes_to_add() as u64),
+            rebuilds_blocked_by: obstacle.map(|it| it.to_string()),
         })
     }
 }

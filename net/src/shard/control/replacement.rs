@@ -129,6 +129,7 @@ impl Control {
         let Some(lead) = self.system.leader_mut() else { return };
         let replication = groups.replication.as_deref().expect("it leads");
         let reached = replication.reached(now);
+        lead.placement.set_shares_zones(self.settings.shares_zones);
         let (orders, goes_on) = lead.heal(now, |peer| replication.see(peer, &reached, now));
         if goes_on {
             self.replacement.tick_at = now + TICK_NANOS_BUSY;
@@ -384,9 +385,9 @@ impl Control {
             MemberStep::Partition(record) => {
                 self.handle_split_report(groups, requests, from, *record, now)
             }
-            MemberStep::Loads { room_bytes, drive, loads } => {
+            MemberStep::Loads { room_bytes, drive_bytes, drive, loads } => {
                 if let Some(lead) = self.system.leader_mut() {
-                    lead.placement.weigh(from, (drive, room_bytes), &loads);
+                    lead.placement.weigh(from, (drive, room_bytes, drive_bytes), &loads);
                 }
             }
             MemberStep::Recorded { group, epoch } => {

@@ -16,6 +16,8 @@ pub(in crate::shard) struct ReplicationSettings {
     /// The shard must not dial its peers.
     pub(in crate::shard) is_held: bool,
     pub(in crate::shard) instance: Instance,
+    /// See [`Shard::set_share_zones`](crate::shard::Shard::set_share_zones).
+    pub(in crate::shard) shares_zones: bool,
 }
 
 impl Default for ReplicationSettings {
@@ -28,6 +30,7 @@ impl Default for ReplicationSettings {
             accepts_plain_text: false,
             is_held: false,
             instance: Instance::default(),
+            shares_zones: true,
         }
     }
 }

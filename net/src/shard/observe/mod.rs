@@ -149,7 +149,9 @@ impl Shard {
         if let Some(replication) = cluster {
             if walks {
                 leaderless = Some(observe_members(metrics, replication, self.groups.now));
-                observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
+                let (told, shares_zones) =
+                    (&mut self.observer.risks_told, self.control.settings.shares_zones);
+                observe_risks(metrics, replication, told, shares_zones, self.groups.now);
             }
             observe_links(metrics, &replication.mesh.links);
             if replication.me().peer.is_first_shard() {
@@ -434,29 +436,36 @@ pub(super) fn observe_leave(metrics: &ShardMetrics, replication: &Replication) {
 /// The most replica rebuilds that the status lists per shard.
 const COPIES_LISTED_MAX: usize = 8;
 
-/// Reports the groups that would not survive another failure: continuously in the status, and in
-/// the log when the risk begins and ends.
+/// Reports the groups at risk: continuously in the status, and in the log when a risk begins and ends.
 fn observe_risks(
     metrics: &ShardMetrics,
     replication: &mut Replication,
     told: &mut Vec<(Cause, Option<Peer>)>,
+    shares_zones: bool,
     now: Nanos,
 ) {
     let topology = replication.topology().cloned();
     let node = |peer| name_of(topology.as_deref(), peer);
-    let (mut notes, mut known, mut groups) = (Vec::new(), Vec::new(), 0);
+    let down = replication.nodes_down(now);
+    let shortage = topology.as_ref().and_then(|list| {
+        list.shortage(shares_zones, |place| !down.contains(&list.nodes[place].node_id))
+    });
+    let (mut notes, mut known, shard) = (Vec::new(), Vec::new(), metrics.shard());
     for risk in replication.risks(now) {
-        let reason = risk.cause.words(&node(risk.peer));
+        let mut reason = risk.cause.words(&node(risk.peer));
+        if let (Some(shortage), Cause::Few | Cause::Away) = (shortage, risk.cause) {
+            reason = format!("{reason}; {shortage}");
+        }
         if !told.contains(&(risk.cause, risk.peer)) {
             let (count, first) = (risk.groups, risk.named[0].0);
-            let shard = metrics.shard();
-            tracing::warn!(
-                "shard {shard}: {count} group(s), including {first}, would not survive the loss \
-                 of another replica: {reason}"
-            );
+            match count {
+                1 => tracing::warn!("shard {shard}: group {first} is at risk: {reason}"),
+                _ => tracing::warn!(
+                    "shard {shard}: {count} groups, including {first}, are at risk: {reason}"
+                ),
+            }
         }
         known.push((risk.cause, risk.peer));
-        groups = groups.max(risk.groups);
         notes.push(RiskNote {
             groups: risk.groups,
             named: risk.named.iter().map(|group| group.0).collect(),
@@ -465,11 +474,17 @@ fn observe_risks(
         });
     }
     if known.is_empty() && !told.is_empty() {
-        let shard = metrics.shard();
         tracing::info!("shard {shard}: no group that it leads is at risk any more");
     }
     *told = known;
-    metrics.groups_at_risk.set(groups);
+    let in_one_zone = replication.groups_in_one_zone();
+    if in_one_zone > 0 && metrics.groups_in_one_zone.get() == 0 {
+        tracing::warn!(
+            "shard {shard} leads groups with two replicas in one zone, so acknowledged writes may be in that zone only"
+        );
+    }
+    metrics.groups_in_one_zone.set(in_one_zone);
+    metrics.groups_at_risk.set(replication.groups_at_risk());
     metrics.publish_risks(notes);
 }
 

@@ -226,8 +226,9 @@ pub(super) fn join(name: &str, cluster: &str, replace: Option<&str>) -> Result<(
     for old in before.iter().flat_map(|it| &it.nodes) {
         if !old.is_gone() && list.member(&old.node_id).is_none() {
             console::note(&format!(
-                "the lost node {} is replaced; its replicas are being rebuilt",
-                old.name()
+                "the lost node {} is replaced. {}",
+                old.name(),
+                super::drain::rebuild_outlook(&cluster.to_string())
             ));
         }
     }

@@ -34,6 +34,17 @@ fn moves(cluster: &Cluster) -> Result<MovesStatus, Failure> {
     }
 }
 
+/// A sentence on whether the cluster of this node can rebuild its lost replicas, for commands that leave some.
+pub(super) fn rebuild_outlook(name: &str) -> String {
+    let moves = cluster_of(name).and_then(|(cluster, _)| moves(&cluster));
+    match moves.ok().and_then(|it| it.rebuilds_blocked_by) {
+        Some(why) => format!("Lost replicas cannot be rebuilt now: {why}."),
+        None => "The cluster rebuilds lost replicas where it has nodes and disk space for them; see `forebay admin \
+                 groups` and `forebay admin moves`."
+            .to_owned(),
+    }
+}
+
 /// The cluster of the node that a command is about, found through that node or through `--cluster`.
 pub(super) fn cluster_around(
     name: &str,
@@ -103,6 +114,7 @@ pub(super) fn drain(
             return Err(Failure::new(Exit::Other, message));
         };
         if drain.members == 0 {
+            moves.warnings().iter().for_each(|warning| console::note(warning));
             console::print(&format!(
                 "{name} is drained: stop it and remove it with `forebay admin forget`, or return \
                  it to service with `forebay admin drain --cancel`\n"

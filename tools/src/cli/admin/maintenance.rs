@@ -32,7 +32,7 @@ pub(super) fn announce(name: &str, cluster: Option<&str>, seconds: u32) -> Resul
     }
     console::print(&match seconds {
         0 => format!(
-            "{name} is not in maintenance; if it is absent, its replicas are rebuilt elsewhere\n"
+            "{name} is not in maintenance; if it is absent, its replicas are rebuilt on nodes that can take them\n"
         ),
         _ => format!(
             "{name} is in maintenance for {}; until then its replicas are not rebuilt elsewhere\n",

@@ -96,7 +96,8 @@ const DRAIN_EXAMPLES: &str = "Examples:
 
 The drain continues if you interrupt this command; repeat the command to see the progress. The cluster rejects a
 drain if the other nodes are down, too few, in too few zones or short of disk space: start them, or add a node
-first. After the drain, stop the node and remove it with `forebay admin forget`.";
+first. The replicas of a zone's last node move to the other zones, unless `share_zones` is false. After the drain,
+stop the node and remove it with `forebay admin forget`.";
 
 const MAINTENANCE_EXAMPLES: &str = "Examples:
   forebay admin maintenance 10.0.0.3:4700 --for 15min
@@ -105,7 +106,7 @@ const MAINTENANCE_EXAMPLES: &str = "Examples:
 
 While the node is absent, log replicas on spare nodes vote in its place, and its groups have two storage replicas.
 When it returns, its replicas catch up and take their places back. If it is still absent when the maintenance ends,
-its replicas are rebuilt elsewhere.";
+its replicas are rebuilt on nodes that can take them.";
 
 const TABLE_EXAMPLES: &str = "Examples:
   forebay admin table 10.0.0.1:4700 orders                                        show the capacity

@@ -22,6 +22,7 @@ use forebay_services::host::runtime;
 use serde_json::json;
 
 use super::cluster_changes::{find, list_of};
+use super::drain::rebuild_outlook;
 use crate::cli::nodes::{default_nodes, first_reachable};
 use crate::common::ArchiveArgs;
 
@@ -215,18 +216,20 @@ fn to_text(report: &Report, args: &Args, is_done: bool) -> String {
     }
     transactions(report).for_each(|it| _ = writeln!(text, "  {it}"));
     report.warnings.iter().for_each(|it| _ = write!(text, "\nWarning: {it}"));
+    let outlook = || rebuild_outlook(first_reachable(&args.cluster));
     let end = match (report.is_empty(), args.yes) {
         (true, _) => {
-            "Every table has its quorums, so nothing was changed. The cluster replaces single replicas itself."
+            &format!("Every table has its quorums, so nothing was changed.\n{}", outlook())
         }
         (_, false) if !report.emptied().is_empty() => {
             "Nothing was changed. Add --yes and --start-empty to carry out this plan."
         }
         (_, false) => "Nothing was changed. Add --yes to carry out this plan.",
-        _ if is_done => {
-            "Every table has its quorums again. The cluster now rebuilds replicas; follow that with `forebay admin groups`.\n\
-             `forebay audit` lists the recovered ranges, also those of an interrupted run."
-        }
+        _ if is_done => &format!(
+            "Every table has its quorums again.\n{}\n\
+             `forebay audit` lists the recovered ranges, also those of an interrupted run.",
+            outlook()
+        ),
         _ => "The recovery is incomplete.",
     };
     format!("{}\n\n{end}\n", text.trim_end()).trim_start().to_owned()

@@ -169,8 +169,15 @@ const ALERTS: &[Alert] = &[
         "ForebayAtRisk",
         "10m",
         "<groups_at_risk> > 0",
-        "leads groups that could not survive the loss of another replica. `forebay status` shows \
-         why.",
+        "leads groups with fewer than three current replicas. `forebay status` shows why, and how \
+         many nodes to add.",
+    ),
+    soon(
+        "ForebaySharedZone",
+        "10m",
+        "<groups_in_one_zone> > 0",
+        "leads groups with two replicas in one zone, so acknowledged writes may be in that zone \
+         only. Start or add nodes in a third zone.",
     ),
     soon(
         "ForebayConnectionsMax",

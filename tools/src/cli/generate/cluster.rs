@@ -6,6 +6,7 @@
 //!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key, and cluster-key
 //! ```
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -159,6 +160,22 @@ fn servers(hosts: &[String]) -> Result<Vec<Server<'_>>, Failure> {
     Ok(servers)
 }
 
+/// A comment that warns of zones of unequal size, given each server's zone. Empty if they are equal, or fewer than
+/// three.
+pub(super) fn zone_warning(zones: impl Iterator<Item = usize>) -> String {
+    let mut sizes = BTreeMap::<usize, usize>::new();
+    zones.for_each(|zone| *sizes.entry(zone).or_default() += 1);
+    if sizes.len() < 3 || sizes.values().min() == sizes.values().max() {
+        return String::new();
+    }
+    let sizes = Vec::from_iter(sizes.iter().map(|(zone, size)| format!("{size} in zone {zone}")));
+    format!(
+        "# Warning: the zones have unequal numbers of servers: {}.\n\
+         # A partition's replicas are in different zones, so the servers of a smaller zone store more, and fill up first.\n",
+        sizes.join(", ")
+    )
+}
+
 /// The name of the applications' certificate and access key.
 const APP: &str = "app";
 
@@ -288,11 +305,12 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
         "# Wrote {out}, for nodes with shards = {shards} and memory = {memory}.\n\
          # Keep {out}/{OPERATOR} off the servers: it has the CA's key. Port 4690 has no authentication.\n\
          # {out}/{OPERATOR}/{} encrypts the archive and the stored secrets.\n# {}\n\
-         {}\
+         {}{}\
          # With the package installed on each server, these commands remain:\n",
         key_file::NAME,
         key_file::WARNING,
-        archive_advice(args)
+        archive_advice(args),
+        zone_warning(servers.iter().map(|server| server.az))
     );
     text.extend(servers.iter().map(|server| server.start_commands(&out)));
     let nodes: Vec<String> =
@@ -389,6 +407,16 @@ mod tests {
         ClientTls::in_directory(&out.join(CLIENT)).unwrap();
         assert_eq!(tls::full_name(&out.join("client/client.pem")).unwrap().unwrap(), "client.app");
         ClientTls::operator_in_directory(&out.join(OPERATOR)).unwrap();
+    }
+
+    #[test]
+    fn generate_warns_only_of_zones_of_unequal_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let hosts = ["a", "b", "c", "d", "e", "f"];
+        let of =
+            |count: usize| generate(&dir.path().join(count.to_string()), &hosts[..count]).unwrap();
+        assert!(of(5).contains("servers: 2 in zone 1, 2 in zone 2, 1 in zone 3."));
+        assert!([2, 6].iter().all(|count| !of(*count).contains("unequal")));
     }
 
     #[test]

@@ -12,7 +12,9 @@ use forebay_server::exit::{Exit, Failure};
 use forebay_server::key_file;
 use toml::{Table, Value};
 
-use super::cluster::{FILE, OPERATOR, Server, Size, bracketed, check_host, name, shell_word};
+use super::cluster::{
+    FILE, OPERATOR, Server, Size, bracketed, check_host, name, shell_word, zone_warning,
+};
 use crate::common::certs;
 
 #[derive(Debug, clap::Args)]
@@ -74,7 +76,8 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
         let _ = fs::remove_dir_all(&folder);
         Failure::new(Exit::Other, format!("{}: {error}", folder.display()))
     })?;
-    Ok(remaining_commands(out, &server, like, &own))
+    Ok(zone_warning(zones.iter().copied().chain([az]))
+        + &remaining_commands(out, &server, like, &own))
 }
 
 /// The host and the configuration of each server in the directory, ordered by host.
@@ -211,6 +214,7 @@ mod tests {
         ] {
             let commands = generate(&out, &format!("node {host}{more}")).unwrap();
             assert!(commands.contains("needs /etc/forebay/aws-credentials"), "{commands}");
+            assert!(commands.contains("unequal numbers of servers: 2 in zone 1"), "{commands}");
             let folder = out.join(host);
             key_file::read(&folder.join(key_file::NAME)).unwrap();
             assert!(!fs::read_to_string(folder.join(FILE)).unwrap().contains("10.0.0.1"));

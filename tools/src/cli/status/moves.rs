@@ -5,7 +5,7 @@ use forebay_net::replication::{DrainStatus, MaintenanceStatus, MoveStatus, Moves
 
 use super::table::block;
 
-/// Appends the totals, the moves in progress, and the nodes that are draining or in maintenance.
+/// Appends the totals, the moves in progress, the nodes that are draining or in maintenance, and the warnings.
 pub(crate) fn render_moves(text: &mut String, moves: &MovesStatus) {
     let size = |bytes: u64| ByteSize(bytes).to_string();
     let MovesStatus { members_moved, bytes_moved, leads_moved, moving, .. } = moves;
@@ -39,6 +39,11 @@ pub(crate) fn render_moves(text: &mut String, moves: &MovesStatus) {
     let row = |one: &MaintenanceStatus| vec![one.node.clone(), duration(one.seconds_left as f64)];
     let rows = moves.maintenance.iter().map(row).collect();
     block(text, "nodes in maintenance", &["node", "time left"], rows);
+    let warnings = moves.warnings();
+    if !warnings.is_empty() {
+        text.push('\n');
+        text.extend(warnings.iter().map(|warning| format!("WARNING   {warning}\n")));
+    }
 }
 
 #[cfg(test)]

@@ -237,6 +237,10 @@ fn replication(text: &mut String, status: &NodeStatus) {
         let header = ["shard", "groups", "reason", "for", "examples"];
         block(text, "GROUPS AT RISK", &header, at_risk);
     }
+    let shared = shards().filter(|(_, r)| r.groups_in_one_zone > 0);
+    let shared = shared.map(|(shard, r)| vec![shard.to_string(), r.groups_in_one_zone.to_string()]);
+    let title = "GROUPS THAT SHARE A ZONE: acknowledged writes may be in one zone only";
+    block(text, title, &["shard", "groups"], shared.collect());
     let copies = shards().flat_map(|(shard, r)| {
         r.copies
             .iter()

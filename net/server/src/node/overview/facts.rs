@@ -8,11 +8,11 @@ use std::time::Duration;
 use forebay_net::client::ClientConfig;
 use forebay_net::client::availability::{History, is_internal_table, unix_seconds};
 use forebay_net::node::label;
-use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription};
+use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription, MEMBERS_WANTED};
 
 use crate::admin_client::heat::{Heat, merge_reports};
 use crate::admin_client::survey::{Survey, SurveyedNode, take_survey};
-use crate::admin_client::{ask_all, client_certificates};
+use crate::admin_client::{ask, ask_all, client_certificates, describe};
 use crate::availability::summary::{Availability, GOAL_PERCENT, Summary};
 use crate::exit::{Exit, Failure};
 use crate::jobs::{Jobs, Usage};
@@ -40,6 +40,8 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<NodeFacts>,
     pub(super) jobs: Jobs,
     pub(super) groups_at_risk: Vec<Risk>,
+    /// What the system group's leader says about lost zones and blocked rebuilds.
+    pub(super) warnings: Vec<String>,
     /// The busiest tables.
     pub(super) tables: Vec<Heat>,
     pub(super) table_count: usize,
@@ -102,7 +104,16 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
         tables.into_iter().filter(|(name, _)| !is_internal_table(name)).collect();
     tables.sort_by_key(|(_, load)| Reverse(*load));
     let is_standalone = survey.nodes[0].zone.is_none();
-    let replicas = survey.nodes.len().min(3);
+    let list = describe(native).ok().and_then(|own| own.topology);
+    let replicas = match list.is_some_and(|list| list.has_had_three_nodes()) {
+        true => MEMBERS_WANTED,
+        false => survey.nodes.len().min(MEMBERS_WANTED),
+    };
+    let leader = survey.system_leader.filter(|at| !is_standalone && loads.contains_key(at));
+    let warnings = match leader.map(|at| ask(at, &AdminCommand::Moves)) {
+        Some(Ok(AdminAnswer::Moves(moves))) => moves.warnings(),
+        _ => Vec::new(),
+    };
     let risks = groups.values().filter(|_| !is_standalone).filter_map(|it| risk(it, replicas));
     let node = |(node, usage): (SurveyedNode, Result<Option<Usage>, Failure>)| {
         let loads = || node.shards.iter().map(|shard| loads.get(shard));
@@ -123,6 +134,7 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
     Cluster {
         jobs,
         groups_at_risk: risks.collect(),
+        warnings,
         tables: busiest,
         table_count: tables.len(),
         availability,

@@ -93,6 +93,7 @@ pub(super) fn page(facts: &Facts) -> String {
     match &facts.cluster {
         Err(why) => _ = html.element("p", "alarm", why),
         Ok(cluster) => {
+            cluster.warnings.iter().for_each(|it| _ = html.element("p", "alarm", it));
             let problems = &cluster.jobs.problems;
             problems.iter().take(ROWS_MAX).for_each(|it| _ = html.element("p", "alarm", it));
             html.rest(ROWS_MAX, problems.len(), "problems; see forebay jobs");
@@ -221,7 +222,7 @@ fn risks(html: &mut Html, risks: &[Risk]) {
         let unnamed = if risk.group == 0 { "(system)" } else { "?" };
         let table = risk.table.as_deref().unwrap_or(unnamed).to_owned();
         let (class, state) = match risk.has_leader {
-            true => ("", "serves, but cannot lose another replica"),
+            true => ("", "serves with too few replicas"),
             false => ("warning", "has no leader"),
         };
         (

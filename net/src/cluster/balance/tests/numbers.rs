@@ -32,7 +32,11 @@ impl Cluster {
         for _ in 0..500 {
             self.now = self.now + Nanos::PER_SECOND;
             let mut moves = Vec::new();
-            self.balance.next(self.now, &Sight { hears: &|it| it != dead, balances }, &mut moves);
+            self.balance.next(
+                self.now,
+                &Sight { hears: &|it| it != dead, balances, spreads: balances },
+                &mut moves,
+            );
             moves.into_iter().for_each(|next| self.carry_out(next));
         }
     }

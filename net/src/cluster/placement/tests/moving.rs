@@ -4,7 +4,7 @@ use super::*;
 
 impl World {
     /// Another one leads the system group, and knows what is written down there.
-    fn plan_anew(&mut self, balances: bool, drains: &BTreeSet<usize>) {
+    pub(super) fn plan_anew(&mut self, balances: bool, drains: &BTreeSet<usize>) {
         let mut placement = Placement::new(self.replace_after);
         placement.set_nodes(&self.topology);
         placement.set_moves(true, balances);
