@@ -211,6 +211,8 @@ async fn last_replicas_are_readable_and_listed_after_a_power_cut_until_one_comma
     {
         let output = forebay(&[&command[..], &[&fifth], flags].concat());
         assert!(stdout(&output).contains(words), "{}{}", stdout(&output), stderr(&output));
+        // Unlike `forebay recover`, a plan without --yes is a success too.
+        assert_eq!(code(&output), 0, "{}", stderr(&output));
     }
     for item in &items {
         assert_eq!(table.get(item).consistent(true).send().await.unwrap().as_ref(), Some(item));

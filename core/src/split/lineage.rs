@@ -9,18 +9,19 @@
 //! | 1 | 1 | splits | how many |
 //! | 2 | 2 | n | bytes of the first key |
 //! | 4 | 2 | m | bytes of the end key; 0: to the end of the order |
-//! | 6 | 1 | flags | 1: it began by a split; with that, 2: of a partition with a change feed; 4: with a change queue; 8: with transactions |
+//! | 6 | 1 | flags | 1: it began by a split; with that, 2: of a partition with a change feed; 4: with a change queue; 8: with transactions; 16: whose keys were recovered |
 //! | 7 | 1 | zero | |
 //! | 8 | 8 | epoch | |
 //! | 16 | 24 | origin | if it has one: the parent's group, slot of the split, epoch of what was divided |
 //! | | 32 | inheritance | with flag 2: its [`ParentRun`] |
 //! | | 48 | inheritance | with flag 4: [that of its queue](changes::Inheritance) |
 //! | | 20 + k | inheritance | with flag 8: [that of its transactions](transaction::Inheritance), k (4 bytes), the parent's first key |
+//! | | 8 | recovery | with flag 16: [the last one before the split](changes::feed::RunUpdate::recovered_micros) |
 //! | | n | first key | inclusive |
 //! | | m | end key | exclusive |
 //! | | | splits | of each: slot (8 bytes), bytes (4), the [entry](Split) |
 
-use super::{Split, derived_member};
+use super::{Split, derived_member, push_recovery, take_recovery};
 use crate::changes::feed::ParentRun;
 use crate::changes::{self, push_part, take_part};
 use crate::ids::{GroupId, Slot};
@@ -66,6 +67,7 @@ pub struct Lineage {
     feed: Option<ParentRun>,
     queue: Option<changes::Inheritance>,
     transactions: Option<(transaction::Inheritance, Vec<u8>)>,
+    recovered_micros: u64,
     /// This group's splits, in slot order.
     splits: Vec<(Slot, Split)>,
 }
@@ -74,8 +76,8 @@ impl Lineage {
     /// The lineage of a group that has never split.
     #[must_use]
     pub fn new(range: KeyRange, epoch: u64) -> Lineage {
-        let (origin, feed, queue, transactions, splits) = Default::default();
-        Lineage { range, epoch, origin, feed, queue, transactions, splits }
+        let (origin, feed, queue, transactions, recovered_micros, splits) = Default::default();
+        Lineage { range, epoch, origin, feed, queue, transactions, recovered_micros, splits }
     }
 
     /// The initial lineage of the child of `parent`'s split at `slot`.
@@ -87,6 +89,7 @@ impl Lineage {
             feed: split.feed,
             queue: split.queue,
             transactions: split.transactions.map(|it| (it, split.range.first().as_bytes().into())),
+            recovered_micros: split.recovered_micros,
             ..Lineage::new(split.upper(), split.epoch() + 1)
         }
     }
@@ -125,6 +128,12 @@ impl Lineage {
     #[must_use]
     pub fn inherited_transactions(&self) -> Option<&(transaction::Inheritance, Vec<u8>)> {
         self.transactions.as_ref()
+    }
+
+    /// The parent's [last recovery](changes::feed::RunUpdate::recovered_micros) at the split that created the group.
+    #[must_use]
+    pub fn inherited_recovery_micros(&self) -> u64 {
+        self.recovered_micros
     }
 
     /// The newest splits of this group, and where they are in its log.
@@ -194,7 +203,8 @@ impl Lineage {
             u8::from(self.origin.is_some())
                 | u8::from(self.feed.is_some()) << 1
                 | u8::from(self.queue.is_some()) << 2
-                | u8::from(self.transactions.is_some()) << 3,
+                | u8::from(self.transactions.is_some()) << 3
+                | u8::from(self.recovered_micros > 0) << 4,
             0,
         ]);
         to.extend_from_slice(&self.epoch.to_le_bytes());
@@ -207,6 +217,7 @@ impl Lineage {
             inheritance.encode(to);
             push_part(parent_first, to);
         }
+        push_recovery(self.recovered_micros, to);
         self.range.append_to(to);
         for (slot, split) in &self.splits {
             let bytes = split.to_bytes();
@@ -221,20 +232,11 @@ impl Lineage {
     #[must_use]
     pub fn decode_prefix(bytes: &[u8]) -> Option<(Lineage, usize)> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [
-            VERSION,
-            count,
-            a,
-            b,
-            c,
-            d,
-            flags @ (0 | 1 | 3 | 5 | 7 | 9 | 11 | 13 | 15),
-            0,
-            epoch @ ..,
-        ] = *header
-        else {
+        let [VERSION, count, a, b, c, d, flags @ 0..32, 0, epoch @ ..] = *header else {
             return None;
         };
+        // Only a child inherits.
+        (flags == 0 || flags & 1 != 0).then_some(())?;
         let (origin, mut rest) = if flags != 0 {
             let (origin, rest) = rest.split_first_chunk::<ORIGIN_BYTES>()?;
             let number = |at: usize| Some(u64::from_le_bytes(*origin[at..].first_chunk()?));
@@ -250,6 +252,7 @@ impl Lineage {
             0 => None,
             _ => Some((transaction::Inheritance::take(&mut rest)?, take_part(&mut rest)?.to_vec())),
         };
+        let recovered_micros = if flags & 16 != 0 { take_recovery(&mut rest)? } else { 0 };
         let (range, mut rest) = KeyRange::read([a, b, c, d], rest)?;
         let mut splits: Vec<(Slot, Split)> = Vec::new();
         if usize::from(count) > SPLITS_MAX {
@@ -267,7 +270,8 @@ impl Lineage {
             rest = after;
         }
         let epoch = u64::from_le_bytes(epoch);
-        let lineage = Lineage { range, epoch, origin, feed, queue, transactions, splits };
+        let lineage =
+            Lineage { range, epoch, origin, feed, queue, transactions, recovered_micros, splits };
         Some((lineage, bytes.len() - rest.len()))
     }
 

@@ -28,7 +28,7 @@
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
 //! | 0 | 1 | version | 1 |
-//! | 1 | 1 | flags | 1: the partition has a running change feed; 2: it has a change queue; 4: it has served transactions |
+//! | 1 | 1 | flags | 1: the partition has a running change feed; 2: it has a change queue; 4: it has served transactions; 8: its keys were recovered |
 //! | 2 | 2 | zero | |
 //! | 4 | 2 | n | bytes of the first key |
 //! | 6 | 2 | m | bytes of the end key; 0: to the end of the order |
@@ -37,6 +37,7 @@
 //! | after it | 32 | inheritance | with flag 1: the child's [`ParentRun`] |
 //! | | 48 | inheritance | with flag 2: [that of its queue](changes::Inheritance) |
 //! | | 16 | inheritance | with flag 4: [that of its transactions](transaction::Inheritance) |
+//! | | 8 | recovery | with flag 8: [the last one of its keys](changes::feed::RunUpdate::recovered_micros) |
 //! | | n | first key | inclusive |
 //! | | m | end key | exclusive |
 //! | | the rest | cut | the first key of the upper half |
@@ -48,7 +49,7 @@ mod lineage;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::changes;
-use crate::changes::feed::ParentRun;
+use crate::changes::feed::{ParentRun, take_numbers};
 use crate::ids::GroupId;
 use crate::paxos::{CONFIGURATION_AT_BYTES_MAX, Configuration, ConfigurationAt, MemberId};
 use crate::routing::{KeyRange, SEPARATOR_BYTES_MAX, Separator};
@@ -64,6 +65,7 @@ pub const SPLIT_BYTES_MAX: usize = HEADER_BYTES
     + size_of::<ParentRun>()
     + size_of::<changes::Inheritance>()
     + size_of::<transaction::Inheritance>()
+    + size_of::<u64>()
     + 3 * SEPARATOR_BYTES_MAX;
 
 /// "fb-split": the ids of children are part of the format.
@@ -79,6 +81,7 @@ pub struct Split {
     feed: Option<ParentRun>,
     queue: Option<changes::Inheritance>,
     transactions: Option<transaction::Inheritance>,
+    recovered_micros: u64,
 }
 
 /// The initial state of the upper half's group.
@@ -109,6 +112,7 @@ impl Split {
             feed: None,
             queue: None,
             transactions: None,
+            recovered_micros: 0,
         })
     }
 
@@ -128,6 +132,12 @@ impl Split {
     #[must_use]
     pub fn with_transactions(self, transactions: Option<transaction::Inheritance>) -> Split {
         Split { transactions, ..self }
+    }
+
+    /// The same split, whose child's runs [name this recovery](changes::feed::RunUpdate::recovered_micros).
+    #[must_use]
+    pub fn with_recovery(self, recovered_micros: u64) -> Split {
+        Split { recovered_micros, ..self }
     }
 
     /// The epoch of the partition to split.
@@ -191,7 +201,8 @@ impl Split {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + CONFIGURATION_AT_BYTES_MAX);
         let flags = u8::from(self.feed.is_some())
             | u8::from(self.queue.is_some()) << 1
-            | u8::from(self.transactions.is_some()) << 2;
+            | u8::from(self.transactions.is_some()) << 2
+            | u8::from(self.recovered_micros > 0) << 3;
         bytes.extend_from_slice(&[VERSION, flags, 0, 0]);
         bytes.extend_from_slice(&self.range.lengths());
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
@@ -199,6 +210,7 @@ impl Split {
         self.feed.iter().for_each(|feed| feed.encode(&mut bytes));
         self.queue.iter().for_each(|queue| queue.encode(&mut bytes));
         self.transactions.iter().for_each(|it| it.encode(&mut bytes));
+        push_recovery(self.recovered_micros, &mut bytes);
         self.range.append_to(&mut bytes);
         bytes.extend_from_slice(self.cut.as_bytes());
         bytes
@@ -208,7 +220,7 @@ impl Split {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Split> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [VERSION, flags @ 0..8, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
+        let [VERSION, flags @ 0..16, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
         let (members, taken) = ConfigurationAt::decode_prefix(rest)?;
         let mut rest = &rest[taken..];
         let feed = if flags & 1 != 0 { Some(ParentRun::take(&mut rest)?) } else { None };
@@ -216,11 +228,22 @@ impl Split {
             if flags & 2 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
         let transactions =
             if flags & 4 != 0 { Some(transaction::Inheritance::take(&mut rest)?) } else { None };
+        let recovered_micros = if flags & 8 != 0 { take_recovery(&mut rest)? } else { 0 };
         let (range, cut) = KeyRange::read([a, b, c, d], rest)?;
         let split =
             Split::new(u64::from_le_bytes(epoch), range, members, Separator::from_bytes(cut)?);
-        Some(split?.with_feed(feed).with_queue(queue).with_transactions(transactions))
+        Some(Split { feed, queue, transactions, recovered_micros, ..split? })
     }
+}
+
+fn push_recovery(recovered_micros: u64, to: &mut Vec<u8>) {
+    if recovered_micros > 0 {
+        to.extend_from_slice(&recovered_micros.to_le_bytes());
+    }
+}
+
+fn take_recovery(bytes: &mut &[u8]) -> Option<u64> {
+    take_numbers(bytes).map(|[micros]| micros).filter(|it| *it > 0)
 }
 
 /// The id of the child's member on the same shard as the parent's member `id`.
@@ -291,7 +314,8 @@ mod tests {
         let deep = Split::new(1, KeyRange::ALL, members(0), inside_a_key).unwrap();
         let feed = ParentRun { incarnation: 1, position: 2, time_micros: 3, budget_bytes: 4 };
         let floor = transaction::Inheritance { floor_micros: 5, split_micros: 6 };
-        for split in [split(), split().with_feed(Some(feed)).with_transactions(Some(floor)), deep] {
+        let inheriting = split().with_feed(Some(feed)).with_transactions(Some(floor));
+        for split in [split(), inheriting.clone().with_recovery(8), inheriting, deep] {
             let bytes = split.to_bytes();
             assert!(bytes.len() <= SPLIT_BYTES_MAX);
             assert_eq!(Split::from_bytes(&bytes).as_ref(), Some(&split));
@@ -306,6 +330,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_stored_lineage_of_a_child_names_its_parents_recovery() {
+        let (child, mut bytes) =
+            (Lineage::of_child(GroupId(5), Slot(10), &split().with_recovery(8)), Vec::new());
+        child.encode(&mut bytes);
+        assert_eq!(Lineage::decode(&bytes).map(|it| it.inherited_recovery_micros()), Some(8));
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //!
 //! A *forced* replica collects the other survivors' logs, and takes repairs, but serves no client. Its log may hold a
 //! split, so another survey follows. The *seal* ends the partition's change log, which its consumers may know further.
+//! The archive then gets a record of the recovery, so that its readers ignore what lost members still upload.
 //! Only the *release* gives the group a quorum again. So the recovery stores no plan: after an interruption, the next
 //! run finds the same ranges. The system group goes first, and learns what the shards hold before its release.
 //!

@@ -7,10 +7,10 @@ use forebay_core::ids::TableId;
 use forebay_core::routing::KeyRange;
 use forebay_net::recover::{Activity, ReplicaDetails, ReplicaReport, Seal, Source};
 
-use crate::Result;
 use crate::nodes::Nodes;
 use crate::quorums::{Quorum, has_state, is_new, takes_part};
 use crate::view::View;
+use crate::{Error, Result};
 
 /// Heartbeats overtake the entries that are queued on a link, and a leader notices a lost lease late.
 const HEARTBEAT_MARGIN_MICROS: u64 = 5_000_000;
@@ -45,6 +45,8 @@ pub(crate) struct Origin {
     pub(crate) survivor: Option<(ReplicaReport, ReplicaDetails)>,
     /// It is set if the range is to be filled from the archive.
     pub(crate) recipe: Option<Recipe>,
+    /// The cluster's current folder has records of the table.
+    pub(crate) has_records: bool,
 }
 
 impl History {
@@ -96,7 +98,7 @@ impl History {
             let missed_runs =
                 lineage.iter().zip([whole, &timeline]).filter_map(|((it, details), runs)| {
                     // An earlier recovery has abandoned the runs before its floor.
-                    let floor_micros = details.seal.map_or(0, |it| it.floor_micros);
+                    let floor_micros = earlier_floor_micros(details);
                     runs.next_run_micros(it.id.group.0, details.feed_micros.max(floor_micros))
                 });
             let archived = Archived {
@@ -121,6 +123,7 @@ pub(crate) async fn choose(
     table: TableId,
     range: &KeyRange,
 ) -> Result<Origin> {
+    let has_records = history.0.first().is_some_and(|it| it.0.newest_record_micros().is_some());
     let mut replicas = view.replicas_in(table, range);
     // A live group's replica is about to apply the split that takes these keys from it.
     replicas.retain(|(it, quorum)| has_state(it) && (*quorum == Quorum::Lost || !takes_part(it)));
@@ -142,7 +145,7 @@ pub(crate) async fn choose(
         }
     }
     if let Some(seal) = survivor.as_ref().filter(|it| is_new(&it.0)).and_then(|it| it.1.seal) {
-        return Ok(Origin { seal, survivor, recipe: None });
+        return Ok(Origin { seal, survivor, recipe: None, has_records });
     }
     let parent = survivor.as_ref().and_then(|(own, details)| {
         let group = view.groups.get(&own.parent?)?;
@@ -157,13 +160,29 @@ pub(crate) async fn choose(
         Some(it) => Some((it.clone(), nodes.inspect(it.id).await?)),
         None => None,
     };
+    // The ambiguous times may have writes that the survivor lacks.
+    if let Some((whole, _)) = history.0.first() {
+        let name = &view.catalog.tables[&table].record.name;
+        let checked = whole.narrowed(range).check_latest();
+        checked.map_err(|it| Error::Refused(format!("table {name}: {it}")))?;
+    }
     let latest =
         history.latest(nodes, range, &Vec::from_iter(survivor.iter().chain(&parent))).await?;
     let now_micros = view.now_micros();
-    let seal = seal(survivor.as_ref().map(|it| &it.1), latest.as_ref().map(|it| it.1), now_micros);
+    let mut seal =
+        seal(survivor.as_ref().map(|it| &it.1), latest.as_ref().map(|it| it.1), now_micros);
+    // **Rule (one history).** The floor orders the recoveries of a key, so it rises whatever the clocks say.
+    for (timeline, _) in &history.0 {
+        seal.floor_micros = seal.floor_micros.max(timeline.recovered_micros(range) + 1);
+    }
     let latest = latest.filter(|_| seal.source == Source::Archive);
     let recipe = latest.map(|(timeline, it)| timeline.recipe(it.restorable_micros)).transpose()?;
-    Ok(Origin { seal, survivor, recipe })
+    Ok(Origin { seal, survivor, recipe, has_records })
+}
+
+/// The floor of the replica's last recovery, or of its parent's.
+fn earlier_floor_micros(details: &ReplicaDetails) -> u64 {
+    details.seal.map_or(0, |it| it.floor_micros).max(details.recovered_micros)
 }
 
 pub(crate) fn seal(
@@ -172,7 +191,7 @@ pub(crate) fn seal(
     now_micros: u64,
 ) -> Seal {
     let logged = survivor.map_or(0, |it| it.feed_micros.max(it.queue_micros));
-    let earlier_floor = survivor.and_then(|it| it.seal).map_or(0, |it| it.floor_micros);
+    let earlier_floor = survivor.map_or(0, earlier_floor_micros);
     let floor_micros =
         match logged.max(earlier_floor).max(archived.map_or(0, |it| it.newest_micros)) {
             newest if newest > now_micros + 2 * SKEW_MICROS_MAX => newest + LOST_RECORDS_MAX,
@@ -184,6 +203,7 @@ pub(crate) fn seal(
         is_estimate,
         floor_micros,
         era: 0,
+        supersedes: false,
     };
     let restorable = archived.map(|it| it.restorable_micros);
     let Some(survivor) = survivor else {

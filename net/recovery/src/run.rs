@@ -4,12 +4,13 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use forebay_archive::{Archive, ClusterId};
+use forebay_archive::{Archive, ClusterId, TableKey};
 use forebay_core::archive::ClusterArchive;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_core::version::ClusterVersion;
 use forebay_net::recover::{Bytes, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport, Source};
 use futures_util::{StreamExt, stream};
 
@@ -53,6 +54,7 @@ pub struct Recovery {
     /// The tables whose consumers know of the loss, and whether of an empty range.
     resynced: BTreeSet<(TableId, bool)>,
     created: Cell<usize>,
+    is_archive_unwritable: Cell<bool>,
     report: RefCell<Report>,
 }
 
@@ -105,6 +107,7 @@ impl Recovery {
             planned_empty,
             resynced,
             created,
+            is_archive_unwritable: Cell::default(),
             report,
         })
     }
@@ -507,6 +510,7 @@ impl Recovery {
                 leader.seal(nodes, &view.catalog.tables[&loss.table_id], own, loss.seal).await?;
             }
         }
+        all(STEPS_AT_ONCE, led.iter().map(|(piece, _)| self.supersede(view, piece))).await?;
         // From the last key down, so that each record takes its keys from an old partition.
         let records = pieces.iter().rev().filter_map(|it| self.record_of(view, it));
         self.change_catalog(view, records.map(RecoverStep::Record).collect()).await?;
@@ -525,6 +529,39 @@ impl Recovery {
                 .await?;
             leader.release(nodes).await?;
         }
+        Ok(())
+    }
+
+    /// **Rule (one history).** Tells the archive's readers of a sealed range's recovery, before it takes any write. A
+    /// failure does not keep the range from serving, because its next run tells them too.
+    async fn supersede(&self, view: &View, Piece { loss, origin, .. }: &Piece) -> Result<()> {
+        let Some(stored) = view.catalog.archive.as_ref().filter(|_| loss.has_items()) else {
+            return Ok(());
+        };
+        let is_archived =
+            stored.is_on && view.catalog.tables[&loss.table_id].settings.is_archived();
+        if !is_archived && !origin.has_records {
+            return Ok(());
+        }
+        let obstacle = match self.archive(view)? {
+            _ if self.nodes.topology.version < ClusterVersion::SUPERSEDING_RUNS => {
+                format!("that requires cluster version {}", ClusterVersion::SUPERSEDING_RUNS)
+            }
+            None => "the command has left the archive out".to_owned(),
+            // Each further attempt would delay another range.
+            Some(_) if self.is_archive_unwritable.get() => return Ok(()),
+            Some((archive, _)) => {
+                let table = TableKey { cluster: ClusterId(stored.cluster_id), id: loss.table_id.0 };
+                let stored = archive.put_recovery(table, &loss.range, loss.seal.floor_micros).await;
+                let Err(error) = stored else { return Ok(()) };
+                self.is_archive_unwritable.set(true);
+                error.to_string()
+            }
+        };
+        self.report.borrow_mut().warnings.insert(format!(
+            "The recovery is not recorded in the archive: {obstacle}. Make sure that the lost nodes are off. If they \
+             still reach the archive, restores return their items until the recovered ranges are archived again."
+        ));
         Ok(())
     }
 

@@ -148,9 +148,12 @@ impl View {
                 continue;
             }
             let description = nodes.inspect(groups[0].newest().id).await?.description;
+            let Some(table) = TableImage::from_bytes(&description.0) else {
+                self.warnings.insert(format!("The table with id {:016x} has replicas, but no readable definition. It is not recovered.", id.0));
+                continue;
+            };
             // An index or a stream is of no use without its definition.
-            let table = TableImage::from_bytes(&description.0);
-            if let Some(table) = table.filter(|it| derived::kind_of(&it.record.name).is_none()) {
+            if derived::kind_of(&table.record.name).is_none() {
                 let name = &table.record.name;
                 self.warnings
                     .insert(format!("Table {name} keeps its items, but its settings are lost."));
@@ -172,8 +175,11 @@ async fn definitions(nodes: &Nodes, peer: Peer) -> Result<CatalogImage> {
             return Err(Error::Changed);
         };
         (next, copy.archive, copy.policy) = (page.last().map(|it| it.0), archive, policy);
-        copy.tables
-            .extend(page.iter().filter_map(|(id, it)| Some((*id, TableImage::from_bytes(&it.0)?))));
+        for (id, item) in page {
+            let words = "this release cannot read a table's definition; use the nodes' binary";
+            let table = TableImage::from_bytes(&item.0).ok_or(Error::Refused(words.to_owned()))?;
+            copy.tables.insert(id, table);
+        }
     }
     Ok(copy)
 }

@@ -36,7 +36,14 @@ pub fn open(bucket: Bucket) -> Archive {
 /// Access with the AWS key in the environment.
 pub fn access(settings: ArchiveSettings, keys: Keys) -> Access {
     let variables = credentials(None).unwrap_or_default();
-    Access { settings, variables, s3_key: RenewableKey::default(), marker: None, keys }
+    Access {
+        settings,
+        variables,
+        s3_key: RenewableKey::default(),
+        marker: None,
+        keys,
+        history: None,
+    }
 }
 
 /// [`host::block_on`] for work that ends in a [`Failure`].

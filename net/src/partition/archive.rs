@@ -41,7 +41,9 @@ impl Partition {
         make: impl FnOnce(&Feed, KeyRange) -> RunUpdate,
     ) -> Result<Mark, Blocked> {
         let range = log.replica().unfenced_range().ok_or_else(Refusal::not_here)?;
-        let (update, mut stamp) = (make(&self.changes.feed, range), self.stamp(log, Cause::Client));
+        let (mut update, mut stamp) =
+            (make(&self.changes.feed, range), self.stamp(log, Cause::Client));
+        update.recovered_micros = self.recovered_micros;
         // The record follows every prepare time, so its closed time shows whether a lock is open.
         stamp.now_micros = stamp
             .now_micros

@@ -12,7 +12,7 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::Visit;
 
 use super::{Blocked, Log, Mark, Partition, ReplicaView, compat, completed};
-use crate::recover::{Seal, Source};
+use crate::recover::{Seal, Source, recovered_micros};
 use crate::refusal::Refusal;
 use crate::replication::Proposal;
 
@@ -27,6 +27,7 @@ impl Partition {
         let is_refilled = seal.is_some_and(|it| it.source == Source::Archive);
         let feed =
             stored_feed(log, locks.is_used() && !is_refilled).map_err(|it| log.prefetch(it))?;
+        let recovered_micros = recovered_micros(seal, log.replica().lineage());
         let mut partition = Partition {
             id: log.replica().id(),
             changes: ChangeLog { feed, phase: QueuePhase::Unloaded },
@@ -36,7 +37,8 @@ impl Partition {
             is_watched: true,
             begun_slot: Slot(0),
             recording_since: log.now,
-            floor_micros: seal.map_or(0, |it| it.floor_micros),
+            floor_micros: seal.map_or(0, |it| it.floor_micros).max(recovered_micros),
+            recovered_micros,
             trimming: Default::default(),
         };
         let inherited = log.replica().lineage().and_then(Lineage::inherited_feed);

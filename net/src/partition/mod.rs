@@ -66,6 +66,8 @@ pub(crate) struct Partition {
     recording_since: Nanos,
     /// See [`Seal::floor_micros`](crate::recover::Seal::floor_micros).
     floor_micros: u64,
+    /// See [`RunUpdate::recovered_micros`](forebay_core::changes::feed::RunUpdate::recovered_micros).
+    pub(crate) recovered_micros: u64,
     trimming: trims::Trimming,
 }
 

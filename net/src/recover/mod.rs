@@ -7,6 +7,7 @@ mod protocol;
 
 pub use encoded::Bytes;
 use forebay_core::paxos::{Configuration, MemberId};
+use forebay_core::split::Lineage;
 use forebay_storage::store::{GroupOrdinal, Store};
 pub use protocol::*;
 use serde::{Deserialize, Serialize};
@@ -51,4 +52,14 @@ pub struct Seal {
     /// The [era](forebay_core::ids::Ballot::era) in which the row was written.
     #[serde(default)]
     pub era: u64,
+    /// The partition's runs name `floor_micros` as their recovery. The shard sets it, from cluster version 16 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub supersedes: bool,
+}
+
+/// The [recovery that a partition's runs name](forebay_core::changes::feed::RunUpdate::recovered_micros): its own last
+/// one, or else its parent's.
+pub(crate) fn recovered_micros(seal: Option<Seal>, lineage: Option<&Lineage>) -> u64 {
+    let own_micros = seal.filter(|it| it.supersedes).map_or(0, |it| it.floor_micros);
+    own_micros.max(lineage.map_or(0, Lineage::inherited_recovery_micros))
 }

@@ -236,6 +236,9 @@ pub struct ReplicaDetails {
     pub is_heir: bool,
     /// That of its last recovery.
     pub seal: Option<Seal>,
+    /// The [recovery that its runs name](forebay_core::changes::feed::RunUpdate::recovered_micros).
+    #[serde(default)]
+    pub recovered_micros: u64,
     /// All its open transactions.
     pub transactions: Vec<OpenTransaction>,
 }

@@ -49,6 +49,8 @@ pub struct SplitOrder {
     pub queue: Option<changes::Inheritance>,
     /// And if it has served transactions.
     pub transactions: Option<transaction::Inheritance>,
+    /// The partition's [last recovery](changes::feed::RunUpdate::recovered_micros).
+    pub recovered_micros: u64,
     /// Only check whether it could be split now.
     pub is_dry_run: bool,
 }
@@ -101,6 +103,7 @@ impl Members {
             feed,
             queue,
             transactions,
+            recovered_micros,
             is_dry_run,
         } = order;
         let Members { liveness, list, effects, .. } = self;
@@ -124,7 +127,8 @@ impl Members {
             .ok_or(NotDivided::Outside)?
             .with_feed(feed)
             .with_queue(queue)
-            .with_transactions(transactions);
+            .with_transactions(transactions)
+            .with_recovery(recovered_micros);
         // In one of 2^60 cases the ids are taken, and another epoch's are not.
         split.child(member.group).ok_or(NotDivided::Outside)?;
         if is_dry_run {

@@ -41,6 +41,7 @@ const GUARDED: &[&str] = &[
     "/definitions/",
     "/expired/",
     "/skipped/",
+    "/recoveries/",
     "/backups/",
     "/pins/",
 ];
@@ -106,6 +107,8 @@ pub struct Archive {
     pub(crate) remembered: Rc<Remembered>,
     /// See [`Archive::adopted_by`].
     pub(crate) adopter: Option<ClusterId>,
+    /// See [`Archive::choosing`].
+    pub(crate) history_choice: Option<crate::HistoryChoice>,
 }
 
 impl Archive {
@@ -125,6 +128,7 @@ impl Archive {
             needs_ranges: false,
             remembered: Rc::default(),
             adopter: None,
+            history_choice: None,
         }
     }
 

@@ -73,6 +73,7 @@ impl Archive {
     async fn forget(&self, table: TableKey) -> Result<(), Error> {
         self.clear_findings(table).await?;
         self.clear(&table.folder(Folder::Skipped)).await?;
+        self.clear(&table.folder(Folder::Recoveries)).await?;
         self.clear(&table.folder(Folder::Heartbeats)).await?;
         self.clear(&table.folder(Folder::Expired)).await
     }

@@ -5,7 +5,7 @@
 //!
 //! A segment may appear long after segments with later names, for example if its pump was paused. The index therefore
 //! lists from the time up to which all keys are covered: a segment that adds anything has a later record than that,
-//! and so a later name.
+//! and so a later name. Runs that a recovery has [superseded](crate::histories) cover nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -18,8 +18,10 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{RunId, Section, json};
+use crate::histories::Exclusions;
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
-use crate::run::Run;
+use crate::recoveries::Recovery;
+use crate::run::{GapCause, Run};
 use crate::snapshot::Snapshot;
 use crate::transfers::Downloads;
 
@@ -43,6 +45,12 @@ pub struct Index {
     body_bytes: BTreeMap<u64, u64>,
     /// The errors of corrupt segments and manifests.
     pub(crate) corrupt: Vec<(Name, String)>,
+    /// By time. Since cluster version 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) recoveries: Vec<Recovery>,
+    /// The times of the recoveries that the index knew at its last listing of segments.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    listed_recovery_micros: BTreeSet<u64>,
 }
 
 /// What the index needs of one segment.
@@ -124,6 +132,7 @@ impl Index {
     ) -> Result<(), Error> {
         self.refresh_snapshots(archive, table).await?;
         self.refresh_segments(archive, table).await?;
+        self.refresh_recoveries(archive, table).await?;
         // Last, because retention writes this marker before it deletes anything.
         let expired = archive.names(&table.folder(Folder::Expired)).await?;
         self.expire(expired.last().map_or(0, |name| name.micros));
@@ -151,7 +160,13 @@ impl Index {
 
     async fn refresh_segments(&mut self, archive: &Archive, table: TableKey) -> Result<(), Error> {
         // Taken before the listing, which may show a segment and miss one that was stored just before it.
-        let settled_micros = self.covered_micros().max(self.settled_micros);
+        let (covered_micros, superseded_micros) = self.covered_micros();
+        // Lost members may have advanced it before the index knew of their recovery.
+        let recovery_micros = BTreeSet::from_iter(self.recovered_ranges().map(|it| it.1));
+        let first_new = recovery_micros.difference(&self.listed_recovery_micros).next();
+        self.settled_micros =
+            self.settled_micros.min(superseded_micros).min(*first_new.unwrap_or(&u64::MAX));
+        let settled_micros = covered_micros.max(self.settled_micros);
         let listed = archive.segments(table, self.settled_micros).await?;
         let new = listed.try_filter(|(name, _)| ready(!self.included.contains(name)));
         let (segments, mut outlined): (Vec<_>, _) = (new.try_collect().await?, BTreeSet::new());
@@ -162,7 +177,7 @@ impl Index {
             outlined = outlines.map_ok(|(name, _)| name).try_collect().await?;
         }
         self.add_segments(archive, table, &segments, &outlined).await?;
-        self.settled_micros = settled_micros;
+        (self.settled_micros, self.listed_recovery_micros) = (settled_micros, recovery_micros);
         self.included.retain(|name| name.micros >= settled_micros);
         Ok(())
     }
@@ -190,6 +205,10 @@ impl Index {
                     .await
                     .and_then(|it| self.add_segment(table, name, &it))
             };
+            // It is deleted, or else the next listing has it again.
+            if let Err(Error::Missing { .. }) = added {
+                continue;
+            }
             let body_bytes = added.or_else(|error| self.tolerate(name, error).map(|()| 0))?;
             self.included.insert(name);
             *self.log_bytes.entry(name.micros / HOUR_MICROS).or_default() += bytes;
@@ -217,7 +236,7 @@ impl Index {
     }
 
     /// An unreadable object leaves a gap, unless another has the same records.
-    fn tolerate(&mut self, name: Name, error: Error) -> Result<(), Error> {
+    pub(crate) fn tolerate(&mut self, name: Name, error: Error) -> Result<(), Error> {
         match error {
             Error::Corrupt { .. } if self.corrupt.iter().all(|(known, _)| *known != name) => {
                 self.corrupt.push((name, error.to_string()));
@@ -241,32 +260,47 @@ impl Index {
         });
     }
 
-    /// The time until which some run covers each key.
-    fn covered_micros(&self) -> u64 {
-        let slices = Slices::new(&self.runs);
-        let mut until_micros = vec![0; slices.count()];
-        for coverage in self.runs.iter().flat_map(|run| &run.coverage) {
-            for until in &mut until_micros[slices.of(&coverage.range)] {
-                *until = coverage.until_micros.max(*until);
+    /// The time until which some run covers each key, and the same for only the keys that have a superseded run.
+    fn covered_micros(&self) -> (u64, u64) {
+        let exclusions = Exclusions::new(self, None);
+        let slices = Slices::new(&self.runs, exclusions.ranges());
+        let mut by_slice = vec![(0, false); slices.count()];
+        for run in &self.runs {
+            for coverage in &run.coverage {
+                for at in slices.of(&coverage.range) {
+                    let exclusion = exclusions.of(run.id, slices.first(at));
+                    let limit = exclusion.filter(|it| it.cause == GapCause::Recovered);
+                    let limit = limit.map(|it| it.from_micros.saturating_sub(1));
+                    let (until_micros, has_superseded) = &mut by_slice[at];
+                    *until_micros =
+                        coverage.until_micros.min(limit.unwrap_or(u64::MAX)).max(*until_micros);
+                    *has_superseded |= limit.is_some();
+                }
             }
         }
-        until_micros.into_iter().min().unwrap_or(0)
+        let superseded = by_slice.iter().filter(|it| it.1).map(|it| it.0).min();
+        (by_slice.iter().map(|it| it.0).min().unwrap_or(0), superseded.unwrap_or(u64::MAX))
     }
 }
 
-/// The key space, cut at every boundary that any run has had.
+/// The key space, cut at every boundary that any run has had, and at those of some other ranges.
 pub(crate) struct Slices(Vec<Separator>);
 
 impl Slices {
-    pub(crate) fn new(runs: &[Run]) -> Slices {
+    pub(crate) fn new<'a>(runs: &'a [Run], others: impl Iterator<Item = &'a KeyRange>) -> Slices {
         let ranges = runs.iter().flat_map(|run| &run.coverage).map(|coverage| &coverage.range);
-        let bounds = ranges.flat_map(|range| [Some(range.first()), range.end()]).flatten();
+        let bounds =
+            ranges.chain(others).flat_map(|range| [Some(range.first()), range.end()]).flatten();
         let bounds: BTreeSet<_> = bounds.cloned().chain([Separator::START]).collect();
         Slices(bounds.into_iter().collect())
     }
 
     pub(crate) fn count(&self) -> usize {
         self.0.len()
+    }
+
+    pub(crate) fn first(&self, slice: usize) -> &Separator {
+        &self.0[slice]
     }
 
     /// The slices that make up a run's range.

@@ -14,6 +14,7 @@
 //! | `tables/TABLE/findings/KEY` | a mismatch, lost records, or a corrupt snapshot | verification |
 //! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept | retention |
 //! | `tables/TABLE/skipped/FROM-UNTIL` | a wrong clock made the timestamps skip or repeat these times | maintenance, pump |
+//! | `tables/TABLE/recoveries/NAME` | a key range whose earlier runs do not count from the time in the name on. Since cluster version 16 | `admin recover` |
 //! | `heartbeats/NAME` | a [`Heartbeat`](crate::Heartbeat): idle partitions, none vouched for beyond the time in its name. Since cluster version 14 | pump |
 //! | `tables/TABLE/heartbeats/NAME` | the table's part of a deleted heartbeat, if nothing replaces it | maintenance |
 //! | `claims/NUMBER-TOKEN-TIME` | empty; shows which history writes to the folder. Since cluster version 13 | every writer |
@@ -62,6 +63,7 @@ pub(crate) enum Folder {
     Findings,
     Expired,
     Skipped,
+    Recoveries,
     Heartbeats,
 }
 
@@ -78,6 +80,7 @@ impl TableKey {
             Folder::Findings => "findings",
             Folder::Expired => "expired",
             Folder::Skipped => "skipped",
+            Folder::Recoveries => "recoveries",
             Folder::Heartbeats => "heartbeats",
         };
         format!("{}/tables/{:016x}/{folder}", self.cluster, self.id)

@@ -1,7 +1,7 @@
 //! What the archive holds of one run, in a size that does not grow with its records.
 
 use forebay_core::changes::feed::{ArchiveRecord, Base, Event, RunUpdate, Stop, StopReason};
-use forebay_core::routing::KeyRange;
+use forebay_core::routing::{KeyRange, Separator};
 use serde::{Deserialize, Serialize};
 
 use crate::format::{Mark, RunId, Section, json};
@@ -42,7 +42,7 @@ pub enum GapCause {
     /// The backlog was discarded to free disk space.
     #[error("a disk was full")]
     DiskFull,
-    /// `forebay recover` ended the run.
+    /// A recovery ended the run.
     #[error("a partition was recovered after the loss of its replicas")]
     Recovered,
     /// Objects are missing or corrupt.
@@ -51,6 +51,12 @@ pub enum GapCause {
     /// Two segments have different records at one position.
     #[error("the archive has conflicting records")]
     Conflict,
+    /// Two runs have the keys, and nothing shows which of them is the lost members'.
+    #[error(
+        "the archive has two histories, because lost nodes went on archiving after a recovery, and it does not show \
+         which is right; select one with --history older or --history newer"
+    )]
+    Ambiguous,
 }
 
 impl From<StopReason> for GapCause {
@@ -117,6 +123,9 @@ pub(crate) struct Run {
     /// The position and the hash of that record. Release 0.2.0 does not index them.
     #[serde(default)]
     pub(crate) written: Option<(u64, u64)>,
+    /// See [`RunUpdate::recovered_micros`].
+    #[serde(default, skip_serializing_if = "json::is_zero")]
+    pub(crate) recovered_micros: u64,
 }
 
 impl Run {
@@ -132,6 +141,7 @@ impl Run {
             segment_micros_max: 0,
             written_micros: 0,
             written: None,
+            recovered_micros: 0,
         }
     }
 
@@ -172,6 +182,7 @@ impl Run {
         (self.begin, self.stop) = (other.begin.or(self.begin), other.stop.or(self.stop));
         self.complete_micros = self.complete_micros.into_iter().chain(other.complete_micros).min();
         self.segment_micros_max = self.segment_micros_max.max(other.segment_micros_max);
+        self.recovered_micros = self.recovered_micros.max(other.recovered_micros);
         self.note_written(other.written_micros, other.written);
         other.coverage.into_iter().for_each(|it| self.cover(it.range, it.until_micros));
         other.breaks.into_iter().for_each(|it| self.add_break(it));
@@ -207,8 +218,9 @@ impl Run {
     fn add_control(
         &mut self,
         record: ArchiveRecord<'_>,
-        RunUpdate { event, state, range, .. }: RunUpdate,
+        RunUpdate { event, state, range, recovered_micros, .. }: RunUpdate,
     ) {
+        self.recovered_micros = self.recovered_micros.max(recovered_micros);
         let (time_micros, until_micros) = (record.time_micros(), record.closed_micros());
         match (event, state.stop) {
             (Event::Begin(parent), Stop::Running(previous_stop)) => {
@@ -257,6 +269,11 @@ impl Run {
     pub(crate) fn start_micros(&self) -> u64 {
         let first = self.spans.first().map(|(start, _)| *start);
         self.begin.map(|begin| begin.start).or(first).map_or(0, |mark| mark.time_micros)
+    }
+
+    /// Of its group, which keeps it in all splits. None until a control record is known.
+    pub(crate) fn first_key(&self) -> Option<&Separator> {
+        self.coverage.first().map(|it| it.range.first())
     }
 
     /// After its last known record.

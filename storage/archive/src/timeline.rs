@@ -11,9 +11,10 @@
 //! follows consecutive records, through splits if necessary (**Rule (restorable times)**). A time is restorable if
 //! routes cover every key then (**Rule (coverage)**). A route ends at the closed time of its last record, since a
 //! transaction that has locks there may still commit at any later time (**Rule (closed time)**). A
-//! [heartbeat](crate::Heartbeat) for that record extends it.
+//! [heartbeat](crate::Heartbeat) for that record extends it. After a recovery, the runs of the lost members are
+//! [excluded](crate::histories) (**Rule (one history)**).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{KeyRange, Separator};
@@ -23,11 +24,15 @@ use crate::archive::Archive;
 use crate::error::{Error, time};
 use crate::findings::{Finding, Mismatch};
 use crate::format::{Heartbeats, Idle, Mark, RunId, json};
+use crate::histories::{Exclusion, Exclusions, HistoryChoice};
 use crate::index::{Index, Slices};
 use crate::layout::{Folder, TableKey};
 pub use crate::run::Window;
 use crate::run::{GapCause, Run};
 use crate::snapshot::Snapshot;
+
+/// An ambiguous run is the only one left when it has outlasted its rivals by this time.
+const OUTLASTED_MICROS: u64 = 60_000_000;
 
 /// Times after a window that are not restorable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +86,8 @@ pub struct Timeline {
     pub(crate) unreadable_findings: Vec<String>,
     /// Until when heartbeats vouch for a run, by the hash of its last record then.
     pub(crate) idle_micros: BTreeMap<(RunId, u64), u64>,
+    choice: Option<HistoryChoice>,
+    exclusions: Exclusions,
     windows: Vec<Window>,
 }
 
@@ -122,7 +129,8 @@ impl Archive {
             index.refresh(self, table).await?;
         }
         let (findings, unreadable) = self.findings(table).await?;
-        let mut timeline = Timeline::new(table, index.clone(), findings, unreadable);
+        let mut timeline =
+            Timeline::choosing(table, index.clone(), findings, unreadable, self.history_choice);
         let mut vanished = self.vanished(&timeline);
         vanished.retain(|it| !timeline.findings.contains(it));
         timeline.findings.extend(vanished);
@@ -131,8 +139,11 @@ impl Archive {
 
     /// Compares the times that records prove with what the cluster [remembers](Archive::remembering).
     pub(crate) fn vanished(&self, logged: &Timeline) -> Vec<Finding> {
-        let is_gone =
-            |it: &u64| logged.first_from(*it) != Some(*it) && logged.index.expired_micros <= *it;
+        let is_gone = |it: &u64| {
+            logged.first_from(*it) != Some(*it)
+                && logged.index.expired_micros <= *it
+                && logged.hiding(*it).next().is_none()
+        };
         let gone = self.remembered.times(logged.table.id).filter(is_gone);
         gone.map(|from_micros| Finding::Vanished { from_micros }).collect()
     }
@@ -154,9 +165,19 @@ pub struct LastWrite {
 impl Timeline {
     pub(crate) fn new(
         table: TableKey,
+        index: Index,
+        findings: Vec<Finding>,
+        unreadable_findings: Vec<String>,
+    ) -> Timeline {
+        Timeline::choosing(table, index, findings, unreadable_findings, None)
+    }
+
+    fn choosing(
+        table: TableKey,
         mut index: Index,
         findings: Vec<Finding>,
         unreadable_findings: Vec<String>,
+        choice: Option<HistoryChoice>,
     ) -> Timeline {
         for finding in &findings {
             match finding {
@@ -165,12 +186,24 @@ impl Timeline {
                 Finding::Mismatch(_) | Finding::Vanished { .. } => {}
             }
         }
+        let exclusions = Exclusions::new(&index, choice);
+        // A snapshot with the lost members' items must not replace the recovered range's records. Once retention has
+        // relied on it, it is the only source of the other keys.
+        let mut snapshots = std::mem::take(&mut index.snapshots);
+        snapshots.retain(|Snapshot { name, anchors, .. }| {
+            let mut runs = anchors.iter().filter_map(|it| index.run(it.run));
+            name.micros <= index.expired_micros
+                || runs.all(|run| exclusions.hiding(run, name.micros).next().is_none())
+        });
+        index.snapshots = snapshots;
         let mut timeline = Timeline {
             table,
             index,
             findings,
             unreadable_findings,
             idle_micros: BTreeMap::new(),
+            choice,
+            exclusions,
             windows: Vec::new(),
         };
         timeline.windows = timeline.find_windows();
@@ -184,11 +217,12 @@ impl Timeline {
         let id = self.table.id;
         let claims = all.into_iter().flat_map(|it| it.of(id));
         let claims: Vec<&Idle> = claims.filter(|it| self.admits(it, &by_start)).collect();
-        for Idle { run, mark, range, until_micros } in claims {
+        for Idle { run, mark, range, until_micros, recovered_micros } in claims {
             let known = self.idle_micros.entry((*run, mark.hash)).or_default();
             *known = (*known).max(*until_micros);
             let run = self.index.run_mut(*run);
             run.cover(range.clone(), *until_micros);
+            run.recovered_micros = run.recovered_micros.max(*recovered_micros);
             // No later segment will reveal that the last ones are lost.
             if run.end().is_none_or(|end| end.position < mark.position) {
                 run.spans.push((*mark, *mark));
@@ -196,18 +230,21 @@ impl Timeline {
         }
         self.index.corrupt.extend(all.into_iter().flat_map(|it| it.corrupt.iter().cloned()));
         if !self.idle_micros.is_empty() {
+            self.exclusions = Exclusions::new(&self.index, self.choice);
             self.windows = self.find_windows();
         }
         self
     }
 
     /// Records outrank a heartbeat. They contradict one if all nodes have restarted with clocks that had fallen.
+    /// The records of another history say nothing about it.
     fn admits(&self, idle: &Idle, by_start: &[&Run]) -> bool {
         let Idle { mark, range, until_micros, .. } = idle;
 
         let later =
             &by_start[by_start.partition_point(|it| it.start_micros() < mark.time_micros)..];
         let is_replaced = (later.iter().take_while(|it| it.start_micros() < *until_micros))
+            .filter(|run| run.recovered_micros == idle.recovered_micros)
             .flat_map(|run| &run.coverage)
             .any(|it| it.range.overlaps(range));
         !is_replaced
@@ -221,19 +258,27 @@ impl Timeline {
     /// The timeline of only these keys. A replay from it may also yield other keys, with wrong items.
     #[must_use]
     pub fn narrowed(&self, range: &KeyRange) -> Timeline {
-        let mut narrowed = self.clone();
-        narrowed.index.runs.retain_mut(|run| {
-            run.coverage.retain(|it| it.range.overlaps(range));
-            for coverage in &mut run.coverage {
-                let is_inside =
-                    |key: &&Separator| *key > range.first() && range.contains(key.as_bytes());
-                let [first, end] = [Some(coverage.range.first()), coverage.range.end()]
-                    .map(|it| it.filter(is_inside).cloned());
-                coverage.range = KeyRange::new(first.unwrap_or(Separator::START), end)
+        // Extends a part of these keys over all others on its side, and returns false for any other range.
+        let stretch = |part: &mut KeyRange| {
+            let is_inside =
+                |key: &&Separator| *key > range.first() && range.contains(key.as_bytes());
+            let overlaps = part.overlaps(range);
+            if overlaps {
+                let [first, end] =
+                    [Some(part.first()), part.end()].map(|it| it.filter(is_inside).cloned());
+                *part = KeyRange::new(first.unwrap_or(Separator::START), end)
                     .expect("it has only grown");
             }
+            overlaps
+        };
+        let mut narrowed = self.clone();
+        narrowed.index.runs.retain_mut(|run| {
+            run.coverage.retain_mut(|it| stretch(&mut it.range));
             !run.coverage.is_empty()
         });
+        for exclusions in narrowed.exclusions.0.values_mut() {
+            exclusions.retain_mut(|(part, _)| stretch(part));
+        }
         narrowed.windows = narrowed.find_windows();
         narrowed
     }
@@ -248,17 +293,65 @@ impl Timeline {
                 || run.coverage.iter().any(|it| is_child(&it.range))
                 || run.coverage.last().is_some_and(|it| it.range.overlaps(wanted))
         });
-        runs.map(|run| run.written_micros).max().unwrap_or(0)
+        runs.map(|run| self.clamped(run, run.written_micros)).max().unwrap_or(0)
+    }
+
+    /// The time of one of the run's records, or the last time before a recovery superseded the run.
+    fn clamped(&self, run: &Run, micros: u64) -> u64 {
+        let superseded_micros = self.exclusions.superseded_micros(run);
+        superseded_micros.map_or(micros, |it| micros.min(it.saturating_sub(1)))
+    }
+
+    /// The [time](forebay_core::changes::feed::RunUpdate::recovered_micros) of the last recovery of any of these keys.
+    #[must_use]
+    pub fn recovered_micros(&self, range: &KeyRange) -> u64 {
+        let recoveries = self.index.recovered_ranges().filter(|it| it.0.overlaps(range));
+        recoveries.map(|(_, micros)| micros).max().unwrap_or(0)
+    }
+
+    fn hiding(&self, time_micros: u64) -> impl Iterator<Item = Exclusion> {
+        let runs = self.exclusions.0.keys().filter_map(|id| self.index.run(*id));
+        runs.flat_map(move |run| self.exclusions.hiding(run, time_micros))
+    }
+
+    /// Whether release 0.3.0 may have read the lost members' items for this time, and so have put them into a backup.
+    #[must_use]
+    pub fn has_misled_older_releases(&self, time_micros: u64) -> bool {
+        self.hiding(time_micros).any(|it| it.is_inferred)
+    }
+
+    /// Fails if the archive has later times than the latest restorable one, and only a [`HistoryChoice`] is missing.
+    pub fn check_latest(&self) -> Result<(), Error> {
+        let next_micros = self.latest_micros().map_or(0, |it| it.saturating_add(1));
+        let ambiguous =
+            self.ambiguous_runs().filter(|(.., times)| times.until_micros >= next_micros);
+        let first_micros = ambiguous.map(|(.., times)| times.from_micros.max(next_micros)).min();
+        first_micros.map_or(Ok(()), |it| self.check(it))
+    }
+
+    /// Each with the keys and the times for which it has a rival.
+    fn ambiguous_runs(&self) -> impl Iterator<Item = (&Run, &KeyRange, Window)> {
+        let runs =
+            self.exclusions.0.iter().filter_map(|(id, all)| Some((self.index.run(*id)?, all)));
+        runs.flat_map(|(run, all)| {
+            let ambiguous = all.iter().filter(|(_, it)| it.cause == GapCause::Ambiguous);
+            ambiguous.filter_map(move |(range, exclusion)| {
+                let until_micros =
+                    run.coverage.iter().rfind(|it| it.range.overlaps(range))?.until_micros;
+                Some((run, range, Window { from_micros: exclusion.from_micros, until_micros }))
+            })
+        })
     }
 
     /// The group's newest record that is no tick.
     #[must_use]
     pub fn last_write(&self, group: u64) -> Option<LastWrite> {
         let runs = self.index.runs.iter().filter(|run| run.id.group == group);
-        let run = runs.max_by_key(|run| run.written_micros)?;
+        let run =
+            runs.max_by_key(|run| (run.recovered_micros, self.clamped(run, run.written_micros)))?;
         let (position, hash) = run.written.or(run.end().map(|it| (it.position, it.hash)))?;
         Some(LastWrite {
-            time_micros: run.written_micros,
+            time_micros: self.clamped(run, run.written_micros),
             position,
             hash,
             is_stopped: run.stop.is_some(),
@@ -269,6 +362,7 @@ impl Timeline {
     #[must_use]
     pub fn next_run_micros(&self, group: u64, after_micros: u64) -> Option<u64> {
         let runs = self.index.runs.iter().filter(|run| run.id.group == group);
+        let runs = runs.filter(|run| self.clamped(run, run.start_micros()) == run.start_micros());
         runs.map(Run::start_micros).filter(|it| *it > after_micros).min()
     }
 
@@ -299,7 +393,11 @@ impl Timeline {
     /// The timestamp of the newest record of any partition.
     #[must_use]
     pub fn newest_record_micros(&self) -> Option<u64> {
-        self.index.runs.iter().filter_map(|run| Some(run.end()?.time_micros)).max()
+        self.index
+            .runs
+            .iter()
+            .filter_map(|run| Some(self.clamped(run, run.end()?.time_micros)))
+            .max()
     }
 
     /// Fails with [`Error::NotRestorable`] unless the time is restorable.
@@ -377,6 +475,7 @@ impl Timeline {
                 time(micros)
             )
         }));
+        problems.extend(self.check_latest().err().map(|it| it.to_string()));
         for finding in &self.findings {
             if let Finding::Break { error, .. } | Finding::Snapshot { error, .. } = finding {
                 problems.push(error.clone());
@@ -388,7 +487,12 @@ impl Timeline {
                 let is_found = self.findings.iter().any(
                     |it| matches!(it, Finding::Break { at, .. } if at.after.hash == after.hash),
                 );
-                if !is_found && after.time_micros >= self.index.expired_micros {
+                let is_needed = after.time_micros >= self.index.expired_micros
+                    && self
+                        .exclusions
+                        .superseded_micros(run)
+                        .is_none_or(|it| after.time_micros < it);
+                if !is_found && is_needed {
                     let (group, position, time) =
                         (run.id.group, after.position, time(after.time_micros));
                     problems
@@ -408,8 +512,20 @@ impl Timeline {
             run.stop.is_none() && reach < run.end().map(|end| end.position)
         };
         let groups = self.index.runs.chunk_by(|a, b| a.id.group == b.id.group);
-        let newest = groups.filter_map(|runs| runs.iter().max_by_key(|run| run.start_micros()));
-        newest.filter(is_broken).map(|run| run.id).collect()
+        let is_current = |run: &&Run| self.exclusions.superseded_micros(run).is_none();
+        let newest = groups
+            .filter_map(|runs| runs.iter().filter(is_current).max_by_key(|run| run.start_micros()));
+        // While its rival continues, a new run would be ambiguous too.
+        let ambiguous = Vec::from_iter(self.ambiguous_runs());
+        let last = ambiguous.iter().filter(|(run, range, times)| {
+            let mut rivals = ambiguous.iter().filter(|it| it.1 == *range && it.0.id != run.id);
+            run.stop.is_none()
+                && rivals.all(|it| {
+                    it.2.until_micros.saturating_add(OUTLASTED_MICROS) < times.until_micros
+                })
+        });
+        let broken = newest.filter(is_broken).chain(last.map(|it| it.0));
+        Vec::from_iter(BTreeSet::from_iter(broken.map(|run| run.id)))
     }
 
     /// Before the run's first record, unless that has expired.
@@ -462,7 +578,7 @@ impl Timeline {
 
     fn find_windows(&self) -> Vec<Window> {
         let Index { runs, snapshots, expired_micros, .. } = &self.index;
-        let slices = Slices::new(runs);
+        let slices = Slices::new(runs, self.exclusions.ranges());
         let mut by_slice = vec![Vec::new(); slices.count()];
         for next in 0..=snapshots.len() {
             let snapshot = next.checked_sub(1).map(|at| &snapshots[at]);
@@ -472,11 +588,14 @@ impl Timeline {
             for run in runs {
                 for route in self.routes(run, snapshot) {
                     for coverage in &run.coverage {
-                        let until_micros = until_micros.min(coverage.until_micros);
-                        let window = overlap(route.window, Window { from_micros, until_micros });
-                        by_slice[slices.of(&coverage.range)]
-                            .iter_mut()
-                            .for_each(|it| it.extend(window));
+                        for at in slices.of(&coverage.range) {
+                            let limit = self.exclusions.until_micros(run.id, slices.first(at));
+                            let until_micros = until_micros.min(coverage.until_micros).min(limit);
+                            by_slice[at].extend(overlap(
+                                route.window,
+                                Window { from_micros, until_micros },
+                            ));
+                        }
                     }
                 }
             }
@@ -503,7 +622,7 @@ impl Timeline {
     ) -> Result<Plan<'_>, Error> {
         let Index { runs, snapshots, expired_micros, .. } = &self.index;
         let snapshot = snapshots.iter().rfind(|it| it.name.micros <= since_micros);
-        let slices = Slices::new(runs);
+        let slices = Slices::new(runs, self.exclusions.ranges());
         let (mut owners, mut routes) = (vec![None; slices.count()], BTreeMap::new());
         let mut oldest_first: Vec<_> =
             runs.iter().filter(|_| time_micros >= *expired_micros).collect();
@@ -515,8 +634,10 @@ impl Timeline {
             };
             let route = self.routes(run, snapshot).into_iter().find(has_time);
             if let Some((coverage, route)) = coverage.zip(route) {
-                for owner in &mut owners[slices.of(&coverage.range)] {
-                    owner.get_or_insert(run.id);
+                for at in slices.of(&coverage.range) {
+                    if time_micros <= self.exclusions.until_micros(run.id, slices.first(at)) {
+                        owners[at].get_or_insert(run.id);
+                    }
                 }
                 routes.insert(run.id, route);
             }
@@ -562,7 +683,21 @@ impl Timeline {
             run.coverage.iter().rfind(|it| it.range.contains(key)).map(|it| it.until_micros)
         };
         let runs = self.index.runs.iter().filter(|run| covered_micros(run).is_some());
-        let (begun, later): (Vec<_>, Vec<_>) = runs.partition(|it| it.start_micros() < time_micros);
+        let exclusion = |run: &Run| {
+            let known_micros = time_micros.max(run.start_micros());
+            self.exclusions.of(run.id, range.first()).filter(|it| it.from_micros <= known_micros)
+        };
+        let (excluded, runs): (Vec<_>, Vec<_>) = runs.partition(|it| exclusion(it).is_some());
+        let (begun, later): (Vec<_>, Vec<_>) =
+            runs.into_iter().partition(|it| it.start_micros() < time_micros);
+        let exclusions = excluded.into_iter().filter_map(exclusion);
+        let last =
+            exclusions.filter(|it| it.from_micros <= time_micros).max_by_key(|it| it.from_micros);
+        if let Some(last) =
+            last.filter(|it| begun.iter().all(|run| run.start_micros() + 1 < it.from_micros))
+        {
+            return last.cause;
+        }
         let next = later.into_iter().min_by_key(|run| run.start_micros());
         let Some(run) = begun.into_iter().max_by_key(|run| run.start_micros()) else {
             return match next {

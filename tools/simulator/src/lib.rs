@@ -97,7 +97,7 @@
 //! | a transactional read and a restore have the accounts' sum; no lock outlasts the last fault by 5 s | the same, each answer and five times a second | `transactions` |
 //! | the surviving regions end with each key's highest value; no deleted item returns; tombstones go; verification raises no alarm; a removed region's writes and all changes of the definition arrive | runs with `--regions`, each entry that is applied, and in the end | `indexes::regions` |
 //! | a write is only in the cluster that its client addressed; a clone displaces no reachable node; a replaced cluster stops | runs with `--identities`, each entry that is applied, and in the end | `identities` |
-//! | a recovery touches only ranges without a quorum, and loses only what it reports; the index and the archive then equal the table | runs with `--losses`, after each | `losses` |
+//! | a recovery touches only ranges without a quorum, and loses only what it reports; the index then equals the table, and every restore equals the model or lies in a loss's gap, whatever the lost nodes upload | runs with `--losses`, after each | `losses` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute

@@ -67,7 +67,7 @@ struct Led<'a> {
 
 /// The group as the member that holds its lease knows it.
 fn led(nodes: &[Node], group: GroupId, now: u64) -> Option<Led<'_>> {
-    nodes.iter().find_map(|node| {
+    nodes.iter().filter(|node| !node.is_lost).find_map(|node| {
         let shard = node.shard.as_ref().filter(|it| it.store().groups.ordinal(group).is_some())?;
         let replication = shard.replication()?;
         let local = node.shell.clock.local(now);
@@ -101,7 +101,8 @@ pub(super) fn leads_system(node: &Node) -> bool {
 
 /// Every group that some node has a member of.
 pub(super) fn groups(nodes: &[Node]) -> Vec<GroupId> {
-    let shards = nodes.iter().filter_map(|node| node.shard.as_ref()?.replication());
+    let nodes = nodes.iter().filter(|node| !node.is_lost);
+    let shards = nodes.filter_map(|node| node.shard.as_ref()?.replication());
     let mut groups: Vec<GroupId> =
         shards.flat_map(|shard| shard.members.statuses().map(|status| status.group)).collect();
     groups.sort_unstable();

@@ -41,6 +41,7 @@ forebay_core::catches! {
     Bug::DialAsClone => by_seed(identities, 16, "a clone has cost"),
     Bug::MergeLosesItem => by_seed(archive, 1, "the reference replica differs"),
     Bug::IgnoreForeignClaim => by_seed(forks, 6, "another history"),
+    Bug::ReadSupersededRun => by_seed(losses, 2, "a restore to"),
     Bug::IgnorePins => by_seed(forks, 0, "backup"),
     Bug::ClaimOnce => by_seed(forks, 0, "another history"),
     Bug::KeepRunAfterFork => by_seed(forks, 0, "without its base"),

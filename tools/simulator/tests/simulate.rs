@@ -49,7 +49,7 @@ fn every_write_is_in_the_addressed_cluster_despite_reused_addresses_clones_and_r
 fn a_recovery_of_lost_quorums_loses_only_the_writes_that_it_reports() {
     let (mut recovered, mut refilled, mut lost) = (0, 0, 0);
     for seed in 0..40 {
-        let stats = clean(&Options { losses: true, shards: 2, ..Options::new(seed, 6) });
+        let stats = clean(&runs::losses(seed));
         recovered += stats.recovered_ranges;
         refilled += stats.refilled_ranges;
         lost += stats.lost_writes;

@@ -29,10 +29,11 @@ const EXAMPLES: &str = "Use this command when most nodes of a cluster are perman
 If other nodes may still return with their data, wait for them instead. Stop the node first.
 It keeps only this node's partitions. If a larger cluster has lost only some partitions, use `forebay admin recover`.
 
-Without --yes, the command only reports what is readable and what may be missing. With --yes, it keeps everything
-that is readable. A standalone node stays standalone. A cluster's node becomes the only node of a new cluster,
-which rejects the old cluster's nodes. With --replace, those nodes stop if they return, and clients change to the
-new cluster. Without it, the result is an independent copy.
+Without --yes, the command only reports what is readable and what may be missing, and exits with 22, whereas
+`forebay admin recover` then exits with 0. With --yes, it keeps everything that is readable. A standalone node stays
+standalone. A cluster's node becomes the only node of a new cluster, which rejects the old cluster's nodes. With
+--replace, those nodes stop if they return, and clients change to the new cluster. Without it, the result is an
+independent copy.
 
 Examples:
   forebay recover /var/lib/forebay            report only; changes nothing

@@ -542,11 +542,12 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
     }
     if stats.recovered_ranges > 0 {
         return console::print(&format!(
-            "losses    {} ranges recovered, {} from the archive; {} of {} acknowledged writes lost, all as reported\n",
+            "losses    {} ranges recovered, {} from the archive; {} of {} acknowledged writes lost, all as reported; {} restores checked\n",
             stats.recovered_ranges,
             stats.refilled_ranges,
             stats.lost_writes,
-            stats.acknowledged_entries
+            stats.acknowledged_entries,
+            stats.restores
         ));
     }
     let rows = [

@@ -8,7 +8,8 @@
 //!
 //! A *run* of the feed starts with [`Event::Begin`], has a random incarnation, and ends with [`Event::Stop`]. Replaying
 //! a run from nothing gives the partition's items, once its base is complete. The child of a split begins a run of its
-//! own, whose [`ParentRun`] names the parent's last record before the split.
+//! own, whose [`ParentRun`] names the parent's last record before the split. After `admin recover`, every control record
+//! [names that recovery](RunUpdate::recovered_micros), so that readers can tell the run from those of the lost members.
 //!
 //! | module | job |
 //! |---|---|

@@ -19,7 +19,8 @@
 //! | 2 | n | bytes of the state |
 //! | n | state | the [`RunState`] after this record |
 //! | 4 + m | range | the partition's keys: lengths of the first key and the end, then both |
-//! | 2 | trimmed rows | unless it is 0, this record deletes the rows up to [`RunState::trimmed`]: their number, or 64 for more |
+//! | 2 | trimmed rows | unless it is 0, this record deletes the rows up to [`RunState::trimmed`]: their number, or 64 for more. Plus 32,768 if the next field is present |
+//! | 8 | recovery | [`RunUpdate::recovered_micros`], unless that is 0 |
 //! | 1 | flag | of begin and tick only: 1 if the next field is present |
 //! | 40 | inheritance | of begin: parent group, and its incarnation, position, time and budget |
 //! | 24 | digest | of tick: slot, and the content digest of the items at that slot |
@@ -42,6 +43,7 @@ const COPY: u8 = 3;
 const TICK: u8 = 4;
 const STOP: u8 = 5;
 const TIMED: u8 = 128;
+const RECOVERED: u16 = 1 << 15;
 const TIMES_BYTES: usize = 16;
 const HEADER_BYTES: usize = 41;
 const DELETED: u32 = u32::MAX;
@@ -119,6 +121,9 @@ pub struct RunUpdate {
     pub range: KeyRange,
     /// How many feed rows it deletes, or [`TRIM_ROWS_MAX`] for more. The last one is at [`RunState::trimmed`].
     pub trimmed_rows: u16,
+    /// Identifies the last `admin recover` of these keys by its first timestamp; 0 if there was none. From that time on,
+    /// the run supersedes all runs with a lower value (**Rule (one history)**). Since cluster version 16.
+    pub recovered_micros: u64,
 }
 
 impl RunUpdate {
@@ -137,7 +142,12 @@ impl RunUpdate {
         to.extend_from_slice(&state);
         to.extend_from_slice(&self.range.lengths());
         self.range.append_to(to);
-        to.extend_from_slice(&self.trimmed_rows.to_le_bytes());
+        if self.recovered_micros == 0 {
+            to.extend_from_slice(&self.trimmed_rows.to_le_bytes());
+        } else {
+            to.extend_from_slice(&(self.trimmed_rows | RECOVERED).to_le_bytes());
+            push_numbers(&[self.recovered_micros], to);
+        }
         match self.event {
             Event::Begin(None) | Event::Tick(None) => to.push(0),
             Event::Begin(Some((parent, inheritance))) => {
@@ -160,9 +170,12 @@ impl RunUpdate {
         let lengths = take(bytes)?;
         let (range, rest) = KeyRange::read(lengths, bytes)?;
         *bytes = rest;
-        let trimmed_rows = u16::from_le_bytes(take(bytes)?);
-        let flag = if matches!(kind, BEGIN | TICK) { take::<1>(bytes)?[0] } else { 0 };
         let number = |bytes: &mut &[u8]| take(bytes).map(u64::from_le_bytes);
+        let (trimmed_rows, recovered_micros) = match u16::from_le_bytes(take(bytes)?) {
+            rows if rows & RECOVERED == 0 => (rows, 0),
+            rows => (rows & !RECOVERED, number(bytes).filter(|it| *it > 0)?),
+        };
+        let flag = if matches!(kind, BEGIN | TICK) { take::<1>(bytes)?[0] } else { 0 };
         let event = match (kind, flag) {
             (BEGIN, 0) => Event::Begin(None),
             (BEGIN, 1) => Event::Begin(Some((GroupId(number(bytes)?), ParentRun::take(bytes)?))),
@@ -175,7 +188,7 @@ impl RunUpdate {
             _ => return None,
         };
         let fits = trimmed_rows <= TRIM_ROWS_MAX && u64::from(trimmed_rows) <= state.trimmed;
-        fits.then_some(RunUpdate { event, state, range, trimmed_rows })
+        fits.then_some(RunUpdate { event, state, range, trimmed_rows, recovered_micros })
     }
 }
 

@@ -96,7 +96,15 @@ fn samples() -> Vec<Vec<u8>> {
     leader.log(|feed| feed.tick(KeyRange::ALL, Some((Slot(9), Digest(8)))), &[]);
     leader.advance(2, TRIM_ROWS_MAX);
     leader.log(|feed| feed.stop(KeyRange::ALL, StopReason::Budget, false), &[]);
+    leader.log(|feed| RunUpdate { recovered_micros: 0x0b, ..feed.tick(KeyRange::ALL, None) }, &[]);
     leader.records
+}
+
+#[test]
+fn a_control_record_of_a_recovered_partition_names_the_recovery() {
+    let record = samples().pop().unwrap();
+    assert!(record.ends_with(&[0, 0x80, 0x0b, 0, 0, 0, 0, 0, 0, 0, 0]), "{record:x?}");
+    assert_eq!(ArchiveRecord::parse(&record).unwrap().control().unwrap().recovered_micros, 0x0b);
 }
 
 #[test]

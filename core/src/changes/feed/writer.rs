@@ -177,7 +177,13 @@ impl Feed {
             (self.head.position, Stop::Running(reason), Base::Copying(Vec::new()));
         let state =
             RunState { incarnation, budget_bytes, cursor, trimmed, trimmed_bytes, stop, base };
-        Some(RunUpdate { event: Event::Begin(None), state, range, trimmed_rows: 0 })
+        Some(RunUpdate {
+            event: Event::Begin(None),
+            state,
+            range,
+            trimmed_rows: 0,
+            recovered_micros: 0,
+        })
     }
 
     /// Begins the first run of a split's child.
@@ -203,7 +209,7 @@ impl Feed {
     ) -> RunUpdate {
         let mut state = self.state.clone().expect("a run has begun");
         change(&mut state);
-        RunUpdate { event, state, range, trimmed_rows: 0 }
+        RunUpdate { event, state, range, trimmed_rows: 0, recovered_micros: 0 }
     }
 
     /// A slice of the base. `base` is how far it is with that slice.

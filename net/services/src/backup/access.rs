@@ -2,7 +2,9 @@
 
 use std::rc::Rc;
 
-use forebay_archive::{Archive, Bucket, Keys, Location, ObjectError, RenewableKey};
+use forebay_archive::{
+    Archive, Bucket, HistoryChoice, Keys, Location, ObjectError, Objects, RenewableKey,
+};
 use forebay_core::archive::ArchiveSettings;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use tokio::sync::oneshot;
@@ -25,6 +27,8 @@ pub struct Access {
     pub marker: Option<String>,
     /// The cluster keys.
     pub keys: Keys,
+    /// See [`Archive::choosing`].
+    pub history: Option<HistoryChoice>,
 }
 
 impl Access {
@@ -43,7 +47,12 @@ impl Access {
         let unavailable =
             |error: ObjectError| BackupError::new(BackupFault::Unavailable, error.to_string());
         let bucket = Rc::new(self.bucket().map_err(unavailable)?);
-        Ok(Archive::new(bucket, runtime()).with_limits(limits()).with_keys(self.keys.clone()))
+        Ok(self.archive_in(bucket))
+    }
+
+    fn archive_in(&self, objects: Rc<dyn Objects>) -> Archive {
+        let archive = Archive::new(objects, runtime()).with_limits(limits());
+        archive.with_keys(self.keys.clone()).choosing(self.history)
     }
 }
 
@@ -96,9 +105,7 @@ fn open_detached(access: &Access) -> Result<Archive> {
     let bucket = access.bucket().map_err(|it| unavailable(it.to_string()))?;
     let objects = Detached::start(bucket)
         .map_err(|it| unavailable(format!("cannot start a thread: {it}")))?;
-    Ok(Archive::new(Rc::new(objects), runtime())
-        .with_limits(limits())
-        .with_keys(access.keys.clone()))
+    Ok(access.archive_in(Rc::new(objects)))
 }
 
 /// Where the archive with these settings is.

@@ -17,6 +17,7 @@ fn order() -> SplitOrder {
         feed: None,
         queue: None,
         transactions: None,
+        recovered_micros: 0,
         is_dry_run: false,
     }
 }

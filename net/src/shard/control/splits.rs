@@ -67,8 +67,9 @@ impl Groups {
         }
         let group = self.store.groups.ordinal(group).ok_or(NotDivided::NotHere)?;
         let (_, founded, epoch) = self.tables.partition_of(group).ok_or(NotDivided::NotHere)?;
-        let inherits =
-            self.replica(group).lineage().is_some_and(|it| it.inherited_transactions().is_some());
+        let inherits = self.replica(group).lineage().is_some_and(|it| {
+            it.inherited_transactions().is_some() || it.inherited_recovery_micros() > 0
+        });
         if self.leads(group)
             && (self.needs_partition(group) || inherits)
             && self.load_queue(group).is_err()
@@ -85,6 +86,7 @@ impl Groups {
         let feed = partition.and_then(|it| it.changes.feed.inheritance());
         let transactions =
             partition.and_then(|it| it.clock_for_child(self.replica(group), self.unix_micros()));
+        let recovered_micros = partition.map_or(0, |it| it.recovered_micros);
         // **Rule (steps by key).** Locks are reserved rows, which would stay with the parent.
         let has_locks =
             partition.is_some_and(|it| it.locks.count() > 0) && !planted::has(Bug::SplitWithLocks);
@@ -109,6 +111,7 @@ impl Groups {
             feed,
             queue,
             transactions,
+            recovered_micros,
             is_dry_run: has_locks,
         };
         replication.split(&mut self.store, group, order, now)?;

@@ -25,6 +25,9 @@ pub struct Idle {
     pub range: KeyRange,
     /// No later write to these keys takes effect until this time.
     pub until_micros: u64,
+    /// The [recovery that its run names](forebay_core::changes::feed::RunUpdate::recovered_micros).
+    #[serde(default, skip_serializing_if = "json::is_zero")]
+    pub recovered_micros: u64,
 }
 
 /// One pump's claims for all its idle partitions.

@@ -12,6 +12,10 @@ pub(crate) fn decode<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T, 
     serde_json::from_slice(body).map_err(|_| crate::Error::malformed(path))
 }
 
+pub(crate) fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 /// A key range in a list.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Keys(#[serde(with = "range")] pub(crate) forebay_core::routing::KeyRange);

@@ -10,7 +10,7 @@
 use forebay_core::changes::feed::{ArchiveRecord, Head, Records};
 use serde::{Deserialize, Serialize};
 
-use super::take;
+use super::{json, take};
 
 /// Identifies a run of a partition's feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -31,12 +31,8 @@ pub struct Mark {
     /// Of that record, and thereby of all before it.
     pub hash: u64,
     /// How far the closed time is behind its time. It is 0 unless a transaction has a lock there.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "json::is_zero")]
     pub open_micros: u64,
-}
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 impl Mark {

@@ -107,7 +107,9 @@ pub(super) struct Shared {
 impl Shared {
     /// Takes lost nodes out of the processes' lists, and switches the delays of their requests.
     pub(super) fn leave_out(&mut self, nodes: impl Iterator<Item = usize>, has_faults: bool) {
-        nodes.for_each(|node| self.shards[node].clear());
+        for node in nodes {
+            (self.shards[node], self.system_leaders[node]) = (Vec::new(), None);
+        }
         (self.are_pumps_late, self.has_faults) = (false, has_faults);
     }
 

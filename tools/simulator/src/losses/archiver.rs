@@ -1,4 +1,5 @@
-//! A node's archiver: it keeps the node's copy of the definitions, and pumps the feeds if the run has an archive.
+//! A node's archiver: it keeps the node's copy of the definitions, resolves transactions, and pumps the feeds if
+//! the run has an archive.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,13 +12,14 @@ use forebay_net::metrics::ShardMetrics;
 use forebay_services::archiver::{Pump, PumpOptions, Shards, claiming};
 use forebay_services::backup::SystemClient;
 use forebay_services::backup::tasks::run_tasks;
+use forebay_services::{Recovery, RecoveryOptions};
 use futures_util::future::join;
 
 use crate::archive::CLUSTER;
 use crate::indexes::Shared;
 use crate::process::Host;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn tasks(
     host: Rc<Host<Shared>>,
@@ -27,6 +29,8 @@ pub(super) fn tasks(
 ) -> Vec<LocalBoxFuture<'static, ()>> {
     let pump =
         archive.map(|it| Box::pin(pump(Rc::clone(&host), it, node_id)) as LocalBoxFuture<'_, ()>);
+    let transactions = Recovery::new(host.clone(), host.clone(), RecoveryOptions::default());
+    let resolve: LocalBoxFuture<'_, ()> = Box::pin(async move { transactions.run().await });
     let keep: LocalBoxFuture<'_, ()> = Box::pin(async move {
         let cluster = SystemClient::new(host.clone(), host.clone()).shards(CLUSTER);
         loop {
@@ -36,7 +40,7 @@ pub(super) fn tasks(
             host.sleep(INTERVAL).await;
         }
     });
-    pump.into_iter().chain([keep]).collect()
+    pump.into_iter().chain([keep, resolve]).collect()
 }
 
 async fn definitions(cluster: &Shards, node_id: [u8; 16]) -> Option<Definitions> {

@@ -1,7 +1,9 @@
-//! Judges a table by its clients' writes and the operator's reports. Each write has a key of its own.
+//! Judges a table by its clients' writes and the operator's reports. Each of these writes has a key of its own; the
+//! [model](super::model) also has the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_archive::{Gap, GapCause};
 use forebay_net::recover::Source;
 use forebay_recovery::Loss;
 
@@ -9,7 +11,7 @@ use crate::Stats;
 use crate::indexes::compare::{Rows, name};
 
 /// No node's wall clock is further from the clients'.
-const SKEW_MICROS: u64 = 500_000;
+pub(super) const SKEW_MICROS: u64 = 500_000;
 
 #[derive(Default)]
 pub(super) struct Ledger {
@@ -17,6 +19,10 @@ pub(super) struct Ledger {
     pub(super) writes: BTreeMap<Vec<u8>, (u64, u64)>,
     /// When the script last caused a fault.
     pub(super) fault_micros: u64,
+    /// The first and the last time of each period from a loss until the end of its recovery.
+    pub(super) outages: Vec<(u64, u64)>,
+    /// Counts those that the model has accepted.
+    pub(super) restores: u64,
     /// The archive had all ranges up to this time at the last audit.
     pub(super) archived_micros: Option<u64>,
     /// Each with the time of its report.
@@ -60,11 +66,32 @@ impl Ledger {
         Ok(())
     }
 
+    /// Whether a recovery up to this timestamp may have lost a write that was sent and has ended at these times.
+    pub(super) fn may_have_lost(&self, key: &[u8], (sent, ended): (u64, u64), micros: u64) -> bool {
+        self.losses.iter().any(|(Loss { range, seal, .. }, reported)| {
+            range.contains(key)
+                && sent < *reported
+                && seal.floor_micros <= micros
+                && seal.complete_micros < Some(ended.saturating_add(SKEW_MICROS))
+        })
+    }
+
+    /// Whether the gap meets an outage after which a recovery has reported a loss.
+    pub(super) fn explains(&self, gap: &Gap) -> bool {
+        gap.cause != GapCause::Ambiguous
+            && self.outages.iter().any(|&(from, until)| {
+                self.losses.iter().any(|(_, reported)| (from..=until).contains(reported))
+                    && gap.from_micros <= until + SKEW_MICROS
+                    && gap.until_micros.is_some_and(|it| it + SKEW_MICROS >= from)
+            })
+    }
+
     pub(super) fn count(&self, stats: &mut Stats) {
         stats.acknowledged_entries = self.writes.len() as u64;
         stats.recovered_ranges = self.losses.len() as u64;
         stats.refilled_ranges =
             self.losses.iter().filter(|it| it.0.seal.source == Source::Archive).count() as u64;
+        stats.restores += self.restores;
         stats.lost_writes = self.missing.len() as u64;
     }
 }

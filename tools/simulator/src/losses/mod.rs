@@ -5,13 +5,17 @@
 //!                                     interruptions, power cuts, another loss ─┘
 //! ```
 //!
-//! The table has an index and a stream, and in three of four runs an archive. The run has no plan of faults, and none
-//! of the other runs' clients.
+//! The table has an index and a stream, and in three of four runs an archive. In two of those, the lost nodes are only
+//! [cut off](cut_off), and go on archiving. The run has no plan of faults, and none of the other runs' clients.
 
 mod archiver;
 mod backups;
+mod cut_off;
 mod ledger;
+mod model;
+mod restores;
 mod users;
+mod writers;
 mod zones;
 
 use std::cell::RefCell;
@@ -48,6 +52,8 @@ struct Script<'a> {
     objects: Option<MemoryObjects>,
     /// The shards whose nodes have stored that their drives are barred.
     barred: BTreeSet<usize>,
+    /// The lost nodes that still run.
+    cut_off_places: Vec<usize>,
     random: SimRandom,
 }
 
@@ -57,7 +63,7 @@ pub(crate) fn run(options: &Options, world: &mut World) {
     *world = World::scripted(&all, 0, Vec::new(), 0);
     let (random, (desk, barred)) = (SimRandom::new(mixed(options.seed, 760)), Default::default());
     let objects = (options.seed % 4 != 3).then(MemoryObjects::default);
-    let mut script = Script { world, desk, objects, barred, random };
+    let mut script = Script { world, desk, objects, barred, cut_off_places: Vec::new(), random };
     script.play();
     let desk = script.desk.take();
     world.stats.simulated_nanos = world.now;
@@ -80,12 +86,18 @@ impl Script<'_> {
         self.perform(Task::Audit)?;
         self.lose_zone()?;
         for _ in 0..(self.world.options.nanos / LOSS_NANOS).max(1) {
+            let began_micros = unix_micros(self.world.now);
             self.lose_quorum()?;
+            self.split_cut_off();
             self.recover()?;
+            let outage = (began_micros, unix_micros(self.world.now));
+            self.desk.borrow_mut().ledger.outages.push(outage);
+            self.split_after_recovery()?;
             self.bring_back()?;
             self.wait(|it| what_is_missing(&it.world.nodes, it.world.now))?;
             self.perform(Task::Audit)?;
         }
+        self.end_cut_off()?;
         self.back_up_and_delete()
     }
 
@@ -103,7 +115,7 @@ impl Script<'_> {
 
     /// The running shards with a member of the group.
     fn holders(&self, group: GroupId) -> Vec<usize> {
-        let running = self.world.nodes.iter().filter(|it| it.shard.is_some());
+        let running = self.world.nodes.iter().filter(|it| it.shard.is_some() && !it.is_lost);
         running
             .filter(|it| it.members().iter().any(|own| own.0 == group))
             .map(|it| it.number)
@@ -111,7 +123,7 @@ impl Script<'_> {
     }
 
     fn pick_group(&mut self) -> GroupId {
-        let running = self.world.nodes.iter().filter(|it| it.shard.is_some());
+        let running = self.world.nodes.iter().filter(|it| it.shard.is_some() && !it.is_lost);
         let groups = Vec::from_iter(running.flat_map(Node::members).map(|it| it.0));
         if groups.is_empty() || self.random.chance(1, 4) {
             GroupId::SYSTEM
@@ -160,10 +172,26 @@ impl Script<'_> {
     }
 
     fn split(&mut self, group: GroupId) {
-        for number in self.holders(group) {
+        self.split_on(&self.holders(group), group);
+    }
+
+    /// Both histories may split, the recovered one perhaps before its next run has begun.
+    fn split_after_recovery(&mut self) -> Option<()> {
+        if self.random.chance(1, 2) {
+            let group = self.pick_group();
+            self.split(group);
+            self.pass(0, 1_000)?;
+            self.split_cut_off();
+        }
+        Some(())
+    }
+
+    /// Splits the group, if one of these shards leads it.
+    fn split_on(&mut self, numbers: &[usize], group: GroupId) {
+        for &number in numbers {
             let node = &mut self.world.nodes[number];
-            let (local, shard) =
-                (node.shell.clock.local(self.world.now), node.shard.as_mut().expect("it runs"));
+            let local = node.shell.clock.local(self.world.now);
+            let Some(shard) = &mut node.shard else { continue };
             let mut cuts = (0..32).map(|_| Separator::before_hash(self.random.bits().max(1)));
             self.world.stats.splits +=
                 u64::from(cuts.any(|cut| shard.split(group, cut, local).is_ok()));
@@ -180,9 +208,14 @@ impl Script<'_> {
         if shard.is_lost || shard.disk.is_unmounted() || !self.survivors().iter().any(has_drive) {
             return;
         }
-        if self.survivors().len() > NODES_LEFT_MIN && self.random.chance(1, 2) {
+        if self.survivors().len() > NODES_LEFT_MIN && (self.cuts_off() || self.random.chance(1, 2))
+        {
             self.say(format!("node {place} is lost"));
-            self.stop(place);
+            if self.cuts_off() {
+                self.cut_off(place)
+            } else {
+                self.stop(place)
+            }
             self.world.beside(place).for_each(|it| self.world.nodes[it].is_lost = true);
         } else {
             self.say(format!("drive {drive} of node {place} is lost"));
@@ -238,7 +271,8 @@ impl Script<'_> {
     fn bring_back(&mut self) -> Option<()> {
         let list =
             self.world.nodes[self.survivors()[0]].topology.clone().expect("it is in a cluster");
-        let barred = Vec::from_iter((0..list.nodes.len()).filter(|it| list.nodes[*it].is_gone()));
+        let is_off = |it: &usize| list.nodes[*it].is_gone() && !self.cut_off_places.contains(it);
+        let barred = Vec::from_iter((0..list.nodes.len()).filter(is_off));
         barred.iter().for_each(|place| self.world.start(*place));
         self.pass(1_000, 3_000)?;
         barred.iter().for_each(|place| self.world.crash(*place, Down::Power));

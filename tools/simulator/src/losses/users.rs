@@ -1,17 +1,15 @@
-//! The process outside the cluster: writers, the operator with the production recovery, and the audit.
+//! The process outside the cluster: [writers](super::writers), the operator with the production recovery, and the audit.
 
 use std::cell::RefCell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Batch, LocalBoxFuture, Runtime, TableKey};
+use forebay_archive::{Archive, Definition, LocalBoxFuture, Runtime, TableKey};
 use forebay_core::derived::index_table_name;
-use forebay_core::item::Item;
-use forebay_core::key::KeyBuf;
-use forebay_core::message::{CreateTableRequest, PutRequest, ReturnValues};
+use forebay_core::message::CreateTableRequest;
 use forebay_core::table::{
-    Features, Index, KeySchema, KeyType, Projected, StreamView, TableRecord,
+    Features, Index, KeySchema, KeyType, Projected, StreamView, TableRecord, TableSettings,
 };
 
 use forebay_recovery::{Event, Recovery, Request};
@@ -19,15 +17,18 @@ use forebay_services::archiver::{Maintenance, MaintenanceOptions, VerifyOptions,
 use forebay_services::backup::SystemClient;
 use futures_util::future::{join3, select};
 
+use super::cut_off::KnownTables;
 use super::ledger::Ledger;
-use crate::archive::{CLUSTER, batches};
+use super::model::Model;
+use super::restores::Restores;
+use super::writers::Writers;
+use crate::archive::CLUSTER;
 use crate::indexes::Shared;
 use crate::indexes::auditor::{Auditor, RETRY};
 use crate::indexes::compare::{self, Rows};
-use crate::process::{Host, START_MICROS};
+use crate::process::Host;
 
 const TABLE: &str = "ledger";
-const WRITE_PAUSE: Duration = Duration::from_millis(50);
 /// A command that begins this long after the last fault must succeed.
 const CALM_MICROS: u64 = 5_000_000;
 const NOTICE_MICROS: u64 = 1_000_000;
@@ -51,6 +52,8 @@ pub(super) struct Desk {
     /// Counts the steps and releases of all recoveries.
     pub(super) steps: u64,
     pub(super) ledger: Ledger,
+    pub(super) model: Model,
+    pub(super) known_tables: KnownTables,
     /// For the trace.
     pub(super) lines: Vec<String>,
     /// The recovery has just decided to replace the system group.
@@ -70,6 +73,7 @@ struct Users {
     archive: Option<Archive>,
     desk: Rc<RefCell<Desk>>,
     table: TableRecord,
+    writers: Writers,
 }
 
 fn features() -> Features {
@@ -118,8 +122,17 @@ pub(super) fn tasks(
             auditor.configure(&table, &features()).await.map(|()| table)
         };
         let table = auditor.until("the table", created).await;
-        let users = Users { auditor, archive, desk, table };
-        join3(users.write(0), users.write(1), users.serve()).await;
+        let settings = TableSettings { features: features(), ..TableSettings::default() };
+        let definition = Definition { record: table.clone(), settings }.to_bytes();
+        desk.borrow().known_tables.borrow_mut().insert(TABLE.to_owned(), definition);
+        let writers = Writers::new(Rc::clone(&auditor.0), Rc::clone(&desk), table.clone());
+        let users = Users { auditor, archive, desk, table, writers };
+        let watch = async {
+            if let Some(restores) = users.restores() {
+                restores.watch().await;
+            }
+        };
+        join3(users.writers.run(), watch, users.serve()).await;
     };
     maintain.into_iter().chain([Box::pin(work) as _]).collect()
 }
@@ -129,37 +142,9 @@ impl Users {
         self.desk.borrow().task
     }
 
-    async fn write(&self, writer: usize) {
-        loop {
-            self.auditor.0.sleep(WRITE_PAUSE).await;
-            if self.task() != Some(Task::Audit) {
-                self.put(writer).await;
-            }
-        }
-    }
-
-    /// Returns whether it was acknowledged.
-    async fn put(&self, writer: usize) -> bool {
-        let (host, mut key) = (&*self.auditor.0, KeyBuf::new());
-        let sent_micros = host.now_micros();
-        let id = format!("{writer}-{}", sent_micros - START_MICROS);
-        key.set_partition(&self.table.hash_seed, id.as_bytes()).expect("it is short");
-        let put = PutRequest {
-            table: self.table.id.0,
-            epoch: 0,
-            item: &Item::new()
-                .with("id", id)
-                .with("v", sent_micros)
-                .to_bytes()
-                .expect("it is small"),
-            condition: None,
-            return_values: ReturnValues::None,
-            return_old_on_failure: false,
-        };
-        let is_written = host.offer(&put).await;
-        let entry = is_written.then(|| (key.as_bytes().to_vec(), (sent_micros, host.now_micros())));
-        self.desk.borrow_mut().ledger.writes.extend(entry);
-        is_written
+    fn restores(&self) -> Option<Restores<'_>> {
+        let table = TableKey { cluster: CLUSTER, id: self.table.id.0 };
+        Some(Restores { archive: self.archive.as_ref()?, table, desk: &self.desk })
     }
 
     async fn serve(&self) {
@@ -178,7 +163,7 @@ impl Users {
                 Some(Task::Audit) => {
                     let verdict = self.audit(&mut audited).await;
                     let mut desk = self.desk.borrow_mut();
-                    (desk.task, desk.violation) = (None, verdict.err());
+                    (desk.task, desk.violation) = (None, desk.violation.take().or(verdict.err()));
                 }
                 None => {}
             }
@@ -241,16 +226,23 @@ impl Users {
         let (auditor, index) = (&self.auditor, &features().indexes[0]);
         self.until(async || {
             for _ in 0..20 {
-                self.put(2).await.then_some(()).ok_or("a write fails")?;
+                self.writers.add(2).await.then_some(()).ok_or("a write fails")?;
             }
-            Ok(())
+            let are_over = self.writers.are_transactions_over().await;
+            Ok(are_over.then_some(()).ok_or("a transaction is open")?)
         })
         .await;
         auditor.0.sleep(QUIET).await;
         let read =
             async |name: &str| auditor.read(name).await.ok_or(format!("{name} is unreadable"));
         let items = self.until(async || read(TABLE).await).await;
-        self.desk.borrow_mut().ledger.audit(&items)?;
+        {
+            let (Desk { model, ledger, .. }, now_micros) =
+                (&mut *self.desk.borrow_mut(), auditor.0.now_micros());
+            ledger.audit(&items)?;
+            model.settle(now_micros);
+            model.check(&items, now_micros, ledger).map_err(|it| format!("the table {it}"))?;
+        }
         self.until(async || {
             let (table, settings) = auditor.describe(TABLE).await.ok_or("the table is unknown")?;
             (table.id == self.table.id && settings.features == features())
@@ -270,8 +262,8 @@ impl Users {
             )
         })
         .await;
-        let Some(archive) = &self.archive else { return Ok(()) };
-        let key = TableKey { cluster: CLUSTER, id: self.table.id.0 };
+        let Some(restores) = self.restores() else { return Ok(()) };
+        let Restores { archive, table: key, .. } = restores;
         let quiet_micros = auditor.0.now_micros();
         let reached = async || {
             let timeline = archive.timeline(key).await.map_err(|it| it.to_string())?;
@@ -282,17 +274,12 @@ impl Users {
         self.desk.borrow_mut().ledger.archived_micros = Some(latest_micros);
         audited.push((latest_micros, items));
         for (micros, items) in audited {
-            let restored =
-                async { batches(&archive.replay(&timeline, *micros).await?).await }.await;
-            let restored = restored.map_err(|it| format!("a restore to {micros} fails: {it}"))?;
-            if restored
-                .iter()
-                .flat_map(Batch::iter)
-                .ne(items.iter().map(|(key, it)| (&key[..], &it[..])))
-            {
+            let restored = restores.items(&timeline, *micros).await;
+            if restored.map_err(|it| format!("a restore to {micros} fails: {it}"))? != *items {
                 return Err(format!("a restore to {micros} differs from the table at that time"));
             }
         }
+        restores.audit(&timeline).await?;
         let options = VerifyOptions { reads_everything: true, ..VerifyOptions::default() };
         let verified = verify(archive, key, options).await.map_err(|it| it.to_string())?;
         match (verified.mismatches.first(), verified.problems.first()) {

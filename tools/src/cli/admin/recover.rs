@@ -3,10 +3,12 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use forebay_archive::{Guard, LocalBoxFuture};
 use forebay_core::archive::ArchiveSettings;
 use forebay_core::calendar::utc;
 use forebay_core::key::KeyRef;
@@ -23,6 +25,7 @@ use serde_json::json;
 
 use super::cluster_changes::{find, list_of};
 use super::drain::rebuild_outlook;
+use crate::cli::backup::moment::HistoryArgs;
 use crate::cli::nodes::{default_nodes, first_reachable};
 use crate::common::ArchiveArgs;
 
@@ -31,7 +34,9 @@ const EXAMPLES: &str = "Examples:
   forebay admin recover --lost 10.0.0.4:4700 10.0.0.5:4700:/mnt/b/forebay --yes    carry it out
 
 The last writes of the listed key ranges may be lost. If a node or a drive can still return with its data, bring it
-back instead. Otherwise power it off for good. You can safely repeat the command; see docs/operate/recovery.md.";
+back instead. Otherwise power it off for good. You can safely repeat the command; see docs/operate/recovery.md.
+
+Without --yes, it prints the plan and exits with 0, whereas `forebay recover` exits with 22.";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -56,6 +61,8 @@ pub(crate) struct Args {
     without_archive: bool,
     #[command(flatten)]
     store: ArchiveArgs,
+    #[command(flatten)]
+    history: HistoryArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -108,16 +115,21 @@ fn request(args: &Args, topology: &Topology) -> Result<Request, Failure> {
 }
 
 fn host(args: &Args, node: &NodeDescription, certificates: Option<&Path>) -> Host {
-    // Only the system group's leader knows the active key. Reading needs just to know that there is one.
+    // Only the system group's leader knows the active key. Reading needs just to know that there is one, and
+    // the records of recoveries get the node's newest key.
     let keys = args.store.keys_of_cluster(node.cluster_keys.last().copied(), certificates);
     let (named, is_unused) = (args.store.settings(), args.without_archive);
-    let open_archive = move |stored: &ArchiveSettings| {
+    let history = args.history.choice();
+    let open_archive = move |stored: &ArchiveSettings| -> Result<_, Error> {
         if is_unused {
             return Ok(None);
         }
         let keys = keys.as_ref().map_err(|it| Error::Archive(it.message.clone()))?.clone();
-        let opened = access(named.as_ref().unwrap_or(stored).clone(), keys).open();
-        opened.map(Some).map_err(|it| Error::Archive(it.to_string()))
+        let settings = named.as_ref().unwrap_or(stored);
+        let opened = access(settings.clone(), keys).open();
+        let archive = opened.map_err(|it| Error::Archive(it.to_string()))?.choosing(history);
+        let is_foreign = is_root_in_users_directory(Path::new(&settings.url));
+        Ok(Some(if is_foreign { archive.guarded(Rc::new(OnlyOwnerWrites)) } else { archive }))
     };
     let shown_at = Cell::new(Instant::now());
     let observe = move |event: Event<'_>| match event {
@@ -141,6 +153,20 @@ fn host(args: &Args, node: &NodeDescription, certificates: Option<&Path>) -> Hos
         runtime: runtime(),
         open_archive: Box::new(open_archive),
         observe: Box::new(observe),
+    }
+}
+
+fn is_root_in_users_directory(path: &Path) -> bool {
+    rustix::process::geteuid().is_root() && path.metadata().is_ok_and(|it| it.uid() != 0)
+}
+
+/// Keeps root from creating folders that the nodes can neither read nor delete.
+struct OnlyOwnerWrites;
+
+impl Guard for OnlyOwnerWrites {
+    fn admit(&self) -> LocalBoxFuture<'_, Result<(), forebay_archive::Error>> {
+        let words = "the command runs as root, and not as the owner of the archive's directory";
+        Box::pin(std::future::ready(Err(forebay_archive::Error::Unclaimed(words.to_owned()))))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use forebay_archive::ClusterId;
+use forebay_archive::{ClusterId, HistoryChoice};
 use forebay_core::size::ByteSize;
 use forebay_dynamodb::backup::RestorePoint;
 use forebay_server::archive::access;
@@ -10,7 +10,7 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::archiver::wait_restorable;
 use forebay_services::backup::restore::When;
-use forebay_services::backup::{Access, Catalog, Found, Source, UNMARKED, time};
+use forebay_services::backup::{Access, Catalog, Found, Source, UNMARKED, of_archive, time};
 
 use crate::cli::data::Connection;
 use crate::common::ArchiveArgs;
@@ -61,6 +61,21 @@ impl Time {
     }
 }
 
+/// The option that settles an archive's ambiguous times.
+#[derive(Debug, clap::Args)]
+pub(crate) struct HistoryArgs {
+    /// If the archive has two histories after a recovery, and cannot tell which is right: the one that began first, or later
+    #[arg(long, value_name = "WHICH", value_parser = ["older", "newer"])]
+    history: Option<String>,
+}
+
+impl HistoryArgs {
+    pub(crate) fn choice(&self) -> Option<HistoryChoice> {
+        let is_older = self.history.as_ref()? == "older";
+        Some(if is_older { HistoryChoice::Older } else { HistoryChoice::Newer })
+    }
+}
+
 /// A time or a backup, and the archive that has it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Moment {
@@ -77,16 +92,19 @@ pub(crate) struct Moment {
     #[arg(long, value_name = "ID")]
     pub(super) cluster_id: Option<ClusterId>,
     #[command(flatten)]
+    pub(super) history: HistoryArgs,
+    #[command(flatten)]
     archive: ArchiveArgs,
 }
 
 impl Moment {
     pub(crate) fn is_given(&self) -> bool {
-        let Moment { time, backup, table_id, cluster_id, archive } = self;
+        let Moment { time, backup, table_id, cluster_id, history, archive } = self;
         time.is_some()
             || backup.is_some()
             || table_id.is_some()
             || cluster_id.is_some()
+            || history.choice().is_some()
             || archive.settings().is_some()
     }
 
@@ -94,6 +112,7 @@ impl Moment {
     pub(crate) fn of_own_cluster(&self) -> Option<(Option<u64>, Option<String>)> {
         let is_own = self.table_id.is_none()
             && self.cluster_id.is_none()
+            && self.history.choice().is_none()
             && self.archive.settings().is_none();
         let time = self.time.filter(|it| *it != Time::Ago(Duration::ZERO));
         is_own.then(|| (time.map(Time::unix_millis), self.backup.clone()))
@@ -123,7 +142,7 @@ impl Moment {
                 (stored.settings, keys, Some((cluster, ClusterId(stored.cluster_id))))
             }
         };
-        let access = access(settings, keys);
+        let access = Access { history: self.history.choice(), ..access(settings, keys) };
         let archive = access.open()?;
         let own = own.filter(|(_, id)| self.cluster_id.is_none_or(|only| only == *id));
         Ok((access, Catalog { archive, own, only: self.cluster_id }))
@@ -163,7 +182,24 @@ impl Moment {
             }
         }
         let found = catalog.find(table, self.table_id, &point).await?;
+        let Source { key, time_micros, .. } = found.source;
+        // A backup does not depend on the table's other objects, so an error in those does not stop it.
+        if self.backup.is_some()
+            && catalog
+                .archive
+                .timeline(key)
+                .await
+                .is_ok_and(|it| it.has_misled_older_releases(time_micros))
+        {
+            console::note(&format!(
+                "warning: lost nodes were still archiving at the time of this backup. If release 0.3.0 made it, it may \
+                 have their outdated items; use --time {} instead",
+                time(time_micros)
+            ));
+        }
         if point == RestorePoint::Latest {
+            let timeline = catalog.archive.timeline(key).await.map_err(of_archive)?;
+            timeline.check_latest().map_err(of_archive)?;
             console::note(&catalog.describe_backlog(&found.source).await?);
         }
         if found.source.is_unmarked(&catalog.archive).await? {

@@ -58,6 +58,8 @@ pub(crate) struct Args {
 pub(crate) fn run(
     Args { table, to, skip, skip_keys, here, moment, connection, .. }: &Args,
 ) -> Result<(), Failure> {
+    // The nodes do not know the choice.
+    let here = &(*here || moment.history.choice().is_some());
     match table.as_ref().zip(to.as_ref()) {
         Some((table, to)) => block_on(restore(table, to, *here, moment, connection)),
         None => block_on(super::restore_all::run(skip, *skip_keys, *here, moment, connection)),

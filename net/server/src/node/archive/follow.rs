@@ -195,6 +195,7 @@ impl Follower {
             s3_key,
             marker,
             keys: self.keys.clone(),
+            history: None,
         };
         let bucket = access.bucket().map_err(|error| error.to_string())?;
         if current.is_none_or(|it| it.archive != archive) {

@@ -106,6 +106,8 @@ impl Reading {
                     Some(record.effective_micros().min(self.changed_micros.unwrap_or(u64::MAX)));
             }
         }
+        let recovered_micros = (control.as_ref().map(|it| it.recovered_micros))
+            .or(self.checked.as_ref().map(|it| it.recovered_micros));
         let (mark, known) =
             (Mark::after(record), self.checked.take().and_then(|checked| checked.control));
         self.checked = Some(Checked {
@@ -114,6 +116,7 @@ impl Reading {
             stable_slot,
             checkpoint,
             offset_bytes: record.head().offset_bytes,
+            recovered_micros: recovered_micros.unwrap_or(0),
             has_ended: control.as_ref().is_some_and(|control| control.event == Event::Stop),
             control: control.map(|control| (control.range, mark)).or(known),
         });
@@ -267,7 +270,8 @@ impl Pump {
         let stored = async {
             self.store_definition(id, self.options.interval * DEFINITION_INTERVALS).await?;
             if let Some(changed_micros) = readings.iter().filter_map(|it| it.changed_micros).min() {
-                self.note_fallen_clock(id, changed_micros, &body).await?;
+                let runs = Vec::from_iter(readings.iter().filter_map(|it| it.checked.as_ref()));
+                self.note_fallen_clock(id, changed_micros, &body, &runs).await?;
             }
             Ok(join(self.archive.put_verified(&key.segment(name), &body), outline).await.0?)
         };

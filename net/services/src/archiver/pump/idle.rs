@@ -63,12 +63,14 @@ impl Partition {
 
     fn claim(&self, group: u64) -> Option<Idle> {
         let until_micros = self.delivery.idle_micros?;
-        let (range, mark) = self.delivery.uploaded.as_ref()?.control.clone()?;
+        let uploaded = self.delivery.uploaded.as_ref()?;
+        let (range, mark) = uploaded.control.clone()?;
         Some(Idle {
             run: RunId { group, incarnation: self.incarnation()? },
             mark,
             range,
             until_micros,
+            recovered_micros: uploaded.recovered_micros,
         })
     }
 }
@@ -156,20 +158,31 @@ impl Pump {
 
     /// **Rule (idle).** If the clocks fall during a restart of all nodes, writes can get times for which a heartbeat has
     /// vouched. Those times stop being restorable before the segment `body`, with changes from `from_micros` on, is stored.
+    /// `runs` are those in the segment.
     pub(super) async fn note_fallen_clock(
         &self,
         id: u64,
         from_micros: u64,
         body: &[u8],
+        runs: &[&Checked],
     ) -> Result<(), Failure> {
         let table = TableKey { cluster: self.cluster.id(), id };
         let (since_micros, claims) = match self.with_table(id, |it| it.old_claims.take())? {
             Some(known) if known.0 <= from_micros => known,
             _ => (from_micros, self.archive.idle_claims(table, from_micros).await?),
         };
-        if claims.iter().any(|it| it.until_micros >= from_micros)
+        // **Rule (one history).** Lost members and the recovered range contradict each other with correct clocks.
+        let is_same_history = |claim: &&Idle| {
+            let others = runs.iter().filter(|it| it.recovered_micros != claim.recovered_micros);
+            others
+                .filter_map(|it| it.control.as_ref())
+                .all(|(range, _)| !range.overlaps(&claim.range))
+        };
+        let reaching = claims.iter().filter(|it| it.until_micros >= from_micros);
+        let reaching = Vec::from_iter(reaching.filter(is_same_history).cloned());
+        if !reaching.is_empty()
             && !planted::has(Bug::IgnoreFallenClock)
-            && let Some(mut period) = contradicted(&claims, body)
+            && let Some(mut period) = contradicted(&reaching, body)
         {
             period.until_micros += 1;
             self.archive.put_skipped(table, period).await?;

@@ -67,6 +67,8 @@ pub(super) struct Checked {
     pub(super) offset_bytes: u64,
     /// The range and place of the last control record.
     pub(super) control: Option<(KeyRange, Mark)>,
+    /// The recovery that this record names.
+    pub(super) recovered_micros: u64,
     pub(super) has_ended: bool,
     /// The position of the last record that is no tick; 0 if this pump has read none.
     pub(super) written_position: u64,

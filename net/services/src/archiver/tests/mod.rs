@@ -12,6 +12,7 @@ mod maintenance;
 mod model;
 mod outages;
 mod ranges;
+mod recoveries;
 mod repairs;
 mod stored;
 mod transactions;

@@ -88,6 +88,7 @@ pub(super) struct Partition {
     locks: BTreeMap<Vec<u8>, Lock>,
     slot: u64,
     checkpoint: Option<(Slot, Digest)>,
+    recovered_micros: u64,
 }
 
 impl Partition {
@@ -104,6 +105,7 @@ impl Partition {
             locks,
             slot: 0,
             checkpoint,
+            recovered_micros: 0,
         }
     }
 
@@ -140,13 +142,15 @@ impl Partition {
     fn log(&mut self, world: &World, control: &RunUpdate, items: &Contents) {
         let (stamp, mut bytes) = (self.stamp(world), Vec::new());
         let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
-        self.append(self.feed.control(stamp, control, items, &mut bytes));
+        let control = RunUpdate { recovered_micros: self.recovered_micros, ..control.clone() };
+        self.append(self.feed.control(stamp, &control, items, &mut bytes));
     }
 
     fn raise(&mut self, world: &World, time_micros: u64) {
         let (stamp, mut bytes) = (self.stamp(world), Vec::new());
         let stamp = Stamp { now_micros: stamp.now_micros.max(time_micros), ..stamp };
         let tick = self.feed.tick(self.range.clone(), None);
+        let tick = RunUpdate { recovered_micros: self.recovered_micros, ..tick };
         self.append(self.feed.control(stamp, &tick, [], &mut bytes));
     }
 
@@ -350,6 +354,7 @@ impl Model {
         let middle = first.midpoint(last);
         let upper = parent.items.split_off(Separator::before_hash(middle + 1).as_bytes());
         let mut child = Partition::new(group, KeyRange::of_hashes(middle + 1, last), upper);
+        child.recovered_micros = parent.recovered_micros;
         // The parent keeps its checkpoint, which is of the wider range.
         (parent.range, parent.slot) = (KeyRange::of_hashes(first, middle), parent.slot + 1);
         if let Some(inheritance) = parent.feed.inheritance() {
@@ -357,6 +362,29 @@ impl Model {
             child.log(&self.world, &begin, &Contents::new());
         }
         partitions.push(child);
+    }
+
+    /// Continues a partition from a survivor with all its items, and returns the lost members as a cluster of their own.
+    /// `recovered_micros` is 0 before cluster version 16. Unless it `had_feed`, the survivor has never seen a run.
+    pub(super) fn recover(&self, index: usize, recovered_micros: u64, had_feed: bool) -> Model {
+        let (lost, mut partitions) = (Model::new(self.world.clone()), self.partitions.borrow_mut());
+        lost.vouches.set(self.vouches.get());
+        // The other partitions have no quorum there.
+        let absent = |it: &Partition| Partition {
+            leader: NODES,
+            ..Partition::new(it.group, it.range.clone(), Contents::new())
+        };
+        lost.partitions.replace(partitions.iter().map(absent).collect());
+        let Partition { group, range, items, feed, slot, .. } = &partitions[index];
+        let head = feed.status().unwrap().head;
+        let survivor = Partition {
+            feed: if had_feed { Feed::recovered(head, head) } else { Feed::default() },
+            slot: *slot,
+            recovered_micros,
+            ..Partition::new(*group, range.clone(), items.clone())
+        };
+        lost.partitions.borrow_mut()[index] = std::mem::replace(&mut partitions[index], survivor);
+        lost
     }
 
     pub(super) fn set_archive_disabled(&self, is_disabled: bool) {

@@ -97,6 +97,7 @@ mod tests {
             is_estimate: false,
             floor_micros: 200,
             era: 1,
+            supersedes: true,
         });
         assert_eq!(time(100, None, 0), 100, "never forced");
         assert_eq!(time(180, None, 1), 0, "forced");

@@ -12,6 +12,7 @@ use forebay_core::message::ErrorCode;
 use forebay_core::paxos::{Configuration, Replica};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::space::Claim;
+use forebay_core::table::{from_json, to_json};
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::AccessKey;
 use forebay_storage::store::{GroupOrdinal, Read, Refused};
@@ -23,7 +24,7 @@ use crate::cluster::{self, Topology, member_payload};
 use crate::partition::Blocked;
 use crate::recover::RecoverAnswer::{self, Changed, Done};
 use crate::recover::{
-    Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, TableImage,
+    Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, Seal, TableImage,
 };
 use crate::refusal::Refusal;
 use crate::replication::{AdminAnswer, MemberState, Proposal};
@@ -309,6 +310,14 @@ fn force(
     })
 }
 
+/// **Rule (one history).** The shard decides whether a seal supersedes, because the command may be of an older release.
+fn stored_seal(groups: &Groups, json: &[u8]) -> Result<Vec<u8>, Refusal> {
+    let seal: Seal = from_json(json).ok_or_else(Refusal::malformed)?;
+    let supersedes =
+        groups.cluster().is_some_and(|it| it.version() >= ClusterVersion::SUPERSEDING_RUNS);
+    Ok(to_json(&Seal { supersedes, ..seal }).into_bytes())
+}
+
 fn write(
     groups: &mut Groups,
     group: GroupOrdinal,
@@ -321,6 +330,9 @@ fn write(
         if !is_reserved && KeyRef::validate(key).is_err() || value.len() > ENCODED_ITEM_BYTES_MAX {
             return Err(Refusal::malformed());
         }
+        let seal =
+            (key[..] == rows::seal_key(id)[..]).then(|| stored_seal(groups, value)).transpose()?;
+        let value = seal.as_ref().unwrap_or(value);
         let entry =
             Proposal::Write(Write { key, item: Some(&value[..]).filter(|it| !it.is_empty()) });
         // A survivor on a full disk can still be recovered.

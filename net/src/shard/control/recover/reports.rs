@@ -17,7 +17,7 @@ use crate::cluster::{audit_end, exact_range};
 use crate::partition::{Blocked, completed};
 use crate::recover::{
     Activity, Bytes, CatalogImage, Drive, OpenTransaction, RecoverAnswer, ReplicaDetails,
-    ReplicaId, ReplicaReport, ShardSurvey,
+    ReplicaId, ReplicaReport, ShardSurvey, recovered_micros,
 };
 use crate::replication::{MemberState, Replication};
 use crate::rights::Policy;
@@ -135,6 +135,7 @@ pub(super) fn inspect(groups: &mut Groups, group: GroupOrdinal) -> Result<Replic
     }))?;
     let inherited = lineage.as_ref().and_then(Lineage::inherited_feed).map(|it| it.1.time_micros);
     let head = groups.store.change_log(group).head_at(u64::MAX)?;
+    let seal = groups.replica(group).json_row(rows::seal_key)?;
     let current_at = groups.cluster_mut().and_then(|it| it.current_at(group, now));
     Ok(ReplicaDetails {
         description,
@@ -144,8 +145,9 @@ pub(super) fn inspect(groups: &mut Groups, group: GroupOrdinal) -> Result<Replic
         current_micros: current_at
             .map_or(0, |at| now_micros.saturating_sub(now.since(at) / Nanos::PER_MICRO)),
         transaction_floor_micros: locks.inheritance(0).map_or(0, |it| it.floor_micros),
+        recovered_micros: recovered_micros(seal, lineage.as_ref()),
         is_heir: lineage.is_some_and(|it| it.inherited_queue().is_some()),
-        seal: groups.replica(group).json_row(rows::seal_key)?,
+        seal,
         transactions: overdue(&locks, u64::MAX),
     })
 }

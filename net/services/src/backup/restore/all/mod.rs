@@ -124,6 +124,9 @@ impl Selection {
             };
             let timeline = archive.timeline(key).await?;
             archive.check_unaltered(&timeline, wanted_micros).await?;
+            if wanted_micros.is_none() {
+                timeline.check_latest()?;
+            }
             let windows = timeline.windows().to_vec();
             match table {
                 // Retention is deleting it.
@@ -306,7 +309,10 @@ impl Planned {
         let is_new = match target.occupant(name).await? {
             Occupant::None => true,
             Occupant::Unfinished(job) if job.source == found.source => false,
-            Occupant::Restored(it) if it.unix_millis == found.source.time_micros / 1000 => {
+            Occupant::Restored(it)
+                if it.unix_millis == found.source.time_micros / 1000
+                    && it.source_table == found.source.name =>
+            {
                 return Ok(None);
             }
             _ => return Err(taken(name, &found.source)),

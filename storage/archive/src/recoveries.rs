@@ -1,0 +1,94 @@
+//! The objects in which `forebay admin recover` records a key range's recovery, before the range serves again.
+//!
+//! The range's new runs name the recovery too, but their first segment may arrive much later than their first write, or
+//! never. Until then, only this object keeps readers from [the lost members' runs](crate::histories).
+
+use std::collections::BTreeMap;
+
+use forebay_core::message::Standing;
+use forebay_core::routing::KeyRange;
+use serde::{Deserialize, Serialize};
+
+use crate::archive::Archive;
+use crate::error::Error;
+use crate::format::json;
+use crate::index::Index;
+use crate::layout::{Folder, Name, TableKey};
+use crate::transfers::Downloads;
+
+static ALL_KEYS: KeyRange = KeyRange::ALL;
+
+/// An object's body.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Body {
+    #[serde(with = "json::range")]
+    range: KeyRange,
+}
+
+/// What an index has of one object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recovery {
+    /// Its time identifies the recovery.
+    name: Name,
+    /// None while the object is unreadable.
+    body: Option<Body>,
+}
+
+impl Archive {
+    /// Records that from `recovered_micros` on, only runs that name this recovery or a later one have these keys. Since
+    /// cluster version 16.
+    pub async fn put_recovery(
+        &self,
+        table: TableKey,
+        range: &KeyRange,
+        recovered_micros: u64,
+    ) -> Result<(), Error> {
+        let name = Name { micros: recovered_micros, random: Standing::hash_of(range) };
+        self.put_shared(&table.path(Folder::Recoveries, name), &Body { range: range.clone() }).await
+    }
+}
+
+impl Index {
+    /// Call it after the segments and heartbeats were read, so that no object is missing that precedes any of them.
+    pub(crate) async fn refresh_recoveries(
+        &mut self,
+        archive: &Archive,
+        table: TableKey,
+    ) -> Result<(), Error> {
+        let known = BTreeMap::from_iter(self.recoveries.iter().map(|it| (it.name, &it.body)));
+        let names = archive.names(&table.folder(Folder::Recoveries)).await?;
+        let body_of = |name| known.get(&name).and_then(|it| (*it).clone());
+        let mut all =
+            Vec::from_iter(names.into_iter().map(|name| Recovery { name, body: body_of(name) }));
+        let unread = all.iter().enumerate().filter(|(_, it)| it.body.is_none());
+        let unread =
+            Vec::from_iter(unread.map(|(at, it)| (at, table.path(Folder::Recoveries, it.name), 0)));
+        let mut objects = Downloads::of(archive, unread.into_iter());
+        while let Some((at, path, bytes)) = objects.next().await? {
+            match bytes.and_then(|it| json::decode(&path, &it)) {
+                Ok(body) => all[at].body = Some(body),
+                // The object does not expire, so it may outlive its key.
+                Err(Error::Key { .. }) => {}
+                Err(error) => self.tolerate(all[at].name, error)?,
+            }
+        }
+        self.recoveries = all;
+        Ok(())
+    }
+
+    /// The keys and the time of each recovery that an object or a run names. An unreadable object may concern any key,
+    /// so it counts for all until a run names its recovery or a later one.
+    pub(crate) fn recovered_ranges(&self) -> impl Iterator<Item = (&KeyRange, u64)> {
+        let named_micros = self.runs.iter().map(|it| it.recovered_micros).max().unwrap_or(0);
+        let recorded =
+            self.recoveries.iter().filter_map(move |Recovery { name, body }| match body {
+                Some(body) => Some((&body.range, name.micros)),
+                None => (name.micros > named_micros).then_some((&ALL_KEYS, name.micros)),
+            });
+        let recovered = self.runs.iter().filter(|run| run.recovered_micros > 0);
+        recorded.chain(
+            recovered
+                .flat_map(|run| run.coverage.iter().map(|it| (&it.range, run.recovered_micros))),
+        )
+    }
+}
