@@ -221,6 +221,39 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
 }
 
 #[tokio::test]
+async fn an_excluded_table_stays_for_its_backup_and_only_a_command_deletes_unexplained_chunks() {
+    let Some(dir) = scratch() else { return };
+    let (node, client) = start(dir.path(), "data").await;
+    let run = |line: &str| run(&node, line);
+    wait_for("archiving", || code(&run("backup list")) == 0);
+    put_patiently(&create(&client, "orders", 2).await, &Item::new().with("id", "a")).await;
+    well(run("archive exclude orders"));
+    // A file in place of this folder keeps the pumps from learning of the backup.
+    let folder = only(&dir.path().join("archive"));
+    fs::write(folder.join("requests"), "").unwrap();
+    for ends_by_itself in [false, true] {
+        refused_with(run("backup create orders last"), 1, &["is not complete"]);
+        let words = ["backup last", "forebay jobs cancel orders backup"];
+        refused_with(run("tables delete orders --yes"), 1, &words);
+        match ends_by_itself {
+            true => fs::remove_file(folder.join("requests")).unwrap(),
+            false => drop(well(run("jobs cancel orders backup --yes"))),
+        }
+    }
+    wait_for("the deletion", || code(&run("tables delete orders --yes")) == 0);
+    let export = || run("export orders - --backup last");
+    wait_for("the backup", || code(&export()) == 0);
+    assert_eq!(stdout(&export()).lines().count(), 1);
+
+    fs::rename(folder.join("backups"), dir.path().join("aside")).unwrap();
+    assert!(stdout(&well(run("archive status"))).contains("UNEXPLAINED"));
+    refused_with(run("archive clean"), 22, &["--yes"]);
+    assert!(stdout(&well(run("archive clean --yes"))).contains("deleted the objects of backup"));
+    assert!(!stdout(&well(run("archive status"))).contains("UNEXPLAINED"));
+    node.stop();
+}
+
+#[tokio::test]
 async fn the_nodes_pin_copy_and_restore_a_large_table_for_the_commands() {
     let Some(dir) = scratch() else { return };
     let (node, client) = start(dir.path(), "data").await;

@@ -131,13 +131,26 @@ pub struct BackupInfo {
     /// Its estimated size while it is restorable through a pin, but not complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned_bytes: Option<u64>,
-    /// Why the last attempt to complete it failed.
+    /// Why the last attempt to complete it failed, or the details of its defect.
     pub error: Option<String>,
+    /// Why it cannot be restored, whatever the other fields say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defect: Option<BackupDefect>,
     /// Its partitions have logged marks, which prove that it has all earlier writes. Commit 9d1ece1 logs none.
     #[serde(default)]
     pub is_marked: bool,
     /// An item with the source table's record and settings.
     pub table: Vec<u8>,
+}
+
+/// See [`BackupInfo::defect`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupDefect {
+    /// Its table was deleted before the archive had the items, so it will never be complete.
+    Failed,
+    /// The archive lacks some of its objects, for example while an operator puts them back.
+    MissingObjects,
 }
 
 /// Why a call failed.

@@ -5,6 +5,7 @@
 
 mod board;
 mod claims;
+mod holds;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use board::{Board, BoardCall, BoardReply, Posting, TaskFault};
 pub use claims::{Claim, Claims};
+pub use holds::{Hold, HoldCommand, Holder};
 
 use crate::keyring::KeyId;
 
@@ -219,6 +221,8 @@ pub enum ArchiveCommand {
         /// None removes an entry.
         changes: BTreeMap<u64, Option<u64>>,
     },
+    /// Only for a leader that [keeps holds](ArchiveState::keeps_holds).
+    Holds(HoldCommand),
 }
 
 /// The response to every [`ArchiveCommand`].
@@ -251,4 +255,10 @@ pub struct ArchiveState {
     /// In response to [`ArchiveCommand::Remember`]: the tables' restorable times. The archive's crate defines the entries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub archived: BTreeMap<u64, u64>,
+    /// The leader knows [`ArchiveCommand::Holds`]. The holds outlast its term from cluster version 16 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keeps_holds: bool,
+    /// In response to [`ArchiveCommand::Holds`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub holds: Vec<Hold>,
 }

@@ -183,7 +183,9 @@ impl From<ObjectError> for Failure {
 fn exit_of(error: &ObjectError) -> Exit {
     match error {
         ObjectError::NotFound => Exit::Damage,
-        ObjectError::Denied(_) | ObjectError::Configuration(_) => Exit::Usage,
+        ObjectError::Denied(_) | ObjectError::Cold(_) | ObjectError::Configuration(_) => {
+            Exit::Usage
+        }
         ObjectError::Unavailable(_) => Exit::Unreachable,
     }
 }

@@ -11,6 +11,7 @@
 //! | `/keys` | | `json`: the [access keys](AccessKeys), with their secrets. Since version 8 |
 //! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
 //! | `/archived` | | `json`: each table's earliest restorable time. Since cluster version 15 |
+//! | `/holds` | | `json`: the [holds](Hold) of unfinished backups and exports. Since cluster version 16 |
 //! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
 //! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13, like the next |
 //! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`] |
@@ -43,7 +44,7 @@ use serde::de::DeserializeOwned;
 use super::Topology;
 use crate::audit::{Log, Record};
 use crate::cluster::archive::Archived;
-use crate::cluster::archive::protocol::{ClusterArchive, retired_name};
+use crate::cluster::archive::protocol::{ClusterArchive, Hold, retired_name};
 use crate::cluster::regions::pairings::Pairings;
 use crate::cluster::security::keys::AccessKeys;
 use crate::cluster::tables::catalog::Partitions;
@@ -61,6 +62,8 @@ pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
 pub(crate) const ARCHIVE_KEY: &str = "/archive";
 /// Key of the times that the cluster has archived.
 pub(super) const ARCHIVED_KEY: &str = "/archived";
+/// Key of the holds.
+pub(super) const HOLDS_KEY: &str = "/holds";
 /// Key of the pairings.
 pub(super) const REGIONS_KEY: &str = "/regions";
 /// Key of the policy.
@@ -175,6 +178,8 @@ pub(crate) enum Known {
     Archive(ClusterArchive),
     /// The times that it should have.
     Archived(Archived),
+    /// The jobs that need their tables.
+    Holds(Vec<Hold>),
     /// The pairings with other regions.
     Pairings(Pairings),
     /// The rights of certificates.
@@ -218,6 +223,9 @@ pub(crate) fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(ARCHIVED_KEY.as_bytes()) {
         return read_json(item).map(Known::Archived);
     }
+    if name == Some(HOLDS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Holds);
+    }
     if name == Some(REGIONS_KEY.as_bytes()) {
         return read_json(item).map(Known::Pairings);
     }
@@ -256,6 +264,7 @@ pub(crate) fn read_tables<'a>(
             | Known::Policy(_)
             | Known::Audit(_)
             | Known::Archived(_)
+            | Known::Holds(_)
             | Known::Archive(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),

@@ -94,6 +94,10 @@ impl SystemState {
                 self.archiving.archived = archived;
                 Ok((1, None))
             }
+            Known::Holds(holds) => {
+                self.archiving.holds.all = holds;
+                Ok((1, None))
+            }
             Known::Policy(policy) => {
                 self.policy = policy.into();
                 Ok((1, None))

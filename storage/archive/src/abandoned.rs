@@ -40,6 +40,7 @@ impl Archive {
             }
             self.put(&format!("{folder}/{ABANDONED}"), &[]).await?;
             if !self.has(&folder, RANGES).await? {
+                tracing::info!("deleting the ranges that a job has abandoned in {folder}");
                 self.clear_trees(ranges.iter().map(|it| format!("{folder}/{}", it.name)).collect())
                     .await?;
             }

@@ -1,13 +1,14 @@
 //! Deletes the objects of a table from before a time, in an order that is safe for readers. The caller chooses the time.
 
+use std::cell::Cell;
 use std::future::ready;
 
 use futures_util::TryStreamExt;
 
 use crate::archive::{Archive, DELETIONS_MAX};
-use crate::error::Error;
+use crate::error::{Error, time};
 use crate::findings::Finding;
-use crate::layout::{Folder, TableKey};
+use crate::layout::{Folder, Name, TableKey};
 use crate::timeline::Timeline;
 use crate::work::Work;
 
@@ -41,8 +42,11 @@ impl Archive {
         before_micros: u64,
     ) -> Result<(), Error> {
         let (key, expired_micros) = (timeline.table, timeline.index.expired_micros);
-        // The marker comes first, so that no timeline offers a time whose objects are being deleted.
-        if before_micros > expired_micros && !timeline.index.runs.is_empty() {
+        // The marker comes first, so that no timeline offers a time whose objects are being deleted. It is also the
+        // record that permits deleting snapshots (Rule (deletion intent)).
+        if before_micros > expired_micros
+            && (!timeline.index.runs.is_empty() || self.has_snapshot_objects(key).await?)
+        {
             self.put(&key.path(Folder::Expired, self.name_at(before_micros)), &[]).await?;
         }
         // Rule (pins): they are listed after the marker is stored.
@@ -50,18 +54,24 @@ impl Archive {
         self.delete_before(timeline, before_micros.max(expired_micros).min(pinned_micros)).await
     }
 
+    async fn has_snapshot_objects(&self, table: TableKey) -> Result<bool, Error> {
+        Ok(!self.names(&table.folder(Folder::Snapshots)).await?.is_empty()
+            || !self.names(&table.folder(Folder::Chunks)).await?.is_empty())
+    }
+
     /// Deletes the rest of a table that has no segments left.
     pub async fn delete_table(&self, table: TableKey) -> Result<(), Error> {
         if self.is_pinned(table).await? {
             return Ok(());
         }
+        tracing::info!("deleting the definition of table {:016x}, which has expired", table.id);
         self.forget(table).await?;
         self.clear(&table.folder(Folder::Definitions)).await
     }
 
     /// Deletes what was written for a table while it was deleted. It leaves any other table alone.
     pub async fn delete_leftovers(&self, table: TableKey) -> Result<(), Error> {
-        for folder in [Folder::Definitions, Folder::Log] {
+        for folder in [Folder::Definitions, Folder::Log, Folder::Snapshots, Folder::Chunks] {
             if !self.list(&table.folder(folder)).await?.is_empty() {
                 return Ok(());
             }
@@ -96,20 +106,28 @@ impl Archive {
     }
 
     async fn delete_before(&self, timeline: &Timeline, before_micros: u64) -> Result<(), Error> {
-        let table = timeline.table;
+        let (table, is_logged) = (timeline.table, Cell::new(false));
+        // Most passes find nothing to delete.
+        let is_old = |name: &Name| {
+            if name.micros < before_micros && !is_logged.replace(true) {
+                let (id, before) = (table.id, time(before_micros));
+                tracing::info!("deleting the expired objects of table {id:016x}, before {before}");
+            }
+            name.micros < before_micros
+        };
         for folder in [Folder::Snapshots, Folder::Heartbeats] {
             let names = self.names(&table.folder(folder)).await?;
-            let old = names.iter().filter(|name| name.micros < before_micros);
+            let old = names.iter().filter(|name| is_old(name));
             self.delete_all(old.map(|name| table.path(folder, name)).collect()).await?;
         }
         for name in self.names(&table.folder(Folder::Chunks)).await? {
-            if name.micros < before_micros {
+            if is_old(&name) {
                 self.clear_tree(&table.path(Folder::Chunks, name)).await?;
             }
         }
         for folder in [Folder::Outlines, Folder::Log] {
             (self.hourly(table, folder, 0).await?)
-                .try_take_while(|(name, _)| ready(Ok(name.micros < before_micros)))
+                .try_take_while(|(name, _)| ready(Ok(is_old(name))))
                 .map_ok(|(name, _)| async move { self.delete(&table.hourly(folder, name)).await })
                 .try_buffered(DELETIONS_MAX)
                 .try_collect::<()>()

@@ -53,14 +53,24 @@ impl JobRecords {
         Ok(None)
     }
 
-    /// Stores a job's first record.
+    /// Whether the job has begun and not ended. It reads the records, because a listing may lack one.
+    pub async fn is_unfinished(&self, id: &str) -> Result<bool, Error> {
+        let exists = async |has_ended| match self.archive.download(&self.path(id, has_ended)).await
+        {
+            Err(Error::Missing { .. }) => Ok(false),
+            found => found.map(|_| true),
+        };
+        Ok(exists(false).await? && !exists(true).await?)
+    }
+
+    /// Stores a job's first record, or replaces it.
     pub async fn begin(&self, id: &str, record: &impl Serialize) -> Result<(), Error> {
-        self.archive.put_json(&self.path(id, false), record).await
+        self.archive.put_shared(&self.path(id, false), record).await
     }
 
     /// Stores its last record, and deletes its steps.
     pub async fn end(&self, id: &str, record: &impl Serialize) -> Result<(), Error> {
-        self.archive.put_json(&self.path(id, true), record).await?;
+        self.archive.put_shared(&self.path(id, true), record).await?;
         self.archive.clear(&self.steps_folder(id)).await
     }
 

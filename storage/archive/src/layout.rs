@@ -26,6 +26,7 @@
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
 //! | `backup-chunks/ID/NAME/NUMBER` | its items; a large table's are in ranges, as above | backups |
 //! | `backups/ID.pinned`, `backup-chunks/ID/recipe-TIME` | the backup is restorable from the table's own objects; from which. Since cluster version 15, like the next two | backups |
+//! | `deletions/ID` | the intent to delete that backup, until its objects are gone. Release 0.3.0 ignores it | backups |
 //! | `pins/TABLE-TIME-OWNER` | the table's objects from that time on must stay, also in adopted folders; it holds its own time | backups, jobs |
 //! | `work/OWNER/…` | a large job's tasks, their results, and the regrouped log, until it ends | jobs |
 //! | `exports/ID.begun`, `exports/ID.ended` | an export's request and outcome; `imports/` likewise. Since cluster version 13 | transfers |

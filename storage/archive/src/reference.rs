@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use forebay_core::archive::TaskFault;
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,7 @@ use crate::findings::{Finding, Mismatch};
 use crate::format::Heartbeats;
 use crate::index::Index;
 use crate::layout::{Folder, Name, TableKey};
+use crate::objects::ObjectError;
 use crate::rebuild::Rebuild;
 use crate::replay::Recipe;
 use crate::run::{Break, GapCause, Run};
@@ -44,6 +46,12 @@ pub struct Verification {
     pub mismatches: Vec<Mismatch>,
     /// Missing, corrupt and conflicting objects, as messages.
     pub problems: Vec<String>,
+    /// Those of the problems that concern backups. No finding records them, so they last until everything is read again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backup_problems: Vec<String>,
+    /// What the last verification of everything could not read, and so has not verified, as messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<String>,
 }
 
 impl Verification {
@@ -153,7 +161,7 @@ impl Reference<'_> {
         let timeline = timeline.with_heartbeats([&*shared, &kept]);
         result.recent_log_bytes = timeline.index.log_bytes_since(result.time_micros.unwrap_or(0));
         result.mismatches = timeline.mismatches();
-        result.problems.extend(timeline.problems());
+        result.problems.extend(result.backup_problems.iter().cloned().chain(timeline.problems()));
         result.finished_micros = archive.runtime.now_micros();
         (result, timeline)
     }
@@ -222,6 +230,7 @@ impl Reference<'_> {
         if let Some(work) = work {
             work.restart().await?;
         }
+        tracing::info!(table = table.id, "deleting an unpublished snapshot, which has a mismatch");
         archive.clear_tree(&table.path(Folder::Chunks, snapshot.name)).await
     }
 
@@ -303,21 +312,111 @@ impl Reference<'_> {
         Ok(())
     }
 
-    /// Checks that the objects still hold all that the index says.
+    /// Checks that the objects still hold all that the index says. An unreadable one does not stop the other checks.
     pub async fn read_everything(&mut self) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
-        let mut backups = archive.backups(Some(table.cluster)).await?;
-        backups.retain(|it| it.table.key == table);
+        let backups = self.read_manifests().await?;
         if self.stores_findings {
             // The next week repeats what fails.
             let _ = self.delete_abandoned(&backups).await;
         }
-        let steps = (self.timeline.index.snapshots.len() + backups.len() + 3) as f64;
+        let snapshots = self.timeline.index.snapshots.clone();
+        let steps = (snapshots.len() + backups.len() + 3) as f64;
         let mut spans = (0_u32..).map(|at| f64::from(at) / steps..f64::from(at + 1) / steps);
         let mut next_span = || spans.next().expect("it has no end");
         [_, self.span] = split(&self.span, 1.0 - 2.0 / steps);
-        let (expected, mut actual) = Box::pin(self.read_segments(next_span())).await?;
-        actual.refresh_snapshots(archive, table).await?;
+        let mut findings = match Box::pin(self.check_segments(next_span())).await {
+            Ok(findings) => findings,
+            Err(error) => self.note_unread("the log", error).map(|()| Vec::new())?,
+        };
+        for snapshot in snapshots {
+            let stored = snapshot.stored_in(&table.folder(Folder::Chunks));
+            match stored.check(archive, self.work, next_span()).await {
+                Err(error) if error.is_loss_in(&stored.folder) => {
+                    findings
+                        .push(Finding::Snapshot { name: snapshot.name, error: error.to_string() });
+                }
+                Err(error) => self.note_unread("a snapshot", error)?,
+                Ok(()) => {}
+            }
+        }
+        for finding in findings {
+            self.record(finding).await?;
+        }
+        for backup in &backups {
+            self.check_backup(backup, next_span()).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes an object that the store or the keys keep from being read, and returns any other error.
+    fn note_unread(&mut self, what: &str, error: Error) -> Result<(), Error> {
+        let is_refusal = matches!(
+            error,
+            Error::Store { source: ObjectError::Cold(_) | ObjectError::Denied(_), .. }
+                | Error::Key { .. }
+                | Error::Task(TaskFault::Invalid, _)
+        );
+        if !is_refusal {
+            return Err(error);
+        }
+        tracing::warn!(table = self.timeline.table.id, "cannot verify {what}: {error}");
+        self.result.unread.push(format!("{what}: {error}"));
+        Ok(())
+    }
+
+    /// The table's backups. Another table's unreadable manifest does not concern it.
+    async fn read_manifests(&mut self) -> Result<Vec<Backup>, Error> {
+        let (archive, table, mut backups) = (self.archive, self.timeline.table, Vec::new());
+        for (id, manifest) in archive.manifests(table.cluster).await? {
+            match manifest {
+                Ok(backup) => backups.extend(Some(backup).filter(|it| it.table.key == table)),
+                Err(error) if !archive.is_backup_of(table, &id).await => {
+                    tracing::warn!(%error, "skipping a backup")
+                }
+                Err(error @ Error::Corrupt { .. }) => {
+                    self.result.backup_problems.push(format!("backup {id}: {error}"))
+                }
+                Err(error) => self.note_unread(&format!("backup {id}"), error)?,
+            }
+        }
+        Ok(backups)
+    }
+
+    async fn check_backup(&mut self, backup: &Backup, span: Range<f64>) -> Result<(), Error> {
+        let (archive, what) = (self.archive, format!("backup {}", backup.id));
+        let Some(stored) = backup.stored() else {
+            if let Some(Err(
+                error @ Error::NotRestorable { cause: GapCause::Lost | GapCause::Conflict, .. },
+            )) = backup.time_micros().map(|it| self.timeline.check(it))
+            {
+                self.result.backup_problems.push(format!("{what}: {error}"));
+            }
+            return Ok(());
+        };
+        let Err(error) = stored.check(&archive.patient(), self.work, span).await else {
+            return Ok(());
+        };
+        // A backup that was deleted meanwhile is not corrupt.
+        let manifest = archive.backup(Some(backup.table.key.cluster), &backup.id).await;
+        match (manifest, error) {
+            (Err(Error::UnknownBackup(_)), _) => {}
+            (_, error) if error.is_loss_in(&stored.folder) => {
+                self.result.backup_problems.push(format!("{what}: {error}"))
+            }
+            // The store serves the manifest, but has failed for half a minute with this object.
+            (Ok(_), error @ Error::Store { source: ObjectError::Unavailable(_), .. }) => {
+                self.result.unread.push(format!("{what}: {error}"))
+            }
+            (_, error) => self.note_unread(&what, error)?,
+        }
+        Ok(())
+    }
+
+    /// Reads all segments, and returns the records that the index has but they lack.
+    async fn check_segments(&mut self, span: Range<f64>) -> Result<Vec<Finding>, Error> {
+        let (expected, mut actual) = self.read_segments(span).await?;
+        actual.refresh_snapshots(self.archive, self.timeline.table).await?;
         let Timeline { index, .. } = &self.timeline;
         let mut findings = Vec::new();
         for run in &index.runs {
@@ -336,45 +435,12 @@ impl Reference<'_> {
                 }
             }
         }
-        for snapshot in &index.snapshots {
-            let stored = snapshot.stored_in(&table.folder(Folder::Chunks));
-            match stored.check(archive, self.work, next_span()).await {
-                Err(error) if error.is_loss_in(&stored.folder) => {
-                    findings
-                        .push(Finding::Snapshot { name: snapshot.name, error: error.to_string() });
-                }
-                result => result?,
-            }
-        }
         let unknown = actual
             .corrupt
             .into_iter()
             .filter(|it| it.0.micros >= index.expired_micros && !index.corrupt.contains(it));
         self.result.problems.extend(unknown.map(|(_, error)| error));
-        for finding in findings {
-            self.record(finding).await?;
-        }
-
-        for backup in backups.iter().filter(|it| !it.is_complete()) {
-            if let Some(Err(
-                error @ Error::NotRestorable { cause: GapCause::Lost | GapCause::Conflict, .. },
-            )) = backup.time_micros().map(|it| self.timeline.check(it))
-            {
-                self.result.problems.push(format!("backup {}: {error}", backup.id));
-            }
-        }
-        for (backup, stored) in backups.iter().filter_map(|it| Some((it, it.stored()?))) {
-            match stored.check(&archive.patient(), self.work, next_span()).await {
-                Err(error) if error.is_loss_in(&stored.folder) => {
-                    // A backup that was deleted meanwhile is not corrupt.
-                    if archive.backup(Some(table.cluster), &backup.id).await.is_ok() {
-                        self.result.problems.push(format!("backup {}: {error}", backup.id));
-                    }
-                }
-                result => result?,
-            }
-        }
-        Ok(())
+        Ok(findings)
     }
 }
 

@@ -89,6 +89,7 @@ impl Archive {
         let is_archived = !archive_disabled && table.deleted_micros.is_none();
         let latest = timeline.latest_micros().filter(|_| is_archived);
         let snapshots = &timeline.index.snapshots;
+        let of_backups = verification.iter().flat_map(|it| &it.backup_problems);
         TableStatus {
             key: table.key,
             name: table.name().to_owned(),
@@ -101,7 +102,7 @@ impl Archive {
             snapshot_bytes: snapshots.iter().map(|snapshot| snapshot.stored_bytes).sum(),
             snapshots: snapshots.len() as u64,
             mismatches: timeline.mismatches(),
-            problems: timeline.problems(),
+            problems: timeline.problems().into_iter().chain(of_backups.cloned()).collect(),
             verification,
         }
     }

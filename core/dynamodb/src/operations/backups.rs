@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::names::{backup_arn, checked_table_name, optional_name, table_name};
 use super::table_description::{INDEX_LISTS, Table};
 use super::{Context, Next, Operation, Parsed, archive_call};
-use crate::backup::{BackupAction, BackupError, BackupFault, BackupInfo};
+use crate::backup::{BackupAction, BackupDefect, BackupError, BackupFault, BackupInfo};
 use crate::error::{Exception, Result};
 use crate::json::Params;
 use crate::native::{NativeReply, unreadable};
@@ -82,11 +82,17 @@ fn to_json(backup: &BackupInfo, context: &Context) -> Result<(Value, Value)> {
     let described = table.to_json(context);
     let totals = backup.totals.or(backup.pinned_bytes.map(|bytes| (0, bytes)));
     let (items, bytes) = totals.unwrap_or_default();
+    // DynamoDB has only these three states.
+    let status = match (backup.defect, totals) {
+        (Some(BackupDefect::Failed), _) => "DELETED",
+        (None, Some(_)) => "AVAILABLE",
+        _ => "CREATING",
+    };
     let details = json!({
         "BackupArn": context.backup_arn(&table.record.name, &backup.id),
         "BackupName": backup.name,
         "BackupSizeBytes": bytes,
-        "BackupStatus": if totals.is_some() { "AVAILABLE" } else { "CREATING" },
+        "BackupStatus": status,
         "BackupType": "USER",
         "BackupCreationDateTime": backup.unix_millis as f64 / 1e3,
     });

@@ -1,13 +1,16 @@
 //! Makes a backup: marks a time, waits until the archive has reached it, pins that time, and writes its items.
 
+use std::cell::RefCell;
+use std::pin::pin;
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ArchivedTable, Backup, Error, Recipe, Request, Timeline, Work, micros, timeout,
+    Archive, ArchivedTable, Backup, Error, GapCause, Recipe, Request, TableKey, Timeline, Work,
+    micros,
 };
-use forebay_core::ids::TableId;
+use futures_util::future::{Either, select};
 
-use super::time::{ClusterTime, REQUEST_TIMEOUT};
+use super::time::ClusterTime;
 use super::wait::{POLL_INTERVAL, wait_marked};
 use super::{Shards, mark};
 
@@ -17,6 +20,8 @@ const MARK_INTERVAL: Duration = Duration::from_secs(2);
 const BEGIN_PATIENCE: Duration = Duration::from_secs(4);
 /// How long each later attempt waits.
 const MARK_PATIENCE: Duration = Duration::from_secs(15);
+/// How long the last uploads of a dropped table may take.
+const DROPPED_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Records a backup of the table as it is now. If its partitions can log marks at once, the backup has no write that
 /// begins after this call.
@@ -71,6 +76,8 @@ pub async fn copy_backup(
 
 /// Waits up to `patience` for the archive to reach a marked time. If the table has opted out, the pumps archive it
 /// meanwhile. A large table's backup is then pinned, and so restorable.
+///
+/// [`Error::UnknownTable`] is final: the table is gone, and the archive has no time that the backup can take.
 pub async fn secure_backup(
     archive: &Archive,
     cluster: &Shards,
@@ -102,11 +109,44 @@ async fn reach(
     let request =
         Request::Temporary { table: table.id, until_micros, author: archive.runtime.random() };
     archive.put_request(table.cluster, request).await?;
-    let restorable = wait_for_marks(&archive, cluster, backup, patience).await;
+    let restorable = wait_for_time(&archive, cluster, backup, patience).await;
     // If this fails, the request expires.
     let _ = archive.delete_request(table.cluster, request).await;
     let (timeline, time_micros) = restorable?;
-    archive.recipe(&timeline, time_micros).await
+    let recipe = archive.recipe(&timeline, time_micros).await?;
+    cluster.secure(table.id, Some(&backup.id), time_micros).await.map(|()| recipe)
+}
+
+/// Waits for a restorable time with all writes that were acknowledged before the backup's request.
+async fn wait_for_time(
+    archive: &Archive,
+    cluster: &Shards,
+    backup: &Backup,
+    patience: Duration,
+) -> Result<(Timeline, u64), Error> {
+    let (table, name) = (backup.table.key, backup.table.name());
+    let secured_micros = cluster.secured_micros(&backup.id).await?;
+    let marks = RefCell::new(backup.marked_micros.into_iter().chain(secured_micros).collect());
+    {
+        let marked = pin!(wait_for_marks(archive, cluster, table, &marks, patience));
+        if let Either::Left((reached, _)) =
+            select(marked, pin!(cluster.until_dropped(name, table.id))).await
+            && (reached.is_ok() || !cluster.is_dropped(name, table.id).await)
+        {
+            return reached;
+        }
+    }
+    // A mark that follows the table's last flush is never archived. Any later time has the marked writes too.
+    let marks = marks.into_inner().into_iter().chain(cluster.secured_micros(&backup.id).await?);
+    let first_micros = marks.min().ok_or(Error::UnknownTable(table.id))?;
+    match wait_marked(archive, table, first_micros, DROPPED_PATIENCE).await {
+        Err(Error::NotRestorable { cause, .. })
+            if !matches!(cause, GapCause::Lost | GapCause::Conflict) =>
+        {
+            Err(Error::UnknownTable(table.id))
+        }
+        reached => reached,
+    }
 }
 
 /// **Rule (completeness).** Waits until a marked time is restorable. The first one never is if it precedes a base
@@ -114,33 +154,29 @@ async fn reach(
 async fn wait_for_marks(
     archive: &Archive,
     cluster: &Shards,
-    backup: &Backup,
+    table: TableKey,
+    marks: &RefCell<Vec<u64>>,
     patience: Duration,
 ) -> Result<(Timeline, u64), Error> {
-    let (table, deadline) = (backup.table.key, archive.runtime.elapsed().saturating_add(patience));
-    let (mut marks, mut mark_at) = (Vec::from_iter(backup.marked_micros), Duration::ZERO);
+    let (deadline, mut mark_at) =
+        (archive.runtime.elapsed().saturating_add(patience), Duration::ZERO);
     let mut index = archive.stored_index(table).await?;
     loop {
         let mut obstacle = match archive.logged_timeline(table, &mut index).await {
-            Ok(timeline) => match marks.iter().find(|it| timeline.first_from(**it) == Some(**it)) {
-                Some(time_micros) => return Ok((timeline, *time_micros)),
-                None => marks.last().and_then(|it| timeline.check(*it).err()),
-            },
+            Ok(timeline) => {
+                let marks = marks.borrow();
+                match marks.iter().find(|it| timeline.first_from(**it) == Some(**it)) {
+                    Some(time_micros) => return Ok((timeline, *time_micros)),
+                    None => marks.last().and_then(|it| timeline.check(*it).err()),
+                }
+            }
             Err(error) if error.is_transient() => Some(error),
             Err(error) => return Err(error),
         };
         let is_coming = obstacle.as_ref().is_some_and(Error::is_transient);
         if !is_coming && archive.runtime.elapsed() >= mark_at {
-            let (runtime, name) = (&*archive.runtime, backup.table.name());
-            let lookup = timeout(runtime, REQUEST_TIMEOUT, cluster.table(name, TableId(table.id)));
-            if let Some(Ok(None)) = lookup.await {
-                let too_soon = || Error::Behind("the table was deleted too soon".into());
-                // Any later time has the marked writes too.
-                return wait_marked(archive, table, *marks.first().ok_or_else(too_soon)?, patience)
-                    .await;
-            }
-            match mark(cluster, runtime, table.id, MARK_PATIENCE.min(patience)).await {
-                Ok(time_micros) => marks.push(time_micros),
+            match mark(cluster, &*archive.runtime, table.id, MARK_PATIENCE.min(patience)).await {
+                Ok(time_micros) => marks.borrow_mut().push(time_micros),
                 Err(error) => obstacle = Some(error),
             }
             mark_at = archive.runtime.elapsed() + MARK_INTERVAL;

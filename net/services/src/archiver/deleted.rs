@@ -33,7 +33,7 @@ pub async fn flush_deleted(
     let prove = async {
         let time_micros = mark(cluster, &*archive.runtime, table, PATIENCE).await?;
         let _ = pump.flush(only_table, FLUSH_PATIENCE).await;
-        wait_marked(archive, key, time_micros, PATIENCE).await.map(drop)
+        wait_marked(archive, key, time_micros, PATIENCE).await.map(|(_, time_micros)| time_micros)
     };
     // The system group does not know that internal tables are left out.
     let is_left_out = async {
@@ -47,7 +47,8 @@ pub async fn flush_deleted(
         Either::Right(_) => None,
     };
     if let Some(proved) = proved {
-        proved?;
+        // The table's unfinished backups and exports may get no mark of their own (Rule (accepted backups)).
+        cluster.secure(table, None, proved?).await?;
         archive.mark_deleted(key).await?;
     }
     cluster

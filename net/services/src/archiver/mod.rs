@@ -10,6 +10,7 @@
 //! | `maintenance` | on the system leader's node: indexes, verification, snapshots and retention; all nodes share the large verifications |
 //! | `verification`, `retention` | those steps for one table |
 //! | `backups`, `wait` | makes a backup; waits until a time is restorable |
+//! | `holds` | keeps a table from being deleted while a backup or an export needs it |
 //! | `crew` | spreads the tasks of a large table's jobs over all nodes |
 //! | `marks` | proves that a time is after all acknowledged writes, for backups |
 //! | `time`, `ahead` | the cluster's time; tables whose timestamps are ahead of it |
@@ -22,6 +23,7 @@ mod claims;
 mod cluster;
 mod crew;
 mod deleted;
+mod holds;
 mod maintenance;
 mod marks;
 mod pump;

@@ -80,7 +80,7 @@ pub(super) async fn expire_folder(
             archive.end_work(cluster, &owner).await?;
         }
     }
-    archive.delete_orphaned_backups(cluster).await?;
+    archive.finish_deletions(cluster).await?;
     let tables = archive.tables(Some(cluster)).await?;
     if tables.is_empty() {
         archive.clear_heartbeats(cluster).await?;

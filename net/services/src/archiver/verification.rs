@@ -65,10 +65,14 @@ pub async fn verify_with(
         None => reference.rebuild(None).await?,
     }
     let (mut result, timeline) = reference.finish();
-    result.everything_read_micros = match options.reads_everything {
-        true => Some(result.finished_micros),
-        false => archive.last_verification(table).await?.and_then(|it| it.everything_read_micros),
-    };
+    if options.reads_everything {
+        result.everything_read_micros = Some(result.finished_micros);
+    } else if let Some(last) = archive.last_verification(table).await? {
+        // Nothing has looked at these objects since.
+        result.problems.extend(last.backup_problems.iter().cloned());
+        (result.backup_problems, result.unread) = (last.backup_problems, last.unread);
+        result.everything_read_micros = last.everything_read_micros;
+    }
     if options.stores_result {
         request_bases(archive, &timeline).await?;
         archive.put_verification(table, &result).await?;

@@ -1,13 +1,17 @@
 //! Serves the calls of the DynamoDB API and of `forebay backup`. Each ends within seconds:
 //! the work on a backup's or a table's items is left to the worker of the system group's leader.
 
-use forebay_archive::{ArchivedTable, Backup};
+use std::time::Duration;
+
+use forebay_archive::{ArchivedTable, Backup, Error, timeout};
 use forebay_core::admission::Capacity;
+use forebay_core::archive::Holder;
 use forebay_core::table::{Index, TableSettings, TableStatus};
 use forebay_dynamodb::backup::{
-    BackupAction, BackupCall, BackupError, BackupFault, BackupInfo, BackupReply, RestorePoint,
+    BackupAction, BackupCall, BackupDefect, BackupError, BackupFault, BackupInfo, BackupReply,
+    RestorePoint,
 };
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::restore::create_closed;
 use super::{Catalog, Result, of_archive};
@@ -15,10 +19,14 @@ use crate::archiver::begin_backup;
 
 /// Replies are bounded by the admin protocol.
 const LISTED_MAX: usize = 101;
+/// How long a call looks for missing objects, and for how many backups at a time.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECKS_MAX: usize = 16;
 
 impl Catalog {
     /// Carries out a call, or begins the backup or restore that it asks for.
     pub async fn serve(&self, BackupCall { table, action }: BackupCall) -> Result<BackupReply> {
+        let describes = matches!(action, BackupAction::Describe(_) | BackupAction::List { .. });
         let backups = match action {
             BackupAction::Window | BackupAction::Enable => return self.window(&table).await,
             BackupAction::Transfer(..) => unreachable!("a node passes these to `Transfers`"),
@@ -34,7 +42,13 @@ impl Catalog {
                 }
                 let (cluster, id) = self.own.as_ref().expect("the table is live");
                 let begun = begin_backup(&self.archive, &cluster.shards(*id), table, &name).await;
-                vec![begun.map_err(of_archive)?]
+                let begun = begun.map_err(of_archive)?;
+                if let Err(error) = self.hold(&begun.table, Holder::Backup(name), &begun.id).await {
+                    // If the record stays, the worker completes the backup or reports it as failed.
+                    let _ = self.delete(&begun).await;
+                    return Err(error);
+                }
+                vec![begun]
             }
             BackupAction::Describe(backup) => vec![self.backup(&table, &backup).await?],
             BackupAction::Delete(backup) => {
@@ -118,8 +132,27 @@ impl Catalog {
                 Vec::new()
             }
         };
-        let backups = backups.iter().map(|it| info(it, backups.len() == 1)).collect();
-        Ok(BackupReply { backups, ..BackupReply::default() })
+        let mut infos = Vec::from_iter(backups.iter().map(|it| info(it, backups.len() == 1)));
+        if describes {
+            self.note_missing_objects(&backups, &mut infos).await;
+        }
+        Ok(BackupReply { backups: infos, ..BackupReply::default() })
+    }
+
+    /// A manifest proves that all chunks were once stored and read back, but an operator may have put it back first.
+    /// If the store is too slow to tell, the manifest counts.
+    async fn note_missing_objects(&self, backups: &[Backup], infos: &mut [BackupInfo]) {
+        let check = async |(backup, info): (&Backup, &mut BackupInfo)| {
+            if let Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) =
+                self.archive.check_present(backup).await
+            {
+                (info.defect, info.error) =
+                    (Some(BackupDefect::MissingObjects), Some(error.to_string()));
+            }
+        };
+        let checks =
+            stream::iter(backups.iter().zip(infos)).for_each_concurrent(CHECKS_MAX, &check);
+        timeout(&*self.archive.runtime, CHECK_TIMEOUT, checks).await;
     }
 
     pub(super) async fn existing(&self, name: &str) -> Result<ArchivedTable> {
@@ -157,6 +190,7 @@ fn info(backup: &Backup, has_features: bool) -> BackupInfo {
         totals: backup.totals().map(|totals| (totals.items, totals.bytes)),
         pinned_bytes: backup.pinned_bytes,
         error: None,
+        defect: None,
         is_marked: backup.marked_micros.is_some(),
         table: settings.add_to(definition.record.to_item()).to_bytes().expect("it was stored"),
     }

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ArchivedTable, Backup, ClusterId, Error, Recipe, Replay, TableKey, Timeline, Work,
-    timeout,
+    Archive, ArchivedTable, Backup, ClusterId, Error, ObjectError, Recipe, Replay, TableKey,
+    Timeline, Work, timeout,
 };
+use forebay_core::archive::Holder;
 use forebay_core::calendar::utc;
+use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -216,14 +218,14 @@ impl Catalog {
         &self,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<impl Stream<Item = Result<Backup>>> {
-        // `forebay archive verify` reports a corrupt one.
+        // `forebay archive verify` reports a corrupt or cold one.
         let is_shown =
             |it: &Result<Backup>| !matches!(it, Err(it) if it.fault == BackupFault::Corrupt);
         Ok(self.manifests(is_wanted).await?.filter(move |it| std::future::ready(is_shown(it))))
     }
 
-    /// Like [`Catalog::backups`], with an error for each corrupt manifest.
-    async fn manifests(
+    /// Like [`Catalog::backups`], with an error for each unreadable manifest.
+    pub(super) async fn manifests(
         &self,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<impl Stream<Item = Result<Backup>>> {
@@ -243,6 +245,10 @@ impl Catalog {
                 Ok(backup) => Some(Ok(backup)),
                 // It is being deleted.
                 Err(Error::UnknownBackup(_)) => None,
+                // Like a corrupt manifest, it must not hide the other backups.
+                Err(error @ Error::Store { source: ObjectError::Cold(_), .. }) => {
+                    Some(Err(BackupError::new(BackupFault::Corrupt, error.to_string())))
+                }
                 Err(error) => Some(Err(of_archive(error))),
             }
         };
@@ -254,14 +260,34 @@ impl Catalog {
     /// In a cluster, maintenance deletes the rest of a large backup's chunks.
     pub(super) async fn delete(&self, backup: &Backup) -> Result<()> {
         let (archive, cluster) = (&self.archive, backup.table.key.cluster);
-        let all = archive.delete_backup(cluster, &backup.id);
-        if self.own.is_none() {
-            return all.await.map_err(of_archive);
+        archive.forget_backup(cluster, &backup.id).await.map_err(of_archive)?;
+        let rest = archive.finish_deletion(cluster, &backup.id);
+        let Some((system, id)) = &self.own else { return rest.await.map_err(of_archive) };
+        // The worker's search releases what stays.
+        let _ = system.shards(*id).release(&backup.id).await;
+        timeout(&*archive.runtime, DELETE_WAIT, rest).await.unwrap_or(Ok(())).map_err(of_archive)
+    }
+
+    /// **Rule (accepted backups).** Holds a live table for a job whose record is stored. The job is accepted only if
+    /// this succeeds.
+    pub(super) async fn hold(&self, table: &ArchivedTable, holder: Holder, id: &str) -> Result<()> {
+        let (cluster, own) = self.own.as_ref().expect("the table is live");
+        if cluster.shards(*own).hold(table.key.id, holder, id).await.map_err(of_archive)? {
+            return Ok(());
         }
-        match timeout(&*archive.runtime, DELETE_WAIT, all).await {
-            Some(deleted) => deleted.map_err(of_archive),
-            None => archive.forget_backup(cluster, &backup.id).await.map_err(of_archive),
-        }
+        let is_active = |it: ArchivedTable| {
+            it.key == table.key && it.definition.record.status == TableStatus::Active
+        };
+        Err(match self.live(table.name()).await?.is_some_and(is_active) {
+            true => BackupError::new(
+                BackupFault::TooMany,
+                "too many backups and exports are unfinished",
+            ),
+            false => BackupError::new(
+                BackupFault::TableInUse,
+                format!("table {} is being created or deleted", table.name()),
+            ),
+        })
     }
 
     /// The table's backup that has this id, or else this name.
@@ -393,7 +419,7 @@ fn restorable(
 mod tests {
     use forebay_archive::Definition;
     use forebay_core::ids::TableId;
-    use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
+    use forebay_core::table::{KeySchema, KeyType, TableRecord};
 
     use super::*;
 

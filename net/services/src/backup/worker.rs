@@ -7,16 +7,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Backup, ClusterId, Error, Owner, Recipe};
-use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupFault};
+use forebay_archive::{Archive, Backup, ClusterId, Error, JobRecords, Owner, Recipe};
+use forebay_core::archive::{Hold, Holder};
+use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect, BackupError, BackupFault};
 use forebay_dynamodb::restore::RestoreCommand;
-use futures_util::TryStreamExt as _;
+use futures_util::StreamExt as _;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::access::on_job_thread;
 use super::transfer::{Buckets, Runner};
-use super::{Access, Catalog, Result, SystemClient, of_archive};
+use super::{Access, Catalog, Result, SystemClient, of_archive, time};
 use crate::archiver::{claiming, copy_backup, secure_backup};
 use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
 
@@ -41,6 +42,10 @@ struct Worker {
     backups: JobSet<(String, String)>,
     /// Their last errors, by id.
     errors: RefCell<BTreeMap<String, String>>,
+    /// The backups that the search need not read again.
+    seen: RefCell<BTreeSet<String>>,
+    /// Those that can never be complete. The next leader finds that out anew, in case the archive was repaired.
+    failed: RefCell<BTreeSet<String>>,
     transfers: Runner,
 }
 
@@ -63,6 +68,8 @@ pub async fn serve_calls(
         connect,
         backups: JobSet::default(),
         errors: RefCell::default(),
+        seen: RefCell::default(),
+        failed: RefCell::default(),
     });
     let serve = async {
         loop {
@@ -74,7 +81,7 @@ pub async fn serve_calls(
         }
     };
     let backups = worker.backups.run(|(table, id)| worker.finish_backup(table, id));
-    tokio::join!(serve, worker.resume_backups(), backups, worker.transfers.run());
+    tokio::join!(serve, worker.search(), backups, worker.transfers.run());
 }
 
 impl Worker {
@@ -95,12 +102,18 @@ impl Worker {
         if let Ok(reply) = &mut result {
             reply.retention_days = self.access.settings.retention_days;
             for backup in &mut reply.backups {
-                backup.error = self.errors.borrow().get(&backup.id).cloned();
+                if backup.defect.is_none() && backup.totals.is_none() {
+                    backup.error = self.errors.borrow().get(&backup.id).cloned();
+                    backup.defect =
+                        self.failed.borrow().contains(&backup.id).then_some(BackupDefect::Failed);
+                }
                 if creates {
+                    self.seen.borrow_mut().insert(backup.id.clone());
                     self.backups.start((table.clone(), backup.id.clone()));
                 } else if deletes {
                     self.backups.cancel(&(table.clone(), backup.id.clone()));
                     self.errors.borrow_mut().remove(&backup.id);
+                    self.failed.borrow_mut().remove(&backup.id);
                 }
             }
         }
@@ -108,43 +121,75 @@ impl Worker {
         let _ = self.cluster.ask(RestoreCommand::Respond { id, result }).await;
     }
 
-    /// Completes the backups that other nodes, or earlier runs of this one, have begun. It keeps looking, because the
-    /// previous leader may begin one after this node has started.
-    async fn resume_backups(&self) {
-        let mut seen = BTreeSet::new();
+    /// Never returns, because the previous leader may begin a backup after this node has started.
+    async fn search(&self) {
         loop {
-            let find = async {
-                let catalog = self.catalog()?;
-                let backups =
-                    catalog.backups(|id| !seen.contains(id)).await?.try_collect::<Vec<_>>().await?;
-                Result::Ok((backups, catalog.ancestors().await?))
-            };
             // The pump reports a failing store.
-            let (backups, ancestors) = find.await.unwrap_or_default();
-            for backup in backups {
-                seen.insert(backup.id.clone());
-                let folder = backup.table.key.cluster;
-                if backup.pinned_bytes.is_some()
-                    && ancestors.iter().any(|it| it.cluster_id == folder.0 && !it.is_adopted)
-                {
-                    let words = format!(
-                        "it is from before a fork, and stays pinned until `forebay archive adopt {folder}`"
-                    );
-                    self.errors.borrow_mut().insert(backup.id, words);
-                } else if !backup.is_complete() {
-                    self.backups.start((backup.table.name().to_owned(), backup.id));
-                }
-            }
+            let _ = self.resume_backups().await;
+            let _ = self.release_stale_holds().await;
             sleep(SEARCH_INTERVAL).await;
         }
     }
 
-    /// Tries until the backup is complete or deleted.
+    /// Completes the backups that other nodes, or earlier runs of this one, have begun.
+    async fn resume_backups(&self) -> Result<()> {
+        let (catalog, shards) = (self.catalog()?, self.cluster.shards(self.id));
+        let ancestors = catalog.ancestors().await?;
+        let manifests = catalog.manifests(|id| !self.seen.borrow().contains(id)).await?;
+        // An unreadable manifest delays only its own backup.
+        for backup in manifests.collect::<Vec<_>>().await.into_iter().flatten() {
+            let (id, folder) = (backup.id.clone(), backup.table.key.cluster);
+            if backup.time_micros().is_none() {
+                // It has no hold if an earlier release has begun it.
+                let holder = Holder::Backup(backup.name.clone());
+                shards.hold(backup.table.key.id, holder, &id).await.map_err(of_archive)?;
+            }
+            self.seen.borrow_mut().insert(id.clone());
+            if backup.pinned_bytes.is_some()
+                && ancestors.iter().any(|it| it.cluster_id == folder.0 && !it.is_adopted)
+            {
+                let words = format!(
+                    "it is from before a fork, and stays pinned until `forebay archive adopt {folder}`"
+                );
+                self.errors.borrow_mut().insert(id, words);
+            } else if !backup.is_complete() {
+                self.backups.start((backup.table.name().to_owned(), id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases the holds of jobs that have ended without doing so. A job's record precedes its hold.
+    async fn release_stale_holds(&self) -> Result<()> {
+        let (archive, shards) = (self.catalog()?.archive, self.cluster.shards(self.id));
+        for Hold { id, holder, .. } in shards.holds().await.map_err(of_archive)? {
+            let is_stale = match holder {
+                Holder::Backup(_) => match archive.backup(Some(self.id), &id).await {
+                    Ok(backup) => backup.is_complete() || self.failed.borrow().contains(&id),
+                    Err(error) => matches!(error, Error::UnknownBackup(_)),
+                },
+                Holder::Export => {
+                    let exports = JobRecords::new(&archive, self.id, holder.kind());
+                    exports.is_unfinished(&id).await.is_ok_and(|it| !it)
+                }
+            };
+            if is_stale {
+                shards.release(&id).await.map_err(of_archive)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries until the backup is complete or deleted, or has failed for good.
     async fn finish_backup(&self, table: String, id: String) {
         if let Some(backup) = self.try_to_finish(&table, &id).await {
             tracing::info!("backup {} of table {table} is complete", backup.name);
         }
-        self.errors.borrow_mut().remove(&id);
+        if !self.failed.borrow().contains(&id) {
+            self.errors.borrow_mut().remove(&id);
+        }
+        // The search releases what stays.
+        let _ = self.cluster.shards(self.id).release(&id).await;
     }
 
     async fn try_to_finish(&self, table: &str, id: &str) -> Option<Backup> {
@@ -170,7 +215,7 @@ impl Worker {
         self.repeat(id, coordinator.job.clone(), copy).await
     }
 
-    /// None if the backup was deleted.
+    /// None if the backup was deleted, or has failed for good.
     async fn repeat<T>(
         &self,
         id: &str,
@@ -179,6 +224,12 @@ impl Worker {
     ) -> Option<T> {
         for attempt in 0.. {
             let error = match job.step(Box::pin(step(attempt))).await {
+                Err(BackupError { fault: BackupFault::NoTable, message }) => {
+                    tracing::error!("backup {id} has failed: {message}");
+                    self.errors.borrow_mut().insert(id.to_owned(), message);
+                    self.failed.borrow_mut().insert(id.to_owned());
+                    return None;
+                }
                 Err(error) if error.fault != BackupFault::NoBackup => error.message,
                 ended => return ended.ok().inspect(|_| drop(self.errors.borrow_mut().remove(id))),
             };
@@ -202,18 +253,26 @@ impl Worker {
             }
         }
         let backup = found.map_err(of_archive)?;
-        // The archive gets nothing more of a deleted table, and other backups need the place.
-        let live = catalog.live(backup.table.name()).await?;
-        let patience = match live.is_some_and(|live| live.key == backup.table.key) {
-            true => {
-                BACKUP_PATIENCE * (1 << attempt.min(DOUBLINGS_MAX))
-                    + 2 * Duration::from_millis(self.access.settings.interval_millis)
-            }
-            false => Duration::ZERO,
-        };
-        secure_backup(&catalog.archive, &self.cluster.shards(self.id), &backup, patience)
+        let patience = BACKUP_PATIENCE * (1 << attempt.min(DOUBLINGS_MAX))
+            + 2 * Duration::from_millis(self.access.settings.interval_millis);
+        match secure_backup(&catalog.archive, &self.cluster.shards(self.id), &backup, patience)
             .await
-            .map_err(of_archive)
+        {
+            Err(Error::UnknownTable(table)) => {
+                let timeline =
+                    catalog.archive.timeline(backup.table.key).await.map_err(of_archive)?;
+                let mut words = "its table was deleted before the archive had the items".to_owned();
+                if let Some(latest_micros) = timeline.latest_micros() {
+                    words += &format!(
+                        "; `forebay restore {} --table-id {table:016x} --to NAME` restores the table as of {}",
+                        backup.table.name(),
+                        time(latest_micros)
+                    );
+                }
+                Err(BackupError::new(BackupFault::NoTable, words))
+            }
+            secured => secured.map_err(of_archive),
+        }
     }
 
     async fn copy_here(&self, (backup, recipe): (Backup, Recipe), job: &Job) -> Result<Backup> {

@@ -1,5 +1,6 @@
 //! The cluster's archive: an item of the system group with its settings and claims, and the archivers' polls.
 
+mod holds;
 pub(crate) mod protocol;
 pub(super) mod restores;
 pub(super) mod retired;
@@ -47,6 +48,7 @@ pub(crate) struct Archived {
 pub(crate) struct Archiving {
     pub(super) stored: Option<ClusterArchive>,
     pub(super) archived: Archived,
+    pub(super) holds: holds::Holds,
     pub(crate) board: Board,
     /// By node id, with the time of arrival.
     pub(super) reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
@@ -288,6 +290,7 @@ impl SystemState {
             generation: Some((self.archiving.token, self.archiving.changes)),
             encryption: self.credentials.encryption_state(),
             shares_tasks: self.context.check_version(ClusterVersion::RANGES).is_ok(),
+            keeps_holds: true,
             ..ArchiveState::default()
         }
     }

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only their feeds. A lost quorum or
-//! the end of archiving drops it without a flush, and so do full disks on the majority of a partition's replicas.
+//! the end of archiving drops it without a flush, and so do full disks on the majority of a partition's replicas,
+//! unless a backup or an export still needs it.
 
 use std::collections::BTreeSet;
 
@@ -113,8 +114,19 @@ impl SystemState {
         let Some(wait) = self.unflushed.get_mut(&id) else { return };
         let ongoing = wait.full.filter(|(_, last)| now.since(*last) < FULL_WAIT_NANOS);
         let (first, _) = *wait.full.insert((ongoing.map_or(now, |(first, _)| first), now));
-        if now.since(first) >= FULL_WAIT_NANOS {
-            self.abandon_flush(id, "full disks have kept a partition from writing for 30 s", now);
+        if now.since(first) < FULL_WAIT_NANOS {
+            return;
+        }
+        wait.full = None;
+        match self.check_unneeded(id) {
+            Ok(()) => self.abandon_flush(
+                id,
+                "full disks have kept a partition from writing for 30 s",
+                now,
+            ),
+            Err(reason) => {
+                tracing::warn!("a deleted table keeps its space on full disks: {reason}")
+            }
         }
     }
 

@@ -83,7 +83,9 @@ impl SystemState {
         let may_delete = deletes_removed && !table.settings.deletion_protection;
         let is_awaited = before.replicas.as_ref().is_some_and(Replicas::awaits_deletion);
         if may_delete && is_awaited && *change == (ReplicaChange::Dispose { deletes: true }) {
-            tracing::info!("deleting table {}, whose replica was removed", table.record.name);
+            let name = table.record.name.clone();
+            self.check_deletable(id).map_err(NotStored::Invalid)?;
+            tracing::info!("deleting table {name}, whose replica was removed");
             self.date_deletion(id, now_micros / 1000);
             self.delete(id);
             return Ok(());

@@ -1,7 +1,9 @@
 //! The cluster's archive in the system group.
 
 use super::*;
-use crate::cluster::archive::protocol::{ArchiveSettings, ArchiverReport, retired_name};
+use crate::cluster::archive::protocol::{
+    ArchiveSettings, ArchiverReport, Hold, HoldCommand, Holder, retired_name,
+};
 
 pub(super) fn start(
     world: &mut World,
@@ -225,4 +227,79 @@ fn a_new_leader_does_not_wait_for_the_flush_of_dropped_partitions() {
     world.away.clear();
     world.settle();
     assert!(world.groups.is_empty());
+}
+
+/// Whether the system group has taken the hold of a backup with this id.
+fn hold(world: &mut World, table: TableId, id: &str) -> bool {
+    let holder = Holder::Backup("last".to_owned());
+    let hold = Hold { table: table.0, id: id.to_owned(), holder, secured_micros: None };
+    let is_held = !world.state.hold_command(HoldCommand::Add(hold)).is_empty();
+    world.turn();
+    is_held
+}
+
+/// A world with an archive, and a table that is excluded from it.
+fn excluded(version: ClusterVersion) -> (World, TableId) {
+    let mut world = World::new(version);
+    start(&mut world, "/a", 35).unwrap();
+    let table = world.create("table", 2);
+    world.settle();
+    let settings = TableSettings { revision: 1, archive_disabled: true, ..Default::default() };
+    world.state.store_settings(table, settings, None, 1).unwrap();
+    world.settle();
+    (world, table)
+}
+
+#[test]
+fn an_excluded_table_cannot_be_deleted_under_any_leader_until_its_backups_are_secured_or_cancelled()
+{
+    let (mut world, table) = excluded(ClusterVersion::NEWEST);
+    assert!(hold(&mut world, table, "1") && hold(&mut world, table, "2"));
+    let secure = HoldCommand::Secure { table: table.0, id: Some("1".to_owned()), time_micros: 5 };
+    for (id, command) in [("1", secure), ("2", HoldCommand::Release("2".to_owned()))] {
+        world.lead_anew();
+        let reason = world.state.check_deletable(table).unwrap_err();
+        assert!(reason.starts_with(&format!("backup last ({id})")), "{reason}");
+        assert!(reason.ends_with(&format!("`forebay jobs cancel table backup {id} --yes`")));
+        world.state.hold_command(command);
+        world.turn();
+    }
+    world.lead_anew();
+    assert_eq!(world.state.check_deletable(table), Ok(()));
+    assert_eq!(world.state.hold_command(HoldCommand::List(None))[0].secured_micros, Some(5));
+    world.state.delete(table);
+    assert!(!hold(&mut world, table, "3"), "the deletion came first");
+}
+
+#[test]
+fn before_version_16_a_hold_binds_its_leader_but_is_not_stored() {
+    let (mut world, table) = excluded(ClusterVersion::IDENTITY);
+    let items = world.items.clone();
+    assert!(hold(&mut world, table, "1") && world.state.check_deletable(table).is_err());
+    assert_eq!(world.items, items);
+    world.state.archiving.stop(&mut world.state.context).unwrap();
+    assert_eq!(world.state.check_deletable(table), Ok(()), "the archive's jobs have ended");
+}
+
+#[test]
+fn full_disks_do_not_drop_a_deleted_table_that_a_backup_still_needs() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    start(&mut world, "/a", 35).unwrap();
+    let table = world.create("table", 2);
+    world.settle();
+    assert!(hold(&mut world, table, "1"));
+    assert_eq!(world.state.check_deletable(table), Ok(()), "the archive will get its items");
+    world.state.delete(table);
+    world.turn();
+    for deleting in [vec![table.0], Vec::new()] {
+        for second in 0..70 {
+            world.state.retired_lacks_space(table, world.now + second * Nanos::PER_SECOND);
+        }
+        assert_eq!(world.state.archive_state(world.now).deleting, deleting);
+        world.state.hold_command(HoldCommand::Release("1".to_owned()));
+    }
+}
+
+forebay_core::catches! {
+    DeleteUnderBackup => an_excluded_table_cannot_be_deleted_under_any_leader_until_its_backups_are_secured_or_cancelled,
 }

@@ -53,7 +53,7 @@ impl Control {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
-        let mut archived = Default::default();
+        let (mut archived, mut holds) = Default::default();
         match command {
             ArchiveCommand::Describe => lead.settle_encryption(now),
             ArchiveCommand::Report(report) => {
@@ -76,6 +76,7 @@ impl Control {
             ArchiveCommand::Remember { cluster_id, changes } => {
                 archived = lead.archiving.remember(&mut lead.context, cluster_id, changes)
             }
+            ArchiveCommand::Holds(command) => holds = lead.hold_command(command),
             ArchiveCommand::Adopt { cluster_id } => {
                 begun = lead.archiving.adopt_folder(&mut lead.context, cluster_id)
             }
@@ -132,6 +133,7 @@ impl Control {
             ((lead, _), Ok(())) => AdminAnswer::Archive(Box::new(ArchiveState {
                 definitions,
                 archived,
+                holds,
                 ..lead.archive_state(now)
             })),
         };

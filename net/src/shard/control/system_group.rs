@@ -619,10 +619,12 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
+        let in_use = |reason| Refusal::new(ErrorCode::TableNotActive, reason);
         // Also before it is retired, which a partition without a quorum prevents.
         let deleted = lead.with_retired_name(request.name.get());
         if let Some(table) = deleted.filter(|it| it.status == TableStatus::Deleting).map(|it| it.id)
         {
+            lead.check_unneeded(table).map_err(in_use)?;
             lead.abandon_flush(table, "it was deleted a second time", groups.now);
             lead.drop_home(table, groups.now);
             requests.reply_description(
@@ -658,6 +660,7 @@ impl Control {
             let words = "the table has replicas in other regions; remove this replica first";
             return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
         }
+        lead.check_deletable(table).map_err(in_use)?;
         let unix_millis = groups.unix_micros() / 1000;
         if request.name.get() == HOME_TABLE {
             if !lead.replace_broken_home(table, unix_millis)? {

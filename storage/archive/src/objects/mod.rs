@@ -17,6 +17,11 @@ pub enum ObjectError {
     /// Retrying does not help until the operator acts.
     #[error("access was denied; check the credentials and their permissions: {0}")]
     Denied(String),
+    /// The object is in a storage class such as Glacier. Only its readers are affected.
+    #[error(
+        "the object is in a cold storage class, such as Glacier; restore it there first, with S3's RestoreObject: {0}"
+    )]
+    Cold(String),
     /// The store is unreachable, slow or full: retry.
     #[error("the object store failed; check that it is reachable and has free space: {0}")]
     Unavailable(String),

@@ -1,5 +1,6 @@
 //! `archive`: shows, verifies and controls an archive, through its cluster or without one.
 
+mod clean;
 mod status;
 mod verify;
 
@@ -82,6 +83,16 @@ enum Command {
         #[command(flatten)]
         archive: ArchiveArgs,
     },
+    /// Delete the objects of backups that have no manifest, which `status` shows as UNEXPLAINED
+    Clean {
+        /// Only those of the backup with this id
+        backup: Option<String>,
+        /// Confirm the deletion
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        archive: ArchiveArgs,
+    },
     /// Let a folder that the cluster has left at a fork expire, and allow the deletion of its backups
     Adopt {
         /// As in a FORK line of `status`
@@ -117,6 +128,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Verify(how) => block_on(verify::run(Source::new(args, &how.archive)?, how)),
         Command::Acknowledge { table, archive, .. } => {
             block_on(acknowledge(Source::new(args, archive)?, table.as_deref()))
+        }
+        Command::Clean { backup, yes, archive } => {
+            block_on(clean::run(Source::new(args, archive)?, backup.as_deref(), *yes))
         }
         Command::Exclude { table } => block_on(exclude(Live::connect(args)?, table)),
         Command::Include { table } if is_internal_table(table) => Err(Failure::new(
@@ -210,6 +224,11 @@ fn adopt(live: &Live, folder: ClusterId, is_confirmed: bool) -> Result<(), Failu
 
 fn stop(live: &Live, is_confirmed: bool) -> Result<(), Failure> {
     let url = &live.archive.settings.url;
+    // Only a warning depends on them.
+    let holds = block_on(async { Ok(live.shards.holds().await.unwrap_or_default()) })?;
+    for hold in holds.iter().filter(|it| it.secured_micros.is_none()) {
+        console::note(&format!("without the archive, {hold} fails, and its table can be deleted"));
+    }
     if !is_confirmed {
         let message = format!(
             "this stops archiving to {url}, and later times cannot be restored; confirm with --yes"

@@ -18,7 +18,8 @@ use forebay_server::exit::Failure;
 use forebay_services::archiver::describe_backlog;
 use serde::Serialize;
 
-use super::verify::{Verified, findings};
+use super::clean::unexplained;
+use super::verify::{Verified, findings, unread_lines};
 use super::{FoundTable, Live, Reading, Source, name_of, print_json, verdict};
 use crate::cli::status::block;
 
@@ -35,6 +36,8 @@ struct Status {
     forks: Vec<Fork>,
     tables: Vec<Table>,
     pins: Vec<Pin>,
+    /// The ids of the backups that have objects, but neither a manifest nor a record of their deletion.
+    unexplained_backups: Vec<String>,
     /// Why the archive could not be read.
     error: Option<String>,
 }
@@ -119,6 +122,11 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         status.tables = tables(&source, how.table.as_deref()).await?;
         status.pins = pins(&source, &status.tables).await?;
         status.pins.retain(|pin| how.table.as_ref().is_none_or(|it| *it == pin.table));
+        if how.table.is_none() {
+            status
+                .unexplained_backups
+                .extend(unexplained(&source).await?.into_iter().map(|it| it.1));
+        }
         Ok::<_, Failure>(())
     }
     .await;
@@ -361,7 +369,9 @@ fn render(status: &Status, now_seconds: u64) -> String {
         ];
         let rows = tables().map(|table| row(table, now_seconds)).collect();
         block(&mut text, &format!("cluster {cluster}"), &header, rows);
-        for Table { name, gaps, skipped, mismatches, problems, is_ahead, .. } in tables() {
+        for Table { name, gaps, skipped, mismatches, problems, is_ahead, verification, .. } in
+            tables()
+        {
             if *is_ahead {
                 let _ = writeln!(
                     text,
@@ -379,6 +389,7 @@ fn render(status: &Status, now_seconds: u64) -> String {
                     writeln!(text, "SKIPPED   table {name}, {from} to {until}: a clock was ahead");
             }
             text += &findings(name, mismatches, problems);
+            text.extend(verification.iter().map(|it| unread_lines(name, &it.unread)));
         }
     }
     for Pin { table, job, from_unix_micros, .. } in &status.pins {
@@ -386,6 +397,12 @@ fn render(status: &Status, now_seconds: u64) -> String {
             text,
             "PIN       table {table}, from {}: kept for {job}",
             time(*from_unix_micros)
+        );
+    }
+    for id in &status.unexplained_backups {
+        let _ = writeln!(
+            text,
+            "UNEXPLAINED backup {id} has objects but no manifest; put it back, or run `forebay archive clean {id} --yes`"
         );
     }
     if status.tables.is_empty() && status.error.is_none() {

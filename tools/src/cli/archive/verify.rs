@@ -1,12 +1,13 @@
 //! `archive verify`: verifies tables now: on this machine, or a large one on the nodes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Error, Owner, Verification};
+use forebay_archive::{Archive, Error, Owner, TableKey, Verification};
 use forebay_core::calendar::utc;
 use forebay_core::size::ByteSize;
 use forebay_server::console;
-use forebay_server::exit::Failure;
+use forebay_server::exit::{Exit, Failure};
 use forebay_services::archiver::{
     Coordinator, VerifyOptions, backlog, describe_backlog, verify_with,
 };
@@ -30,6 +31,8 @@ pub(super) struct Verified {
     pub(super) compared_partitions: u64,
     mismatches: Vec<String>,
     problems: Vec<String>,
+    /// What could not be read, and so is not verified.
+    pub(super) unread: Vec<String>,
 }
 
 impl From<Verification> for Verified {
@@ -42,6 +45,7 @@ impl From<Verification> for Verified {
             compared_partitions: it.compared_partitions,
             mismatches: it.mismatches.iter().map(ToString::to_string).collect(),
             problems: it.problems,
+            unread: it.unread,
         }
     }
 }
@@ -59,6 +63,17 @@ struct Entry {
     verified: Verified,
 }
 
+/// A backup that no table's verification has covered.
+#[derive(Serialize)]
+struct BackupEntry {
+    id: String,
+    cluster: String,
+    /// Unless its manifest is unreadable.
+    table: Option<String>,
+    problem: Option<String>,
+    unread: Option<String>,
+}
+
 pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     let archive = source.open()?;
     // Without the cluster, the command writes nothing.
@@ -68,7 +83,9 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         snapshots: None,
     };
     let (mut entries, mut failed) = (Vec::new(), 0);
-    for found in source.tables(&archive, how.table.as_deref()).await? {
+    let tables = source.tables_or_none(&archive, how.table.as_deref()).await?;
+    let keys = BTreeSet::from_iter(tables.iter().map(|it| it.0));
+    for found in tables {
         let (name, (key, definition)) = (name_of(&found), found);
         let exists = definition.as_ref().is_ok_and(|it| it.deleted_micros.is_none());
         let backlog = match &source.live {
@@ -125,12 +142,67 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         }
         entries.push(entry);
     }
-    if how.json {
-        print_json(&serde_json::json!({ "tables": entries }));
-    } else if entries.is_empty() {
-        console::print("the archive has no table yet\n");
+    let backups = verify_other_backups(&source, &archive, how, &keys).await?;
+    if entries.is_empty() && backups.is_empty() {
+        // It fails if the user has named a table or an archive.
+        source.tables(&archive, how.table.as_deref()).await?;
+        if !how.json {
+            console::print("the archive has no table yet\n");
+        }
     }
-    verdict(failed)
+    if how.json {
+        print_json(&serde_json::json!({ "tables": entries, "backups": backups }));
+    }
+    verdict(failed)?;
+    if let Some(problem) = backups.iter().find_map(|it| it.problem.as_ref()) {
+        return Err(Failure::new(Exit::Damage, format!("a backup is not restorable: {problem}")));
+    }
+    let of_backups = backups.iter().flat_map(|it| &it.unread);
+    match entries.iter().flat_map(|it| &it.verified.unread).chain(of_backups).next() {
+        Some(first) => {
+            Err(Failure::new(Exit::Usage, format!("not everything is verified: {first}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Reads the backups that have outlived their tables' folders, and reports the unreadable manifests.
+async fn verify_other_backups(
+    source: &Source,
+    archive: &Archive,
+    how: &Reading,
+    verified: &BTreeSet<TableKey>,
+) -> Result<Vec<BackupEntry>, Failure> {
+    let mut entries = Vec::new();
+    let clusters = match &source.live {
+        Some(live) => vec![live.shards.id()],
+        None => archive.clusters().await?,
+    };
+    for cluster in clusters {
+        for (id, manifest) in archive.manifests(cluster).await? {
+            let table = manifest.as_ref().ok().map(|it| it.table.name().to_owned());
+            let result = match manifest {
+                _ if how.table.is_some() && how.table != table => continue,
+                Ok(it) if verified.contains(&it.table.key) || !it.is_complete() => continue,
+                Ok(backup) => archive.verify_backup(&backup).await,
+                Err(error) => Err(error),
+            };
+            let (verdict, problem, unread) = match result {
+                Ok(()) => ("ok".to_owned(), None, None),
+                Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => {
+                    (format!("FAILED; {error}"), Some(error.to_string()), None)
+                }
+                Err(error) if error.is_transient() => return Err(error.into()),
+                Err(error) => (format!("NOT VERIFIED; {error}"), None, Some(error.to_string())),
+            };
+            if !how.json {
+                let of_table = table.as_ref().map_or(String::new(), |it| format!(" of {it}"));
+                console::print(&format!("backup {id}{of_table}: {verdict}\n"));
+            }
+            entries.push(BackupEntry { id, cluster: cluster.to_string(), table, problem, unread });
+        }
+    }
+    Ok(entries)
 }
 
 async fn show_progress(archive: &Archive, name: &str, coordinator: Option<&Coordinator>) {
@@ -152,9 +224,14 @@ fn render(Entry { name, backlog_bytes, is_backlog_partial, verified, .. }: &Entr
         compared_partitions,
         mismatches,
         problems,
+        unread,
         ..
     } = verified;
-    let verdict = if mismatches.is_empty() && problems.is_empty() { "ok" } else { "FAILED" };
+    let verdict = match (mismatches.is_empty() && problems.is_empty(), unread.is_empty()) {
+        (false, _) => "FAILED",
+        (true, false) => "PARTLY VERIFIED",
+        (true, true) => "ok",
+    };
     let rebuilt = rebuilt_unix_micros.map_or("no time is restorable".to_owned(), |micros| {
         format!(
             "{items} item(s) at {}; {compared_partitions} of {partitions} partition(s) had a live digest to compare",
@@ -165,9 +242,14 @@ fn render(Entry { name, backlog_bytes, is_backlog_partial, verified, .. }: &Entr
         format!(" (backlog: {})", describe_backlog(it, *is_backlog_partial))
     });
     format!(
-        "{name}: {verdict}; {rebuilt}; later writes are not verified{backlog}\n{}",
-        findings(name, mismatches, problems)
+        "{name}: {verdict}; {rebuilt}; later writes are not verified{backlog}\n{}{}",
+        findings(name, mismatches, problems),
+        unread_lines(name, unread)
     )
+}
+
+pub(super) fn unread_lines(name: &str, unread: &[String]) -> String {
+    unread.iter().map(|it| format!("UNREAD    table {name}: {it}\n")).collect()
 }
 
 /// One line each.

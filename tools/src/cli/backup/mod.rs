@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use forebay_core::item::ItemRef;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::{TableRecord, validate_table_name};
-use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupInfo};
+use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect, BackupInfo};
 use forebay_net::replication::{AdminAnswer, AdminCommand};
 use forebay_server::admin_client::transport::ask_leader;
 use forebay_server::archive::{access, block_on};
@@ -239,6 +239,15 @@ async fn create(
     let (started, mut next_line) = (Instant::now(), WAITING_LINE_INTERVAL);
     let mut is_pinned = false;
     let (items, bytes) = loop {
+        if let Some((defect, error)) = backup.defect.zip(backup.error.as_ref()) {
+            let exit = if defect == BackupDefect::Failed { Exit::Other } else { Exit::Damage };
+            let message = format!(
+                "backup {name} is not restorable: {error}. To use its name again, run `forebay backup delete {table} \
+                 {} --yes`",
+                backup.id
+            );
+            return Err(Failure::new(exit, message));
+        }
         if let Some(totals) = backup.totals {
             break totals;
         }
@@ -279,10 +288,13 @@ fn print(backups: &[BackupInfo]) -> Result<(), Failure> {
         let record = ItemRef::validate(&backup.table)
             .ok()
             .and_then(|item| TableRecord::from_item(item).ok());
-        let (items, size) = match backup.totals {
-            Some((items, bytes)) => (items.to_string(), ByteSize(bytes).to_string()),
-            None if backup.pinned_bytes.is_some() => ("-".to_owned(), "pinned".to_owned()),
-            None => ("-".to_owned(), "incomplete".to_owned()),
+        let without_items = |state: &str| ("-".to_owned(), state.to_owned());
+        let (items, size) = match (backup.defect, backup.totals) {
+            (Some(BackupDefect::Failed), _) => without_items("failed"),
+            (Some(BackupDefect::MissingObjects), _) => without_items("corrupt"),
+            (None, Some((items, bytes))) => (items.to_string(), ByteSize(bytes).to_string()),
+            (None, None) if backup.pinned_bytes.is_some() => without_items("pinned"),
+            (None, None) => without_items("incomplete"),
         };
         let created = time(backup.unix_millis / 1000 * 1_000_000);
         rows.push([
@@ -301,7 +313,7 @@ fn print(backups: &[BackupInfo]) -> Result<(), Failure> {
             "{table:<table_width$}  {name:<name_width$}  {id:<23}  {created:<20}  {items:>11}  {size:>10}\n"
         ));
     }
-    for backup in backups.iter().filter(|it| it.totals.is_none()) {
+    for backup in backups.iter().filter(|it| it.totals.is_none() || it.defect.is_some()) {
         if let Some(error) = &backup.error {
             console::note(&format!("{} is not complete: {error}", backup.id));
         }

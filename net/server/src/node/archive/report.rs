@@ -31,6 +31,7 @@ struct State {
     tables: Vec<TableStatus>,
     overdue_micros: u64,
     pins: Vec<PinStatus>,
+    unexplained_backups: usize,
     maintenance_error: Option<String>,
 }
 
@@ -91,6 +92,7 @@ impl Report {
         let state = &mut *self.state();
         (state.tables, state.overdue_micros, state.maintenance_error) = read.unwrap_or_default();
         state.pins = maintenance.map(Maintenance::pins).unwrap_or_default();
+        state.unexplained_backups = maintenance.map_or(0, |it| it.unexplained_backups().len());
     }
 
     /// What an operator has to fix; of the tables' errors only the first.
@@ -235,6 +237,11 @@ impl RoleSource for Report {
                 "pin_age_seconds",
                 "The age of the oldest pin",
                 state.pins.iter().filter_map(|it| it.created_micros).min().map_or(0, age_seconds),
+            ),
+            (
+                "unexplained_backups",
+                "Backups that have chunks or a pin, but neither a manifest nor a record of their deletion",
+                state.unexplained_backups as u64,
             ),
         ];
         let [gaps, segments, bytes] = state.totals;

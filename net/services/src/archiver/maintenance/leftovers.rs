@@ -1,4 +1,5 @@
-//! Deletes the work folders and pins of jobs that have ended, and the chunks of deleted backups.
+//! Deletes the work folders and pins of jobs that have ended, and the chunks of deleted backups. It reports
+//! the chunks and pins that no backup explains.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ impl Maintenance {
         silent: &mut BTreeMap<Owner, u32>,
     ) -> Result<(), Error> {
         let (archive, cluster) = (&self.archive, self.cluster.id());
-        let mut result = archive.delete_orphaned_backups(cluster).await;
+        let mut result = archive.finish_deletions(cluster).await.and(self.note_unexplained().await);
         if !self.shares_tasks.get() {
             return result;
         }
@@ -39,9 +40,22 @@ impl Maintenance {
         result
     }
 
+    /// **Rule (deletion intent).** Logs each backup once.
+    async fn note_unexplained(&self) -> Result<(), Error> {
+        let ids = self.archive.unexplained_backups(self.cluster.id()).await?;
+        for id in ids.iter().filter(|id| !self.unexplained.borrow().contains(id)) {
+            tracing::warn!(
+                "the archive has objects of backup {id}, but no manifest; they stay until you put the manifest back, \
+                 or delete them with `forebay archive clean {id} --yes`"
+            );
+        }
+        self.unexplained.replace(ids);
+        Ok(())
+    }
+
     async fn has_ended(&self, owner: &Owner, silent_rounds: &mut u32) -> Result<bool, Error> {
         let (archive, cluster) = (&self.archive, self.cluster.id());
-        let transfers = async |kind| JobRecords::new(archive, cluster, kind).list().await;
+        let records = |kind| JobRecords::new(archive, cluster, kind);
         Ok(match owner {
             Owner::Backup(id) => {
                 let folders = self.adopted.iter().chain([&cluster]);
@@ -50,8 +64,8 @@ impl Maintenance {
             Owner::Restore(table) => {
                 self.cluster.closed_tables().await.is_some_and(|it| !it.contains(table))
             }
-            Owner::Export(id) => transfers("export").await?.get(id) != Some(&false),
-            Owner::Import(id) => transfers("import").await?.get(id) != Some(&false),
+            Owner::Export(id) => !records("export").is_unfinished(id).await?,
+            Owner::Import(id) => !records("import").is_unfinished(id).await?,
             Owner::Verification(table) if self.delegated.borrow().contains(table) => false,
             Owner::Verification(_) | Owner::Expiry(_) | Owner::Command(_) => {
                 let (board, folder) =

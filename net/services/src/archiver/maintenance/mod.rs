@@ -120,6 +120,8 @@ pub struct Maintenance {
     abandoned: Queue,
     shares_tasks: Cell<bool>,
     pins: RefCell<Vec<PinStatus>>,
+    /// See [`Archive::unexplained_backups`].
+    unexplained: RefCell<Vec<String>>,
     /// The remembered tables that have no definition in the archive, with their earliest times.
     vanished: RefCell<BTreeMap<u64, u64>>,
 }
@@ -160,6 +162,7 @@ impl Maintenance {
             abandoned: Queue::default(),
             shares_tasks: Cell::default(),
             pins: RefCell::default(),
+            unexplained: RefCell::default(),
             vanished: RefCell::default(),
         }
     }
@@ -236,6 +239,12 @@ impl Maintenance {
     #[must_use]
     pub fn pins(&self) -> Vec<PinStatus> {
         self.pins.borrow().clone()
+    }
+
+    /// The ids of the backups that had objects but no manifest at the last round.
+    #[must_use]
+    pub fn unexplained_backups(&self) -> Vec<String> {
+        self.unexplained.borrow().clone()
     }
 
     /// The longest time for which a table's verification or snapshot has been due.

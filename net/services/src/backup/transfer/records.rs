@@ -1,12 +1,17 @@
 //! Serves the calls about exports and imports, and keeps their records in the archive, as for backups.
 
 use std::future::ready;
+use std::pin::pin;
 use std::time::Duration;
 
-use forebay_archive::{ArchivedTable, ClusterId, Definition, JobRecords};
+use forebay_archive::{ArchivedTable, ClusterId, Definition, JobRecords, TableKey};
+use forebay_core::archive::Holder;
 use forebay_core::digest::Digest;
+use forebay_core::ids::TableId;
+use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer, TransferRequest};
+use futures_util::future::{Either, select};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::backup::system::unexpected;
@@ -99,8 +104,16 @@ impl Transfers {
         {
             self.check_time(&table, unix_millis).await?;
         }
-        transfer.record = record_of(table.definition);
+        transfer.record = record_of(table.definition.clone());
         self.records.begin(&transfer.id, &transfer).await.map_err(of_archive)?;
+        if transfer.request.backup.is_none()
+            && let Err(error) = self.catalog.hold(&table, Holder::Export, &transfer.id).await
+        {
+            // If the record stays, the export runs like any other.
+            let _ = self.records.delete(&transfer.id).await;
+            self.release(&transfer).await;
+            return Err(error);
+        }
         Ok(transfer)
     }
 
@@ -142,19 +155,48 @@ impl Transfers {
             let point = RestorePoint::UnixMillis(millis);
             Ok(self.catalog.find(&export.table, Some(id), &point).await?.source)
         };
-        let live = self.catalog.live(&export.table).await?;
-        let live = live.filter(|it| it.key.id == id && it.definition.settings.is_archived());
-        match (live, export.request.unix_millis) {
-            (Some(live), None) => Ok(self.catalog.find_present(live, PATIENCE).await?.source),
-            (Some(live), Some(millis)) => match find(millis).await {
-                Err(_) => {
-                    self.catalog.find_present(live, PATIENCE).await?;
-                    find(millis).await
-                }
-                found => found,
-            },
-            (None, millis) => find(millis.unwrap_or(export.begun_unix_millis)).await,
+        let (name, wanted_millis) = (&export.table, export.request.unix_millis);
+        if let Some(millis) = wanted_millis
+            && let found @ Ok(_) = find(millis).await
+        {
+            return found;
         }
+        let shards = self.cluster.shards(self.cluster_id);
+        // It has no hold if an earlier release has begun it.
+        shards.hold(id, Holder::Export, &export.id).await.map_err(of_archive)?;
+        let unavailable = |why: String| BackupError::new(BackupFault::Unavailable, why);
+        let lookup = async || {
+            shards.table(name, TableId(id)).await.map_err(|it| unavailable(it.to_string()))
+        };
+        // A deleted table is still found until the archive has its last writes.
+        if let Some(definition) = lookup().await?.filter(|it| it.settings.is_archived()) {
+            let table = ArchivedTable::new(self.cluster_id, definition);
+            let present = pin!(self.catalog.find_present(table, PATIENCE));
+            match select(present, pin!(shards.until_dropped(name, id))).await {
+                Either::Left((Ok(found), _)) if wanted_millis.is_none() => return Ok(found.source),
+                Either::Left((Err(error), _)) => {
+                    // Rule (accepted backups): it must not fail for good once its table is deleted.
+                    let status = lookup().await?.map(|it| it.record.status);
+                    let is_active = status == Some(TableStatus::Active);
+                    return Err(if is_active { error } else { unavailable(error.message) });
+                }
+                _ => {}
+            }
+        }
+        // A deleted table's last state is also that of any later time.
+        let last_micros = shards.secured_micros(&export.id).await.map_err(of_archive)?;
+        match last_micros.filter(|last| wanted_millis.is_none_or(|it| it * 1000 > *last)) {
+            Some(time_micros) => {
+                let key = TableKey { cluster: self.cluster_id, id };
+                Ok(Source { name: name.clone(), key, time_micros, backup: None })
+            }
+            None => find(wanted_millis.unwrap_or(export.begun_unix_millis)).await,
+        }
+    }
+
+    /// Ends the hold of an export that no longer needs its table. The worker's search releases what stays.
+    pub(super) async fn release(&self, export: &Transfer) {
+        let _ = self.cluster.shards(self.cluster_id).release(&export.id).await;
     }
 
     /// The transfer with this id, as it was stored last.
@@ -216,6 +258,7 @@ impl Transfers {
             export.outcome.failure = Some((code.to_owned(), why.to_owned()));
             self.records.begin(&export.id, &export).await.map_err(of_archive)?;
         }
+        self.release(&export).await;
         self.get(&export.id).await
     }
 

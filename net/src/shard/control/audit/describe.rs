@@ -4,6 +4,7 @@
 //! Records get only the fields that are named here: commands also hold secrets, and split points hold items' keys.
 
 use forebay_client::availability::CANARY_TABLE;
+use forebay_core::archive::{Hold, HoldCommand};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
@@ -353,7 +354,15 @@ impl Names<'_> {
                 let table = self.table(*changes.keys().next()?);
                 always("ForgetArchived", table, "").filter(|_| !self.is_from_node)
             }
+            ArchiveCommand::Holds(HoldCommand::Add(Hold { table, .. }))
+            | ArchiveCommand::Holds(HoldCommand::Secure { table, .. }) => {
+                always("ChangeHold", self.table(table), "").filter(|_| !self.is_from_node)
+            }
+            ArchiveCommand::Holds(HoldCommand::Release(id)) => {
+                always("ChangeHold", "", &id).filter(|_| !self.is_from_node)
+            }
             ArchiveCommand::Describe
+            | ArchiveCommand::Holds(HoldCommand::List(_))
             | ArchiveCommand::Board(_)
             | ArchiveCommand::AwaitDeletion { .. }
             | ArchiveCommand::Claim { .. }

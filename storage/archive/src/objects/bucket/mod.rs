@@ -23,6 +23,7 @@ pub use key::RenewableKey;
 
 const NO_SYSTEM_CAS: Key = Key::Client(ClientConfigKey::NoSystemCertificates);
 const NO_SUCH_BUCKET: &str = "<Code>NoSuchBucket</Code>";
+const INVALID_OBJECT_STATE: &str = "<Code>InvalidObjectState</Code>";
 /// Responses that no retry changes. Other 400s, such as for an expired token or a slow upload, can pass.
 const MISCONFIGURED: [&str; 9] = [
     "redirect without LOCATION",
@@ -256,6 +257,9 @@ fn failure(error: object_store::Error) -> ObjectError {
     if text.contains(NO_SUCH_BUCKET) {
         return ObjectError::Configuration("the bucket does not exist; create it first".into());
     }
+    if text.contains(INVALID_OBJECT_STATE) {
+        return ObjectError::Cold(without_xml(text));
+    }
     if MISCONFIGURED.iter().any(|it| text.contains(it)) {
         let advice =
             "the object store rejects the request; check the bucket's name, region and endpoint";
@@ -380,6 +384,8 @@ mod tests {
         };
         assert!(is_absent(&error("404", "NoSuchKey")) && !is_absent(&error("404", "NoSuchBucket")));
         assert!(matches!(failure(error("404", "NoSuchBucket")), ObjectError::Configuration(_)));
+        let cold = failure(error("403 Forbidden", "InvalidObjectState")).to_string();
+        assert!(cold.contains("cold storage class") && !cold.contains("credentials"), "{cold}");
         let denied = failure(error("403 Forbidden", "SignatureDoesNotMatch"));
         assert!(
             matches!(denied, ObjectError::Denied(text) if text.ends_with("403 Forbidden: Why."))

@@ -53,6 +53,7 @@ pub(super) async fn fixed_source(all: &Transfers, export: &Transfer) -> Result<S
     if let Some(first) =
         all.records.steps::<Step>(&export.id).await.map_err(of_archive)?.into_iter().next()
     {
+        all.release(export).await;
         return Ok(first.source);
     }
     let source = all.source(export).await?;
@@ -62,6 +63,7 @@ pub(super) async fn fixed_source(all: &Transfers, export: &Transfer) -> Result<S
         Step { source, number: 0, last_key: Vec::new(), outcome },
     );
     all.records.add_step(&export.id, &name, &step).await.map_err(of_archive)?;
+    all.release(export).await;
     Ok(step.source)
 }
 

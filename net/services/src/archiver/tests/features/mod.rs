@@ -2,6 +2,8 @@
 
 use super::*;
 
+mod backups;
+
 #[test]
 fn a_split_leaves_no_gap_while_the_child_has_no_base() {
     let mut setup = Setup::new(1);
@@ -166,7 +168,7 @@ fn a_backup_outlives_its_table_which_expires_entirely() {
             assert!(matches!(archive.backup(None, id).await, Err(Error::UnknownBackup(_))));
         }
         // A deletion that was interrupted after the manifests.
-        world.objects.contents().retain(|path, _| !path.contains("/backups/"));
+        archive.forget_backup(TABLE.cluster, &backups[1].id).await.unwrap();
         world.pause(3000).await;
         assert_eq!(setup.paths(""), [""; 0]);
     }));

@@ -5,12 +5,16 @@
 //!          └─ a small one ───────────────────────────────────────────────────────────┘
 //! ```
 
+mod deletion;
+
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
+use crate::chunks::Chunks;
 use crate::definition::ArchivedTable;
 use crate::error::Error;
-use crate::layout::ClusterId;
+use crate::layout::{ClusterId, TableKey};
 use crate::owner::Owner;
 use crate::rebuild::Rebuild;
 use crate::replay::{Recipe, Replay};
@@ -21,6 +25,8 @@ use crate::work::Work;
 const BEGUN: &str = "begun";
 const PINNED: &str = "pinned";
 const COMPLETE: &str = "complete";
+/// [`Archive::check_present`] lists about so many of a large backup's ranges.
+const SAMPLED_RANGES: usize = 8;
 
 /// A backup, complete or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,14 +146,6 @@ impl Archive {
         self.advance_backup(Backup { marked_micros, pinned_bytes, ..backup.clone() }, PINNED).await
     }
 
-    /// False once a backup is complete or deleted.
-    pub async fn needs_pin(&self, cluster: ClusterId, id: &str) -> Result<bool, Error> {
-        match self.backup(Some(cluster), id).await {
-            Err(Error::UnknownBackup(_)) => Ok(false),
-            backup => Ok(!backup?.is_complete()),
-        }
-    }
-
     /// What a pinned or complete backup's items are made of.
     pub async fn backup_recipe(&self, backup: &Backup) -> Result<Recipe, Error> {
         match (backup.contents(), backup.time_micros()) {
@@ -198,9 +196,10 @@ impl Archive {
             return Ok(stored);
         }
         self.put_shared(&backup.path(state), &backup).await?;
-        // A concurrent deletion removes this object first, and may have removed chunks since.
+        // A concurrent deletion removes this object first, and may have removed chunks since. Only the deletion's intent
+        // permits deleting more than the manifest that was just written.
         if let Err(Error::Missing { .. }) = self.get(&backup.path(BEGUN)).await {
-            self.delete_backup(backup.table.key.cluster, &backup.id).await?;
+            self.delete(&backup.path(state)).await?;
             return Err(Error::UnknownBackup(backup.id));
         }
         Ok(backup)
@@ -210,19 +209,39 @@ impl Archive {
     pub async fn backups(&self, cluster: Option<ClusterId>) -> Result<Vec<Backup>, Error> {
         let mut backups = Vec::new();
         for cluster in self.clusters_or(cluster).await? {
-            for id in self.backup_ids(cluster).await? {
-                match self.backup(Some(cluster), &id).await {
-                    Ok(backup) => backups.push(backup),
-                    Err(Error::UnknownBackup(_)) => {}
+            for (_, manifest) in self.manifests(cluster).await? {
+                match manifest {
                     Err(error @ Error::Corrupt { .. }) => {
                         tracing::warn!(%error, "skipping a backup")
                     }
-                    Err(error) => return Err(error),
+                    manifest => backups.push(manifest?),
                 }
             }
         }
         backups.sort_by_key(|backup| backup.created_micros);
         Ok(backups)
+    }
+
+    /// Each of a cluster's backups with its id, or the lasting reason why its manifest is unreadable.
+    pub async fn manifests(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<Vec<(String, Result<Backup, Error>)>, Error> {
+        let mut manifests = Vec::new();
+        for id in self.backup_ids(cluster).await? {
+            match self.backup(Some(cluster), &id).await {
+                Err(Error::UnknownBackup(_)) => {}
+                Err(error) if error.is_transient() => return Err(error),
+                manifest => manifests.push((id, manifest)),
+            }
+        }
+        Ok(manifests)
+    }
+
+    /// Whether a backup with an unreadable manifest is of this table, as far as its first record shows.
+    pub(crate) async fn is_backup_of(&self, table: TableKey, id: &str) -> bool {
+        let begun = self.get_json::<Backup>(&path(table.cluster, id, BEGUN)).await;
+        begun.is_ok_and(|it| it.table.key == table)
     }
 
     /// The ids of a cluster's backups, which sort by the time of creation.
@@ -255,33 +274,37 @@ impl Archive {
         Err(Error::UnknownBackup(id.to_owned()))
     }
 
-    /// Deletes a backup in any state. It succeeds if there is none, and may be repeated after an error.
-    pub async fn delete_backup(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
-        self.forget_backup(cluster, id).await?;
-        self.clear_tree(&chunks_folder(cluster, id)).await
+    /// Fails with [`Error::Missing`] if the store lacks an object that makes the backup restorable. It reads no items,
+    /// and lists only a sample of a large backup's ranges.
+    pub async fn check_present(&self, backup: &Backup) -> Result<(), Error> {
+        let Some(stored) = backup.stored() else { return self.check_pinned(backup).await };
+        let ranges = stored.ranges(self).await?;
+        let sample = ranges.iter().rev().step_by(ranges.len().div_ceil(SAMPLED_RANGES).max(1));
+        let check = async |range: &Chunks| {
+            let listed = self.list(&range.folder).await?;
+            let chunks = range.numbers.clone().map(|number| format!("{number:08}"));
+            let mut names = chunks.chain(range.has_list.then(|| "list".to_owned()));
+            match names.find(|name| listed.binary_search_by(|it| it.name.cmp(name)).is_err()) {
+                Some(name) => Err(Error::Missing { path: format!("{}/{name}", range.folder) }),
+                None => Ok(()),
+            }
+        };
+        try_join_all(sample.map(check)).await.map(drop)
     }
 
-    /// The quick part of that, which leaves the chunks to [`Archive::delete_orphaned_backups`].
-    pub async fn forget_backup(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
-        check_id(id)?;
-        self.admit(&path(cluster, id, BEGUN)).await?;
-        for state in [BEGUN, PINNED, COMPLETE] {
-            self.delete(&path(cluster, id, state)).await?;
+    async fn check_pinned(&self, backup: &Backup) -> Result<(), Error> {
+        let cluster = backup.table.key.cluster;
+        if backup.pinned_bytes.is_none() {
+            return Ok(());
         }
-        self.unpin(cluster, &Owner::Backup(id.to_owned())).await
-    }
-
-    /// Deletes the chunks that an interrupted [`Archive::delete_backup`] has left.
-    pub async fn delete_orphaned_backups(&self, cluster: ClusterId) -> Result<(), Error> {
-        // Listed first, because a backup is recorded before its first chunk.
-        let folders = self.list(&format!("{cluster}/backup-chunks")).await?;
-        let ids = self.backup_ids(cluster).await?;
-        for folder in
-            folders.iter().filter(|it| check_id(&it.name).is_ok() && !ids.contains(&it.name))
+        self.backup_recipe(backup).await?;
+        // The pin goes when the backup is complete.
+        if self.pinning_backups(cluster).await?.contains(&backup.id)
+            || self.backup(Some(cluster), &backup.id).await?.is_complete()
         {
-            self.delete_backup(cluster, &folder.name).await?;
+            return Ok(());
         }
-        Ok(())
+        Err(Error::Missing { path: format!("{cluster}/pins/*-backup-{}", backup.id) })
     }
 
     /// A complete backup's items. A missing or corrupt chunk fails when the stream reaches it.

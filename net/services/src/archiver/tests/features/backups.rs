@@ -1,0 +1,213 @@
+//! Backups whose table is deleted, whose objects are put back, or which the store does not serve.
+
+use std::collections::BTreeMap;
+
+use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect};
+
+use super::*;
+use crate::archiver::tests::idle::brisk;
+use crate::backup::Catalog;
+
+/// Longer than several rounds of maintenance.
+const ROUNDS_MILLIS: u64 = 10_000;
+
+impl Setup {
+    async fn back_up(&self) -> Backup {
+        let time_micros = self.settle().await;
+        let begun =
+            self.archive.begin_backup(self.table().await, "monday", Some(time_micros)).await;
+        self.finish(&begun.unwrap()).await.unwrap()
+    }
+
+    /// What DescribeBackup finds wrong with a backup that has a manifest.
+    async fn defect(&self, backup: &Backup) -> Option<BackupDefect> {
+        let catalog = Catalog { archive: self.archive.clone(), own: None, only: None };
+        let action = BackupAction::Describe(backup.id.clone());
+        catalog.serve(BackupCall { table: "orders".into(), action }).await.unwrap().backups[0]
+            .defect
+    }
+
+    /// Removes the objects whose paths contain `part`, and returns them.
+    fn take_objects(&self, part: &str) -> BTreeMap<String, Vec<u8>> {
+        self.world.objects.contents().extract_if(.., |path, _| path.contains(part)).collect()
+    }
+}
+
+#[test]
+fn a_young_tables_backup_completes_at_once_when_the_table_is_dropped_before_a_later_mark_is_archived()
+ {
+    let (mut setup, mut begun) = (Setup::new(1), None);
+    setup.pump_options.copy_bytes_per_second = 300;
+    setup.run(async |_| {
+        let table = ArchivedTable::new(TABLE.cluster, model::definition());
+        begun = begin_backup(&setup.archive, &setup.client(0..NODES), table, "last").await.ok();
+        setup.settle().await;
+    });
+    let (begun, cluster, began) = (begun.unwrap(), setup.client(0..NODES), setup.world.elapsed());
+    let drop_table = async {
+        setup.world.pause(3000).await;
+        setup.model.definition.take();
+        std::future::pending::<()>().await
+    };
+    setup.world.block_on(beside(drop_table, async {
+        let backup = finish_backup(&setup.archive, &cluster, &begun, 30 * PATIENCE).await.unwrap();
+        assert!(backup.time_micros() > begun.marked_micros, "its first mark precedes the base");
+        assert!(setup.world.elapsed() < began + Duration::from_secs(5));
+        setup.compare(&setup.archive.replay_backup(&backup).unwrap()).await.unwrap();
+    }));
+}
+
+#[test]
+fn a_backup_fails_for_good_if_its_table_was_dropped_without_reaching_the_archive() {
+    let setup = Setup::new(2);
+    setup.model.definition.take();
+    setup.world.block_on(async {
+        for marked_micros in [None, Some(setup.world.now_micros())] {
+            let table = ArchivedTable::new(TABLE.cluster, model::definition());
+            let begun = setup.archive.begin_backup(table, "stuck", marked_micros).await.unwrap();
+            assert!(matches!(setup.finish(&begun).await, Err(Error::UnknownTable(_))));
+        }
+    });
+}
+
+#[test]
+fn a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs() {
+    let setup = Setup::new(3);
+    let (archive, world, maintenance) = (&setup.archive, &setup.world, setup.maintenance(brisk()));
+    let test = async {
+        let backup = setup.back_up().await;
+        let mut copy = world.objects.contents().clone();
+        copy.retain(|path, _| path.contains(&backup.id));
+        for are_chunks_first in [true, false] {
+            archive.delete_backup(TABLE.cluster, &backup.id).await.unwrap();
+            assert_eq!(setup.paths(&backup.id), [""; 0], "the intent has ended too");
+            let (first, rest): (Vec<_>, Vec<_>) = copy
+                .clone()
+                .into_iter()
+                .partition(|it| it.0.contains("chunks/") == are_chunks_first);
+            world.objects.contents().extend(first);
+            world.pause(ROUNDS_MILLIS).await;
+            match are_chunks_first {
+                true => assert_eq!(maintenance.unexplained_backups(), [&*backup.id]),
+                false => {
+                    assert_eq!(setup.defect(&backup).await, Some(BackupDefect::MissingObjects))
+                }
+            }
+            world.objects.contents().extend(rest);
+            world.pause(ROUNDS_MILLIS).await;
+            assert_eq!(setup.defect(&backup).await, None);
+            setup.compare(&archive.replay_backup(&backup).unwrap()).await.unwrap();
+        }
+        setup.take_objects("/backups/");
+        archive.delete_unexplained(TABLE.cluster, &backup.id).await.unwrap();
+        assert_eq!(setup.paths(&backup.id), [""; 0]);
+    };
+    setup.run(async |_| beside(maintenance.run(), test).await);
+}
+
+#[test]
+fn an_old_intent_that_is_put_back_after_its_backup_deletes_nothing() {
+    let setup = Setup::new(4);
+    let (archive, world) = (&setup.archive, &setup.world);
+    setup.run(async |_| {
+        let backup = setup.back_up().await;
+        let (objects, copy) = (setup.paths(&backup.id), world.objects.contents().clone());
+        archive.forget_backup(TABLE.cluster, &backup.id).await.unwrap();
+        world.objects.contents().extend(copy.into_iter().filter(|it| it.0.contains("/backups/")));
+        beside(setup.maintenance(brisk()).run(), world.pause(7 * ROUNDS_MILLIS)).await;
+        assert_eq!(setup.paths(&backup.id), objects);
+    });
+}
+
+#[test]
+fn maintenance_deletes_the_chunks_that_a_cancelled_backups_tasks_write_late() {
+    let setup = Setup::new(5);
+    let (archive, world) = (&setup.archive, &setup.world);
+    setup.run(async |_| {
+        let time_micros = setup.settle().await;
+        let begun = archive.begin_backup(setup.table().await, "late", None).await.unwrap();
+        archive.delete_backup(TABLE.cluster, &begun.id).await.unwrap();
+        let recipe = archive.timeline(TABLE).await.unwrap().recipe(time_micros).unwrap();
+        archive.write_backup(&begun, &recipe, None).await.unwrap_err();
+        assert!(!setup.paths("/backup-chunks/").is_empty());
+        beside(setup.maintenance(brisk()).run(), world.pause(7 * ROUNDS_MILLIS)).await;
+        assert_eq!(setup.paths(&begun.id), [""; 0]);
+    });
+}
+
+#[test]
+fn a_pinned_backup_keeps_its_pin_while_its_manifests_are_away() {
+    let setup = Setup::new(6);
+    setup.run_sharing(async {
+        let (backup, _) = setup.pin(setup.write_and_snapshot().await).await;
+        let (manifests, maintenance) =
+            (setup.take_objects("/backups/"), setup.maintenance(brisk()));
+        beside(maintenance.run(), setup.world.pause(ROUNDS_MILLIS)).await;
+        assert_eq!(maintenance.unexplained_backups(), [&*backup.id]);
+        setup.world.objects.contents().extend(manifests);
+        assert_eq!(setup.defect(&backup).await, None);
+        setup.take_objects("/pins/");
+        assert_eq!(setup.defect(&backup).await, Some(BackupDefect::MissingObjects));
+    });
+}
+
+/// A store whose objects with this part in their paths are in Glacier.
+struct Cold(Rc<World>, String);
+
+impl Objects for Cold {
+    fn put<'a>(
+        &'a self,
+        path: &'a str,
+        bytes: Vec<u8>,
+    ) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
+        self.0.put(path, bytes)
+    }
+
+    fn get<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<Vec<u8>, ObjectError>> {
+        match path.contains(&self.1) {
+            true => Box::pin(async { Err(ObjectError::Cold("403".into())) }),
+            false => self.0.get(path),
+        }
+    }
+
+    fn list<'a>(&'a self, folder: &'a str) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>> {
+        self.0.list(folder)
+    }
+
+    fn delete<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
+        self.0.delete(path)
+    }
+}
+
+#[test]
+fn a_cold_object_is_reported_as_unread_and_stops_neither_other_checks_nor_the_snapshot() {
+    let setup = Setup::new(7);
+    setup.run(async |_| {
+        let (cold, corrupt) = (setup.back_up().await, setup.back_up().await);
+        setup.take_objects(&setup.paths(&format!("chunks/{}", corrupt.id))[0]);
+        verify(&setup.archive, TABLE, SNAPSHOT).await.unwrap();
+        let snapshot = setup.paths("/chunks/").remove(0);
+        let (chunks, manifest) = (format!("chunks/{}", cold.id), format!("{}.complete", cold.id));
+        for part in [chunks, manifest, snapshot, setup.paths("/log/").remove(0)] {
+            setup.write_for(100).await;
+            setup.settle().await;
+            setup.archive.update_index(&setup.archive.view(TABLE).await.unwrap()).await.unwrap();
+            let archive =
+                Archive::new(Rc::new(Cold(setup.world.clone(), part)), setup.world.clone());
+            let snapshots = setup.paths("/snapshots/").len();
+            verify(&archive, TABLE, VerifyOptions { reads_everything: true, ..SNAPSHOT })
+                .await
+                .unwrap();
+            assert_eq!(setup.paths("/snapshots/").len(), snapshots + 1);
+            // A verification that reads no backup keeps both reports.
+            let Verification { unread, .. } = verify(&archive, TABLE, STORE).await.unwrap();
+            assert!(unread.len() == 1 && unread[0].contains("Glacier"), "{unread:?}");
+            let problems = archive.status(&setup.table().await).await.unwrap().problems;
+            assert!(problems.len() == 1 && problems[0].contains(&corrupt.id), "{problems:?}");
+        }
+    });
+}
+
+forebay_core::catches! {
+    DeleteWithoutIntent => a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs,
+}
