@@ -267,6 +267,7 @@ impl Transport for Node {
                     next_hash: None,
                 }
             }
+            Request::Settings(_) => Reply::Settings(definition().to_bytes()),
             other => panic!("{other:?}"),
         };
         Box::pin(std::future::ready(Ok(reply)))
