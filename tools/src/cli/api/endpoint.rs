@@ -163,10 +163,13 @@ impl Endpoint {
     }
 
     pub(crate) fn parse<'t, T: Deserialize<'t>>(&self, text: &'t str) -> Sent<T> {
-        serde_json::from_str(text).map_err(|error| Rejection {
-            kind: String::new(),
-            message: format!("{} does not respond like the DynamoDB API: {error}", self.url),
-        })
+        serde_json::from_str(text).map_err(|error| self.malformed(&error.to_string()))
+    }
+
+    /// The error for a response that cannot be understood.
+    pub(crate) fn malformed(&self, problem: &str) -> Rejection {
+        let message = format!("{} does not respond like the DynamoDB API: {problem}", self.url);
+        Rejection { kind: String::new(), message }
     }
 
     /// Returns the response's body.

@@ -99,6 +99,10 @@ impl Stream<'_> {
         listing.request["StreamArn"] = json!(self.arn);
         let page =
             &self.endpoint.ask("DescribeStream", &listing.request).await?["StreamDescription"];
+        // Readers take a shard that a listing lacks for expired.
+        if !page.is_object() {
+            return Err(self.endpoint.malformed("DescribeStream has returned no description"));
+        }
         listing.shards.extend(elements(&page["Shards"]).map(|shard| Listed {
             id: shard["ShardId"].as_str().unwrap_or_default().to_owned(),
             parent: shard["ParentShardId"].as_str().map(str::to_owned),

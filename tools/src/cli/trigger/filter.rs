@@ -1,14 +1,16 @@
 //! Lambda's filter patterns, which have EventBridge's syntax.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// A test of a record, or of a value in it.
 #[derive(Clone, Debug)]
 pub(super) enum Pattern {
     All(Vec<Pattern>),
     Any(Vec<Pattern>),
+    /// The name has no dot: as in EventBridge, `a.b` is the member `b` of `a`, in patterns and in records.
     Member(String, Box<Pattern>),
     /// Only a leaf exists, and no object.
     Exists(bool),
@@ -36,7 +38,10 @@ impl Pattern {
             (_, Some(Value::Array(list))) => list.iter().any(|it| self.matches(Some(it))),
             (Pattern::All(all), _) => all.iter().all(|it| it.matches(value)),
             (Pattern::Any(any), _) => any.iter().any(|it| it.matches(value)),
-            (Pattern::Member(name, inner), _) => inner.matches(value.and_then(|it| it.get(name))),
+            (Pattern::Member(name, inner), Some(Value::Object(members))) => {
+                inner.matches(member(members, name).as_deref())
+            }
+            (Pattern::Member(_, inner), _) => inner.matches(None),
             (Pattern::Exists(wanted), _) => value.is_some_and(|it| !it.is_object()) == *wanted,
             (Pattern::Equal(wanted), Some(it)) => it == wanted,
             (Pattern::AnythingBut(inner), Some(it)) => !it.is_object() && !inner.matches(value),
@@ -51,6 +56,23 @@ impl Pattern {
             _ => false,
         }
     }
+}
+
+/// The member `name`, together with those whose names continue after `name` and a dot.
+fn member<'a>(members: &'a Map<String, Value>, name: &str) -> Option<Cow<'a, Value>> {
+    let continued = |(key, value): (&String, &Value)| {
+        Some((key.strip_prefix(name)?.strip_prefix('.')?.to_owned(), value.clone()))
+    };
+    let (own, mut joined) =
+        (members.get(name), Map::from_iter(members.iter().filter_map(continued)));
+    if joined.is_empty() {
+        return own.map(Cow::Borrowed);
+    }
+    for (key, value) in own.and_then(Value::as_object).into_iter().flatten() {
+        let both = joined.remove(key).map(|other| Value::Array(vec![value.clone(), other]));
+        joined.insert(key.clone(), both.unwrap_or_else(|| value.clone()));
+    }
+    Some(Cow::Owned(joined.into()))
 }
 
 fn has_parts(text: &str, parts: &[String]) -> bool {
@@ -71,12 +93,16 @@ fn object(pattern: &Value) -> Parsed {
     let members = pattern.as_object().ok_or_else(|| {
         format!(r#"{pattern} must be in a list, under a member's name, as in {{"eventName":["INSERT"]}}"#)
     })?;
-    let member = |(name, value): (&String, &Value)| match value {
-        Value::Array(list) if name == "$or" => any(list, object),
-        Value::Array(list) => Ok(Pattern::Member(name.clone(), any(list, leaf)?.into())),
-        _ => Ok(Pattern::Member(name.clone(), object(value)?.into())),
+    let under = |path: &str, inner| {
+        path.rsplit('.')
+            .fold(inner, |inner, name| Pattern::Member(name.to_owned(), Box::new(inner)))
     };
-    members.iter().map(member).collect::<Result<_, _>>().map(Pattern::All)
+    let test = |(path, value): (&String, &Value)| match value {
+        Value::Array(list) if path == "$or" => any(list, object),
+        Value::Array(list) => Ok(under(path, any(list, leaf)?)),
+        _ => Ok(under(path, object(value)?)),
+    };
+    members.iter().map(test).collect::<Result<_, _>>().map(Pattern::All)
 }
 
 fn leaf(rule: &Value) -> Parsed {
@@ -154,6 +180,11 @@ mod tests {
             [{"wildcard":"a*\\**a"}] "ab*a" "aba"
             [{"numeric":[">",1,"<=",5]}] 5 1
             [{"numeric":["=",5]}] 5.0 "5"
+            {"a.b.S":["v"]} {"a":{"b":{"S":"v"}}} {"a":{"S":"v"}}
+            {"a":{"b":{"S":["v"]}}} {"a.b":{"S":"v"}} {"ab":{"S":"v"}}
+            {"a.b":{"S":["v"]},"a":{"S":["w"]}} {"a.b":{"S":"v"},"a":{"S":"w"}} {"a.b":{"S":"v"}}
+            {"a.S":{"N":["1"]},"a":{"S":["w"]}} {"a.S":{"N":"1"},"a":{"S":"w"}} {"a":{"S":"w"}}
+            {"a.b.S":[{"exists":false}]} {"a":{"S":"v"}} {"a.b":{"S":"v"},"a":{"S":"w"}}
             {"a":[1],"$or":[{"b":[1]},{"c":[1]}]} {"a":1,"c":1} {"b":1,"c":1}"#;
         for case in cases.lines() {
             let words =

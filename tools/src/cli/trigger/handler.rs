@@ -1,31 +1,18 @@
-//! Invokes the handler, and reads its response as Lambda does.
+//! Invokes the handler, and tells a handler that is down from one that a record has crashed.
 
 use std::time::{Duration, Instant};
 
 use reqwest::{Client, Url};
-use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::queue::{EVENT_BYTES_MAX, Pending};
+use super::response::{Fault, fault_in};
 use super::{Args, Result};
 use crate::cli::api::endpoint::{cause, client};
 
 /// Of Lambda's runtime interface emulator, which fails on a second invocation at once.
 const EMULATOR_PATH: &str = "/2015-03-31/functions/function/invocations";
 const CONCURRENCY: u16 = 64;
-
-/// Why a batch was not delivered completely.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    /// The handler has not run, so no record is to blame.
-    Unavailable,
-    /// It is down, or a record has made it hang or crash.
-    NoResponse,
-    /// It has failed on a record that it does not name.
-    Batch,
-    /// The position of the first record that it reports as failed.
-    Record(usize),
-}
 
 /// The text is for people.
 pub(super) type Invoked = std::result::Result<(), (Fault, String)>;
@@ -132,66 +119,9 @@ impl Handler {
         let is_error = response.headers().contains_key("x-amz-function-error");
         let fault = is_error.then_some(Fault::Batch).or_else(|| fault_in(status, &body, batch));
         fault.map_or(Ok(()), |it| {
-            Err((it, format!("status {status}: {:.500}", body.replace(char::is_control, " "))))
+            let doubt = if status < 300 { ", but not a plain success" } else { "" };
+            let body = body.replace(char::is_control, " ");
+            Err((it, format!("status {status}{doubt}: {body:.500}")))
         })
-    }
-}
-
-fn fault_in(status: u16, body: &str, batch: &[Pending]) -> Option<Fault> {
-    match status {
-        200..300 => {}
-        // A wrong URL or an outage must not move the whole stream to the failure table.
-        300..=399 | 401 | 403..=405 | 407 | 429 | 501 | 503 => return Some(Fault::Unavailable),
-        502 | 504 => return Some(Fault::NoResponse),
-        _ => return Some(Fault::Batch),
-    }
-    // The emulator reports errors and timeouts with status 200.
-    let Ok(response) = serde_json::from_str::<Value>(body) else {
-        return (body.contains("Task timed out") || body.contains("batchItemFailures"))
-            .then_some(Fault::Batch);
-    };
-    let position =
-        |it: &Value| batch.iter().position(|record| it["itemIdentifier"] == record.sequence_number);
-    let has_text = |name: &str| response[name].as_str().is_some_and(|it| !it.is_empty());
-    match &response["batchItemFailures"] {
-        _ if has_text("errorType") || has_text("errorMessage") => Some(Fault::Batch),
-        Value::Null => None,
-        // An unknown identifier sorts first.
-        Value::Array(failures) => {
-            failures.iter().map(position).min().map(|it| it.map_or(Fault::Batch, Fault::Record))
-        }
-        _ => Some(Fault::Batch),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_clear_success_counts_as_one() {
-        let batch = ["7", "8", "9"]
-            .map(|it| Pending { sequence_number: it.to_owned(), ..Pending::default() });
-        let naming = |a, b| {
-            format!(
-                r#"{{"batchItemFailures":[{{"itemIdentifier":"{a}"}},{{"itemIdentifier":"{b}"}}]}}"#
-            )
-        };
-        for body in
-            ["", "OK", "null", "{}", r#"{"errorMessage":""}"#, r#"{"batchItemFailures":[]}"#]
-        {
-            let expected = [None, Some(Fault::Unavailable), Some(Fault::Batch)];
-            assert_eq!([200, 404, 500].map(|status| fault_in(status, body, &batch)), expected);
-        }
-        assert_eq!(fault_in(200, &naming(9, 8), &batch), Some(Fault::Record(1)));
-        for body in [
-            &naming(9, 1),
-            &naming(9, 8)[..30],
-            r#"{"errorType":"E"}"#,
-            r#"{"errorMessage":"Task timed out"}"#,
-            "Task timed out after 3.00 seconds",
-        ] {
-            assert_eq!(fault_in(200, body, &batch), Some(Fault::Batch), "{body}");
-        }
     }
 }

@@ -12,14 +12,17 @@
 //! | `leases`, `session` | which shards a process takes and gives up; acting on that |
 //! | `queue`, `shard` | a shard's next batch, and what follows a failure; acting on that |
 //! | `store` | the state table and the failure table |
-//! | `filter`, `handler` | Lambda's patterns; its invocations |
+//! | `filter`, `filter_check` | Lambda's patterns; finding those that no record can match |
+//! | `handler`, `response` | invocations; what a response confirms |
 //! | `report` | health, status and metrics |
 
 mod filter;
+mod filter_check;
 mod handler;
 mod leases;
 mod queue;
 mod report;
+mod response;
 mod session;
 mod shard;
 mod store;
@@ -34,7 +37,7 @@ use forebay_server::config::HttpAt;
 use forebay_server::console;
 use forebay_server::signals::listen_for_signals;
 use reqwest::Url;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::api::endpoint::{self, Endpoint};
 use super::api::stream::{Stream, stream_labels};
@@ -140,7 +143,8 @@ impl Trigger {
 
     /// After a stream's end, moves on to the table's next one. False if there is no other.
     async fn advance(&self) -> Result<bool> {
-        let (_, label) = latest_stream(&self.store.endpoint, &self.args.table).await?;
+        let described = describe(&self.store.endpoint, &self.args.table).await?;
+        let (_, label) = latest_stream(&described, &self.args.table)?;
         if label == self.store.stream {
             console::note("the stream is disabled, and has no more records");
             return Ok(false);
@@ -177,7 +181,12 @@ pub(crate) fn run(args: Args) -> Result<()> {
         let url = args.endpoint.clone().map_or_else(default_endpoint, Ok)?;
         let (endpoint, handler) =
             (Endpoint::new(&url, "", args.profile.as_deref())?, Handler::new(&args)?);
-        let (prefix, label) = latest_stream(&endpoint, &table).await?;
+        let described = describe(&endpoint, &table).await?;
+        let (prefix, label) = latest_stream(&described, &table)?;
+        let view = described["StreamSpecification"]["StreamViewType"].as_str();
+        for warning in filter_check::check(&args.filter, view).map_err(usage)? {
+            console::note(&format!("warning: {warning}"));
+        }
         let arn = format!("{prefix}/{label}");
         let store = Store::open(endpoint, format!("{table}/{name}"), label, &args).await?;
         session::define(&store, &arn, &args).await?;
@@ -208,12 +217,13 @@ pub(crate) fn run(args: Args) -> Result<()> {
     })
 }
 
+async fn describe(endpoint: &Endpoint, table: &str) -> Result<Value> {
+    let described = endpoint.describe(table).await?;
+    described.ok_or_else(|| usage(format!("{} has no table {table}", endpoint.url)))
+}
+
 /// The parts of its ARN before and after the last slash.
-async fn latest_stream(endpoint: &Endpoint, table: &str) -> Result<(String, String)> {
-    let described = endpoint
-        .describe(table)
-        .await?
-        .ok_or_else(|| usage(format!("{} has no table {table}", endpoint.url)))?;
+fn latest_stream(described: &Value, table: &str) -> Result<(String, String)> {
     match described["LatestStreamArn"].as_str().and_then(|it| it.rsplit_once('/')) {
         Some((prefix, label)) => Ok((prefix.to_owned(), label.to_owned())),
         None => Err(usage(format!(

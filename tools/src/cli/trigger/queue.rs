@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::handler::Fault;
+use super::response::Fault;
 
 /// Below Lambda's limit of 6 MiB.
 pub(super) const EVENT_BYTES_MAX: usize = 6_000_000;

@@ -148,11 +148,15 @@ impl Delivery<'_> {
                 Instant::now() + Duration::from_secs(args.batch_window.unwrap_or(0).into());
         }
         let mut newest = None;
-        for mut record in page.records.into_iter().filter(Value::is_object) {
-            let sequence_number =
-                record["dynamodb"]["SequenceNumber"].as_str().unwrap_or_default().to_owned();
-            let created_unix_seconds =
-                record["dynamodb"]["ApproximateCreationDateTime"].as_f64().unwrap_or(0.0) as u64;
+        for mut record in page.records {
+            let change = &record["dynamodb"];
+            let (Some(sequence_number), Some(created_unix_seconds)) = (
+                change["SequenceNumber"].as_str().map(str::to_owned),
+                change["ApproximateCreationDateTime"].as_f64().map(|it| it as u64),
+            ) else {
+                let problem = "a stream record lacks its sequence number or its time";
+                return Err(self.trigger.store.endpoint.malformed(problem).into());
+            };
             (self.read, newest) = (Some(sequence_number.clone()), Some(created_unix_seconds));
             // In these two members, Lambda's event differs from the Streams API.
             record["eventSourceARN"] = json!(arn);
