@@ -70,8 +70,11 @@ pub fn item(record: &str) -> Result<Item, String> {
     let record = Element::read_one(record).map_err(|error| {
         format!("invalid Ion: {:.200}", error.to_string().lines().next().unwrap_or_default())
     })?;
-    let fields = record.as_struct().and_then(|it| it.get("Item")?.as_struct());
-    map(fields.ok_or_else(wrong)?).map(Item)
+    // Ion allows a repeated field, but a record holds one item.
+    match Vec::from_iter(record.as_struct().ok_or_else(wrong)?.get_all("Item"))[..] {
+        [item] => map(item.as_struct().ok_or_else(wrong)?).map(Item),
+        _ => Err(wrong()),
+    }
 }
 
 fn map(fields: &Struct) -> Result<Map, String> {
@@ -165,8 +168,8 @@ impl Records {
                 [b'"', ..] => self.take_quoted(b"\"")?,
                 [b'\'', b'\'', b'\'', ..] => self.take_quoted(b"'''")?,
                 [b'\'', ..] => self.take_quoted(b"'")?,
-                [b'/', b'/', ..] if !is_in_blob => self.skip_comment(b"\n")?,
-                [b'/', b'*', ..] if !is_in_blob => self.skip_comment(b"*/")?,
+                [b'/', b'/', ..] if !is_in_blob => self.skip_line_comment()?,
+                [b'/', b'*', ..] if !is_in_blob => self.skip_block_comment()?,
                 [b',', ..] if commas == COMMAS_MAX => {
                     return Err(self.invalid("the item is too large"));
                 }
@@ -231,30 +234,40 @@ impl Records {
 
     fn take_quoted(&mut self, quote: &[u8]) -> Result<(), BackupError> {
         self.take(quote.len());
-        self.take_through(quote, true)
-    }
-
-    fn skip_comment(&mut self, end: &[u8]) -> Result<(), BackupError> {
-        let before = self.record.len();
-        self.take(2);
-        self.take_through(end, false)?;
-        if end != b"\n" && !self.record.ends_with(end) {
-            return Err(self.invalid("a comment does not end"));
-        }
-        self.record.truncate(before);
-        self.record.push(b' ');
-        Ok(())
-    }
-
-    fn take_through(&mut self, end: &[u8], has_escapes: bool) -> Result<(), BackupError> {
         loop {
             match self.ahead()? {
-                ahead if ahead.is_empty() || ahead.starts_with(end) => break,
-                [b'\\', ..] if has_escapes => self.take(2),
+                ahead if ahead.is_empty() || ahead.starts_with(quote) => break,
+                [b'\\', ..] => self.take(2),
                 _ => self.take(1),
             }
         }
-        self.take(end.len());
+        self.take(quote.len());
+        Ok(())
+    }
+
+    /// In Ion, a carriage return alone also ends a line.
+    fn skip_line_comment(&mut self) -> Result<(), BackupError> {
+        let start = self.record.len();
+        while !matches!(self.ahead()?, [] | [b'\n' | b'\r', ..]) {
+            self.take(1);
+        }
+        self.record.truncate(start);
+        Ok(())
+    }
+
+    fn skip_block_comment(&mut self) -> Result<(), BackupError> {
+        let start = self.record.len();
+        self.take(2);
+        loop {
+            match self.ahead()? {
+                [] => return Err(self.invalid("a comment does not end")),
+                [b'*', b'/', ..] => break,
+                _ => self.take(1),
+            }
+        }
+        self.take(2);
+        self.record.truncate(start);
+        self.record.push(b' ');
         Ok(())
     }
 
@@ -297,6 +310,29 @@ mod tests {
         let line = line("Item", item.0.clone());
         assert!(line.contains(" 100.,") && line.lines().count() == 1);
         assert!(read(&format!("{line}\n{line}\n")).unwrap() == [(1, item.clone()), (2, item)]);
+    }
+
+    #[test]
+    fn a_comment_ends_at_every_kind_of_line_end_and_hides_no_item() {
+        for end in ["\n", "\r\n", "\r"] {
+            let file =
+                ["{Item:{a:1}} // one", "{Item:{a: // two", "2}}", "{Item:{a:3}} //"].join(end);
+            let expected =
+                [(1, 1_u64), (2, 2), (4, 3)].map(|(at, a)| (at, Item::new().with("a", a)));
+            assert_eq!(read(&file), Ok(expected.into()), "{end:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_in_which_items_could_go_unread_is_rejected() {
+        for (file, words) in [
+            ("{Item:{a:1}} /*/", "does not end"),
+            ("{Item:{a:1}} /* {Item:{a:2}}", "does not end"),
+            ("{Item:{a:1}} ' {Item:{a:2}}", "does not end"),
+            ("{Item:{a:1},Item:{a:2}}", "must be written as"),
+        ] {
+            assert!(read(file).unwrap_err().contains(words), "{file}");
+        }
     }
 
     #[test]
