@@ -137,7 +137,8 @@ impl Discovery {
             Err(error) => return Err(error),
         };
         let layout = (description.id.0, description.partitions.len());
-        if layout != self.layout {
+        let mut keys = self.table.iter().flat_map(|(_, keys)| keys.iter());
+        if layout != self.layout || !keys.all(|key| key.is_current(&description)) {
             let keys = Key::for_each_partition(&description);
             (self.table, self.layout) = (Some((client.table(CANARY_TABLE).await?, keys)), layout);
         }

@@ -23,6 +23,7 @@ use forebay_client::{
     Client, ClientConfig, ClientError, ClientTls, Item, Table, TableDescription, UpdateExpression,
     UpdateReturn, Value,
 };
+use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::partition_hash;
 
 use super::alarms::{Clue, Subject};
@@ -106,8 +107,9 @@ impl From<ClientError> for Fault {
 #[derive(Debug)]
 pub(super) struct Key {
     id: String,
-    /// The table in which the counter had these values. In a new table it starts again.
-    table_id: u64,
+    /// The table and the group in which the counter had these values. It starts again in a new table, and in the new
+    /// group that a recovery gives a lost range.
+    home: (TableId, GroupId),
     /// The highest count that was acknowledged.
     floor: AtomicI64,
     /// The shard that took its last write.
@@ -123,13 +125,22 @@ impl Key {
             let hash = partition_hash(&table.hash_seed, id.as_bytes());
             ids.entry(table.partition_of(hash).hash_first).or_insert(id);
         }
-        let key = |id| Key {
+        let key = |id: String| Key {
+            home: Key::home_in(table, &id),
             id,
-            table_id: table.id.0,
             floor: AtomicI64::new(0),
             leader: Mutex::default(),
         };
         ids.into_values().map(key).collect()
+    }
+
+    fn home_in(table: &TableDescription, id: &str) -> (TableId, GroupId) {
+        (table.id, table.partition_of(partition_hash(&table.hash_seed, id.as_bytes())).group)
+    }
+
+    /// Whether the key is still in the group whose writes it has counted.
+    pub(super) fn is_current(&self, table: &TableDescription) -> bool {
+        self.home == Key::home_in(table, &self.id)
     }
 
     /// None until a write has shown its leader.
@@ -313,7 +324,7 @@ impl Probe<'_> {
 
     /// One try, and the check of its result.
     async fn checked(&self, endpoint: Option<&Endpoint>, step: Step) -> Result<(), Fault> {
-        let Key { id, floor, table_id, .. } = self.key;
+        let Key { id, floor, .. } = self.key;
         let before = floor.load(Relaxed);
         let item = match endpoint {
             Some(endpoint) => endpoint.request(self.plan, step, id).await?,
@@ -326,14 +337,14 @@ impl Probe<'_> {
         }
         let message =
             format!("{step:?} of key {id} returned {item:?} after write {before} was acknowledged");
-        let is_same_table =
-            self.table.client().describe_table(CANARY_TABLE).await?.id.0 == *table_id;
-        if is_same_table {
+        let is_current =
+            self.key.is_current(&self.table.client().describe_table(CANARY_TABLE).await?);
+        if is_current {
             tracing::error!("the canary read wrong data in table {CANARY_TABLE}: {message}");
             // One loss is one failure, not one for each later probe.
             floor.store(0, Relaxed);
         }
-        let outcome = if is_same_table { Outcome::WrongData } else { Outcome::Rejected };
+        let outcome = if is_current { Outcome::WrongData } else { Outcome::Rejected };
         Err(Fault { outcome, message, is_refused: false })
     }
 }
@@ -364,7 +375,40 @@ pub(super) fn record(
 
 #[cfg(test)]
 mod tests {
+    use forebay_client::{KeySchema, KeyType};
+    use forebay_core::ids::ShardId;
+    use forebay_core::table::{PartitionDescription, TableStatus};
+
     use super::*;
+
+    #[test]
+    fn a_key_forgets_its_count_only_if_a_recovery_has_replaced_its_own_partition() {
+        let half = |group, hash_first, hash_last| PartitionDescription {
+            group: GroupId(group),
+            shard: ShardId(0),
+            founders: Default::default(),
+            members: None,
+            hash_first,
+            hash_last,
+            epoch: 1,
+        };
+        let mut table = TableDescription {
+            id: TableId(1),
+            name: CANARY_TABLE.to_owned(),
+            schema: KeySchema::partition_only(KEY, KeyType::S),
+            hash_seed: [0; 16],
+            partitions: vec![half(1, 0, u64::MAX / 2), half(2, u64::MAX / 2 + 1, u64::MAX)],
+            status: TableStatus::Active,
+            created_unix_millis: 0,
+        };
+        let keys = Key::for_each_partition(&table);
+        let current = |table: &_| Vec::from_iter(keys.iter().map(|key| key.is_current(table)));
+        assert_eq!(current(&table), [true, true]);
+        table.partitions[1].group = GroupId(3);
+        assert_eq!(current(&table), [true, false]);
+        table.id = TableId(2);
+        assert_eq!(current(&table), [false, false]);
+    }
 
     #[test]
     fn lost_writes_stale_strong_reads_and_foreign_items_are_wrong() {
