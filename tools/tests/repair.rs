@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use forebay_core::item::Item;
-use forebay_net::client::Table;
+use forebay_net::client::{Client, ClientConfig, Table};
 use forebay_storage::block::BLOCK_BYTES;
 
 use crate::support::nodes::{Layout, Nodes, metric, wait_for};
-use crate::support::process::{code, forebay, log_path, stdout};
+use crate::support::process::{Node, code, forebay, log_path, stdout};
 use crate::support::writers::{Load, check, create, put_patiently};
 use crate::support::{scratch, text};
 
@@ -186,4 +186,32 @@ fn identities(nodes: &Nodes, place: usize) -> Vec<u64> {
     // On equal nodes, the members of a group share a shard number.
     let members = members.filter(|(_, it)| it["members"][0][0].as_u64().unwrap() % 256 == 0);
     members.map(|(_, member)| member["member"].as_u64().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_keeps_the_tables_of_a_standalone_node_whose_table_list_is_corrupt() {
+    let Some(dir) = scratch() else { return };
+    let data = dir.path().join("standalone");
+    let connect =
+        async |node: &Node| Client::connect(node.native(), ClientConfig::default()).await.unwrap();
+    let items = Vec::from_iter((0..20).map(|id| Item::new().with("id", id.to_string())));
+    let node = Node::dev(&data, &[]);
+    let table = create(&connect(&node).await, "ledger", 3).await;
+    for item in &items {
+        put_patiently(&table, item).await;
+    }
+    node.stop();
+    let (_, list) = trees(&data, 0).pop_first().expect("the system group has the lowest id");
+    flip(&data.join("shard-0/pages"), list.root * BLOCK_BYTES as u64 + 100);
+
+    let report = stdout(&forebay(&["recover", "--yes", text(&data)]));
+    for words in ["table list: MISSING", "table ledger: 3 partition", "its settings are unknown"] {
+        assert!(report.contains(words), "{report}");
+    }
+    let node = Node::dev(&data, &[]);
+    let table = connect(&node).await.table("ledger").await.unwrap();
+    for item in &items {
+        assert_eq!(table.get(item).consistent(true).send().await.unwrap().as_ref(), Some(item));
+    }
+    node.stop();
 }

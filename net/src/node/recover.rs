@@ -73,7 +73,7 @@ pub struct Found {
     pub shards: Vec<ShardFound>,
     /// The directory belonged to a cluster.
     pub clustered: bool,
-    /// The system group's list of tables was here.
+    /// The system group's list of tables was here, without corrupt pages.
     pub has_list: bool,
     /// Every table, as it will be after recovery.
     pub tables: Vec<RecoveredTable>,
@@ -86,10 +86,21 @@ pub struct Found {
 }
 
 impl Found {
-    /// Whether partitions, or the list of tables, may have been on other nodes or on lost drives.
+    /// Whether partitions, or entries of the list of tables, may have been on other nodes, on lost drives, or in
+    /// corrupt blocks. The list is then completed from the partitions.
     #[must_use]
     pub fn lacks_partitions(&self) -> bool {
-        self.clustered || self.shards.iter().any(|shard| shard.is_lost)
+        self.clustered || self.shards.iter().any(ShardFound::may_hide_tables)
+    }
+}
+
+impl ShardFound {
+    /// **Rule (evidence).** A table that a corrupt list lacks was not deleted.
+    fn may_hide_tables(&self) -> bool {
+        let is_corrupt = |it: &SalvagedGroup| it.damaged_pages > 0 || it.missing > 0;
+        self.is_lost
+            || self.shard == ShardId(0) && self.log_damage.is_some()
+            || self.groups.iter().any(|it| it.group == GroupId::SYSTEM && is_corrupt(it))
     }
 }
 
@@ -165,7 +176,7 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
         });
         let groups: Vec<SalvagedGroup> = remains.groups().collect();
         if let Some(system) = groups.iter().find(|group| group.group == GroupId::SYSTEM) {
-            has_list = system.log_only_after.is_none();
+            has_list = system.log_only_after.is_none() && system.damaged_pages == 0;
             let items = remains.items(GroupId::SYSTEM, &mut disk);
             listed = read_tables(items.iter().map(|(key, item)| (&key[..], &item[..])));
             for (key, item) in &items {
@@ -198,7 +209,7 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
     // The system group's member here may lag behind the file. Of equal revisions, its item comes last.
     definitions.sort_by_key(|(_, settings)| (settings.revision, settings.feature_state.revision));
     let definitions = BTreeMap::from_iter(definitions.into_iter().map(|it| (it.0.id, it)));
-    let lacks_partitions = clustered || shards.iter().any(|shard| shard.is_lost);
+    let lacks_partitions = clustered || shards.iter().any(ShardFound::may_hide_tables);
     if lacks_partitions {
         let here = HashSet::<TableId>::from_iter(
             all().filter_map(|it| Some(description(&it.payload)?.id)),
