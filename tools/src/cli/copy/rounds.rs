@@ -95,6 +95,9 @@ pub(super) async fn run(
         (None, _) => "the source's items, unless they were written after the copy began",
     };
     if !args.finish {
+        for table in tables {
+            table.describe_again().await?;
+        }
         console::print(&format!(
             "copied: {target} has {contents}; its TTL and stream stay off until --finish\n"
         ));

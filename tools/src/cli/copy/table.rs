@@ -51,10 +51,20 @@ pub(super) struct Page {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct BatchResponse {
-    responses: BTreeMap<String, Vec<Box<RawValue>>>,
+    responses: Option<BTreeMap<String, Vec<Box<RawValue>>>>,
     unprocessed_items: BTreeMap<String, Vec<Value>>,
     unprocessed_keys: BTreeMap<String, Value>,
     consumed_capacity: Value,
+}
+
+impl BatchResponse {
+    /// The items of BatchGetItem. A response with neither of its two members does not show that the others are absent.
+    fn found(&self) -> std::result::Result<impl Iterator<Item = &RawValue>, &'static str> {
+        if self.responses.is_none() && self.unprocessed_keys.is_empty() {
+            return Err("BatchGetItem has returned no Responses");
+        }
+        Ok(self.responses.iter().flat_map(BTreeMap::values).flatten().map(Box::as_ref))
+    }
 }
 
 pub(super) fn put(item: &str) -> String {
@@ -181,7 +191,9 @@ impl<'a> Table<'a> {
             let request = format!(r#"{{"ConsistentRead":true,"Keys":[{}]}}"#, keys.join(","));
             let response = self.batch("BatchGetItem", &request, "TOTAL").await?;
             self.count(&response.consumed_capacity[0], keys.len());
-            for item in response.responses.values().flatten() {
+            // The copy deletes the items that the source does not return.
+            let found = response.found().map_err(|it| self.endpoint.malformed(it))?;
+            for item in found {
                 items.extend([self.decode(item)?]);
             }
             let left = response.unprocessed_keys.values().flat_map(|it| elements(&it["Keys"]));
@@ -253,5 +265,21 @@ impl<'a> Table<'a> {
             self.endpoint.pause(*progressed_at, &format!("{self} is throttled")).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_response_of_batch_get_item_shows_that_items_are_absent() {
+        let count = |json: &str| {
+            let response: BatchResponse = serde_json::from_str(json).unwrap();
+            response.found().map(Iterator::count).ok()
+        };
+        assert_eq!(count(r#"{"Responses":{"t":[{}]}}"#), Some(1));
+        assert_eq!(count(r#"{"Responses":{"t":[]},"UnprocessedKeys":{}}"#), Some(0));
+        assert_eq!([count("{}"), count(r#"{"message":"bad gateway"}"#)], [None; 2]);
     }
 }

@@ -131,19 +131,15 @@ fn export_folder(args: &Args, folder: &Folder, with_capacity: bool) -> Result<Su
 
 fn export_file(args: &Args, format: Format, temporary: &Path) -> Result<Summary, Failure> {
     let folder = Folder::new(temporary.to_owned());
-    // The command may have been killed during the conversion.
-    if folder.is_finished() && args.moment.is_given() && folder.summary()?.is_of(&args.table) {
-        // A finished folder does not say which backup or time was asked for.
+    // An earlier command has ended during the conversion. Its folder names no cluster, backup or time.
+    if folder.is_finished() {
+        if !folder.summary()?.is_of(&args.table) {
+            let message = format!("{} holds another table: remove it", temporary.display());
+            return Err(Failure::new(Exit::Usage, message));
+        }
         fs::remove_dir_all(temporary).map_err(of_file(temporary))?;
     }
-    let summary = match folder.is_finished() {
-        true => folder.summary()?,
-        false => export_folder(args, &folder, false)?,
-    };
-    if !summary.is_of(&args.table) {
-        let message = format!("{} holds another table: remove it", temporary.display());
-        return Err(Failure::new(Exit::Usage, message));
-    }
+    let summary = export_folder(args, &folder, false)?;
     let lossy = Conversion::new(&folder, format, &args.csv)?.write_to(&args.to)?;
     let omitted = folder.table()?.map(|it| settings::names(&it.settings)).unwrap_or_default();
     settings::note("a file has only the items; an export to a folder also keeps", &omitted);
@@ -196,7 +192,15 @@ async fn read(table: &Table, folder: &Folder, file_bytes: u64) -> Result<Unfinis
     // The scan goes from hash to hash, which are spread evenly.
     let mut progress = Progress::new("exporting", u32::MAX.into());
     let (mut pages, mut retries) = (scan.pages(), Retries::on_throttle_or_outage());
-    while let Some(page) = retries.run(async || pages.next().await).await? {
+    loop {
+        let page = retries.run(async || pages.next().await).await?;
+        // The client follows the name to a new table, whose keys have another order.
+        if table.description().id != description.id {
+            let (name, path) = (table.name(), folder.path().display());
+            let message = format!("table {name} was deleted and created again: remove {path}");
+            return Err(Failure::new(Exit::Other, message));
+        }
+        let Some(page) = page else { return output.end() };
         page.items.iter().try_for_each(|item| output.add(item))?;
         if let Some(resume) = &page.resume {
             let first: [u8; 4] = resume.as_bytes()[..4].try_into().expect("it begins with a hash");
@@ -204,7 +208,6 @@ async fn read(table: &Table, folder: &Folder, file_bytes: u64) -> Result<Unfinis
             output.reached(resume.as_bytes())?;
         }
     }
-    output.end()
 }
 
 /// Reads the table's past state, or what is left of it, from the archive into the folder.
