@@ -14,11 +14,9 @@ use crate::support::nodes::{Nodes, PATIENCE, ask, tls_section, wait_for};
 use crate::support::process::{
     Node, code, command, forebay, free_addresses, piped, smallest_config, stderr, stdout,
 };
-use crate::support::servers::{Servers, sh};
+use crate::support::servers::{HOSTS, Servers, sh};
 use crate::support::writers::create;
 use crate::support::{http, scratch};
-
-const HOSTS: [&str; 3] = ["db1", "db2", "db3"];
 
 async fn cluster_with_table(servers: &mut Servers) {
     servers.start_cluster();
@@ -88,6 +86,53 @@ async fn nodes_and_roles_follow_new_and_swapped_addresses_without_a_command() {
         status["health"]["ready"] == true && status.to_string().contains("10.0.0.13:4500")
     });
     assert!(servers.running["db1"].said().contains("db2:4700, at index 1, has moved to 10.0.0.13"));
+}
+
+/// Waits until every node lists these addresses, and then writes through each router.
+async fn serves_at(servers: &Servers, addresses: [&str; 3]) {
+    for host in HOSTS {
+        wait_for("listed", || {
+            servers.listed(host).iter().map(|it| &it["native"][0]).eq(&addresses)
+        });
+    }
+    create(&Client::connect("db2:4700", servers.client_config()).await.unwrap(), "items", 6).await;
+    for host in HOSTS {
+        serves(servers, &format!("{host}:4500"), 0).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn init_stores_working_addresses_for_ipv6_names_with_several_or_a_loopback_address() {
+    let Some(mut servers) = Servers::enter() else { return };
+    sh("ip address add fd00::fe/64 dev hub nodad");
+    for (host, number) in HOSTS.iter().zip(1..) {
+        servers.set_address(host, number);
+        sh(&format!("nsenter --net={host}.net ip address add fd00::{number}/64 dev eth0 nodad"));
+    }
+    // The first address of db3 is the hub's, where no node listens.
+    fs::write("hosts", "fd00::1 db1\nfd00::2 db2\nfd00::fe db3\nfd00::3 db3\n").unwrap();
+    servers.start_nodes();
+    let init = servers.admin_on("db1", "init db1:4700 db2:4700 db3:4700");
+    assert_eq!(code(&init), 0, "{}", stderr(&init));
+    assert!(!fs::read_to_string("db2.data/cluster.json").unwrap().contains("127.0.1.1"));
+    serves_at(&servers, ["[fd00::1]:4700", "[fd00::2]:4700", "[fd00::3]:4700"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stored_loopback_address_is_corrected_once_another_server_joins() {
+    let Some(mut servers) = Servers::enter() else { return };
+    HOSTS.iter().zip(1..).for_each(|(host, number)| servers.set_address(host, number));
+    servers.start_nodes();
+    let init = servers.admin_on("db1", "init db1:4700");
+    assert!(stderr(&init).contains("db1:4700 resolves to 127.0.1.1"), "{}", stderr(&init));
+    let join = |on: &str, host: &str| {
+        let output = servers.admin_on(on, &format!("join {host}:4700 --cluster db1:4700"));
+        assert_eq!(code(&output), 0, "{}", stderr(&output));
+    };
+    join("db1", "db2");
+    // This server also finds itself at a loopback address.
+    join("db3", "db3");
+    serves_at(&servers, ["10.0.0.1:4700", "10.0.0.2:4700", "10.0.0.3:4700"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,6 @@
-//! Parses addresses such as `127.0.0.1:4700` and `db-1:4700`, and lists of them.
+//! Parses and resolves addresses such as `127.0.0.1:4700` and `db-1:4700`, and lists of them.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Deserializer, de};
@@ -11,6 +11,8 @@ use crate::exit::{Exit, Failure};
 pub const UNRESOLVED: &str = "the host name does not resolve";
 /// How long a starting server waits for DNS.
 const NAMES_WAIT: Duration = Duration::from_secs(60);
+/// How long one of a name's several addresses may take to accept a connection.
+const PROBE_WAIT: Duration = Duration::from_secs(1);
 
 /// Repeats `attempt` while it fails because a name does not resolve. After `NAMES_WAIT`, the exit code lets a service
 /// manager restart the server.
@@ -32,10 +34,31 @@ pub fn await_names<T>(attempt: impl Fn() -> Result<T, Failure>) -> Result<T, Fai
     }
 }
 
-/// Resolves HOST:PORT. Prefers IPv4, as clients do.
+/// Resolves HOST:PORT to its first address, for a listener.
 pub fn parse(text: &str) -> Result<SocketAddr, String> {
+    all(text).map(|found| found[0])
+}
+
+/// Resolves HOST:PORT to connect to it. Of several addresses, it takes the first that accepts a connection.
+pub fn reachable(text: &str) -> Result<SocketAddr, String> {
+    all(text).map(|found| choose(found, None))
+}
+
+/// The first of these addresses that accepts a connection, or else the first. `in_use` goes first if it is among them,
+/// and loopback addresses last, because they mean nothing to other machines.
+pub(crate) fn choose(mut found: Vec<SocketAddr>, in_use: Option<SocketAddr>) -> SocketAddr {
+    found.sort_by_key(|at| (Some(*at) != in_use, at.ip().is_loopback()));
+    let accepts = |at: &&SocketAddr| TcpStream::connect_timeout(at, PROBE_WAIT).is_ok();
+    match &found[..] {
+        [only] => *only,
+        several => *several.iter().find(accepts).unwrap_or(&several[0]),
+    }
+}
+
+/// The addresses of HOST:PORT, at least one. Those of IPv4 go first.
+pub fn all(text: &str) -> Result<Vec<SocketAddr>, String> {
     if let Ok(address) = text.parse() {
-        return Ok(address);
+        return Ok(vec![address]);
     }
     let expected = |why: String| {
         format!(
@@ -47,9 +70,13 @@ pub fn parse(text: &str) -> Result<SocketAddr, String> {
         Some(_) => expected(format!("{UNRESOLVED} ({error})")),
         None => expected(error.to_string()),
     })?;
-    let found: Vec<SocketAddr> = found.collect();
-    let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
-    first.copied().ok_or_else(|| expected("the host name has no IP address".to_owned()))
+    let mut found = Vec::from_iter(found);
+    found.sort_by_key(SocketAddr::is_ipv6);
+    found.dedup();
+    match found.is_empty() {
+        true => Err(expected("the host name has no IP address".to_owned())),
+        false => Ok(found),
+    }
 }
 
 /// The host of HOST:PORT in lower case, unless it is an IP address.
@@ -60,12 +87,37 @@ pub fn host_name(text: &str) -> Option<String> {
     (is_name && port.parse::<u16>().is_ok()).then(|| host.to_ascii_lowercase())
 }
 
-/// Resolves the names in parallel, because each may take the resolver's whole timeout.
-pub(crate) fn resolve_all(names: &[String]) -> Vec<Option<SocketAddr>> {
+/// Whether the host name means loopback on every machine.
+pub fn is_localhost(host: &str) -> bool {
+    host.split('.').any(|label| ["localhost", "ip6-localhost", "ip6-loopback"].contains(&label))
+}
+
+/// Applies `resolve` to each name and its index in parallel, because each may take the resolver's whole timeout.
+pub fn resolve_each<T: Send>(
+    names: &[String],
+    resolve: impl Fn(usize, &str) -> Result<T, String> + Sync,
+) -> Vec<Option<T>> {
     std::thread::scope(|scope| {
-        let threads = Vec::from_iter(names.iter().map(|name| scope.spawn(|| parse(name).ok())));
-        threads.into_iter().map(|thread| thread.join().ok().flatten()).collect()
+        let resolve = &resolve;
+        let names = names.iter().enumerate();
+        let threads =
+            Vec::from_iter(names.map(|(at, name)| scope.spawn(move || resolve(at, name))));
+        threads.into_iter().map(|thread| thread.join().ok()?.ok()).collect()
     })
+}
+
+/// Whether this machine has the IP address. Connecting a UDP socket sends nothing, and fails for a foreign source
+/// address even with `ip_nonlocal_bind`.
+pub(crate) fn is_local(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
+}
+
+/// The IP address from which this machine would connect to `peer`.
+pub(crate) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|at| at.ip())
 }
 
 /// The addresses in a comma-separated list, such as that of the ready line.
@@ -101,7 +153,21 @@ pub(crate) fn read_some<'de, D: Deserializer<'de>>(
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[test]
+    fn of_several_addresses_one_that_accepts_is_chosen_and_kept() {
+        let listeners = ["127.0.0.1:0", "127.0.0.2:0"].map(|it| TcpListener::bind(it).unwrap());
+        let [a, b] = listeners.each_ref().map(|it| it.local_addr().unwrap());
+        // No server can listen on port 0.
+        let closed = SocketAddr::new(a.ip(), 0);
+        assert_eq!(choose(vec![closed, a, b], None), a);
+        assert_eq!(choose(vec![closed, a, b], Some(b)), b);
+        assert_eq!(choose(vec![closed, a], Some(closed)), a);
+        assert_eq!(choose(vec![a], Some(b)), a);
+    }
 
     #[test]
     fn names_and_numbers_are_addresses() {

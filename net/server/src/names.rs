@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use forebay_net::client::availability::lock;
 
-use crate::address::{self, host_name, resolve_all};
+use crate::address::{self, host_name, resolve_each};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -30,10 +30,17 @@ impl TryFrom<String> for Name {
     }
 }
 
+/// One address for each name that resolves, so that no server counts twice. An address `in_use` stays while it works.
+fn resolve_all(names: &[String], in_use: &[Option<SocketAddr>]) -> Vec<Option<SocketAddr>> {
+    resolve_each(names, |index, name| {
+        Ok(address::choose(address::all(name)?, in_use.get(index).copied().flatten()))
+    })
+}
+
 /// The addresses of the names that resolve now. It is an error if none of them does.
 pub(crate) fn resolve_any(names: Vec<Name>) -> Result<Vec<SocketAddr>, String> {
     let names = Vec::from_iter(names.into_iter().map(|Name(name)| name));
-    let found = Vec::from_iter(resolve_all(&names).into_iter().flatten());
+    let found = Vec::from_iter(resolve_all(&names, &[]).into_iter().flatten());
     match names.first().filter(|_| found.is_empty()) {
         Some(first) => Ok(vec![address::parse(first)?]),
         None => Ok(found),
@@ -55,7 +62,7 @@ impl Resolver {
         names: Vec<String>,
         changed: impl Fn(Vec<SocketAddr>) + Send + 'static,
     ) -> Resolver {
-        let first = resolve_all(&names);
+        let first = resolve_all(&names, &[]);
         for (name, _) in names.iter().zip(&first).filter(|(_, at)| at.is_none()) {
             tracing::warn!("{name} does not resolve yet, and will be retried");
         }
@@ -70,7 +77,8 @@ impl Resolver {
                 loop {
                     std::thread::sleep(INTERVAL);
                     let Some(shared) = weak.upgrade() else { return };
-                    let found = resolve_all(&names);
+                    let in_use = lock(&shared).clone();
+                    let found = resolve_all(&names, &in_use);
                     for ((known, found), name) in lock(&shared).iter_mut().zip(found).zip(&names) {
                         // An outage of DNS changes nothing.
                         if let Some(at) = found.filter(|_| found != *known) {

@@ -19,6 +19,9 @@
 //! A clone behind a firewall can pass these checks. Peers reject its handshakes while its original is connected, and it
 //! exits when it finds that out.
 //!
+//! A node that is listed at a loopback address, while a peer is on another machine, announces another address in the
+//! same way.
+//!
 //! The [`Locator`] makes no system calls. A thread off the shards, or the simulator, supplies its [`Surroundings`].
 
 #[cfg(test)]
@@ -204,6 +207,9 @@ impl Locator {
     fn listens_as_listed(&mut self, list: &Topology, around: &mut impl Surroundings) -> bool {
         // A removed node dials, so that its peers tell it.
         let Some(listed) = list.member(&self.configured.node_id) else { return true };
+        if self.peer_beyond_loopback(list, around).is_some() {
+            return false;
+        }
         let address = listed.native[0];
         let is_local = self.listens_on(address.ip(), around);
         self.setup.is_direct |= is_local;
@@ -213,6 +219,20 @@ impl Locator {
             self.home = Some((address, 0));
         }
         is_listed
+    }
+
+    /// A peer on another machine, if this node is listed at a loopback address but also listens on the network.
+    fn peer_beyond_loopback(
+        &self,
+        list: &Topology,
+        around: &mut impl Surroundings,
+    ) -> Option<SocketAddr> {
+        let listed = list.member(&self.configured.node_id)?.native[0];
+        if !listed.ip().is_loopback() || !self.configured.native[0].ip().is_unspecified() {
+            return None;
+        }
+        let mut addresses = list.nodes.iter().filter_map(|it| it.native.first().copied());
+        addresses.find(|at| !at.ip().is_loopback() && !around.is_local(at.ip()))
     }
 
     fn listens_on(&self, ip: IpAddr, around: &mut impl Surroundings) -> bool {
@@ -259,7 +279,10 @@ impl Locator {
         }
         let mine = Vec::from_iter(mine.into_iter().map(|(at, _)| at));
         let towards = peers.first().map_or(listed.native[0], |(at, _)| *at);
-        let ip = self.own_ip(&listed, &mine, towards, around);
+        let ip = match self.peer_beyond_loopback(list, around) {
+            Some(peer) => around.source_towards(peer),
+            None => self.own_ip(&listed, &mine, towards, around),
+        };
         let next = ip.map(|ip| self.configured.reached_at(ip));
         let stays = next.as_ref().is_some_and(|next| listed.begins_where(next));
         // A held node's links were dialed by its peers, at its listed address.

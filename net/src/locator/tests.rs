@@ -58,7 +58,7 @@ impl Network {
 
 impl Surroundings for Network {
     fn is_local(&mut self, ip: IpAddr) -> bool {
-        ip == self.local_ip()
+        ip == self.local_ip() || ip.is_loopback()
     }
 
     fn source_towards(&mut self, _: SocketAddr) -> Option<IpAddr> {
@@ -187,6 +187,24 @@ fn names_that_do_not_resolve_are_retried_and_a_loopback_address_is_not_announced
     let locator = world.locators.get_mut(&6).unwrap();
     let own = locator.own_ip(&listed, &[loopback], listed.native[0], &mut world.network);
     assert_eq!(own, Some(ip(6)));
+}
+
+#[test]
+fn a_node_that_is_listed_at_loopback_announces_its_address_if_a_peer_is_on_another_machine() {
+    let at_loopback =
+        |node: &TopologyNode| entry(node.az as u8, 0).reached_at([127, 0, 1, 1].into());
+    let mut stored = list(true);
+    stored.nodes[0] = stored.nodes[0].located_as(&at_loopback(&stored.nodes[0]));
+    let mut world = World::at(&[1, 2, 3], &stored);
+    assert_eq!(world.settle(), []);
+    world.assert_all_list([1, 2, 3]);
+    assert!(world.locators.values().all(|it| !it.is_held()));
+
+    // A cluster on one machine keeps its loopback addresses.
+    let nodes = Vec::from_iter(stored.nodes.iter().map(at_loopback));
+    let on_one_machine = Topology { nodes, ..stored };
+    let mut world = World::at(&[1], &on_one_machine);
+    assert_eq!((world.settle(), world.list(1)), (vec![], on_one_machine));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
-use forebay_server::address::{list, parse};
+use forebay_server::address::{list, reachable};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{admin_client, identity};
 
@@ -18,7 +18,7 @@ pub(crate) fn first_reachable(nodes: &str) -> &str {
     let all: Vec<&str> = list(nodes).collect();
     let Some((last, others)) = all.split_last() else { return nodes };
     let is_reachable = |node: &&&str| {
-        parse(node).is_ok_and(|at| {
+        reachable(node).is_ok_and(|at| {
             TcpStream::connect_timeout(&at, Duration::from_secs(1)).is_ok()
                 && !admin_client::identify(at)
                     .is_err_and(|it| identity::given().is_some() || admin_client::is_stall(&it))

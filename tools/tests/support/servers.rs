@@ -14,6 +14,8 @@ use tempfile::TempDir;
 use super::process::{Node, code, forebay, stderr, stdout};
 use super::{scratch, skip, text};
 
+pub const HOSTS: [&str; 3] = ["db1", "db2", "db3"];
+
 /// Set in the process that runs inside the namespaces.
 const INSIDE: &str = "FOREBAY_TEST_DIRECTORY";
 
@@ -61,22 +63,27 @@ impl Servers {
 
     /// The cluster of db1, db2 and db3, at 10.0.0.1 to 10.0.0.3.
     pub fn start_cluster(&mut self) {
+        HOSTS.iter().zip(1..).for_each(|(host, number)| self.set_address(host, number));
+        self.start_nodes();
+        self.admin_succeeds("init db1:4700 db2:4700 db3:4700");
+    }
+
+    /// Generates the files of db1, db2 and db3, and starts them at the addresses that they have been given.
+    pub fn start_nodes(&mut self) {
         let words = "generate cluster db1 db2 db3 --shards 2 --memory 128MiB --archive";
         let archive = self.dir.join("archive");
         fs::create_dir(&archive).unwrap();
         let output = forebay(&Vec::from_iter(words.split(' ').chain([text(&archive)])));
         assert_eq!(code(&output), 0, "{}", stderr(&output));
-        for (host, number) in ["db1", "db2", "db3"].into_iter().zip(1..) {
+        for host in HOSTS {
             let config = fs::read_to_string(format!("cluster/{host}/forebay.toml")).unwrap();
             let config = format!("pin_cores = false\nlog_segments = 4\n{config}")
                 .replace("/etc/forebay", &format!("cluster/{host}"))
                 .replace("/var/lib/forebay", &format!("{host}.data"))
                 .replace("threads = \"auto\"", "threads = 1");
             fs::write(format!("{host}.toml"), config).unwrap();
-            self.set_address(host, number);
             self.start(host);
         }
-        self.admin_succeeds("init db1:4700 db2:4700 db3:4700");
     }
 
     /// Gives a new or existing server the address 10.0.0.`number`, and points its name there.
@@ -118,6 +125,16 @@ impl Servers {
     pub fn admin(&self, words: &str) -> Output {
         let line = format!("admin --certificates cluster/certificates {words}");
         forebay(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Runs `forebay admin` on a server that maps its own name to 127.0.1.1, as Debian does.
+    pub fn admin_on(&self, host: &str, words: &str) -> Output {
+        let forebay = env!("CARGO_BIN_EXE_forebay");
+        let script = format!(
+            "(echo 127.0.1.1 {host}; grep -vw {host} hosts) > {host}.hosts; mount -n --bind {host}.hosts /etc/hosts
+             exec nsenter --net={host}.net {forebay} admin --certificates cluster/certificates {words}"
+        );
+        Command::new("unshare").args(["--mount", "sh", "-ec", &script]).output().unwrap()
     }
 
     #[track_caller]

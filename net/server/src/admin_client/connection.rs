@@ -47,7 +47,11 @@ fn unreachable(address: SocketAddr, error: &std::io::Error) -> Failure {
         ErrorKind::WouldBlock => format!("{STALLED} within {} s", TIMEOUT.as_secs()),
         _ => error.to_string(),
     };
-    Failure::new(Exit::Unreachable, format!("{address} is unreachable: {cause}; {hint}"))
+    let family = match address.is_ipv6() && error.kind() == ErrorKind::ConnectionRefused {
+        true => ". For IPv6, a node must listen on [::], not on 0.0.0.0",
+        false => "",
+    };
+    Failure::new(Exit::Unreachable, format!("{address} is unreachable: {cause}; {hint}{family}"))
 }
 
 impl Connection {

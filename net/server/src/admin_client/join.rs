@@ -19,6 +19,7 @@ use forebay_net::replication::{
 };
 
 use super::{ask, describe, describe_any, node_of, try_ask, unexpected};
+use crate::address::{is_local, is_localhost, source_towards};
 use crate::exit::{Exit, Failure};
 
 /// How long the cluster may take to record the new node.
@@ -66,6 +67,31 @@ fn joinable(
     Ok(node_of(address, node))
 }
 
+/// The address at which nodes at `peers` reach the node that responds at `address`. The two differ if that is a loopback
+/// address and a peer is on another machine. Debian, for example, maps a server's own name to 127.0.1.1.
+pub fn address_for_peers(
+    address: SocketAddr,
+    node: &NodeDescription,
+    peers: impl IntoIterator<Item = SocketAddr>,
+) -> Result<SocketAddr, Failure> {
+    let is_loopback = |at: &SocketAddr| at.ip().is_loopback();
+    let is_remote = |at: &SocketAddr| !is_loopback(at) && !is_local(at.ip());
+    let Some(remote) = peers.into_iter().filter(|_| is_loopback(&address)).find(is_remote) else {
+        return Ok(address);
+    };
+    let outward = source_towards(remote).map(|ip| SocketAddr::new(ip, address.port()));
+    let is_same_node =
+        |at: &SocketAddr| describe_any(*at).is_ok_and(|it| it.node_id == node.node_id);
+    outward.filter(|at| !node.peer.iter().any(is_loopback) && is_same_node(at)).ok_or_else(|| {
+        let message = format!(
+            "the node at {address} listens on a loopback address, which the node at {remote} cannot reach; nothing \
+             was changed. In its `native` and `peer`, write the server's IP address or 0.0.0.0. A server's own host \
+             name often resolves to a loopback address"
+        );
+        Failure::new(Exit::Usage, message)
+    })
+}
+
 /// Adds the node at `address` to the cluster of the node at `cluster`. Returns the node list and
 /// the new node's index in it. `host` is the name that has resolved to `address`.
 pub fn join(
@@ -84,11 +110,17 @@ pub fn join(
                 format!("{cluster} is not in a cluster: --cluster must name a node that is");
             return Err(Failure::new(Exit::Usage, message));
         };
-        let node = named(joinable(address, &new, topology)?, host, &new);
         let listed = topology.member(&new.node_id);
-        if let Some(listed) =
-            listed.filter(|it| it.is_where(&node) || responds_at_listed_address(it))
-        {
+        // A loopback address gives way to any other, although the node responds there.
+        let has_address = listed.is_some_and(|it| {
+            (address.ip().is_loopback() || !it.native[0].ip().is_loopback())
+                && responds_at_listed_address(it)
+        });
+        let peers = topology.nodes.iter().filter(|it| !has_address && it.node_id != new.node_id);
+        let peers = peers.filter_map(|it| it.native.first().copied());
+        let address = address_for_peers(address, &new, peers)?;
+        let node = named(joinable(address, &new, topology)?, host, &new);
+        if let Some(listed) = listed.filter(|it| has_address || it.is_where(&node)) {
             // A name for another of its addresses may mean nothing to the other nodes.
             let is_own_name = host.is_some()
                 && host == listed.location.host.as_deref()
@@ -197,12 +229,14 @@ fn replaced_by<'a>(node: &TopologyNode, topology: &'a Topology) -> Option<&'a To
     others().find(|old| old.name() == node.name()).or_else(|| others().find(has_address))
 }
 
-/// The entry with this host name.
+/// The entry with this host name, unless that is `localhost` and the node's address is not a loopback address.
 pub fn named(
     mut node: TopologyNode,
     host: Option<&str>,
     described: &NodeDescription,
 ) -> TopologyNode {
+    let is_loopback = node.native.first().is_some_and(|at| at.ip().is_loopback());
+    let host = host.filter(|it| is_loopback || !is_localhost(it));
     node.location.is_certified = described.instance.hosts.iter().any(|it| Some(&**it) == host);
     node.location.host = host.map(str::to_owned);
     node

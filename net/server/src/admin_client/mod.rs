@@ -84,9 +84,9 @@ pub(crate) fn reload_node_certificate() -> Result<(), Failure> {
     files.iter().try_for_each(use_node_certificate)
 }
 
-/// Resolves HOST:PORT.
+/// Resolves a server's HOST:PORT.
 pub fn resolve(name: &str) -> Result<SocketAddr, Failure> {
-    address::parse(name).map_err(|words| Failure::new(Exit::Usage, words))
+    address::reachable(name).map_err(|words| Failure::new(Exit::Usage, words))
 }
 
 /// Sends a command to all addresses in parallel, and returns the responses in order.

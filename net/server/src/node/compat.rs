@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use forebay_net::replication::TopologyNode;
 
-use super::locate;
+use crate::address::is_local;
 use crate::admin_client::join;
 
 pub(super) struct OwnAddress {
@@ -25,7 +25,7 @@ impl OwnAddress {
             true => !listed.is_where(now),
             false => {
                 ports(listed) != ports(now)
-                    || listed.native.first().is_some_and(|at| !locate::is_local(at.ip()))
+                    || listed.native.first().is_some_and(|at| !is_local(at.ip()))
             }
         };
         let Some(address) = listed.native.first().copied().filter(|_| differs) else {

@@ -1,6 +1,6 @@
 //! Runs a node's [`Locator`] on a thread of its own, with the real network and resolver.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -105,15 +105,9 @@ fn with_certified_name(own: &NodeDescription) -> Option<Topology> {
     // Among several, one may be a load balancer's.
     let [host] = &own.instance.hosts[..] else { return None };
     let name = format!("{host}:{}", at.port());
-    let found = address::parse(&name).ok()?;
-    let host = address::host_name(&name).filter(|_| found == at)?;
+    let found = address::all(&name).ok()?;
+    let host = address::host_name(&name).filter(|_| found.contains(&at))?;
     list.relocated(&join::named(listed.clone(), Some(&host), own)).ok()
-}
-
-/// Whether this machine has the IP address. Connecting a UDP socket sends nothing, and fails for a foreign source
-/// address even with `ip_nonlocal_bind`.
-pub(super) fn is_local(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
 struct Network {
@@ -124,21 +118,16 @@ struct Network {
 
 impl Surroundings for Network {
     fn is_local(&mut self, ip: IpAddr) -> bool {
-        is_local(ip)
+        address::is_local(ip)
     }
 
     fn source_towards(&mut self, peer: SocketAddr) -> Option<IpAddr> {
-        let any: IpAddr = if peer.is_ipv4() {
-            Ipv4Addr::UNSPECIFIED.into()
-        } else {
-            Ipv6Addr::UNSPECIFIED.into()
-        };
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|at| at.ip())
+        address::source_towards(peer)
     }
 
     fn resolve(&mut self, names: &[String]) -> Vec<SocketAddr> {
-        address::resolve_all(names).into_iter().flatten().collect()
+        let found = address::resolve_each(names, |_, name| address::all(name));
+        found.into_iter().flatten().flatten().collect()
     }
 
     fn describe(&mut self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, NodeDescription)> {

@@ -123,7 +123,8 @@ impl OwnEntry {
 fn has_lost_data(list: &Topology, old: &TopologyNode, found: &NodeDescription) -> bool {
     may_replace(old, found)
         && found.expects.is_none_or(|id| list.identity().matches(id))
-        && address::parse(&old.name()).ok().as_ref() == old.native.first()
+        && address::all(&old.name())
+            .is_ok_and(|all| all.iter().any(|at| old.native.first() == Some(at)))
 }
 
 /// Tells this node's shards which peers have lost their data. Used while the system group has no

@@ -186,19 +186,14 @@ pub(super) fn find(list: &Topology, name: &str) -> Result<[u8; 16], Failure> {
         return Ok(node.node_id);
     }
     let by_id = "use the node's id, which `forebay admin nodes` shows";
-    let address = resolve(name).map_err(|failure| {
-        Failure::new(
-            failure.exit,
-            format!("{}; if its host name no longer exists, {by_id}", failure.message),
-        )
+    let addresses = address::all(name).map_err(|problem| {
+        Failure::new(Exit::Usage, format!("{problem}; if its host name no longer exists, {by_id}"))
     })?;
-    let listens = list
-        .nodes
-        .iter()
-        .find(|node| node.native.contains(&address) || node.peer.contains(&address));
-    let listened = || list.nodes.iter().find(|node| node.struck_out == Some(address));
+    let is_named = |at| addresses.contains(at);
+    let listens = list.nodes.iter().find(|node| node.native.iter().chain(&node.peer).any(is_named));
+    let listened = || list.nodes.iter().find(|node| node.struck_out.iter().any(is_named));
     listens.or_else(listened).map(|node| node.node_id).ok_or_else(|| {
-        let message = format!("no node of the cluster listens at {address}; {by_id}");
+        let message = format!("no node of the cluster listens at {}; {by_id}", addresses[0]);
         Failure::new(Exit::Usage, message)
     })
 }

@@ -19,7 +19,7 @@ use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, Lineage, NodeDescription, Topology, TopologyNode,
 };
-use forebay_server::address::host_name;
+use forebay_server::address::{host_name, is_localhost};
 use forebay_server::admin_client::{
     ask, describe, describe_any, join, node_of, resolve, unexpected,
 };
@@ -38,6 +38,9 @@ pub(super) fn init(names: &[String]) -> Result<(), Failure> {
         names.iter().map(|name| resolve(name)).collect::<Result<_, _>>()?;
     let nodes: Vec<NodeDescription> =
         addresses.iter().map(|address| describe_any(*address)).collect::<Result<_, _>>()?;
+    let addresses: Vec<SocketAddr> = (addresses.iter().zip(&nodes))
+        .map(|(address, node)| join::address_for_peers(*address, node, addresses.iter().copied()))
+        .collect::<Result<_, _>>()?;
     let refuse = |at: &SocketAddr, words: &str| {
         Failure::new(Exit::Usage, format!("{at} {words}; nothing was changed"))
     };
@@ -78,6 +81,14 @@ pub(super) fn init(names: &[String]) -> Result<(), Failure> {
             &addresses[0],
             &format!("is not configured for the expected cluster {id}"),
         ));
+    }
+    for (name, address) in names.iter().zip(&addresses) {
+        if address.ip().is_loopback() && host_name(name).is_some_and(|it| !is_localhost(&it)) {
+            console::note(&format!(
+                "warning: {name} resolves to {address} here. Clients on other machines cannot use the cluster until a \
+                 node on another machine joins, or you run `forebay admin join` with this server's IP address"
+            ));
+        }
     }
     if let Some(first) = first_of(&addresses, &nodes)? {
         return grow(names, &addresses, &nodes, first);

@@ -28,7 +28,7 @@ const EXAMPLES: &str = "Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// The server's HTTP address
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4690", value_parser = address::parse)]
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4690", value_parser = address::reachable)]
     http: SocketAddr,
     /// Print JSON
     #[arg(long)]

@@ -129,7 +129,7 @@ impl Api {
     }
 
     fn connect(&self) -> io::Result<Box<dyn Stream>> {
-        let at = address::parse(&self.url.authority).map_err(io::Error::other)?;
+        let at = address::reachable(&self.url.authority).map_err(io::Error::other)?;
         let stream = http_client::connect(at, TIMEOUT)?;
         if let Some(Err(failure)) = self.node.map(admin_client::identify) {
             return Err(io::Error::new(ErrorKind::ConnectionRefused, failure.message));
