@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +17,7 @@ use forebay_core::identity::ClusterId;
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::{NodeConfig, SHARDS_MAX};
 use forebay_net::node::plan::Auto;
+use forebay_server::address::{self, resolve_each};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::key_file;
 
@@ -36,6 +37,9 @@ pub(super) struct Args {
     /// The directory to create
     #[arg(long, value_name = "DIR", default_value = "cluster")]
     out: PathBuf,
+    /// Let servers with names listen on IPv6 too [default: if a host has only IPv6 addresses]
+    #[arg(long)]
+    ipv6: bool,
     #[command(flatten)]
     size: Size,
     #[command(flatten)]
@@ -90,11 +94,13 @@ pub(super) struct Server<'a> {
     pub(super) az: usize,
     /// It is the first server of its zone.
     pub(super) probes: bool,
+    /// If it has a name, it listens on IPv6 as well as on IPv4.
+    pub(super) serves_ipv6: bool,
 }
 
 /// Writes the directory, and returns the commands that remain.
 pub(super) fn write(args: &Args) -> Result<String, Failure> {
-    let servers = servers(&args.hosts)?;
+    let servers = servers(&args.hosts, args.ipv6 || needs_ipv6(&args.hosts))?;
     args.size.validate()?;
     let id = ClusterId(new_cluster_id()?);
     let failed = |error: std::io::Error| {
@@ -151,11 +157,26 @@ pub(super) fn check_host(host: &str, others: &[String]) -> Result<(), Failure> {
     Err(Failure::new(Exit::Usage, format!("{host} {problem}")))
 }
 
-fn servers(hosts: &[String]) -> Result<Vec<Server<'_>>, Failure> {
+/// Whether one of the hosts has only IPv6 addresses. Loopback does not count, because a server often resolves its own
+/// name to it.
+pub(super) fn needs_ipv6(hosts: &[String]) -> bool {
+    let resolved = resolve_each(hosts, |_, host| address::all(&format!("{}:0", bracketed(host))));
+    // IPv4 addresses come first.
+    let first = |found: Vec<SocketAddr>| found.into_iter().find(|at| !at.ip().is_loopback());
+    resolved.into_iter().flatten().filter_map(first).any(|at| at.is_ipv6())
+}
+
+fn servers(hosts: &[String], serves_ipv6: bool) -> Result<Vec<Server<'_>>, Failure> {
     let mut servers = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
         check_host(host, &hosts[..index])?;
-        servers.push(Server { host, name: name(index), az: index % 3 + 1, probes: index < 3 });
+        servers.push(Server {
+            host,
+            name: name(index),
+            az: index % 3 + 1,
+            probes: index < 3,
+            serves_ipv6,
+        });
     }
     Ok(servers)
 }
@@ -215,7 +236,10 @@ impl Server<'_> {
 
     /// Where it listens. A server often resolves its own name to a loopback address.
     pub(super) fn ip(&self) -> IpAddr {
-        self.host.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+        self.host.parse().unwrap_or(match self.serves_ipv6 {
+            true => Ipv6Addr::UNSPECIFIED.into(),
+            false => Ipv4Addr::UNSPECIFIED.into(),
+        })
     }
 
     /// The commands that install its folder and start it.
@@ -383,7 +407,7 @@ mod tests {
         for (host, name, native) in [
             ("10.0.0.1", "a", "10.0.0.1:4700"),
             ("fd00::2", "b", "[fd00::2]:4700"),
-            ("db-3.example.com", "c", "0.0.0.0:4700"),
+            ("db-3.example.com", "c", "[::]:4700"),
         ] {
             let folder = out.join(host);
             let file = forebay_server::config::read(&folder.join("forebay.toml")).unwrap();

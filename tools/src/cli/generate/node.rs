@@ -6,6 +6,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::slice;
 
 use forebay_server::config::{about, text_of};
 use forebay_server::exit::{Exit, Failure};
@@ -13,7 +14,7 @@ use forebay_server::key_file;
 use toml::{Table, Value};
 
 use super::cluster::{
-    FILE, OPERATOR, Server, Size, bracketed, check_host, name, shell_word, zone_warning,
+    FILE, OPERATOR, Server, Size, bracketed, check_host, name, needs_ipv6, shell_word, zone_warning,
 };
 use crate::common::certs;
 
@@ -31,6 +32,9 @@ pub(super) struct Args {
     /// The availability zone [default: the one with the fewest servers in DIR]
     #[arg(long)]
     az: Option<u16>,
+    /// Let a server with a name listen on IPv6 too [default: if it has only IPv6 addresses, or as the copied server]
+    #[arg(long)]
+    ipv6: bool,
     #[command(flatten)]
     size: Size,
 }
@@ -64,7 +68,9 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
     let az = args.az.map_or(emptiest, usize::from);
     let is_free = |name: &String| !certificates.join(format!("{name}.pem")).exists();
     let name = (others.len()..usize::MAX).map(name).find(is_free).expect("a directory is finite");
-    let server = Server { host, name, az, probes: count(&az) == 0 };
+    let native = file.get("native").and_then(Value::as_str).unwrap_or_default();
+    let serves_ipv6 = args.ipv6 || native.starts_with('[') || needs_ipv6(slice::from_ref(host));
+    let server = Server { host, name, az, probes: count(&az) == 0, serves_ipv6 };
     let own = adapt(file.clone(), &server, &args.size).ok_or_else(|| {
         about(&out.join(like).join(FILE), "the file needs the sections [cluster] and [tls]")
     })?;
