@@ -150,7 +150,7 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
     nodes.kill(3);
     assert!(
         run_well(&["recover", "--yes", text(&nodes.data_dir(3))], &[])
-            .contains("list was on other nodes")
+            .contains("was on other nodes")
     );
     nodes.restart_elsewhere(3);
 

@@ -204,8 +204,12 @@ async fn recovery_keeps_the_tables_of_a_standalone_node_whose_table_list_is_corr
     let (_, list) = trees(&data, 0).pop_first().expect("the system group has the lowest id");
     flip(&data.join("shard-0/pages"), list.root * BLOCK_BYTES as u64 + 100);
 
+    std::fs::write(data.join("recovered.txt"), "the report of an earlier recovery").unwrap();
     let report = stdout(&forebay(&["recover", "--yes", text(&data)]));
-    for words in ["table list: MISSING", "table ledger: 3 partition", "its settings are unknown"] {
+    assert!(report.starts_with(&std::fs::read_to_string(data.join("recovered.txt")).unwrap()));
+    for words in
+        ["the table list is corrupt", "table ledger: 3 partition", "its settings are unknown"]
+    {
         assert!(report.contains(words), "{report}");
     }
     let node = Node::dev(&data, &[]);

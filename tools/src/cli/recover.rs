@@ -146,7 +146,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             format!("nothing was changed; `forebay recover --yes{flag} {shown}` {effect}");
         return Err(Failure::new(Exit::NotAgreed, message));
     }
-    if !directory.join(REPORT).exists() {
+    // An interrupted run has seen more than this one. A report without such a run is an earlier recovery's.
+    if remaking.plan().is_none() || !directory.join(REPORT).exists() {
         replace_file(&directory, REPORT_NEW, REPORT, report.as_bytes())?;
     }
     let plan = recover::make(remaking, &found, args.replace, &mut |stage, done, total| {
@@ -229,8 +230,8 @@ fn report(found: &Found) -> String {
     if found.lacks_partitions() && !found.has_list {
         line(
             say,
-            "the table list was on other nodes or drives: it is rebuilt from the partitions in this \
-             directory",
+            "the table list is corrupt, or was on other nodes or drives: it is rebuilt from the \
+             partitions in this directory",
         );
         line(say, "  tables without any partition in this directory are missing");
         for (record, _) in found.definitions.values() {
