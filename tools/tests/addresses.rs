@@ -129,8 +129,8 @@ async fn a_stored_loopback_address_is_corrected_once_another_server_joins() {
         let output = servers.admin_on(on, &format!("join {host}:4700 --cluster db1:4700"));
         assert_eq!(code(&output), 0, "{}", stderr(&output));
     };
-    join("db1", "db2");
-    // This server also finds itself at a loopback address.
+    // These servers also find themselves at a loopback address.
+    join("db2", "db2");
     join("db3", "db3");
     serves_at(&servers, ["10.0.0.1:4700", "10.0.0.2:4700", "10.0.0.3:4700"]).await;
 }

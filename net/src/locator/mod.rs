@@ -232,7 +232,9 @@ impl Locator {
             return None;
         }
         let mut addresses = list.nodes.iter().filter_map(|it| it.native.first().copied());
-        addresses.find(|at| !at.ip().is_loopback() && !around.is_local(at.ip()))
+        // 0.0.0.0 serves only IPv4.
+        let is_served = |at: &SocketAddr| at.is_ipv4() || self.configured.native[0].is_ipv6();
+        addresses.find(|at| is_served(at) && !at.ip().is_loopback() && !around.is_local(at.ip()))
     }
 
     fn listens_on(&self, ip: IpAddr, around: &mut impl Surroundings) -> bool {

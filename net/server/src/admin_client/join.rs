@@ -101,7 +101,7 @@ pub fn join(
     replaces: Option<[u8; 16]>,
 ) -> Result<(Topology, usize), Failure> {
     let new = describe_any(address)?;
-    let until = Instant::now() + JOIN_MAX;
+    let (until, is_cluster_local) = (Instant::now() + JOIN_MAX, is_local(cluster.ip()));
     let mut said = format!("{cluster} knows no leader of the system group");
     loop {
         let known = describe(cluster)?;
@@ -116,9 +116,18 @@ pub fn join(
             (address.ip().is_loopback() || !it.native[0].ip().is_loopback())
                 && responds_at_listed_address(it)
         });
-        let peers = topology.nodes.iter().filter(|it| !has_address && it.node_id != new.node_id);
-        let peers = peers.filter_map(|it| it.native.first().copied());
+        let others = topology.nodes.iter().filter(|it| it.node_id != new.node_id);
+        let others = others.filter_map(|it| it.native.first().copied());
+        let peers = others.clone().chain([cluster]).filter(|_| !has_address);
         let address = address_for_peers(address, &new, peers)?;
+        // A node that is listed at loopback corrects that after the join, but only if it also listens on the network.
+        for at in others.filter(|at| {
+            at.ip().is_loopback() && listed.is_none() && is_cluster_local && !is_local(address.ip())
+        }) {
+            if let Ok(member) = describe(at) {
+                address_for_peers(at, &member, [address])?;
+            }
+        }
         let node = named(joinable(address, &new, topology)?, host, &new);
         if let Some(listed) = listed.filter(|it| has_address || it.is_where(&node)) {
             // A name for another of its addresses may mean nothing to the other nodes.
@@ -151,7 +160,13 @@ pub fn join(
                 "it would displace the node at {}, which still runs; stop that first",
                 running.native[0]
             );
-        } else if let Some(leader) = leader.and_then(|leader| native_of(topology, leader, &node)) {
+        } else if let Some(mut leader) =
+            leader.and_then(|leader| native_of(topology, leader, &node))
+        {
+            // A listed loopback address means the cluster's machine.
+            if leader.ip().is_loopback() && !is_cluster_local {
+                leader.set_ip(cluster.ip());
+            }
             let same_server = old.filter(|old| old.begins_where(&node));
             let host = host.or(same_server.and_then(|old| old.location.host.as_deref()));
             let (node, replaces) = (named(node, host, &new), old.map(|old| old.node_id));
