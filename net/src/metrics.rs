@@ -18,6 +18,7 @@ mod histogram;
 mod partition;
 mod refusal_log;
 mod tables;
+mod timings;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -26,10 +27,12 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use forebay_client::availability::TableCounts;
 use forebay_core::ids::ShardId;
 use forebay_core::message::peer::HelloRefusal;
-pub use histogram::LatencyHistogram;
+pub use histogram::{LatencyHistogram, LatencySum};
 pub use partition::PartitionStatus;
 pub use refusal_log::{Line, ShardsLog};
 pub(crate) use tables::{TableCounter, table_of};
+pub use timings::{ApiLatency, Stage, Timings};
+pub(crate) use timings::{SlowLog, Slowest};
 
 use crate::definitions::Definitions;
 use crate::link::handshake::REFUSED_BY_PEER;
@@ -209,6 +212,8 @@ macro_rules! shard_metrics {
             pub refusals: Box<[Counter]>,
             /// Time from the frame's arrival to the reply's hand-over, by request kind index.
             pub latency: Box<[LatencyHistogram]>,
+            /// The same for requests for items, by stage.
+            pub timings: Timings,
             /// What peers and strangers sent and was refused, by the index of
             /// [`link_refusal_names`](crate::link::link_refusal_names).
             pub link_refusals: Box<[Counter]>,
@@ -241,7 +246,8 @@ macro_rules! shard_metrics {
                     requests: names.requests.iter().map(|_| Counter::default()).collect(),
                     replies: names.replies.iter().map(|_| Counter::default()).collect(),
                     refusals: names.refusals.iter().map(|_| Counter::default()).collect(),
-                    latency: names.requests.iter().map(|_| LatencyHistogram::new()).collect(),
+                    latency: names.requests.iter().map(|_| Default::default()).collect(),
+                    timings: Timings::default(),
                     link_refusals: link_refusal_names().map(|_| Counter::default()).collect(),
                     refused_by_peers: hello_refusal_names().map(|_| Counter::default()).collect(),
                     tables: Mutex::default(),

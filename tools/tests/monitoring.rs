@@ -64,7 +64,9 @@ fn node(dir: &Path) -> Node {
     let output = tables.arg(certificates).output().unwrap();
     assert_eq!(code(&output), 0, "{}", stderr(&output));
     wait_for("probed", || {
-        http::get(node.http(), "/metrics").body.contains("router_table_requests_total")
+        let metrics = http::get(node.http(), "/metrics").body;
+        let names = ["router_table_requests_total", "router_dynamodb_duration_seconds_bucket"];
+        names.iter().all(|name| metrics.contains(name))
     });
     node
 }

@@ -177,6 +177,12 @@ impl Call {
         self.administrator.as_deref()
     }
 
+    /// The first table whose items it reads or writes, for the log.
+    #[must_use]
+    pub fn table_name(&self) -> Option<&str> {
+        self.operation.table_names().first().map(String::as_str)
+    }
+
     /// The names of the request's unknown members, for the log.
     #[must_use]
     pub fn ignored_members(&self) -> &[String] {

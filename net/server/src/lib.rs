@@ -5,7 +5,7 @@
 //! | [`node`] | startup, the main loop, the threads of the background services, shutdown |
 //! | [`config`] | the configuration file and its samples |
 //! | [`admin_client`], [`identity`] | requests of operators and services to a cluster; the cluster that they may use |
-//! | [`availability`], [`jobs`], [`redundancy`] | summaries of a cluster, for the operator port and for commands |
+//! | [`availability`], [`jobs`], [`latencies`], [`redundancy`] | summaries of a cluster, for the operator port and for commands |
 //! | [`archive`] | an archive's location and credentials |
 //! | [`dev_cluster_file`], [`disk_profile`], [`key_file`], [`superseded`] | small files that commands write and nodes read |
 //! | [`address`], [`names`], [`dm_crypt`] | addresses, DNS, encrypted devices |
@@ -25,6 +25,7 @@ pub mod exit;
 pub mod identity;
 pub mod jobs;
 pub mod key_file;
+pub mod latencies;
 pub mod logging;
 pub mod names;
 pub mod node;

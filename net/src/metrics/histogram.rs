@@ -12,6 +12,7 @@
 //!   width      1   │    1    │     2    │      4    │    │        2^34                │ last
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use hdrhistogram::Histogram;
@@ -70,16 +71,18 @@ pub struct LatencyHistogram {
     max_nanos: AtomicU64,
 }
 
-impl LatencyHistogram {
-    pub(super) fn new() -> LatencyHistogram {
+impl Default for LatencyHistogram {
+    fn default() -> LatencyHistogram {
         LatencyHistogram {
             buckets: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(),
             sum_nanos: AtomicU64::new(0),
             max_nanos: AtomicU64::new(0),
         }
     }
+}
 
-    /// Counts one value. Only the owning shard calls this.
+impl LatencyHistogram {
+    /// Counts one value. Only the owning thread calls this.
     #[inline]
     pub fn record(&self, nanos: u64) {
         let bucket = &self.buckets[bucket_of(nanos)];
@@ -137,6 +140,41 @@ impl LatencyHistogram {
     }
 }
 
+/// Several histograms added up, with the bounds of [`LatencyHistogram::export`].
+#[derive(Debug, Default)]
+pub struct LatencySum {
+    /// Empty while no histogram has a value.
+    pub buckets: Vec<(f64, u64)>,
+    /// Of all values.
+    pub sum_nanos: u64,
+}
+
+impl LatencySum {
+    /// The sum for each label whose histograms have a value.
+    pub fn by_label<'a>(
+        histograms: impl IntoIterator<Item = (&'static str, &'a LatencyHistogram)>,
+    ) -> BTreeMap<&'static str, LatencySum> {
+        let mut sums = BTreeMap::<_, LatencySum>::new();
+        for (label, histogram) in histograms.into_iter().filter(|(_, it)| it.max_nanos() > 0) {
+            sums.entry(label).or_default().add(histogram);
+        }
+        sums
+    }
+
+    /// Adds a histogram.
+    pub fn add(&mut self, histogram: &LatencyHistogram) {
+        let earlier = std::mem::replace(&mut self.buckets, histogram.export());
+        self.buckets.iter_mut().zip(earlier).for_each(|(sum, (_, count))| sum.1 += count);
+        self.sum_nanos = self.sum_nanos.wrapping_add(histogram.sum_nanos());
+    }
+
+    /// The buckets' counts.
+    #[must_use]
+    pub fn counts(&self) -> Vec<u64> {
+        self.buckets.iter().map(|(_, count)| *count).collect()
+    }
+}
+
 impl std::fmt::Debug for LatencyHistogram {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LatencyHistogram")
@@ -170,7 +208,7 @@ mod tests {
 
     #[test]
     fn percentiles_are_within_two_percent_of_exact_ones() {
-        let histogram = LatencyHistogram::new();
+        let histogram = LatencyHistogram::default();
         for value in 1..=100_000u64 {
             histogram.record(value * 10);
         }
@@ -186,7 +224,7 @@ mod tests {
 
     #[test]
     fn export_counts_every_value_once() {
-        let histogram = LatencyHistogram::new();
+        let histogram = LatencyHistogram::default();
         for value in [0, 1, 1023, 1024, 5_000_000, u64::MAX] {
             histogram.record(value);
         }

@@ -449,6 +449,10 @@ impl Node {
 
     /// Shows the roles that run in the same process on the node's operator port.
     pub fn show_roles(&self, roles: Vec<Arc<dyn RoleSource>>) {
+        let api = Vec::from_iter(roles.iter().flat_map(|role| role.api_latencies()));
+        if let Some(first) = self.shards.first().filter(|_| !api.is_empty()) {
+            first.metrics.timings.api.get_or_init(|| api);
+        }
         self.roles.lock().unwrap_or_else(PoisonError::into_inner).extend(roles);
     }
 

@@ -9,14 +9,14 @@ use std::sync::{Arc, OnceLock};
 
 use forebay_client::availability::TableCounts;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use super::pages::{Family, Labelled, RoleSource};
 use super::server::ControlCounters;
 use crate::link::{hello_refusal_names, link_refusal_names};
-use crate::metrics::{Counter, ShardMetrics, ShardPhase};
+use crate::metrics::{Counter, LatencySum, ShardMetrics, ShardPhase};
 use crate::tls::{NodeTls, Refusal};
 
 /// What the text is, for the content-type header.
@@ -59,6 +59,7 @@ impl Collector for Scrape {
         }
         for role in &self.roles {
             encode_families(role.role(), &role.metrics(), &mut encoder)?;
+            encode_api_latencies(&**role, &mut encoder)?;
         }
         self.encode_tls(&mut encoder)?;
         encode_control(&self.control, &mut encoder)
@@ -202,19 +203,53 @@ impl Scrape {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for metrics in &self.shards {
             for (kind, latency) in metrics.names().requests.iter().zip(&metrics.latency) {
-                let buckets = latency.export();
-                let count = buckets.iter().map(|(_, count)| count).sum();
-                if count == 0 {
-                    continue;
-                }
                 let labels = [shard_label(metrics), ("kind", (*kind).to_owned())];
-                let sum = latency.sum_nanos() as f64 / 1e9;
-                let mut metric = family.encode_family(&labels)?;
-                metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
+                let mut sum = LatencySum::default();
+                sum.add(latency);
+                encode_histogram(&mut family, &labels, &sum)?;
+            }
+        }
+        let name = "shard_stage_duration_seconds";
+        let help = "Time that requests for items have waited in each stage, and that WAL writes have taken";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        for metrics in &self.shards {
+            for (stage, sum) in LatencySum::by_label(metrics.timings.labelled()) {
+                let labels = [shard_label(metrics), ("stage", stage.to_owned())];
+                encode_histogram(&mut family, &labels, &sum)?;
             }
         }
         Ok(())
     }
+}
+
+fn encode_api_latencies(
+    role: &dyn RoleSource,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> Result<(), Error> {
+    let latencies = role.api_latencies();
+    if latencies.is_empty() {
+        return Ok(());
+    }
+    let name = "router_dynamodb_duration_seconds";
+    let help =
+        "Time from reading a complete request of the DynamoDB API until its response is ready";
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+    LatencySum::by_label(latencies.iter().map(|(name, it)| (*name, &**it))).iter().try_for_each(
+        |(operation, sum)| encode_histogram(&mut family, &[("operation", *operation)], sum),
+    )
+}
+
+/// An empty histogram is left out.
+fn encode_histogram(
+    family: &mut MetricEncoder<'_>,
+    labels: &impl EncodeLabelSet,
+    sum: &LatencySum,
+) -> Result<(), Error> {
+    let (count, seconds) = (sum.counts().iter().sum(), sum.sum_nanos as f64 / 1e9);
+    if count == 0 {
+        return Ok(());
+    }
+    family.encode_family(labels)?.encode_histogram::<NoLabelSet>(seconds, count, &sum.buckets, None)
 }
 
 fn encode_control(

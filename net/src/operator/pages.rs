@@ -84,6 +84,10 @@ pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
     fn table_counts(&self) -> TableCounts {
         TableCounts::default()
     }
+    /// A router's histograms of the DynamoDB API, from all its threads.
+    fn api_latencies(&self) -> Vec<crate::metrics::ApiLatency> {
+        Vec::new()
+    }
     /// Its certificates, if it uses TLS.
     fn tls(&self) -> Option<Arc<NodeTls>>;
     /// When the first of its certificates expires, in seconds since 1970.

@@ -655,6 +655,12 @@ pub struct ShardLoad {
     /// Requests for items answered since its start, by their latency: the first ones took less than 1.024 µs, the next ones
     /// less than twice as long, and so on.
     pub answered: Vec<u64>,
+    /// The same for each [stage](crate::metrics::Timings::labelled). Older releases send none.
+    #[serde(default)]
+    pub stages: std::collections::BTreeMap<String, Vec<u64>>,
+    /// From shard 0: the same for each operation of the DynamoDB API at the node's router.
+    #[serde(default)]
+    pub api: std::collections::BTreeMap<String, Vec<u64>>,
     /// Tables that were used here during the last second, and those with a limit.
     pub tables: Vec<TableLoad>,
     /// What became of partitions that used more than their part, the newest first.

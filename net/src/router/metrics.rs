@@ -1,11 +1,12 @@
 //! A router thread's metrics. That thread writes them, and any thread may read them.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use forebay_client::availability::TableCounts;
 use forebay_core::message::{ErrorCode, Kind};
 
-use crate::metrics::{Counter, Gauge, Sample};
+use super::http::latency::OPERATIONS;
+use crate::metrics::{ApiLatency, Counter, Gauge, LatencyHistogram, Sample};
 use crate::shard::METRIC_NAMES;
 
 macro_rules! values {
@@ -19,6 +20,8 @@ macro_rules! values {
             pub replies: Vec<Counter>,
             /// Responses to requests for items. The thread adds to them with `try_lock`.
             pub tables: Mutex<TableCounts>,
+            /// The latency of the DynamoDB API, by operation.
+            pub(super) api: [Arc<LatencyHistogram>; OPERATIONS.len()],
             $(#[doc = $help] pub $name: $kind,)*
         }
 
@@ -29,6 +32,7 @@ macro_rules! values {
                     requests: counters(METRIC_NAMES.requests),
                     replies: counters(METRIC_NAMES.replies),
                     tables: Mutex::default(),
+                    api: Default::default(),
                     $($name: $kind::default(),)*
                 }
             }
@@ -83,6 +87,10 @@ values! {
 }
 
 impl RouterMetrics {
+    pub(super) fn api_latencies(&self) -> impl Iterator<Item = ApiLatency> {
+        OPERATIONS.into_iter().zip(self.api.clone())
+    }
+
     pub(super) fn asked(&self, kind: Kind) {
         let index = (kind as u16 as usize).wrapping_sub(1);
         self.requests[index.min(self.requests.len() - 1)].add(1);

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::drain::Drain;
 use super::{DynamoDbEndpoint, RouterMetrics};
-use crate::metrics::Counter;
+use crate::metrics::{ApiLatency, Counter};
 use crate::operator::status::Health;
 use crate::operator::{Family, Labelled, RoleSource};
 use crate::role::AddressList;
@@ -179,6 +179,11 @@ impl RoleSource for RouterRole {
         });
         families.push(Family::of_tables(&self.table_counts()));
         families
+    }
+
+    fn api_latencies(&self) -> Vec<ApiLatency> {
+        let serving = self.threads.iter().filter(|_| self.dynamodb.is_some());
+        serving.flat_map(|thread| thread.api_latencies()).collect()
     }
 
     fn table_counts(&self) -> TableCounts {

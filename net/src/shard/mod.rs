@@ -217,7 +217,8 @@ impl Machine for Shard {
     }
 
     fn received(&mut self, conn: ConnId, bytes: &[u8], now: Nanos, _fx: &mut Effects) {
-        (self.groups.now, self.requests.now) = (now, now);
+        self.groups.now = now;
+        self.requests.set_time(now);
         if self.groups.is_link(conn) {
             let replication = self.groups.replication.as_deref_mut().expect("it has links");
             return replication.received(&mut self.groups.store, conn, bytes, now);
@@ -244,6 +245,7 @@ impl Machine for Shard {
     }
 
     fn disk_done(&mut self, done: DiskDone, now: Nanos) {
+        self.observer.wal.completed(done.op, now, &self.groups.context.metrics.timings);
         self.groups.store.disk_done(done, now);
     }
 
@@ -270,7 +272,7 @@ impl Shard {
         self.requests.connections.opened(conn);
         if let Some(shown) = shown {
             self.requests.connections.limit_to(conn, shown);
-            self.requests.now = now;
+            self.requests.set_time(now);
             self.requests.apply_policy(conn);
         }
         if is_peer {

@@ -25,7 +25,8 @@ impl Shard {
     /// Runs one turn. The order of the steps matters: for example, Gets are served before a split
     /// can be proposed, and leases are checked again before any response is sent.
     pub(super) fn run_turn(&mut self, now: Nanos, fx: &mut Effects) {
-        (self.groups.now, self.requests.now) = (now, now);
+        self.groups.now = now;
+        self.requests.set_time(now);
         self.read_coalesced();
         self.collect_loaded_pages();
         let fence_at = if self.groups.store.failure().is_some() {
@@ -209,7 +210,9 @@ impl Shard {
     /// its background work. Returns when the store needs another turn.
     fn write_proposals(&mut self, now: Nanos, fx: &mut Effects) -> Option<Nanos> {
         self.groups.propose_all(now);
+        let earlier = fx.disk.len();
         let work = self.groups.store.turn(now, &mut fx.disk);
+        self.observer.wal.submitted(&fx.disk[earlier..], now);
         fx.run_again |= work.run_again;
         work.wake_at
     }

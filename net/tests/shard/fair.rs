@@ -9,7 +9,7 @@ use crate::shell::{Client, Reply, Sim, SimConfig};
 const SEEDS: usize = 6;
 
 /// A shard with two tables that are in use, a client for each, and the tables' ids.
-fn two_tables(seed: u64) -> (Sim, [(Client, u64); 2]) {
+pub(crate) fn two_tables(seed: u64) -> (Sim, [(Client, u64); 2]) {
     two_tables_on(Sim::new(SimConfig::SMALL, seed))
 }
 

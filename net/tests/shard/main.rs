@@ -9,6 +9,7 @@
 //! | `rights`, `audit` | who may send what; the audit log |
 //! | `in_flight` | replies wait for what they depend on; failed logs |
 //! | `waiting` | parked reads, stalled writes, slow peers |
+//! | `stages` | a delay appears in the histogram of its stage |
 //! | `cluster` | several nodes in memory |
 //! | `healing` | members of dead nodes are replaced, nodes join |
 //! | `moves` | members that live move: nodes are emptied, and take their share |
@@ -49,6 +50,7 @@ mod routes;
 mod shell;
 mod slices;
 mod splits;
+mod stages;
 mod sweeps;
 mod throughput;
 mod transactions;

@@ -21,7 +21,7 @@ use crate::shell::{Client, Got, Reply, Sim, SimConfig};
 /// A data set several times larger than the cache.
 const ITEMS: usize = 3_000;
 
-fn row(n: usize) -> Item {
+pub(crate) fn row(n: usize) -> Item {
     Item::new()
         .with("pk", format!("p{}", n / 100))
         .with("sk", format!("{n:06}"))
@@ -29,12 +29,12 @@ fn row(n: usize) -> Item {
         .with("data", vec![n as u8; 600])
 }
 
-fn row_key(n: usize) -> Vec<u8> {
+pub(crate) fn row_key(n: usize) -> Vec<u8> {
     key_with(&format!("p{}", n / 100), format!("{n:06}"))
 }
 
 /// A node whose items are all in the tree, and mostly not in the cache.
-fn cold(seed: u64) -> (Sim, Client, u64) {
+pub(crate) fn cold(seed: u64) -> (Sim, Client, u64) {
     let (sim, client, description) = cold_described(seed);
     (sim, client, description.id.0)
 }

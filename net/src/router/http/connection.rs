@@ -4,6 +4,7 @@ use forebay_core::time::Nanos;
 use forebay_dynamodb::Call;
 use forebay_dynamodb::http::{CONTINUE, Decoder, Event, Framing, Request, Response, Stamp};
 
+use super::latency::Begun;
 use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
 
@@ -47,6 +48,7 @@ pub(super) struct Connection {
     /// What [`super::Http`] has counted for this connection.
     pub(super) counted_bytes: usize,
     pub(super) has_input_ended: bool,
+    pub(super) begun: Option<Begun>,
     is_paused: bool,
 }
 
@@ -62,6 +64,7 @@ impl Connection {
             cors_headers: None,
             counted_bytes: 0,
             has_input_ended: false,
+            begun: None,
             is_paused: false,
         }
     }
@@ -137,7 +140,10 @@ impl Connection {
     ) -> Option<Result<Request, Response>> {
         let is_over = self.has_input_ended || self.is_overdue(now);
         match self.decoder.next_event() {
-            Some(Event::Request(request)) => return Some(Ok(request)),
+            Some(Event::Request(request)) => {
+                self.begun = Begun::of(&request, now);
+                return Some(Ok(request));
+            }
             Some(Event::Invalid(response)) => return Some(Err(response)),
             Some(Event::Continue) => {
                 self.out.extend_from_slice(CONTINUE);

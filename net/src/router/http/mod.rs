@@ -13,6 +13,7 @@
 pub(super) mod access;
 pub(super) mod connection;
 pub(super) mod health;
+pub(super) mod latency;
 pub(super) mod worker;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -31,7 +32,7 @@ use super::drain::Drain;
 use super::requests::{Caller, Origin};
 use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
-use crate::metrics::table_of;
+use crate::metrics::{SlowLog, table_of};
 use access::Access;
 use connection::Connection;
 
@@ -93,6 +94,7 @@ pub(super) struct Http {
     /// Counts towards [`TURN_BYTES`].
     turn_bytes: usize,
     sweep_at: Nanos,
+    slow: SlowLog<latency::SlowCall>,
 }
 
 impl Http {
@@ -304,6 +306,7 @@ impl Router {
             self.take_step(conn, step, framing, fx);
         }
         self.answer_health_checks(fx);
+        self.log_slow_calls();
     }
 
     fn http_request(&mut self, conn: ConnId, mut request: Request, fx: &mut Effects) {
@@ -433,6 +436,7 @@ impl Router {
         fx: &mut Effects,
     ) {
         framing.keep_alive &= self.stop_by.is_none() && !self.http.drain.has_begun();
+        self.time_call(conn, response.status);
         self.http.end_orphan(conn);
         if !self.http.stale_calls.is_empty() {
             self.http.stale_calls.remove(&conn);

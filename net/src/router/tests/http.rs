@@ -41,6 +41,23 @@ fn every_request_asks_memds_for_its_table_name_and_a_cached_name_does_not_wait()
 }
 
 #[test]
+fn each_call_is_timed_under_its_operation_and_includes_its_wait_for_a_leader() {
+    let mut world = World::new(2, 3, 1, None);
+    let (leader, conn) = (world.partitions[0].leader, world.connect_http());
+    world.nodes_up[leader] = false;
+    world.cut(leader);
+    world.run_for(MILLI);
+    world.send_http(conn, [put("users", 1), post("Unheard", "{}")].concat());
+    world.run_for(300 * MILLI);
+    world.nodes_up[leader] = true;
+    world.run_for(3_000 * MILLI);
+    assert_eq!(world.take_statuses(conn), [200, 400]);
+    let timed = world.metrics().api_latencies().filter(|(_, it)| it.max_nanos() > 0);
+    let timed = timed.map(|(name, it)| (name, it.snapshot().len(), it.max_nanos() > 290 * MILLI));
+    assert_eq!(Vec::from_iter(timed), [("PutItem", 1, true), ("other", 1, false)]);
+}
+
+#[test]
 fn a_write_whose_reply_is_lost_gets_500_and_is_not_repeated() {
     let mut world = World::new(2, 3, 4, None);
     let conn = world.connect_http();

@@ -11,6 +11,7 @@ use forebay_core::routing::KeyRange;
 use forebay_storage::store::GroupOrdinal;
 
 use super::metering::Metering;
+use crate::metrics::LatencySum;
 use crate::replication::{HEAT_MAX, PartitionHeat, PeerLoad, ShardLoad, TableHeat, TableLoad};
 use crate::shard::groups::Groups;
 use crate::shard::groups::tables::Table;
@@ -95,15 +96,13 @@ impl Metering {
     /// The shard's current load, for operators.
     pub(in crate::shard) fn load(&self, groups: &Groups) -> ShardLoad {
         let metrics = &groups.context.metrics;
-        let mut answered: Vec<u64> = Vec::new();
-        for latency in metrics.latency.iter().take(ITEM_REQUEST_KINDS) {
-            for (at, (_, count)) in latency.export().into_iter().enumerate() {
-                match answered.get_mut(at) {
-                    Some(sum) => *sum += count,
-                    None => answered.push(count),
-                }
-            }
-        }
+        let mut answered = LatencySum::default();
+        metrics.latency.iter().take(ITEM_REQUEST_KINDS).for_each(|it| answered.add(it));
+        let api = metrics.timings.api.get().into_iter().flatten().map(|(name, it)| (*name, &**it));
+        let [stages, api] =
+            [LatencySum::by_label(metrics.timings.labelled()), LatencySum::by_label(api)].map(
+                |sums| sums.into_iter().map(|(name, it)| (name.to_owned(), it.counts())).collect(),
+            );
         let tables = groups.tables.iter().map(|table| self.table_load(groups, table));
         let is_shown = |load: &TableLoad| {
             load.capacity != Capacity::Unmetered || load.read_half_units + load.write_units > 0
@@ -119,7 +118,9 @@ impl Metering {
             waiting: metrics.pending_replies.get()
                 + metrics.waiting_reads.get()
                 + metrics.waiting_writes.get(),
-            answered,
+            answered: answered.counts(),
+            stages,
+            api,
             tables,
             splits: self.split_notes(groups, None),
         }

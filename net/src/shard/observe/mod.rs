@@ -1,6 +1,7 @@
 //! The shard's metrics and status, which it publishes for the control lane. [`outages`] tracks what
 //! clients cannot do.
 
+mod latency;
 mod outages;
 
 use forebay_core::liveness::Peer;
@@ -104,6 +105,7 @@ pub(super) struct Observer {
     risks_told: Vec<(Cause, Option<Peer>)>,
     failed_reported: bool,
     pub(super) unserved: Unserved,
+    pub(super) wal: latency::WalTimer,
     /// When the gauges are next brought up to date.
     pub(super) publish_at: Nanos,
     /// The same for those that need a walk over all groups.
@@ -132,6 +134,7 @@ impl Shard {
             return;
         }
         self.items.metering.count_merged(&mut self.groups);
+        self.log_slow_requests();
         let metrics = &self.groups.context.metrics;
         self.observer.publish_at = self.groups.now + PUBLISH_NANOS;
         let walks = self.groups.now >= self.observer.walk_at

@@ -6,6 +6,7 @@ use forebay_core::message::Kind;
 use forebay_core::time::Nanos;
 
 use crate::machine::ConnId;
+use crate::metrics::Stage;
 
 /// The recipient of a response.
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +15,7 @@ pub(in crate::shard) struct Caller {
     pub(in crate::shard) correlation: u64,
     pub(in crate::shard) kind: Kind,
     /// The table under which the response is counted; 0 for none.
-    pub(super) table: u64,
+    pub(in crate::shard) table: u64,
     /// An [`Eventual`](forebay_core::message::Eventual) read, whose response reports how stale it
     /// may be.
     pub(in crate::shard) eventual: bool,
@@ -22,6 +23,30 @@ pub(in crate::shard) struct Caller {
     /// The capacity consumed so far, in half units.
     pub(super) consumed_halves: u32,
     pub(in crate::shard) arrived_at: Nanos,
+    /// The time so far in each [`Stage`].
+    pub(super) waited: [Micros; Stage::ALL.len()],
+}
+
+/// Microseconds with 11 significant bits, below a 5-bit shift. The request path copies a [`Caller`] often, so it is
+/// kept small.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Micros(u16);
+
+impl Micros {
+    const BITS: u32 = 11;
+
+    /// Rounds down, and saturates at 71 minutes.
+    #[inline]
+    fn new(micros: u64) -> Micros {
+        let micros = u32::try_from(micros).unwrap_or(u32::MAX);
+        let shift = (u32::BITS - micros.leading_zeros()).saturating_sub(Micros::BITS);
+        Micros((shift << Micros::BITS | micros >> shift) as u16)
+    }
+
+    #[inline]
+    fn get(self) -> u64 {
+        u64::from(self.0 % (1 << Micros::BITS)) << (self.0 >> Micros::BITS)
+    }
 }
 
 /// What follows the archive in a reply.
@@ -53,12 +78,56 @@ impl Caller {
             trailer: Trailer::None,
             consumed_halves: 0,
             arrived_at: Nanos(0),
+            waited: Default::default(),
         }
+    }
+
+    /// Ends a wait. The shard's clock stands still while a request runs, so this wait is all of the request's time that
+    /// no earlier wait has had.
+    #[inline]
+    pub(super) fn end_wait(&mut self, stage: Stage, now: Nanos) {
+        let total_micros = now.since(self.arrived_at) / Nanos::PER_MICRO;
+        let own = self.waited[stage as usize].get();
+        let others = self.waited.iter().map(|it| it.get()).sum::<u64>() - own;
+        self.waited[stage as usize] = Micros::new(total_micros.saturating_sub(others));
+    }
+
+    #[inline]
+    pub(super) fn has_waited(self) -> bool {
+        self.waited != [Micros(0); _]
+    }
+
+    /// Each stage in which the request has waited, with that time in nanoseconds.
+    pub(in crate::shard) fn waits(self) -> impl Iterator<Item = (Stage, u64)> {
+        let all = Stage::ALL.into_iter().zip(self.waited).filter(|(_, micros)| micros.0 > 0);
+        all.map(|(stage, micros)| (stage, micros.get() * Nanos::PER_MICRO))
     }
 
     /// Sets the consumed capacity.
     #[inline]
     pub(in crate::shard) fn consumed(self, units: Units) -> Caller {
         Caller { consumed_halves: u32::try_from(units.halves).unwrap_or(u32::MAX), ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_waits_add_up_by_stage_to_within_a_thousandth_of_the_total() {
+        let (mut caller, mut now) = (Caller::internal(), Nanos(0));
+        let waits = [(Stage::PageRead, 90), (Stage::PageRead, 110)].into_iter();
+        let waits = waits.chain([(Stage::Pacer, 100); 30_000]).chain([(Stage::Quorum, 40_000)]);
+        for (stage, micros) in waits {
+            now = now + micros * Nanos::PER_MICRO;
+            caller.end_wait(stage, now);
+        }
+        let expected = [(Stage::Pacer, 3_000_000), (Stage::PageRead, 200), (Stage::Quorum, 40_000)];
+        assert_eq!(caller.waits().count(), expected.len());
+        for ((stage, nanos), (expected, micros)) in caller.waits().zip(expected) {
+            let error = nanos.abs_diff(micros * Nanos::PER_MICRO);
+            assert!(stage == expected && error < now.0 / 1_000, "{stage:?}: {nanos}");
+        }
     }
 }

@@ -225,6 +225,7 @@ impl Shard {
             },
             consumed_halves: 0,
             arrived_at: now,
+            waited: Default::default(),
         };
         self.requests.count_request(caller.kind);
         self.requests.connections.note_table(conn, table);

@@ -32,7 +32,7 @@ use forebay_core::time::Nanos;
 use crate::audit::{Record, Verdict};
 use crate::frame::{FrameError, Template};
 use crate::machine::{ConnId, SendBuf};
-use crate::metrics::{ShardMetrics, TableCounter};
+use crate::metrics::{ShardMetrics, SlowLog, TableCounter};
 use crate::refusal::Refusal;
 use crate::rights::Policy;
 use crate::shard::Caller;
@@ -56,15 +56,32 @@ pub(super) struct Requests {
     written: Template,
     metrics: Arc<ShardMetrics>,
     pub(super) by_table: TableCounter,
+    pub(super) slow: SlowLog<Caller>,
     /// The time of the current event, at which latency measurements end.
     pub(super) now: Nanos,
 }
 
 impl Requests {
     pub(super) fn new(metrics: Arc<ShardMetrics>, now: Nanos) -> Requests {
-        let (connections, waiting, fair, by_table, policy, recorder) = Default::default();
+        let (connections, waiting, fair, by_table, policy, recorder, slow) = Default::default();
         let written = Template::of(&WriteReply { attributes: None });
-        Requests { connections, waiting, fair, policy, recorder, written, metrics, by_table, now }
+        Requests {
+            connections,
+            waiting,
+            fair,
+            policy,
+            recorder,
+            written,
+            metrics,
+            by_table,
+            slow,
+            now,
+        }
+    }
+
+    #[inline]
+    pub(super) fn set_time(&mut self, now: Nanos) {
+        (self.now, self.waiting.now) = (now, now);
     }
 
     /// Acknowledges a write that returns no attributes.
@@ -220,19 +237,27 @@ impl Requests {
     /// Records a successful response in the metrics.
     pub(super) fn answered(&mut self, caller: Caller) {
         self.by_table.count(caller.table, caller.kind, Outcome::Succeeded);
-        let latency_nanos = self.now.since(caller.arrived_at);
-        self.metrics.replied(request_index(caller.kind), 0, latency_nanos);
+        self.count_response(caller, 0);
     }
 
     /// Records an error response in the metrics.
-    pub(super) fn count_refusal(&self, caller: Caller, code: ErrorCode) {
-        let metrics = &self.metrics;
+    pub(super) fn count_refusal(&mut self, caller: Caller, code: ErrorCode) {
         if code == ErrorCode::NotLeader {
             // A redirected request was not served here, so it has no latency.
-            return metrics.replies[reply_index(code)].add(1);
+            return self.metrics.replies[reply_index(code)].add(1);
         }
+        self.count_response(caller, reply_index(code));
+    }
+
+    #[inline]
+    fn count_response(&mut self, caller: Caller, code_index: usize) {
         let latency_nanos = self.now.since(caller.arrived_at);
-        metrics.replied(request_index(caller.kind), reply_index(code), latency_nanos);
+        self.metrics.replied(request_index(caller.kind), code_index, latency_nanos);
+        // Only requests for items name a table. Those of services may wait on purpose.
+        if caller.has_waited() && caller.table != 0 {
+            caller.waits().for_each(|(stage, nanos)| self.metrics.timings.of(stage).record(nanos));
+            self.slow.note(latency_nanos, || caller);
+        }
     }
 
     pub(super) fn count_bad_frame(&self, reason: &str) {

@@ -21,10 +21,12 @@ use forebay_core::ids::TableId;
 use forebay_core::message::StepIndexUnits;
 use forebay_core::message::transact::TransactReply;
 use forebay_core::message::{ChangeReply, FeedReply};
+use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, PageId, Tenant};
 
 use super::dispatch::Progress;
 use crate::machine::{ConnId, SendBuf};
+use crate::metrics::Stage;
 use crate::partition::Mark;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -74,6 +76,24 @@ pub(in crate::shard) enum Wait {
     Locks,
     /// A later turn, for the next slice of a request for this table.
     Turn(u64),
+}
+
+impl Wait {
+    #[inline(always)]
+    fn stage(self) -> Stage {
+        match self {
+            Wait::Chosen(_) => Stage::Quorum,
+            Wait::Page(_) => Stage::PageRead,
+            Wait::Space | Wait::Stalled(_) => Stage::Pacer,
+            Wait::Share(_)
+            | Wait::Fence(_)
+            | Wait::Outbox(_)
+            | Wait::Table(_)
+            | Wait::Queues
+            | Wait::Locks
+            | Wait::Turn(_) => Stage::Queue,
+        }
+    }
 }
 
 /// A request that waits.
@@ -265,6 +285,8 @@ pub(in crate::shard) struct Waiting {
     queues: Queues,
     counts: Counts,
     pool: Vec<SendBuf>,
+    /// The time of the current event, at which waits end.
+    pub(super) now: Nanos,
 }
 
 impl Waiting {
@@ -410,7 +432,8 @@ impl Waiting {
         self.free.push(queue.first);
         let node = &mut self.nodes[queue.first as usize];
         queue.first = node.next;
-        let request = node.request.take().expect("a queue names requests that wait");
+        let mut request = node.request.take().expect("a queue names requests that wait");
+        request.caller.end_wait(node.wait.stage(), self.now);
         let (count, bytes) = self.counts.of(node.wait);
         *count -= 1;
         *bytes -= request.then.bytes();

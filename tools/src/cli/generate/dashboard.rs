@@ -69,6 +69,24 @@ const PANELS: &[Panel] = &[
         )],
     },
     Panel {
+        title: "Latency of the DynamoDB API, p99",
+        unit: "s",
+        lines: &[(
+            "{{operation}}",
+            "histogram_quantile(0.99, sum by (le, operation) \
+             (rate(forebay_router_dynamodb_duration_seconds_bucket@[$__rate_interval])))",
+        )],
+    },
+    Panel {
+        title: "Waits on the shards by stage, p99",
+        unit: "s",
+        lines: &[(
+            "{{stage}}",
+            "histogram_quantile(0.99, sum by (le, stage) \
+             (rate(forebay_shard_stage_duration_seconds_bucket@[$__rate_interval])))",
+        )],
+    },
+    Panel {
         title: "Error responses",
         unit: "reqps",
         lines: &[(

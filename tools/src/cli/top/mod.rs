@@ -19,6 +19,7 @@ use forebay_net::replication::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, 
 use forebay_server::admin_client::{ask_all, describe, resolve, use_operator_certificate};
 use forebay_server::console;
 use forebay_server::exit::Failure;
+use forebay_server::latencies::{self, Histogram, Loads};
 use forebay_server::signals::listen_for_signals;
 
 use crate::cli::nodes::AnyNode;
@@ -47,8 +48,9 @@ const EXAMPLES: &str = "Examples:
   forebay top 10.0.0.1:4700 --once  print one sample, for scripts
 
 Requests are reads and writes of items. Their wait is the time that a shard holds them for the disk, other replicas
-or its queue; clients also see the network and the processing. Units are DynamoDB's: see `forebay admin table --help`.
-`forebay admin heat` shows a table's partitions.";
+or its queue; clients also see the network and the processing. The latency table has the DynamoDB API at the nodes'
+routers, and each stage on the shards for the requests that have waited there. Units are DynamoDB's: see
+`forebay admin table --help`. `forebay admin heat` shows a table's partitions.";
 
 /// Watch a cluster live: shards, tables, latencies and throttled requests
 #[derive(Debug, clap::Args)]
@@ -169,37 +171,6 @@ fn sample(node: SocketAddr) -> Result<Sample, Failure> {
     Ok(Sample { at, shards: shards.iter().copied().zip(answers).collect() })
 }
 
-/// The latency histogram of the requests between two samples.
-fn answered(before: Option<&ShardLoad>, now: &ShardLoad) -> Vec<u64> {
-    let since = |(at, count): (usize, &u64)| {
-        let earlier = before.and_then(|before| before.answered.get(at)).copied().unwrap_or(0);
-        count.saturating_sub(earlier)
-    };
-    now.answered.iter().enumerate().map(since).collect()
-}
-
-/// So many of a thousand waited less than this.
-fn faster_than(answered: &[u64], of_a_thousand: u64) -> String {
-    let all: u64 = answered.iter().sum();
-    let mut sum = 0;
-    for (at, count) in answered.iter().enumerate() {
-        sum += count;
-        if all > 0 && sum * 1000 >= all * of_a_thousand {
-            // A shard reads its clock once per turn, so a response within the turn has no measured time.
-            if at == 0 {
-                return "none".to_owned();
-            }
-            let micros = 1.024 * (1_u64 << at.min(40)) as f64;
-            return match micros {
-                ..1000.0 => format!("{micros:.0} us"),
-                ..1_000_000.0 => format!("{:.1} ms", micros / 1e3),
-                _ => format!("{:.1} s", micros / 1e6),
-            };
-        }
-    }
-    "-".to_owned()
-}
-
 fn screen(before: &Sample, now: &Sample, alarms: &mut AlarmReader) -> Vec<(String, Style)> {
     let alarms = alarms.lines().into_iter().map(|line| (line, Style::Alarm));
     alarms.chain(lines(before, now)).collect()
@@ -208,7 +179,7 @@ fn screen(before: &Sample, now: &Sample, alarms: &mut AlarmReader) -> Vec<(Strin
 fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
     let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
     let a_second = |count: u64| format!("{:.0}", count as f64 / seconds);
-    let (mut shards, mut all) = (Vec::new(), Vec::<u64>::new());
+    let (mut shards, mut all) = (Vec::new(), Histogram::default());
     let mut tables: BTreeMap<&str, TableLoad> = BTreeMap::new();
     for (at, load) in &now.shards {
         let Some(load) = load else {
@@ -216,9 +187,10 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
             continue;
         };
         let earlier = before.shards.iter().find(|(other, _)| other == at);
-        let answered = answered(earlier.and_then(|(_, load)| load.as_ref()), load);
-        all.resize(all.len().max(answered.len()), 0);
-        all.iter_mut().zip(&answered).for_each(|(sum, count)| *sum += count);
+        let earlier = earlier.and_then(|(_, load)| Some(&load.as_ref()?.answered));
+        let mut answered = Histogram::default();
+        answered.add_between(earlier, &load.answered);
+        all.add_between(earlier, &load.answered);
         let tone = if load.phase == "serving" { Style::Plain } else { Style::Alarm };
         let at = at.to_string();
         shards.push((
@@ -226,9 +198,9 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
                 "{at:<21} {:<10} {:>5} {:>10} {:>9} {:>9} {:>8}",
                 load.phase,
                 load.leads,
-                a_second(answered.iter().sum()),
-                faster_than(&answered, 500),
-                faster_than(&answered, 990),
+                a_second(answered.count()),
+                answered.percentile(50),
+                answered.percentile(99),
                 load.waiting,
             ),
             tone,
@@ -240,9 +212,9 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
             format!(
                 "{} shards, {} requests/s; wait in the shard: p50 {}, p99 {}",
                 now.shards.len(),
-                a_second(all.iter().sum()),
-                faster_than(&all, 500),
-                faster_than(&all, 990)
+                a_second(all.count()),
+                all.percentile(50),
+                all.percentile(99)
             ),
             Style::Plain,
         ),
@@ -256,6 +228,7 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
         ),
     ];
     lines.extend(cut(shards));
+    lines.extend(latency_lines(before, now, seconds));
     lines.push((String::new(), Style::Plain));
     let head = format!("{:<20} {:>10} {:>10} {:>10}", "table", "reads/s", "writes/s", "throttled");
     lines.push((head, Style::Head));
@@ -264,6 +237,25 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
     lines.extend(cut(tables.iter().map(table_lines).collect::<Vec<_>>()).into_iter().flatten());
     lines.extend(region_lines(now));
     lines.extend(split_lines(now));
+    lines
+}
+
+/// The latency of the API's operations, and of the shards' stages.
+fn latency_lines(before: &Sample, now: &Sample, seconds: f64) -> Vec<(String, Style)> {
+    let [before, now] = [before, now].map(|sample| {
+        Loads::from_iter(sample.shards.iter().filter_map(|(at, load)| Some((*at, load.clone()?))))
+    });
+    let line = |name: &str, rate: &str, median: &str, tail: &str| {
+        format!("{name:<38} {rate:>10} {median:>9} {tail:>9}")
+    };
+    let mut lines = Vec::from_iter(latencies::between(&before, &now).iter().map(|(name, it)| {
+        let rate = format!("{:.0}", it.count() as f64 / seconds);
+        (line(name, &rate, &it.percentile(50), &it.percentile(99)), Style::Plain)
+    }));
+    if !lines.is_empty() {
+        let head = (line("latency", "count/s", "p50", "p99"), Style::Head);
+        lines.splice(..0, [(String::new(), Style::Plain), head]);
+    }
     lines
 }
 
@@ -391,6 +383,7 @@ mod tests {
         ShardLoad {
             phase: "serving".to_owned(),
             leads: 3,
+            api: [("BatchExecuteStatement".to_owned(), answered.clone())].into(),
             answered,
             tables,
             splits: vec![SplitNote {
@@ -440,6 +433,7 @@ mod tests {
         for words in [
             "3 shards, 60 requests/s; wait in the shard: p50 none, p99 8 us",
             "255.255.255.255:2     is unreachable",
+            "API: BatchExecuteStatement                     60      none      8 us",
             "          3         14         14",
             "the table's limit: 1000000 read units",
             "a partition is at its limit",

@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use forebay_net::client::ClientConfig;
-use forebay_net::client::availability::{History, is_internal_table, unix_seconds};
+use forebay_net::client::availability::{History, is_internal_table, lock, unix_seconds};
 use forebay_net::node::label;
 use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription, MEMBERS_WANTED};
 
@@ -16,6 +17,7 @@ use crate::admin_client::{ask, ask_all, client_certificates, describe};
 use crate::availability::summary::{Availability, GOAL_PERCENT, Summary};
 use crate::exit::{Exit, Failure};
 use crate::jobs::{Jobs, Usage};
+use crate::latencies::{self, Histogram, Loads};
 use crate::{address, identity};
 
 const PERIOD_SECONDS: u64 = 86_400;
@@ -23,6 +25,9 @@ const PERIOD_SECONDS: u64 = 86_400;
 const TABLES_MAX: usize = 16;
 /// The page matters most during an outage, when the history does not respond.
 const HISTORY_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The time and the responses of the last page's poll.
+pub(super) type LastPoll = Mutex<Option<(u64, Loads)>>;
 
 /// Everything on the page.
 pub(super) struct Facts {
@@ -39,6 +44,9 @@ pub(super) struct Cluster {
     pub(super) availability: Result<Availability, String>,
     pub(super) nodes: Vec<NodeFacts>,
     pub(super) jobs: Jobs,
+    pub(super) latencies: Vec<(String, Histogram)>,
+    /// When the period of the latencies began; None for the start of each node.
+    pub(super) latencies_since: Option<u64>,
     pub(super) groups_at_risk: Vec<Risk>,
     /// What the system group's leader says about lost zones and blocked rebuilds.
     pub(super) warnings: Vec<String>,
@@ -64,7 +72,7 @@ pub(super) struct Risk {
 }
 
 /// For the node that listens at `bound`.
-pub(super) fn gather(bound: SocketAddr, quorums: String) -> Facts {
+pub(super) fn gather(bound: SocketAddr, quorums: String, last: &LastPoll) -> Facts {
     let (now, native, mut name) = (unix_seconds(), address::local(bound), label(bound));
     let cluster = take_survey(&[native]).map(|mut survey| {
         let own = &mut survey.nodes[survey.first];
@@ -72,12 +80,12 @@ pub(super) fn gather(bound: SocketAddr, quorums: String) -> Facts {
             Some(_) => name.clone_from(&own.label),
             None => own.label.clone_from(&name),
         }
-        cluster(native, survey, now)
+        cluster(native, survey, now, last)
     });
     Facts { now, name, quorums, cluster: cluster.map_err(|failure| failure.message) }
 }
 
-fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
+fn cluster(native: SocketAddr, mut survey: Survey, now: u64, last: &LastPoll) -> Cluster {
     let up = survey.nodes.iter().filter(|node| !node.is_down);
     let shards: Vec<SocketAddr> = up.flat_map(|node| node.shards.clone()).collect();
     let (mut loads, mut tables) = (BTreeMap::new(), BTreeMap::<String, u64>::new());
@@ -89,6 +97,8 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
         }
         loads.insert(*shard, load);
     }
+    let (latencies_since, before) = lock(last).replace((now, loads.clone())).unzip();
+    let latencies = latencies::between(&before.unwrap_or_default(), &loads);
     // The others would only time out again.
     let shards: Vec<SocketAddr> = loads.keys().copied().collect();
     survey.nodes.iter_mut().for_each(|node| node.is_down |= !loads.contains_key(&node.shards[0]));
@@ -133,6 +143,8 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
     let (jobs, usages) = Jobs::gather_by_node(&survey);
     Cluster {
         jobs,
+        latencies,
+        latencies_since,
         groups_at_risk: risks.collect(),
         warnings,
         tables: busiest,

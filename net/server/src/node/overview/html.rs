@@ -109,6 +109,7 @@ pub(super) fn page(facts: &Facts) -> String {
             }
             nodes(&mut html, &cluster.nodes);
             risks(&mut html, &cluster.groups_at_risk);
+            latencies(&mut html, cluster);
             jobs(&mut html, &cluster.jobs);
             tables(&mut html, cluster);
         }
@@ -195,6 +196,18 @@ fn nodes(html: &mut Html, nodes: &[NodeFacts]) {
         html.markup("</section>");
     }
     html.markup("</div>");
+}
+
+fn latencies(html: &mut Html, cluster: &Cluster) {
+    if cluster.latencies.is_empty() {
+        return;
+    }
+    let since = cluster.latencies_since.map_or_else(|| "the nodes started".to_owned(), utc);
+    html.element("h2", "", format!("Latency since {since}"));
+    let rows = cluster.latencies.iter().map(|(name, it)| {
+        ("", vec![name.clone(), it.count().to_string(), it.percentile(50), it.percentile(99)])
+    });
+    html.table("numbers", &["", "count", "p50", "p99"], rows.collect());
 }
 
 fn usage_line(usage: &Usage) -> String {

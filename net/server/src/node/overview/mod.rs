@@ -40,14 +40,15 @@ pub(super) fn show(node: &Node) {
             let list = cached(&lists, move || render(&unserved(local(native))));
             list.unwrap_or_else(|| "The partitions' quorums are still being checked.\n".to_owned())
         };
+        let last_poll = Arc::<facts::LastPoll>::default();
         Box::new(move |page| {
-            let quorums = quorums.clone();
+            let (quorums, last_poll) = (quorums.clone(), Arc::clone(&last_poll));
             match page {
                 ClusterPage::Quorums => quorums(),
-                ClusterPage::Overview => {
-                    cached(&pages, move || html::page(&facts::gather(native, quorums())))
-                        .unwrap_or_else(html::loading)
-                }
+                ClusterPage::Overview => cached(&pages, move || {
+                    html::page(&facts::gather(native, quorums(), &last_poll))
+                })
+                .unwrap_or_else(html::loading),
             }
         })
     });

@@ -1,0 +1,129 @@
+//! Where requests spend their time: a histogram for each stage on a shard, and the log of slow requests.
+//!
+//! All times come from the clock readings that the event loop takes anyway, so a request that never waits costs nothing.
+
+use std::sync::{Arc, OnceLock};
+
+use forebay_core::time::Nanos;
+
+use super::LatencyHistogram;
+
+/// A request that takes this long is slow. It is far above a healthy write, and below the SDKs' timeouts.
+const SLOW_NANOS: u64 = 250 * Nanos::PER_MILLI;
+/// A shard or a router thread logs at most one line about slow requests in this time.
+const SLOW_LOG_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
+
+/// What a request for items can wait for on a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// Its turn on a busy shard, a transaction's lock, a split, or its client's reading of responses.
+    Queue,
+    /// Space for a write, which checkpoints and followers release at their speed.
+    Pacer,
+    /// Pages from the disk.
+    PageRead,
+    /// Two of the three WALs, including the round trip to a follower.
+    Quorum,
+}
+
+impl Stage {
+    /// In the order in which a write passes them.
+    pub const ALL: [Stage; 4] = [Stage::Queue, Stage::Pacer, Stage::PageRead, Stage::Quorum];
+
+    /// Its label in metrics and logs.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["queue", "pacer", "page_read", "quorum"][self as usize]
+    }
+}
+
+/// A histogram of one router thread, with the name of its operation.
+pub type ApiLatency = (&'static str, Arc<LatencyHistogram>);
+
+/// A shard's histograms by stage.
+#[derive(Debug, Default)]
+pub struct Timings {
+    stages: [LatencyHistogram; Stage::ALL.len()],
+    /// Each WAL batch from its submission until it is durable, whether it has a leader's or a follower's entries.
+    pub wal: LatencyHistogram,
+    /// On shard 0: the histograms of the node's router, which `forebay top` reaches only through a shard.
+    pub api: OnceLock<Vec<ApiLatency>>,
+}
+
+impl Timings {
+    /// The total wait in that stage of each request that has waited there.
+    #[must_use]
+    pub fn of(&self, stage: Stage) -> &LatencyHistogram {
+        &self.stages[stage as usize]
+    }
+
+    /// The stages and the WAL, with their labels.
+    pub fn labelled(&self) -> impl Iterator<Item = (&'static str, &LatencyHistogram)> {
+        Stage::ALL.into_iter().map(|it| (it.name(), self.of(it))).chain([("wal", &self.wal)])
+    }
+}
+
+/// Keeps the slowest of the slow requests until a log line is due.
+#[derive(Debug)]
+pub(crate) struct SlowLog<T> {
+    slowest: Option<Slowest<T>>,
+    due_at: Nanos,
+}
+
+/// The slowest request since the last line.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Slowest<T> {
+    pub(crate) request: T,
+    pub(crate) nanos: u64,
+    /// All slow requests since that line.
+    pub(crate) count: u64,
+}
+
+impl<T> Default for SlowLog<T> {
+    fn default() -> SlowLog<T> {
+        SlowLog { slowest: None, due_at: Nanos(0) }
+    }
+}
+
+impl<T> SlowLog<T> {
+    /// Takes a request that has ended after `nanos`.
+    #[inline]
+    pub(crate) fn note(&mut self, nanos: u64, request: impl FnOnce() -> T) {
+        if nanos < SLOW_NANOS {
+            return;
+        }
+        let count = self.slowest.as_ref().map_or(0, |it| it.count) + 1;
+        match &mut self.slowest {
+            Some(slowest) if slowest.nanos >= nanos => slowest.count = count,
+            slowest => *slowest = Some(Slowest { request: request(), nanos, count }),
+        }
+    }
+
+    /// What to log now, if anything.
+    pub(crate) fn take_due(&mut self, now: Nanos) -> Option<Slowest<T>> {
+        let slowest = self.slowest.take_if(|_| now >= self.due_at)?;
+        self.due_at = now + SLOW_LOG_INTERVAL_NANOS;
+        Some(slowest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_slow_request_is_logged_at_once_and_later_ones_as_one_line_for_each_interval() {
+        let (mut log, start) = (SlowLog::default(), Nanos(7));
+        log.note(SLOW_NANOS - 1, || "quick");
+        assert_eq!(log.take_due(start), None);
+        log.note(SLOW_NANOS, || "first");
+        assert_eq!(log.take_due(start).map(|it| it.request), Some("first"));
+        for (factor, request) in [(2, "slow"), (9, "slowest"), (3, "slower")] {
+            log.note(factor * SLOW_NANOS, || request);
+            assert_eq!(log.take_due(start + (SLOW_LOG_INTERVAL_NANOS - 1)), None);
+        }
+        let expected = Slowest { request: "slowest", nanos: 9 * SLOW_NANOS, count: 3 };
+        assert_eq!(log.take_due(start + SLOW_LOG_INTERVAL_NANOS), Some(expected));
+        assert_eq!(log.take_due(start + 9 * SLOW_LOG_INTERVAL_NANOS), None);
+    }
+}
