@@ -675,7 +675,7 @@ impl Placement {
             self.set_spare(id, spare);
             let Some(Spare { member, peer, az, created, .. }) = spare else {
                 let waits = !may_begin
-                    || self.awaits_sizes(id)
+                    || self.awaits_sizes()
                     || self.occupied.iter().any(|(group, _, _)| *group == id);
                 if !waits && self.lacks_only_space(id, dead, &left) {
                     self.zones.short_of_space.insert(id);

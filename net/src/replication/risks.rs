@@ -145,7 +145,7 @@ impl Risks {
         }
         let expects_three = topology.is_some_and(Topology::has_had_three_nodes);
         let copies_min = if expects_three { MEMBERS_WANTED } else { SURVIVING_COPIES };
-        let has_zones = topology.is_some_and(Topology::spreads_over_zones);
+        let has_zones = topology.is_some_and(Topology::has_had_three_zones);
         // A member that returns and catches up has been a risk all along.
         let since = |peer| self.list.iter().find(|it| it.peer == peer).map_or(now, |it| it.since);
         let (mut found, mut groups, mut groups_in_one_zone) = (Vec::new(), 0, 0);

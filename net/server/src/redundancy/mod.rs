@@ -59,13 +59,17 @@ pub fn check(
     sources: &[Source<'_>],
     judge: impl Fn(&Census<'_>) -> Objections,
 ) -> Objections {
-    let first = Census::take(list, sources);
+    let mut first = Census::take(list, sources);
+    // Just after a node's start, its own absence may still block the rebuilds, so both censuses must say so.
+    let was_blocked = std::mem::take(&mut first.are_rebuilds_blocked);
     if judge(&first).is_empty() {
         return Objections::default();
     }
     let earlier = first.into_chosen_slots();
     std::thread::sleep(LAG);
-    judge(&Census { earlier, ..Census::take(list, sources) })
+    let second = Census::take(list, sources);
+    let are_rebuilds_blocked = was_blocked && second.are_rebuilds_blocked;
+    judge(&Census { earlier, are_rebuilds_blocked, ..second })
 }
 
 impl<'a> Census<'a> {

@@ -254,11 +254,6 @@ impl Balance {
         self.groups.get(&id).map_or(Load::default(), |group| group.load)
     }
 
-    /// Whether the group's leader has reported its load since the last split.
-    pub(crate) fn is_weighed(&self, id: GroupId) -> bool {
-        self.groups.get(&id).is_some_and(|group| group.is_weighed)
-    }
-
     pub(crate) fn set_drive_bytes(&mut self, peer: Peer, bytes: Option<u64>) {
         self.shard_mut(peer).drive_bytes = bytes;
     }

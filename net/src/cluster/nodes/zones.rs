@@ -14,7 +14,7 @@ use crate::cluster::{MEMBERS_WANTED, Topology};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
     pub(crate) nodes: usize,
-    /// A zone with running nodes cannot take a further replica.
+    /// A zone with running nodes cannot take all further replicas.
     needs_other_zone: bool,
     /// Some listed nodes are down.
     has_absent_nodes: bool,
@@ -42,12 +42,15 @@ impl Topology {
             .is_some()
     }
 
+    pub(crate) fn has_had_three_zones(&self) -> bool {
+        self.nodes.iter().map(|node| node.az).collect::<BTreeSet<_>>().len() >= MEMBERS_WANTED
+    }
+
     /// Whether zones restrict where a group's voters are: the cluster has three zones, or two are left of three.
     pub(crate) fn spreads_over_zones(&self) -> bool {
-        let all_zones = || self.nodes.iter().map(|node| node.az).collect::<BTreeSet<_>>().len();
         match self.azs() {
             0 | 1 => false,
-            2 => self.version >= ClusterVersion::SHARED_ZONES && all_zones() >= MEMBERS_WANTED,
+            2 => self.version >= ClusterVersion::SHARED_ZONES && self.has_had_three_zones(),
             _ => true,
         }
     }
@@ -73,8 +76,8 @@ impl Topology {
             }
         }
         let replicas: usize = running.values().map(|nodes| zone_max.min(*nodes)).sum();
-        let needs_other_zone = running.values().any(|nodes| *nodes >= zone_max);
         let nodes = MEMBERS_WANTED.saturating_sub(replicas);
+        let needs_other_zone = running.values().any(|count| count + nodes > zone_max);
         (nodes > 0 && self.has_had_three_nodes()).then_some(Shortage {
             nodes,
             needs_other_zone,

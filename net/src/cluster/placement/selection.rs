@@ -59,8 +59,9 @@ impl Placement {
         let is_pair = |az: Az| self.balance.zone_rule() == ZoneRule::Pairs && is_shared(az);
         let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
         let shard_on = |place: usize| {
-            let is_limited = limits_space && is_pair(self.nodes[place].az);
-            if is_limited && self.awaits_sizes(id) {
+            // The system group is small, and all others depend on it.
+            let is_limited = limits_space && id != GroupId::SYSTEM && is_pair(self.nodes[place].az);
+            if is_limited && self.awaits_sizes() {
                 return None;
             }
             let limit = is_limited.then(|| self.balance.space_to_share(place, id));

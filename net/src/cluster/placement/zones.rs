@@ -28,9 +28,7 @@ use super::{Placement, Seen, Topology, node_of, peer_of};
 use crate::cluster::balance::{SHARED_FILL_PERCENT, ZoneFacts, ZoneRule};
 use crate::cluster::nodes::zones::Shortage;
 
-/// Every shard has reported its disk to a new leader after this long.
-const DISKS_KNOWN_NANOS: u64 = 2 * Nanos::PER_SECOND;
-/// A group whose size a new leader has not learned after this long counts as empty.
+/// A new leader has learned all disks and the sizes of all groups after this long. A group that it lacks counts as empty.
 const SIZES_KNOWN_NANOS: u64 = 15 * Nanos::PER_SECOND;
 /// Groups that have found no disk space try again after this long, plus [`RETRY_GROUP_NANOS`] for each of them.
 const RETRY_SPACE_NANOS: u64 = 10 * Nanos::PER_SECOND;
@@ -155,10 +153,9 @@ impl Placement {
         }
     }
 
-    /// Whether the group must wait for the reports that the disk limit for shared zones depends on.
-    pub(super) fn awaits_sizes(&self, id: GroupId) -> bool {
-        let nanos = if self.balance.is_weighed(id) { DISKS_KNOWN_NANOS } else { SIZES_KNOWN_NANOS };
-        self.balance.zone_rule() == ZoneRule::Pairs && self.zones.observed_nanos < nanos
+    /// Whether the disk limit for shared zones still lacks reports. It also needs the sizes of the queued groups.
+    pub(super) fn awaits_sizes(&self) -> bool {
+        self.balance.zone_rule() == ZoneRule::Pairs && self.zones.observed_nanos < SIZES_KNOWN_NANOS
     }
 
     /// Whether a vote for this learner would be the third in its zone, if only until another member has left.

@@ -246,15 +246,16 @@ fn rebuilds_in_a_shared_zone_stop_at_80_percent_of_a_disk_and_resume_with_more_s
     world.report_disks(29);
     world.kill(2);
     world.pass_with(DELAY_SECONDS + 5, 1);
-    assert_eq!((incomplete(&world), world.obstacle()), (6, Some(Obstacle::Space(6))));
+    // The limit does not apply to the system group.
+    assert_eq!((incomplete(&world), world.obstacle()), (5, Some(Obstacle::Space(5))));
     // Each of the two disks in zone 1 has space for one copy, and the second must not start beside it.
     world.report_disks(39);
-    while incomplete(&world) == 6 {
+    while incomplete(&world) == 5 {
         world.step();
     }
     world.report_disks(29);
     world.pass_with(30, 2);
-    assert_eq!((incomplete(&world), world.obstacle()), (4, Some(Obstacle::Space(4))));
+    assert_eq!((incomplete(&world), world.obstacle()), (3, Some(Obstacle::Space(3))));
     let refusal = world.placement.balance.judge(2, &|peer| world.is_up(peer)).unwrap_err();
     assert!(refusal.to_string().contains("beyond 80 %"), "{refusal}");
     world.report_disks(90);
