@@ -42,6 +42,8 @@ forebay_core::catches! {
     Bug::MergeLosesItem => by_seed(archive, 1, "the reference replica differs"),
     Bug::IgnoreForeignClaim => by_seed(forks, 6, "another history"),
     Bug::ReadSupersededRun => by_seed(losses, 2, "a restore to"),
+    Bug::DeleteUnderBackup => by_seed(losses, 0, "the accepted backup"),
+    Bug::DeleteWithoutIntent => by_seed(losses, 0, "does not restore"),
     Bug::IgnorePins => by_seed(forks, 0, "backup"),
     Bug::ClaimOnce => by_seed(forks, 0, "another history"),
     Bug::KeepRunAfterFork => by_seed(forks, 0, "without its base"),

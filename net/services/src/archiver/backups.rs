@@ -22,6 +22,21 @@ const BEGIN_PATIENCE: Duration = Duration::from_secs(4);
 const MARK_PATIENCE: Duration = Duration::from_secs(15);
 /// How long the last uploads of a dropped table may take.
 const DROPPED_PATIENCE: Duration = Duration::from_secs(5);
+/// An unfinished backup without a hold may take a new mark only within this time of its request.
+const UNHELD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// Whether an unfinished backup without a hold may be completed. An operator who puts a deleted backup back may have
+/// copied only its first manifest so far. A new mark would then store today's items under that backup's name and date.
+pub async fn may_resume_backup(archive: &Archive, backup: &Backup) -> Result<bool, Error> {
+    if archive.runtime.now_micros().saturating_sub(backup.created_micros) < micros(UNHELD_AGE_MAX) {
+        return Ok(true);
+    }
+    let Some(marked_micros) = backup.marked_micros else { return Ok(false) };
+    match archive.timeline(backup.table.key).await {
+        Err(error) if error.is_transient() => Err(error),
+        timeline => Ok(timeline.is_ok_and(|it| it.check(marked_micros).is_ok())),
+    }
+}
 
 /// Records a backup of the table as it is now. If its partitions can log marks at once, the backup has no write that
 /// begins after this call.

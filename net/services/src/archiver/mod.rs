@@ -35,7 +35,7 @@ mod time;
 mod verification;
 mod wait;
 
-pub use backups::{begin_backup, copy_backup, finish_backup, secure_backup};
+pub use backups::{begin_backup, copy_backup, finish_backup, may_resume_backup, secure_backup};
 pub use claims::claiming;
 pub(crate) use cluster::Admin;
 pub use cluster::Shards;

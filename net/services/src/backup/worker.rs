@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::access::on_job_thread;
 use super::transfer::{Buckets, Runner};
 use super::{Access, Catalog, Result, SystemClient, of_archive, time};
-use crate::archiver::{claiming, copy_backup, secure_backup};
+use crate::archiver::{claiming, copy_backup, may_resume_backup, secure_backup};
 use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
 
 /// How long a backup first waits for the archive to reach its time. For a table that has opted out, that includes
@@ -29,6 +29,8 @@ const DOUBLINGS_MAX: u32 = 8;
 const WAITING: Budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: 16 };
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const CLUSTER_RETRY_PAUSE: Duration = Duration::from_millis(200);
+const OUTDATED: &str = "it is unfinished, and the archive lacks the time of its request; delete it, or if you are putting \
+                        it back, copy its other objects";
 
 /// Makes a client of the cluster for the calling thread.
 pub type Connect = Arc<dyn Fn() -> SystemClient + Send + Sync>;
@@ -140,6 +142,16 @@ impl Worker {
         for backup in manifests.collect::<Vec<_>>().await.into_iter().flatten() {
             let (id, folder) = (backup.id.clone(), backup.table.key.cluster);
             if backup.time_micros().is_none() {
+                let is_held =
+                    shards.holds().await.map_err(of_archive)?.iter().any(|it| it.id == id);
+                if !is_held
+                    && !may_resume_backup(&catalog.archive, &backup).await.map_err(of_archive)?
+                {
+                    self.errors.borrow_mut().insert(id.clone(), OUTDATED.to_owned());
+                    self.failed.borrow_mut().insert(id.clone());
+                    self.seen.borrow_mut().insert(id);
+                    continue;
+                }
                 // It has no hold if an earlier release has begun it.
                 let holder = Holder::Backup(backup.name.clone());
                 shards.hold(backup.table.key.id, holder, &id).await.map_err(of_archive)?;

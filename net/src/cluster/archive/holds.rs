@@ -40,6 +40,12 @@ impl SystemState {
                 }
                 with_id(&all, Some(&hold.id))
             }
+            // Without the item, the next leader would not know the time, so it must not permit a deletion.
+            HoldCommand::Secure { id: Some(_), .. }
+                if self.context.check_version(ClusterVersion::GUARDED_DELETION).is_err() =>
+            {
+                Vec::new()
+            }
             HoldCommand::Secure { table, id, time_micros } => {
                 let is_meant =
                     |it: &&mut Hold| it.table == table && id.as_ref().is_none_or(|id| it.id == *id);

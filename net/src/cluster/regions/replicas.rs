@@ -65,6 +65,10 @@ impl SystemState {
             ClusterVersion::NEWEST
         };
         let deletes_removed = self.credentials.pairings.deletes_removed;
+        // Before the change, which forgets that the table awaits its deletion.
+        if deletes_removed && *change == (ReplicaChange::Dispose { deletes: true }) {
+            self.check_deletable(id).map_err(NotStored::Invalid)?;
+        }
         let table = self.changeable(id)?;
         NotStored::check_not_home(&table.record.name)?;
         if table.settings.derived.is_some() {
@@ -84,7 +88,6 @@ impl SystemState {
         let is_awaited = before.replicas.as_ref().is_some_and(Replicas::awaits_deletion);
         if may_delete && is_awaited && *change == (ReplicaChange::Dispose { deletes: true }) {
             let name = table.record.name.clone();
-            self.check_deletable(id).map_err(NotStored::Invalid)?;
             tracing::info!("deleting table {name}, whose replica was removed");
             self.date_deletion(id, now_micros / 1000);
             self.delete(id);

@@ -276,6 +276,9 @@ fn before_version_16_a_hold_binds_its_leader_but_is_not_stored() {
     let (mut world, table) = excluded(ClusterVersion::IDENTITY);
     let items = world.items.clone();
     assert!(hold(&mut world, table, "1") && world.state.check_deletable(table).is_err());
+    let secure = HoldCommand::Secure { table: table.0, id: Some("1".to_owned()), time_micros: 5 };
+    world.state.hold_command(secure);
+    assert!(world.state.check_deletable(table).is_err(), "the next leader would lack that time");
     assert_eq!(world.items, items);
     world.state.archiving.stop(&mut world.state.context).unwrap();
     assert_eq!(world.state.check_deletable(table), Ok(()), "the archive's jobs have ended");

@@ -627,11 +627,8 @@ impl Control {
             lead.check_unneeded(table).map_err(in_use)?;
             lead.abandon_flush(table, "it was deleted a second time", groups.now);
             lead.drop_home(table, groups.now);
-            requests.reply_description(
-                groups,
-                caller,
-                &lead.describe(table).expect("it was just found"),
-            );
+            let description = lead.describe(table).expect("it was just found");
+            requests.reply_description(groups, caller, &description);
             return Ok(Outcome::Done);
         }
         let (table, status) = named(lead, request.name.get())?;

@@ -182,7 +182,8 @@ async fn verify_other_backups(
         for (id, manifest) in archive.manifests(cluster).await? {
             let table = manifest.as_ref().ok().map(|it| it.table.name().to_owned());
             let result = match manifest {
-                _ if how.table.is_some() && how.table != table => continue,
+                // An unreadable manifest may be that of the table's backup.
+                Ok(_) if how.table.is_some() && how.table != table => continue,
                 Ok(it) if verified.contains(&it.table.key) || !it.is_complete() => continue,
                 Ok(backup) => archive.verify_backup(&backup).await,
                 Err(error) => Err(error),

@@ -243,6 +243,16 @@ impl RoleSource for Report {
                 "Backups that have chunks or a pin, but neither a manifest nor a record of their deletion",
                 state.unexplained_backups as u64,
             ),
+            (
+                "unread_objects",
+                "Logs, snapshots and backups that the last verifications could not read",
+                state
+                    .tables
+                    .iter()
+                    .flat_map(|it| &it.verification)
+                    .map(|it| it.unread.len() as u64)
+                    .sum(),
+            ),
         ];
         let [gaps, segments, bytes] = state.totals;
         let counters = [

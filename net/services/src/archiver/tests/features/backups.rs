@@ -71,6 +71,22 @@ fn a_backup_fails_for_good_if_its_table_was_dropped_without_reaching_the_archive
 }
 
 #[test]
+fn an_old_unfinished_backup_without_a_hold_resumes_only_if_its_own_time_is_restorable() {
+    let setup = Setup::new(2);
+    setup.run(async |_| {
+        let (time_micros, archive) = (setup.settle().await, &setup.archive);
+        let young = archive.begin_backup(setup.table().await, "monday", None).await.unwrap();
+        assert!(crate::archiver::may_resume_backup(archive, &young).await.unwrap());
+        for (marked_micros, resumes) in [(None, false), (Some(1), false), (Some(time_micros), true)]
+        {
+            let mut old = young.clone();
+            (old.created_micros, old.marked_micros) = (1, marked_micros);
+            assert_eq!(crate::archiver::may_resume_backup(archive, &old).await.unwrap(), resumes);
+        }
+    });
+}
+
+#[test]
 fn a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs() {
     let setup = Setup::new(3);
     let (archive, world, maintenance) = (&setup.archive, &setup.world, setup.maintenance(brisk()));
