@@ -160,6 +160,9 @@ impl Catalog {
         }
         let timeline = archive.timeline(table.key).await.map_err(of_archive)?;
         self.archive.check_unaltered(&timeline, time_micros).await.map_err(of_archive)?;
+        if time_micros.is_none() {
+            timeline.check_latest().map_err(of_archive)?;
+        }
         let time_micros = restorable(&table, &timeline, time_micros)?;
         let source = Source { name: name.to_owned(), key: table.key, time_micros, backup: None };
         self.found(source, table, &timeline).await

@@ -10,7 +10,7 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::archiver::wait_restorable;
 use forebay_services::backup::restore::When;
-use forebay_services::backup::{Access, Catalog, Found, Source, UNMARKED, of_archive, time};
+use forebay_services::backup::{Access, Catalog, Found, Source, UNMARKED, time};
 
 use crate::cli::data::Connection;
 use crate::common::ArchiveArgs;
@@ -198,8 +198,6 @@ impl Moment {
             ));
         }
         if point == RestorePoint::Latest {
-            let timeline = catalog.archive.timeline(key).await.map_err(of_archive)?;
-            timeline.check_latest().map_err(of_archive)?;
             console::note(&catalog.describe_backlog(&found.source).await?);
         }
         if found.source.is_unmarked(&catalog.archive).await? {

@@ -76,7 +76,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             args.moment.of_own_cluster().filter(|_| matches!(format, Format::Folder))
         else {
             return usage("the nodes write only folders, of their own cluster's tables: omit the file's extension, --format, \
-                 --archive, --cluster-id and --table-id".to_owned());
+                 --archive, --cluster-id, --table-id and --history".to_owned());
         };
         let request = TransferRequest { unix_millis, backup, ..request };
         return block_on(on_nodes::export(&args.connection, &args.table, request));
