@@ -294,8 +294,8 @@ fn full_disks_do_not_drop_a_deleted_table_that_a_backup_still_needs() {
     assert_eq!(world.state.check_deletable(table), Ok(()), "the archive will get its items");
     world.state.delete(table);
     world.turn();
-    for deleting in [vec![table.0], Vec::new()] {
-        for second in 0..70 {
+    for (seconds, deleting) in [(0..70, vec![table.0]), (70..140, Vec::new())] {
+        for second in seconds {
             world.state.retired_lacks_space(table, world.now + second * Nanos::PER_SECOND);
         }
         assert_eq!(world.state.archive_state(world.now).deleting, deleting);

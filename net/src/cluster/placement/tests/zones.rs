@@ -58,7 +58,9 @@ impl World {
     }
 
     fn remove_node(&mut self, node: usize) {
-        self.kill(node);
+        if self.down[node].is_none() {
+            self.kill(node);
+        }
         self.topology = self.topology.struck_out(node).unwrap();
         self.placement.set_nodes(&self.topology);
     }
@@ -223,6 +225,8 @@ fn draining_the_last_node_of_a_zone_moves_its_replicas_without_the_delay() {
 #[test]
 fn three_voters_never_share_a_zone_even_after_another_zone_was_removed() {
     let mut world = World::in_zones(1, &[1, 2, 3, 1, 1], 6);
+    world.kill(2);
+    world.pass_with(20, 1);
     world.remove_node(2);
     world.pass_with(30, 2);
     assert!(world.is_whole_with(2));
@@ -245,7 +249,7 @@ fn rebuilds_in_a_shared_zone_stop_at_80_percent_of_a_disk_and_resume_with_more_s
     };
     world.report_disks(29);
     world.kill(2);
-    world.pass_with(DELAY_SECONDS + 5, 1);
+    world.pass_with(DELAY_SECONDS + 5, 2);
     // The limit does not apply to the system group.
     assert_eq!((incomplete(&world), world.obstacle()), (5, Some(Obstacle::Space(5))));
     // Each of the two disks in zone 1 has space for one copy, and the second must not start beside it.
