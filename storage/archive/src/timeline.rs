@@ -12,7 +12,7 @@
 //! routes cover every key then (**Rule (coverage)**). A route ends at the closed time of its last record, since a
 //! transaction that has locks there may still commit at any later time (**Rule (closed time)**). A
 //! [heartbeat](crate::Heartbeat) for that record extends it. After a recovery, the runs of the lost members are
-//! [excluded](crate::histories) (**Rule (one history)**).
+//! [excluded](crate::index::histories) (**Rule (one history)**).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ use crate::archive::Archive;
 use crate::error::{Error, time};
 use crate::findings::{Finding, Mismatch};
 use crate::format::{Heartbeats, Idle, Mark, RunId, json};
-use crate::histories::{Exclusion, Exclusions, HistoryChoice};
+use crate::index::histories::{Exclusion, Exclusions, HistoryChoice};
 use crate::index::{Index, Slices};
 use crate::layout::{Folder, TableKey};
 pub use crate::run::Window;

@@ -11,7 +11,7 @@
 //!
 //! | evidence | what it excludes |
 //! |---|---|
-//! | A run [names a recovery](forebay_core::changes::feed::RunUpdate::recovered_micros), or the command has [recorded one](crate::recoveries). | On those keys and from that time on, all runs that name an earlier recovery or none. The lost members' clocks play no part. |
+//! | A run [names a recovery](forebay_core::changes::feed::RunUpdate::recovered_micros), or the command has [recorded one](super::recoveries). | On those keys and from that time on, all runs that name an earlier recovery or none. The lost members' clocks play no part. |
 //! | Before cluster version 16: a run's first record says that a recovery has ended the group's previous run. | The runs that began before it, with their splits' children. |
 //! | Before cluster version 16: two other runs have the same keys at the same time, and only a recovery can explain that. | Both, unless the operator makes a [`HistoryChoice`]. |
 //!

@@ -5,7 +5,10 @@
 //!
 //! A segment may appear long after segments with later names, for example if its pump was paused. The index therefore
 //! lists from the time up to which all keys are covered: a segment that adds anything has a later record than that,
-//! and so a later name. Runs that a recovery has [superseded](crate::histories) cover nothing.
+//! and so a later name. Runs that a recovery has [superseded](crate::index::histories) cover nothing.
+
+pub(crate) mod histories;
+mod recoveries;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -18,12 +21,12 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{RunId, Section, json};
-use crate::histories::Exclusions;
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
-use crate::recoveries::Recovery;
 use crate::run::{GapCause, Run};
 use crate::snapshot::Snapshot;
 use crate::transfers::Downloads;
+use histories::Exclusions;
+use recoveries::Recovery;
 
 /// A summary of a table's segments and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

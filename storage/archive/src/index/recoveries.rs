@@ -1,7 +1,7 @@
 //! The objects in which `forebay admin recover` records a key range's recovery, before the range serves again.
 //!
 //! The range's new runs name the recovery too, but their first segment may arrive much later than their first write, or
-//! never. Until then, only this object keeps readers from [the lost members' runs](crate::histories).
+//! never. Until then, only this object keeps readers from [the lost members' runs](crate::index::histories).
 
 use std::collections::BTreeMap;
 
