@@ -112,6 +112,15 @@ pub(crate) fn is_local(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
+/// Where this machine reaches an address from the list of the node at `node`. A loopback address in that list means
+/// the node's machine.
+pub(crate) fn listed_by(node: SocketAddr, mut listed: SocketAddr) -> SocketAddr {
+    if listed.ip().is_loopback() && !is_local(node.ip()) {
+        listed.set_ip(node.ip());
+    }
+    listed
+}
+
 /// The IP address from which this machine would connect to `peer`.
 pub(crate) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr =

@@ -19,7 +19,7 @@ use forebay_net::replication::{
 };
 
 use super::{ask, describe, describe_any, node_of, try_ask, unexpected};
-use crate::address::{is_local, is_localhost, source_towards};
+use crate::address::{is_local, is_localhost, listed_by, source_towards};
 use crate::exit::{Exit, Failure};
 
 /// How long the cluster may take to record the new node.
@@ -160,13 +160,8 @@ pub fn join(
                 "it would displace the node at {}, which still runs; stop that first",
                 running.native[0]
             );
-        } else if let Some(mut leader) =
-            leader.and_then(|leader| native_of(topology, leader, &node))
-        {
-            // A listed loopback address means the cluster's machine.
-            if leader.ip().is_loopback() && !is_cluster_local {
-                leader.set_ip(cluster.ip());
-            }
+        } else if let Some(leader) = leader.and_then(|leader| native_of(topology, leader, &node)) {
+            let leader = listed_by(cluster, leader);
             let same_server = old.filter(|old| old.begins_where(&node));
             let host = host.or(same_server.and_then(|old| old.location.host.as_deref()));
             let (node, replaces) = (named(node, host, &new), old.map(|old| old.node_id));

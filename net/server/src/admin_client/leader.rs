@@ -11,6 +11,7 @@ use forebay_net::replication::{
 };
 
 use super::{Connection, Rejection, compat, describe, try_ask, unexpected};
+use crate::address::listed_by;
 use crate::exit::{Exit, Failure};
 
 /// How long to retry while no leader responds.
@@ -31,7 +32,7 @@ pub fn system_leader(
     }
     let leader =
         known.system_leader.and_then(|leader| known.topology.as_ref()?.native(Peer(leader)));
-    leader.ok_or_else(|| {
+    leader.map(|it| listed_by(node, it)).ok_or_else(|| {
         Failure::new(Exit::Other, format!("{node} knows no leader of the system group"))
     })
 }
