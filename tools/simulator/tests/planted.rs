@@ -40,7 +40,7 @@ forebay_core::catches! {
     Bug::TrustAnyCluster => by_seed(identities, 0, "in the wrong cluster"),
     Bug::DialAsClone => by_seed(identities, 16, "a clone has cost"),
     Bug::MergeLosesItem => by_seed(archive, 1, "the reference replica differs"),
-    Bug::IgnoreForeignClaim => by_seed(forks, 6, "another history"),
+    Bug::IgnoreForeignClaim => by_seed(forks, 0, "the archive has conflicting records"),
     Bug::ReadSupersededRun => by_seed(losses, 2, "a restore to"),
     Bug::DeleteUnderBackup => by_seed(losses, 0, "the accepted backup"),
     Bug::DeleteWithoutIntent => by_seed(losses, 0, "does not restore"),
