@@ -42,11 +42,7 @@ pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), B
         }
         Err(error) => vec![Check::of("The cluster healed itself", Err(error.to_string()))],
     };
-    checks.iter().for_each(|check| println!("{}", check.line()));
-    if checks.iter().any(|check| !check.passed) {
-        eprintln!("the disk images and logs are kept in {}", site.keep().display());
-        return Err(BenchError::GamedayFailed { seed });
-    }
+    verify::report(&checks, &site, seed)?;
     println!("\nGame day passed");
     Ok(())
 }

@@ -38,6 +38,16 @@ impl Check {
     }
 }
 
+/// Prints the checks. If one has failed, it keeps the site's files and returns an error.
+pub(super) fn report(checks: &[Check], site: &Site, seed: u64) -> Result<(), BenchError> {
+    checks.iter().for_each(|check| println!("{}", check.line()));
+    if checks.iter().any(|check| !check.passed) {
+        eprintln!("the disk images and logs are kept in {}", site.keep().display());
+        return Err(BenchError::GamedayFailed { seed });
+    }
+    Ok(())
+}
+
 /// Repeats `attempt` until it succeeds. Its error says what is missing.
 pub(super) fn until<T>(
     what: &'static str,

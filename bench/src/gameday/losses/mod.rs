@@ -56,11 +56,7 @@ pub(super) fn run(
         let checks = play(runtime, &mut site, *kind, &mut rng).unwrap_or_else(|error| {
             vec![Check::of("The cluster recovered", Err(error.to_string()))]
         });
-        checks.iter().for_each(|check| println!("{}", check.line()));
-        if checks.iter().any(|check| !check.passed) {
-            eprintln!("the disk images and logs are kept in {}", site.keep().display());
-            return Err(BenchError::GamedayFailed { seed });
-        }
+        verify::report(&checks, &site, seed)?;
     }
     println!("\nGame day passed");
     Ok(())
