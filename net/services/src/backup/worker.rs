@@ -46,7 +46,7 @@ struct Worker {
     errors: RefCell<BTreeMap<String, String>>,
     /// The backups that the search need not read again.
     seen: RefCell<BTreeSet<String>>,
-    /// Those that can never be complete. The next leader finds that out anew, in case the archive was repaired.
+    /// The backups that cannot complete. A new leader checks them again, in case the archive was repaired.
     failed: RefCell<BTreeSet<String>>,
     transfers: Runner,
 }
