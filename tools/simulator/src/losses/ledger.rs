@@ -19,8 +19,10 @@ pub(super) struct Ledger {
     pub(super) writes: BTreeMap<Vec<u8>, (u64, u64)>,
     /// When the script last caused a fault.
     pub(super) fault_micros: u64,
-    /// The first and the last time of each period from a loss until the end of its recovery.
-    pub(super) outages: Vec<(u64, u64)>,
+    /// The first and the last time of each period from a loss until the end of a recovery that reported it.
+    outages: Vec<(u64, u64)>,
+    /// How many of `losses` were reported during outages that have ended.
+    ended_losses: usize,
     /// Counts those that the model has accepted.
     pub(super) restores: u64,
     /// The archive had all ranges up to this time at the last audit.
@@ -42,6 +44,13 @@ impl Ledger {
         match later.find(|(key, _)| loss.range.contains(key)) {
             Some((key, _)) => Err(format!("a quorum has written {}, and yet {loss}", name(key))),
             None => Ok(()),
+        }
+    }
+
+    /// Ends an outage. Its reports are found by their order, because the operator's clock differs from the script's.
+    pub(super) fn end_outage(&mut self, from_micros: u64, until_micros: u64) {
+        if std::mem::replace(&mut self.ended_losses, self.losses.len()) < self.losses.len() {
+            self.outages.push((from_micros, until_micros));
         }
     }
 
@@ -80,8 +89,7 @@ impl Ledger {
     pub(super) fn explains(&self, gap: &Gap) -> bool {
         gap.cause != GapCause::Ambiguous
             && self.outages.iter().any(|&(from, until)| {
-                self.losses.iter().any(|(_, reported)| (from..=until).contains(reported))
-                    && gap.from_micros <= until + SKEW_MICROS
+                gap.from_micros <= until + SKEW_MICROS
                     && gap.until_micros.is_some_and(|it| it + SKEW_MICROS >= from)
             })
     }

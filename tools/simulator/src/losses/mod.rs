@@ -90,8 +90,7 @@ impl Script<'_> {
             self.lose_quorum()?;
             self.split_cut_off();
             self.recover()?;
-            let outage = (began_micros, unix_micros(self.world.now));
-            self.desk.borrow_mut().ledger.outages.push(outage);
+            self.desk.borrow_mut().ledger.end_outage(began_micros, unix_micros(self.world.now));
             self.split_after_recovery()?;
             self.bring_back()?;
             self.wait(|it| what_is_missing(&it.world.nodes, it.world.now))?;
