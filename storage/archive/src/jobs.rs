@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::archive::{Archive, REQUESTS_MAX};
 use crate::error::Error;
 use crate::layout::ClusterId;
+use crate::objects::ObjectError;
 
 /// One cluster's jobs of one kind. A late write of a job's previous runner cannot undo its end.
 pub struct JobRecords {
@@ -51,6 +52,21 @@ impl JobRecords {
             }
         }
         Ok(None)
+    }
+
+    /// The same for a listing. An unreadable record is logged and left out, so that it does not hide the others.
+    pub async fn get_listed<T: DeserializeOwned>(&self, id: &str) -> Result<Option<T>, Error> {
+        match self.get(id).await {
+            Err(
+                error @ (Error::Corrupt { .. }
+                | Error::Key { .. }
+                | Error::Store { source: ObjectError::Cold(_), .. }),
+            ) => {
+                tracing::warn!(%error, "leaving an unreadable job record out of a listing");
+                Ok(None)
+            }
+            found => found,
+        }
     }
 
     /// Whether the job has begun and not ended. It reads the records, because a listing may lack one.

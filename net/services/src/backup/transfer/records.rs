@@ -231,7 +231,8 @@ impl Transfers {
     ) -> Result<Vec<Transfer>> {
         let ids = self.records.list().await.map_err(of_archive)?;
         let ids = ids.keys().rev().filter(|id| before.is_none_or(|before| *id < before));
-        let read = stream::iter(ids).map(|id| self.records.get::<Transfer>(id)).buffered(READS_MAX);
+        let read =
+            stream::iter(ids).map(|id| self.records.get_listed::<Transfer>(id)).buffered(READS_MAX);
         let wanted = read.try_filter_map(|it| ready(Ok(it.filter(|it| is_wanted(&it.table)))));
         wanted.take(limit).try_collect().await.map_err(of_archive)
     }

@@ -224,6 +224,29 @@ fn a_cold_object_is_reported_as_unread_and_stops_neither_other_checks_nor_the_sn
     });
 }
 
+#[test]
+fn a_listing_of_exports_leaves_out_a_corrupt_or_cold_record_and_fails_in_an_outage() {
+    let setup = Setup::new(8);
+    setup.world.block_on(async {
+        let archive =
+            Archive::new(Rc::new(Cold(setup.world.clone(), "cold".into())), setup.world.clone());
+        let [stored, read] =
+            [&setup.archive, &archive].map(|it| JobRecords::new(it, TABLE.cluster, "export"));
+        for id in ["cold", "corrupt", "intact"] {
+            stored.begin(id, &7).await.unwrap();
+        }
+        let path = setup.paths("corrupt").remove(0);
+        setup.world.objects.contents().insert(path, b"garbage".to_vec());
+        for id in ["cold", "corrupt"] {
+            read.get::<u8>(id).await.unwrap_err();
+            assert_eq!(read.get_listed::<u8>(id).await.unwrap(), None);
+        }
+        assert_eq!(read.get_listed::<u8>("intact").await.unwrap(), Some(7));
+        setup.world.is_store_down.set(true);
+        read.get_listed::<u8>("intact").await.unwrap_err();
+    });
+}
+
 forebay_core::catches! {
     DeleteWithoutIntent => a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs,
 }
