@@ -47,12 +47,12 @@ impl Superseded {
     }
 }
 
-/// Fails if a directory records that `cluster` was replaced.
+/// Fails if a directory records that `cluster` was replaced, or has such a record that is unreadable.
 pub(crate) fn check(directories: &[PathBuf], cluster: ClusterId) -> Result<(), Failure> {
     // The node reports an unreadable drive when it opens it.
-    for path in directories.iter().map(|it| it.join(FILE)) {
-        let Ok(json) = fs::read(&path) else { continue };
-        let found: Superseded = serde_json::from_slice(&json)
+    for path in directories.iter().map(|it| it.join(FILE)).filter(|it| it.exists()) {
+        let found = fs::read(&path)
+            .and_then(|json| Ok(serde_json::from_slice::<Superseded>(&json)?))
             .map_err(|error| Failure::new(Exit::Damage, format!("{}: {error}", path.display())))?;
         if found.cluster == cluster {
             return Err(found.failure(directories));
@@ -66,5 +66,20 @@ pub fn lift(directory: &Path) -> io::Result<bool> {
     match fs::remove_file(directory.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         removed => removed.and_then(|()| File::open(directory)?.sync_all()).map(|()| true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_record_keeps_the_node_stopped_and_a_missing_drive_does_not() {
+        let (dir, cluster) = (tempfile::tempdir().unwrap(), ClusterId([1; 16]));
+        let directories = [dir.path().join("missing"), dir.path().to_owned()];
+        assert!(check(&directories, cluster).is_ok());
+        // Not even root can read a directory as a file.
+        fs::create_dir(dir.path().join(FILE)).unwrap();
+        assert!(check(&directories, cluster).is_err_and(|it| it.message.contains(FILE)));
     }
 }
