@@ -138,15 +138,12 @@ impl Worker {
         let (catalog, shards) = (self.catalog()?, self.cluster.shards(self.id));
         let ancestors = catalog.ancestors().await?;
         let manifests = catalog.manifests(|id| !self.seen.borrow().contains(id)).await?;
+        let holds = shards.holds().await.map_err(of_archive)?;
         // An unreadable manifest delays only its own backup.
         for backup in manifests.collect::<Vec<_>>().await.into_iter().flatten() {
             let (id, folder) = (backup.id.clone(), backup.table.key.cluster);
-            if backup.time_micros().is_none() {
-                let is_held =
-                    shards.holds().await.map_err(of_archive)?.iter().any(|it| it.id == id);
-                if !is_held
-                    && !may_resume_backup(&catalog.archive, &backup).await.map_err(of_archive)?
-                {
+            if backup.time_micros().is_none() && holds.iter().all(|it| it.id != id) {
+                if !may_resume_backup(&catalog.archive, &backup).await.map_err(of_archive)? {
                     self.errors.borrow_mut().insert(id.clone(), OUTDATED.to_owned());
                     self.failed.borrow_mut().insert(id.clone());
                     self.seen.borrow_mut().insert(id);
