@@ -7,13 +7,13 @@ use serde_json::Value;
 use super::filter::Pattern;
 
 const EVENT_NAMES: [&str; 3] = ["INSERT", "MODIFY", "REMOVE"];
+const EVENT_SOURCE: &str = "aws:dynamodb";
 /// The types in an attribute value whose contents are strings.
 const TEXT_TYPES: [&str; 6] = ["S", "N", "B", "SS", "NS", "BS"];
-/// A record's members besides its event name and its items.
-const MEMBERS: [&str; 11] = [
+/// A record's members besides its event's name and source, and its items.
+const MEMBERS: [&str; 10] = [
     "awsRegion",
     "eventID",
-    "eventSource",
     "eventSourceARN",
     "eventVersion",
     "userIdentity.principalId",
@@ -64,6 +64,11 @@ impl Check<'_> {
             ["eventName"] => {
                 let is_met = EVENT_NAMES.iter().any(|it| test.matches(Some(&Value::from(*it))));
                 (!is_met).then(|| format!("its values are {}", EVENT_NAMES.join(", ")))
+            }
+            ["eventSource"] => (!test.matches(Some(&Value::from(EVENT_SOURCE))))
+                .then(|| format!("its value is {EVENT_SOURCE}")),
+            ["userIdentity"] => {
+                Some("that is an object; test a member, such as userIdentity.type".to_owned())
             }
             ["dynamodb", image @ ("NewImage" | "OldImage"), ..]
                 if let Some(view) = self.view.filter(|view| lacks(view, image)) =>
@@ -121,6 +126,7 @@ mod tests {
         assert_eq!(checked(&[]), Ok(vec![]));
         for pattern in [
             "{}",
+            r#"{"eventSource":["aws:dynamodb"]}"#,
             r#"{"eventName":["INSERT","REMOVE"],"dynamodb.NewImage.state.S":["paid"]}"#,
             r#"{"eventName":[{"anything-but":"REMOVE"}],"userIdentity":{"type":["Service"]}}"#,
             r#"{"dynamodb":{"NewImage":{"a.b":{"M":{"c":{"BOOL":[true]}}}}}}"#,
@@ -135,6 +141,8 @@ mod tests {
     fn a_filter_that_cannot_match_is_an_error_alone_and_a_warning_beside_one_that_can() {
         for (pattern, words) in [
             (r#"{"eventname":["INSERT"]}"#, "tests eventname, but records have no such member"),
+            (r#"{"eventSource":["aws:dynamo"]}"#, "its value is aws:dynamodb"),
+            (r#"{"userIdentity":[{"exists":true}]}"#, "such as userIdentity.type"),
             (r#"{"eventName":["insert"]}"#, "INSERT, MODIFY, REMOVE"),
             (r#"{"eventName":["INSERT"],"dynamodb.newImage.a.S":["x"]}"#, "no such member"),
             (r#"{"dynamodb":{"NewImage":{"state":["paid"]}}}"#, "attribute's type"),
