@@ -37,6 +37,8 @@ const END_LOOK: Duration = Duration::from_millis(2);
 pub(crate) struct Shape {
     /// So many nodes.
     pub(crate) nodes: usize,
+    /// So many of them, the last ones, run outside the cluster until `forebay admin join`.
+    pub(crate) spares: usize,
     /// Of each node.
     pub(crate) shards: u16,
     /// Each node runs a router, a MemDS server and a GAC server, and the first serves the DynamoDB API here.
@@ -45,6 +47,8 @@ pub(crate) struct Shape {
     pub(crate) tls: bool,
     /// The cluster has an archive, in its directory.
     pub(crate) archived: bool,
+    /// With `archived`: the nodes may export to this bucket, which is a directory beside the archive.
+    pub(crate) bucket: Option<&'static str>,
     /// Of each node.
     pub(crate) memory_mib: u64,
     /// Further lines of each node's configuration, before its sections.
@@ -59,10 +63,12 @@ impl Default for Shape {
     fn default() -> Shape {
         Shape {
             nodes: NODES,
+            spares: 0,
             shards: 1,
             api: None,
             tls: false,
             archived: false,
+            bucket: None,
             memory_mib: MEMORY_MIB,
             lines: String::new(),
             relayed: false,
@@ -198,10 +204,15 @@ impl Cluster {
             let (shards, memory_mib) = (vec![shape.shards; shape.nodes], Some(shape.memory_mib));
             let mut sections = String::new();
             if shape.archived {
-                let path = dir.path().join("archive");
-                let made = std::fs::create_dir(&path).and_then(|()| path.canonicalize());
-                let path = made.map_err(|source| BenchError::File { path, source })?;
-                sections = format!("[archive]\nurl = {path:?}\n");
+                let create = |name| {
+                    let path = dir.path().join(name);
+                    let made = std::fs::create_dir(&path).and_then(|()| path.canonicalize());
+                    made.map_err(|source| BenchError::File { path, source })
+                };
+                sections = format!("[archive]\nurl = {:?}\n", create("archive")?);
+                if let Some(bucket) = shape.bucket {
+                    sections += &format!("allowed_buckets = [{:?}]\n", create(bucket)?);
+                }
             }
             let of_nodes =
                 cluster::Shape { shards, memory_mib, tls, relayed, has_roles, lines, sections };
@@ -219,7 +230,7 @@ impl Cluster {
                 cluster.commands.push(typed(&words));
             }
             (0..shape.nodes).try_for_each(|node| cluster.add(node, shape))?;
-            let words = cluster.plan.init_words(shape.nodes);
+            let words = cluster.plan.init_words(shape.nodes - shape.spares);
             cluster.forebay(&words)?;
             cluster.commands.push(typed(&words));
             Ok(cluster)
@@ -344,6 +355,18 @@ impl Cluster {
     /// succeed.
     pub(crate) fn admin<const N: usize>(&self, words: [&str; N]) -> Result<String, BenchError> {
         self.forebay(&self.plan.admin_words(&words))
+    }
+
+    /// What a client command of `forebay`, such as `tables list`, prints for this cluster; it must succeed.
+    pub(crate) fn client(&self, command: &str) -> Result<String, BenchError> {
+        self.with_certificates(&format!("{command} --node {}", self.plan.natives[0]))
+    }
+
+    /// What `forebay` prints for a command that names a node itself; it must succeed.
+    pub(crate) fn with_certificates(&self, command: &str) -> Result<String, BenchError> {
+        let certificates =
+            self.certificates().map(|dir| format!("--certificates={}", dir.display()));
+        self.forebay(&Vec::from_iter(command.split(' ').map(str::to_owned).chain(certificates)))
     }
 
     /// Creates an access key with all rights, and returns its id and secret.

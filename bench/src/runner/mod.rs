@@ -3,15 +3,18 @@
 //! | step | where |
 //! |---|---|
 //! | start the cluster and the clients' threads | [`Cluster::start_of`], [`runtime`] |
-//! | create and fill tables | [`tables`] |
+//! | create and fill tables | [`tables`], [`production`] |
+//! | measure latencies by time window | [`foreground`] |
 //! | write at a fixed rate, with a ledger | [`schedule`], [`load`] |
 //! | inject a fault, and wait for the recovery | [`Cluster`], [`observe`] |
 //! | find the outage | [`gap`] |
 //! | verify and report | [`keep_evidence`], [`publish`], [`require_no_loss`] |
 
+pub(crate) mod foreground;
 pub(crate) mod gap;
 pub(crate) mod load;
 pub(crate) mod observe;
+pub(crate) mod production;
 pub(crate) mod schedule;
 pub(crate) mod tables;
 

@@ -14,7 +14,7 @@ use crate::protocols::Setup;
 use crate::protocols::forebay::Forebay;
 
 /// The timeout for creating a table of many partitions.
-const CREATE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const CREATE_MAX: Duration = Duration::from_secs(120);
 
 /// Converts a client's error.
 pub(crate) fn refused(what: &'static str) -> impl FnOnce(ClientError) -> BenchError {

@@ -4,9 +4,8 @@ mod pgbench;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::{Duration, Instant};
 
-use super::{Bench, BenchArgs, SETTLE_TIMEOUT};
+use super::{Bench, BenchArgs};
 use crate::compare::contest;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, micros, whole};
@@ -16,14 +15,9 @@ use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::metrics::Metrics;
 use crate::fleet::ports::free_port;
 use crate::protocols::dynamodb;
+use crate::runner::production::{CREATE_INDEX, CREATE_TABLE, ITEM_BYTES, VALUE_BYTES, quiet};
 use crate::sys;
 
-/// The length of each attribute but the key.
-const VALUE_BYTES: u64 = 105;
-/// With the key and the attributes' names.
-const ITEM_BYTES: f64 = 1020.0;
-/// A node whose WAL gets fewer bytes of entries in a second is not delivering to the index.
-const QUIET_BYTES: f64 = 16_384.0;
 const WORKLOADS: [(&str, &str); 3] = [("gets", "GetItem"), ("puts", "PutItem"), ("a", "half each")];
 /// Each cause of device traffic, with its metrics of bytes written and bytes read.
 const CAUSES: [(&str, [&str; 2]); 6] = [
@@ -218,14 +212,7 @@ fn load(
     cluster.url()?;
     dynamodb::sign_with(api, cluster.create_key()?);
     let certificates = cluster.certificates().expect("it has TLS").display().to_string();
-    let forebay = |words: &str| {
-        let words =
-            format!("{words} --node {} --certificates {certificates}", cluster.natives()[0]);
-        cluster.forebay(&Vec::from_iter(words.split(' ').map(str::to_owned)))
-    };
-    let create = "tables create usertable --key id:S --partitions 3";
-    let index = "index create usertable by-field1 --key field1:S";
-    forebay(create)?;
+    cluster.client(CREATE_TABLE)?;
     let cache_bytes = quiet(&cluster)?.shard("cache_capacity_bytes");
     let records =
         records.get_or_insert((args.times_cache * cache_bytes / ITEM_BYTES).ceil() as u64);
@@ -236,11 +223,15 @@ fn load(
         args.bench.connections
     );
     let load = format!("load {data}");
-    let own = [format!("forebay {create}"), contest::shown(&load), format!("forebay {index}")];
+    let own = [
+        format!("forebay {CREATE_TABLE}"),
+        contest::shown(&load),
+        format!("forebay {CREATE_INDEX}"),
+    ];
     bench.say_commands(cluster.commands().iter().chain(&own));
     contest::load(&load)?;
     eprintln!("production: loaded {records} items; backfilling the index");
-    forebay(index)?;
+    cluster.client(CREATE_INDEX)?;
     quiet(&cluster)?;
     Ok((cluster, data))
 }
@@ -286,22 +277,4 @@ fn bytes_by_cause(cluster: &Cluster) -> Result<Vec<f64>, BenchError> {
         cluster.https().iter().map(|node| Metrics::read(*node)).collect::<Result<Vec<_>, _>>()?;
     let sum = |name| nodes.iter().map(|node| node.shard(&format!("{name}_bytes_total"))).sum();
     Ok(CAUSES.iter().flat_map(|(_, names)| names).map(sum).collect())
-}
-
-/// Waits until the first node, which has a replica of every partition, hardly writes, and its router has the
-/// access key. Returns its metrics.
-fn quiet(cluster: &Cluster) -> Result<Metrics, BenchError> {
-    let (began, node) = (Instant::now(), cluster.https()[0]);
-    while began.elapsed() < SETTLE_TIMEOUT {
-        let before = Metrics::read(node)?;
-        std::thread::sleep(Duration::from_secs(1));
-        let after = Metrics::read(node)?;
-        if after.grown(&before, "log_entry_bytes_total") < QUIET_BYTES
-            && after.of("router_access_keys") > 0.0
-        {
-            return Ok(after);
-        }
-    }
-    let words = "the nodes still write without a load, or the router has no access key".to_owned();
-    Err(BenchError::NotInTime { what: "waiting for the cluster to settle", words })
 }

@@ -1,0 +1,36 @@
+//! The production workload's table: items of 1 KB with ten attributes, and a global index whose key every Put changes.
+
+use std::time::{Duration, Instant};
+
+use crate::error::BenchError;
+use crate::fleet::cluster::Cluster;
+use crate::fleet::metrics::Metrics;
+
+/// The arguments of `forebay` that create the table, and its index.
+pub(crate) const CREATE_TABLE: &str = "tables create usertable --key id:S --partitions 3";
+pub(crate) const CREATE_INDEX: &str = "index create usertable by-field1 --key field1:S";
+/// The length of each attribute but the key.
+pub(crate) const VALUE_BYTES: u64 = 105;
+/// With the key and the attributes' names.
+pub(crate) const ITEM_BYTES: f64 = 1020.0;
+/// A node whose WAL gets fewer bytes of entries in a second is not delivering to the index.
+const QUIET_BYTES: f64 = 16_384.0;
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(180);
+
+/// Waits until the first node, which has a replica of every partition, hardly writes, and its router has the
+/// access key. Returns its metrics.
+pub(crate) fn quiet(cluster: &Cluster) -> Result<Metrics, BenchError> {
+    let (began, node) = (Instant::now(), cluster.https()[0]);
+    while began.elapsed() < QUIET_WAIT_MAX {
+        let before = Metrics::read(node)?;
+        std::thread::sleep(Duration::from_secs(1));
+        let after = Metrics::read(node)?;
+        if after.grown(&before, "log_entry_bytes_total") < QUIET_BYTES
+            && after.of("router_access_keys") > 0.0
+        {
+            return Ok(after);
+        }
+    }
+    let words = "the nodes still write without a load, or the router has no access key".to_owned();
+    Err(BenchError::NotInTime { what: "waiting for the cluster to settle", words })
+}
