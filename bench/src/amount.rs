@@ -101,6 +101,14 @@ pub(crate) fn gigabytes(text: &str) -> Result<f64, String> {
     }
 }
 
+/// A multiple of a rate, for clap.
+pub(crate) fn factor(text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(factor) if (0.1..=100.0).contains(&factor) => Ok(factor),
+        _ => Err("expected a factor, 0.1 to 100".to_owned()),
+    }
+}
+
 /// A time in milliseconds, which need not be whole.
 pub(crate) fn fractional_millis(text: &str) -> Option<f64> {
     number(text, times, 1e3)

@@ -5,6 +5,7 @@ use clap::{Parser, Subcommand};
 use crate::args::{LoadArgs, RunArgs, VerifyArgs};
 use crate::compare::CompareArgs;
 use crate::diff::DiffArgs;
+use crate::disturb::DisturbArgs;
 use crate::engines::EnginesArgs;
 use crate::failover::FailoverArgs;
 use crate::figures::control_router::ControlRouterArgs;
@@ -98,6 +99,17 @@ Examples:
   forebay-bench heal --victim leader --report reports/heal
   forebay-bench heal --case restart --value-bytes 20000 --rate 400 --puts 100 --distribution uniform";
 
+const DISTURB_EXAMPLES: &str = "\
+Starts three `forebay node` processes with an archive, and loads a table with a global index. A light client
+reads and writes that table and a second one through the DynamoDB API, while one phase after the other
+disturbs the first table. The report gives each p99 as a ratio to calm.
+
+Examples:
+  forebay-bench disturb --report reports/disturb                all phases
+  forebay-bench disturb --phases backfill,backup --records 50k
+  forebay-bench disturb --phases overload --times-peak 5 --overload-duration 15
+  forebay-bench disturb --phases overload --peak 2000 --forebay OLD/forebay";
+
 const GAMEDAY_EXAMPLES: &str = "\
 Starts `forebay node` processes in network namespaces in three zones, on drives that lose unflushed writes
 when their power is cut. The machine's own network and disks are not affected.
@@ -178,6 +190,9 @@ pub(crate) enum Command {
     /// acknowledged write is lost
     #[command(after_help = HEAL_EXAMPLES)]
     Heal(HealArgs),
+    /// Measure a light client's latency during overload and background work, relative to calm
+    #[command(after_help = DISTURB_EXAMPLES)]
+    Disturb(DisturbArgs),
     /// Power off nodes, cut links, upgrade and roll back under traffic, then verify the data (needs root); exit
     /// code 1 if a check fails
     #[command(after_help = GAMEDAY_EXAMPLES)]
@@ -241,6 +256,7 @@ mod tests {
              --rounds 2 --seed 3 --data-dir d --report r --time-limit 25 --rocksdb-ldb /usr/bin/ldb",
             "heal --gigabytes 0.1 --rate 100 --puts 10 --distribution uniform --before 1 --after 1 --report d",
             "failover --load --how kill,nothing --seed 5 --trials 3 --value-bytes 4000",
+            "disturb --phases overload,many-tables --peak 2k --times-peak 2.5 --records 50k --tls",
             "failover --load 100k",
             "failover --how restart,full,freeze --hold 5 --rate 3000 --keys 100",
             "figures --only puts,gets,open-loop,control-flood,memory,scale,syscalls,log,generator",
@@ -267,6 +283,8 @@ mod tests {
             "failover --load --rate 5",
             "failover --seed 5",
             "failover --against no/such/program",
+            "disturb --phases earthquake",
+            "disturb --times-peak 0",
             "diff a",
         ] {
             let words = std::iter::once("forebay-bench").chain(bad.split_whitespace());

@@ -6,7 +6,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | command line | `cli` |
-//! | one module per command | `compare`, `diff`, `engines`, `failover`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `replication`, `selftest`, `spawn` (`run --spawn`), `transfers` |
+//! | one module per command | `compare`, `diff`, `disturb`, `engines`, `failover`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `replication`, `selftest`, `spawn` (`run --spawn`), `transfers` |
 //! | the steps of a measurement on a cluster | `runner` |
 //! | `load`, `run` and `verify-ledger`, which other commands reuse | `run` (with remote `workers`) |
 //! | results, and the stores under test | `report`, `environment`, `fleet` (starts and stops stores) |
@@ -25,6 +25,7 @@ mod args;
 mod cli;
 mod compare;
 mod diff;
+mod disturb;
 mod engines;
 mod environment;
 mod error;
@@ -75,6 +76,7 @@ fn main() -> ExitCode {
         Command::Transfers(args) => transfers::transfers(&args),
         Command::Replication(args) => replication::replication(&args),
         Command::Heal(args) => heal::heal(&args),
+        Command::Disturb(args) => disturb::disturb(&args),
         Command::Idle(args) => idle::idle(&args),
         Command::Memds(args) => memds::memds(&args),
         Command::Diff(args) => diff::diff(&args),

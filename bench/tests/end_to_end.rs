@@ -4,6 +4,7 @@
 
 mod bad_input;
 mod compare;
+mod disturb;
 mod dynamodb;
 mod etcd;
 mod failover;

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use crate::report::svg::escape;
+
 /// A table under construction. The first column is text, the others are numbers.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
@@ -30,6 +32,16 @@ impl Table {
     pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
         assert_eq!(N, self.headers.len(), "a row has as many cells as the table has columns");
         self.rows.push(cells.to_vec());
+    }
+
+    /// As an element of a report's page.
+    pub(crate) fn html(&self) -> String {
+        let line = |tag: &str, cells: &[String]| {
+            let cells = cells.iter().map(|cell| format!("<{tag}>{}</{tag}>", escape(cell)));
+            format!("<tr>{}</tr>", String::from_iter(cells))
+        };
+        let rows = String::from_iter(self.rows.iter().map(|row| line("td", row)));
+        format!("<div class=\"wide\"><table>{}{rows}</table></div>", line("th", &self.headers))
     }
 
     /// Padded Markdown.

@@ -334,6 +334,19 @@ pub(crate) enum BenchError {
         /// What was found.
         words: String,
     },
+    /// The cluster of `disturb` did not carry out a step.
+    #[error(
+        "{step} failed: {words}\nthe nodes' logs and data are kept in {}; read the logs, and then \
+         delete that directory. --phases selects the phases to run", dir.display()
+    )]
+    StepFailed {
+        /// A phase, or a preparation.
+        step: String,
+        /// Why.
+        words: String,
+        /// The cluster's directory.
+        dir: PathBuf,
+    },
     /// A signal ended a game day early.
     #[error("interrupted: the verdict covers the faults until then")]
     GamedayInterrupted,
@@ -429,6 +442,7 @@ impl BenchError {
             | BenchError::Worker { .. }
             | BenchError::Tls { .. }
             | BenchError::NotInTime { .. }
+            | BenchError::StepFailed { .. }
             | BenchError::Refused { .. } => 3,
             BenchError::ReportDiskFull { .. } => 5,
             BenchError::Interrupted { .. }

@@ -1,0 +1,157 @@
+//! The light client: an open loop of Puts and one of Gets on each table, with their latencies by window.
+//!
+//! Each loop has its own connections. A shared pool would fill with stalled Puts, and Gets would seem slow too.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use forebay_core::time::Nanos;
+use serde::Serialize;
+
+use super::DisturbArgs;
+use super::bench::Bench;
+use crate::error::BenchError;
+use crate::generator::{Interval, Plan};
+use crate::protocols::Target;
+use crate::report::raw::RawLogs;
+use crate::report::{IntervalRow, LatencySummary, build};
+use crate::runner::foreground::{Foreground, Marks, Tally, Traffic};
+use crate::runner::production::VALUE_BYTES;
+use crate::workload::{Mix, OpKind, Shape, Sizes};
+
+/// The resolution of the timeline and of the raw logs.
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
+const KINDS: [OpKind; 2] = [OpKind::Put, OpKind::Get];
+/// Of each loop. An operation that finds them all busy waits, and its latency includes the wait.
+const CONNECTIONS: u32 = 32;
+/// The load's seed is 1. With the same seed, a Put could leave the index as it is.
+const FIRST_SEED: u64 = 2;
+/// What the timeline and the raw logs call the time outside all windows.
+const BETWEEN: &str = "between";
+
+/// One kind of operation on one table.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Series {
+    pub(super) table: &'static str,
+    pub(super) operation: &'static str,
+    pub(super) first_error: Option<String>,
+    /// By window: the successes, and the number of failures.
+    #[serde(skip)]
+    pub(super) windows: BTreeMap<&'static str, (LatencySummary, u64)>,
+    pub(super) intervals: Vec<IntervalRow>,
+}
+
+/// The running loops.
+pub(super) struct Light(Vec<(&'static str, OpKind, Foreground<Recording>)>);
+
+/// The raw logs of each loop, in the order of [`Light::begin`]; none without `--report`.
+pub(super) fn create_logs(args: &DisturbArgs) -> Result<Vec<RawLogs>, BenchError> {
+    let Some(dir) = &args.report else { return Ok(Vec::new()) };
+    let command = build::command().join(" ");
+    let dirs =
+        args.loaded_tables().into_iter().flat_map(|(table, _)| KINDS.map(|_| dir.join(table)));
+    dirs.map(|dir| RawLogs::create(&dir, &command)).collect()
+}
+
+impl Light {
+    /// Starts the loops. The timeline counts from `began`.
+    pub(super) fn begin<T: Target>(
+        bench: &Bench<'_>,
+        targets: &[Arc<T>; 2],
+        logs: Vec<RawLogs>,
+        began: Nanos,
+    ) -> Light {
+        let (mut logs, mut loops, rate) = (logs.into_iter(), Vec::new(), bench.args.rate);
+        for ((table, records), target) in bench.args.loaded_tables().into_iter().zip(targets) {
+            for kind in KINDS {
+                let plan = Plan {
+                    interval_millis: INTERVAL.as_millis() as u64,
+                    // With one seed, each Get would read the item that a Put has just cached.
+                    seed: FIRST_SEED + loops.len() as u64,
+                    ..Plan::plain(CONNECTIONS, 1)
+                };
+                let sizes = Sizes::Fixed(VALUE_BYTES as usize);
+                let shape = Shape { mix: Mix::of(&[(kind, 100)]), ..Shape::of(sizes) };
+                let recording = Recording {
+                    marks: bench.windows.clone(),
+                    began,
+                    rate,
+                    totals: BTreeMap::new(),
+                    rows: Vec::new(),
+                    log: logs.next(),
+                };
+                let traffic = Traffic { plan, rate, shape, records };
+                loops.push((
+                    table,
+                    kind,
+                    Foreground::begin(Arc::clone(target), traffic, recording),
+                ));
+            }
+        }
+        Light(loops)
+    }
+
+    /// Ends the loops, and completes their raw logs.
+    pub(super) fn end(self) -> Result<Vec<Series>, BenchError> {
+        let ended = self.0.into_iter().map(|(table, kind, running)| {
+            let (Recording { totals, rows, log, .. }, first_error) = running.end()?;
+            if let Some(log) = log {
+                let mut all = Interval::nothing();
+                totals.values().for_each(|total| all.add(total));
+                log.finish(&all)?;
+            }
+            let windows = totals.iter().map(|(window, total)| {
+                (
+                    *window,
+                    (LatencySummary::of(&total.overall()), total.counters.errors_before_end()),
+                )
+            });
+            let (operation, windows) = (kind.label(), windows.collect());
+            Ok(Series { table, operation, first_error, windows, intervals: rows })
+        });
+        ended.collect()
+    }
+}
+
+/// One loop's intervals so far.
+struct Recording {
+    marks: Marks<Option<&'static str>>,
+    began: Nanos,
+    rate: u64,
+    totals: BTreeMap<&'static str, Interval>,
+    rows: Vec<IntervalRow>,
+    log: Option<RawLogs>,
+}
+
+impl Tally for Recording {
+    fn add(&mut self, from: Nanos, interval: &Interval) {
+        let end = from + INTERVAL.as_nanos() as u64;
+        let window = self.marks.at(end).flatten();
+        let name = window.unwrap_or(BETWEEN);
+        self.totals.entry(name).or_insert_with(Interval::nothing).add(interval);
+        let latencies = interval.latencies.iter().flatten().next().expect("a loop has one kind");
+        let LatencySummary { count, p50_us, p99_us, p999_us, max_us, .. } =
+            LatencySummary::of(latencies);
+        let row = IntervalRow {
+            index: self.rows.len() as u64,
+            t_s: end.since(self.began) as f64 / 1e9,
+            seconds: INTERVAL.as_secs_f64(),
+            phase: name.to_owned(),
+            is_measured: window.is_some(),
+            offered: self.rate as f64 * INTERVAL.as_secs_f64(),
+            ops: count,
+            p50_us,
+            p99_us,
+            p999_us,
+            max_us,
+            errors: interval.counters.errors_before_end(),
+            late_starts: interval.counters.late_starts,
+            draining: false,
+        };
+        if let Some(log) = &mut self.log {
+            log.interval(from, &row, interval);
+        }
+        self.rows.push(row);
+    }
+}

@@ -1,0 +1,192 @@
+//! The disturbances. Each is what an operator would type, so that any release of the server can be measured.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+
+use super::bench::{BUCKET, Bench, NODES};
+use super::report::Results;
+use super::{TABLE, light, overload};
+use crate::error::BenchError;
+use crate::protocols::Target;
+use crate::runner::tables;
+
+/// The table that a restore creates, and that the deletion removes.
+const RESTORED: &str = "restored";
+/// The index that the backfill adds.
+const SECOND_INDEX: &str = "by-field2";
+/// A shorter window has too few operations for a p99. `--duration` can lower this.
+const WINDOW_SECONDS_MIN: u64 = 5;
+/// The tables that `many-tables` creates in its window, one after the other.
+const MEASURED_TABLES: u32 = 50;
+/// The tables that its preparation creates at once.
+const CREATIONS_IN_FLIGHT: usize = 16;
+
+/// A phase of the run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Phase {
+    /// Only the light client runs; this is the baseline
+    Calm,
+    /// A second client offers a multiple of the peak rate of Puts
+    Overload,
+    /// The table gets a second global index
+    Backfill,
+    /// The table is backed up
+    Backup,
+    /// The nodes export the table
+    Export,
+    /// The table is restored from the archive into a new table
+    Restore,
+    /// A fourth node joins, and rebuilds the replicas of a drained node
+    Rebuild,
+    /// The table's largest partition is split
+    Split,
+    /// A restored copy of the table is deleted
+    Deletion,
+    /// Tables are created while --tables others exist
+    ManyTables,
+}
+
+impl Phase {
+    /// As in `--phases`.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Phase::Calm => "calm",
+            Phase::Overload => "overload",
+            Phase::Backfill => "backfill",
+            Phase::Backup => "backup",
+            Phase::Export => "export",
+            Phase::Restore => "restore",
+            Phase::Rebuild => "rebuild",
+            Phase::Split => "split",
+            Phase::Deletion => "deletion",
+            Phase::ManyTables => "many-tables",
+        }
+    }
+}
+
+/// Prepares a phase, measures it, and leaves the cluster idle.
+pub(super) async fn run<T: Target<Codec: Send>>(
+    phase: Phase,
+    bench: &Bench<'_>,
+    target: &Arc<T>,
+    results: &mut Results,
+) -> Result<(), BenchError> {
+    let (args, cluster) = (bench.args, &bench.cluster);
+    let natives = Vec::from_iter(cluster.natives().iter().map(ToString::to_string));
+    let command = |words: String| cluster.client(&words).map(drop);
+    let restore = || command(format!("restore {TABLE} --to {RESTORED}"));
+    let mut window = Window { phase, bench, results };
+    match phase {
+        Phase::Calm => {
+            bench.say("measuring calm");
+            bench.windows.mark(Some(phase.name()));
+            tokio::time::sleep(Duration::from_secs(args.duration_s)).await;
+            bench.windows.mark(None);
+            return Ok(());
+        }
+        Phase::Overload => {
+            let peak = args.peak.or(overload::peak(&results.peak_trials));
+            let peak = peak.expect("the peak was given or found");
+            results.overload = Some(overload::run(bench, target, peak).await?);
+        }
+        Phase::Backfill => {
+            let create = format!("index create {TABLE} {SECOND_INDEX} --key field2:S");
+            window.measure(async { command(create) }).await?;
+            // Later phases are to have calm's workload.
+            command(format!("index drop {TABLE} {SECOND_INDEX} --yes"))?;
+        }
+        Phase::Backup => {
+            window.measure(async { command(format!("backup create {TABLE} disturb")) }).await?;
+        }
+        Phase::Export => {
+            let export = format!("export {TABLE} s3://{BUCKET}/{TABLE}");
+            window.measure(async { command(export) }).await?;
+        }
+        Phase::Restore => window.measure(async { restore() }).await?,
+        Phase::Rebuild => {
+            // The first node stays, because it serves the API.
+            let rebuild = async {
+                cluster.admin(["join", &natives[NODES], "--cluster", &natives[0]])?;
+                cluster.admin(["drain", &natives[NODES - 1]]).map(drop)
+            };
+            window.measure(rebuild).await?;
+        }
+        Phase::Split => {
+            let split = async { cluster.admin(["split", &natives[0], "--table", TABLE]).map(drop) };
+            window.measure(split).await?;
+        }
+        Phase::Deletion => {
+            if !args.runs(Phase::Restore) {
+                bench.say("restoring a table to delete");
+                restore()?;
+                bench.settle().await?;
+            }
+            let delete = async {
+                command(format!("tables delete {RESTORED} --yes"))?;
+                bench.wait_for("waiting for the deletion", || bench.pages_to_free()).await
+            };
+            window.measure(delete).await?;
+        }
+        Phase::ManyTables => {
+            bench.say(&format!("creating {} tables", args.tables));
+            create_tables(bench, 0..args.tables, CREATIONS_IN_FLIGHT).await?;
+            bench.settle().await?;
+            let more = args.tables..args.tables + MEASURED_TABLES;
+            // No phase follows, so the cluster need not become idle.
+            return window.measure(create_tables(bench, more, 1)).await;
+        }
+    }
+    bench.settle().await
+}
+
+/// The measured part of a phase.
+struct Window<'a> {
+    phase: Phase,
+    bench: &'a Bench<'a>,
+    results: &'a mut Results,
+}
+
+impl Window<'_> {
+    async fn measure(
+        &mut self,
+        disturbance: impl Future<Output = Result<(), BenchError>>,
+    ) -> Result<(), BenchError> {
+        let (name, bench) = (self.phase.name(), self.bench);
+        bench.say(&format!("measuring {name}"));
+        bench.windows.mark(Some(name));
+        let began = Instant::now();
+        disturbance.await?;
+        let took = began.elapsed();
+        self.results.took_s.insert(name, took.as_secs_f64());
+        // The operations that the disturbance delayed last must end in an interval of this window.
+        let shortest = Duration::from_secs(WINDOW_SECONDS_MIN.min(bench.args.duration_s));
+        tokio::time::sleep(shortest.saturating_sub(took).max(2 * light::INTERVAL)).await;
+        bench.windows.mark(None);
+        bench.say(&format!("{name} took {:.1} s", took.as_secs_f64()));
+        Ok(())
+    }
+}
+
+/// Creates empty tables of one partition.
+async fn create_tables(
+    bench: &Bench<'_>,
+    numbers: Range<u32>,
+    in_flight: usize,
+) -> Result<(), BenchError> {
+    let client = tables::connect(&bench.cluster).await?.with_request_timeout(tables::CREATE_MAX);
+    let mut creators = JoinSet::new();
+    for first in 0..in_flight {
+        let (client, own) = (client.clone(), numbers.clone().skip(first).step_by(in_flight));
+        creators.spawn(async move {
+            for number in own {
+                tables::create(&client, &format!("empty-{number}"), 1).await?;
+            }
+            Ok(())
+        });
+    }
+    creators.join_all().await.into_iter().collect()
+}
