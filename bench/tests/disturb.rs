@@ -23,10 +23,10 @@ fn the_light_client_is_measured_in_each_selected_phase_and_nothing_is_left_behin
     let split = &windows[4];
     assert!(number(&split["took_s"]) > 0.0, "{split}");
     assert_eq!(split["latencies"].as_array().unwrap().len(), 4);
-    // The overload offers 100 Puts per second for 2 s. The base load would add 20 per second.
-    let seconds = &json["overload"]["seconds"].as_array().unwrap()[1..3];
-    let offered: f64 = seconds.iter().map(|second| number(&second["offered"])).sum();
-    assert!((100.0..=220.0).contains(&offered), "{seconds:?}");
+    // The overload offers 100 Puts per second for 2 s. The base load before and after it offers 20.
+    let seconds = json["overload"]["seconds"].as_array().unwrap();
+    let offered = Vec::from_iter(seconds.iter().map(|second| number(&second["offered"])));
+    assert_eq!(offered, [20.0, 100.0, 100.0, 20.0, 20.0]);
     assert!(number(&json["overload"]["attempts"]["succeeded"]) > 0.0, "{text}");
 
     for log in ["usertable/put", "usertable/get", "other/put", "other/get"] {

@@ -86,12 +86,6 @@ impl Bench<'_> {
         let (other, _) = self.fill(connect, other)?;
         self.say("backfilling the index");
         self.cluster.client(CREATE_INDEX)?;
-        self.say("waiting for the archive's first snapshot");
-        self.wait_for("waiting for the archive", || {
-            let status = self.cluster.client(&format!("archive status {TABLE} --json"))?;
-            Ok((!status.contains("\"archived\"")).then_some(status))
-        })
-        .await?;
         self.settle().await?;
         Ok(([disturbed, other], rate))
     }

@@ -18,12 +18,12 @@ use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 use crate::error::BenchError;
 use crate::generator::KEY_BYTES;
 use crate::protocols::{CONNECT_TIMEOUT, Codec, Outcome, Request, Target};
 use crate::runner::production::VALUE_BYTES;
-use crate::runner::schedule::Schedule;
 use crate::workload::{KeySpelling, Mix, Mixed, Next, OpKind, Part, Shape, Sizes, Source};
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -166,24 +166,31 @@ impl<T: Target<Codec: Send>> Heavy<T> {
         }))
     }
 
-    /// Starts `rate` calls a second, on uniform keys, until the schedule is ended.
-    pub(super) fn offer(self: &Arc<Self>, rate: u64) -> Schedule {
-        // With an earlier schedule's seed, Puts would repeat their values, and leave the index as it is.
+    /// Offers each stage's calls per second for its number of seconds, on uniform keys, and waits for the last call.
+    pub(super) async fn offer(self: Arc<Self>, stages: Vec<(u64, u64)>) {
+        // With an earlier trial's seed, Puts would repeat their values, and leave the index as it is.
         let mut seed = forebay_net::ring::now().0;
         let sizes = Sizes::Fixed(VALUE_BYTES as usize);
         let shape = Shape { mix: Mix::of(&[(OpKind::Put, 100)]), ..Shape::of(sizes) };
         let alone = Part { thread: 0, threads: 1 };
         let mut source = Source::Mixed(Mixed::shaped(&shape, self.records, seed, alone));
-        let (client, mut keys) = (Arc::clone(self), KeySpelling::new(KEY_BYTES));
-        let (began, mut calls) = (Instant::now(), 0);
-        Schedule::begin(rate, move || {
-            let Next::Op(planned) = source.next(0) else { return None };
-            calls += 1;
-            let due = began + Duration::from_secs_f64(f64::from(calls) / rate as f64);
-            let (key, value) =
-                (keys.spell(planned.record).to_vec(), source.value(planned).to_vec());
-            Some(Arc::clone(&client).call(due, key, value, random::next(&mut seed)))
-        })
+        let (mut keys, mut calls, mut start) =
+            (KeySpelling::new(KEY_BYTES), JoinSet::new(), self.began);
+        for (rate, seconds) in stages {
+            for number in 0..rate * seconds {
+                let due = start + Duration::from_secs_f64(number as f64 / rate as f64);
+                if due > Instant::now() {
+                    tokio::time::sleep_until(due.into()).await;
+                }
+                let Next::Op(planned) = source.next(0) else { unreachable!("a mix has no end") };
+                let (key, value) =
+                    (keys.spell(planned.record).to_vec(), source.value(planned).to_vec());
+                calls.spawn(Arc::clone(&self).call(due, key, value, random::next(&mut seed)));
+                while calls.try_join_next().is_some() {}
+            }
+            start += Duration::from_secs(seconds);
+        }
+        calls.join_all().await;
     }
 
     /// Takes the log. No call may be in flight.

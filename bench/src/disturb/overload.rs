@@ -231,41 +231,27 @@ async fn offer<T: Target<Codec: Send>>(
     stages: &[(Option<&'static str>, u64, u64)],
 ) -> Result<Run, BenchError> {
     let client = Heavy::connect(target, bench.args.records, bench.args.connections).await?;
-    let (began, mut lags_millis, mut end_s, mut schedules) =
-        (ring::now(), Vec::new(), 0, Vec::new());
-    let at_second =
-        |second: u64| tokio::time::Instant::from(client.began + Duration::from_secs(second));
-    for &(window, rate, seconds) in stages {
-        // A task times the stage, because an overloaded node can delay its metrics for seconds.
-        let (start, end) = (at_second(end_s), at_second(end_s + seconds));
-        let (client, windows) = (Arc::clone(&client), bench.windows.clone());
-        schedules.push(tokio::spawn(async move {
-            tokio::time::sleep_until(start).await;
-            if window.is_some() {
-                windows.mark(window);
-            }
-            let schedule = client.offer(rate);
-            tokio::time::sleep_until(end).await;
-            schedule.end().await;
-        }));
-        end_s += seconds;
+    let (began, mut lags_millis) = (ring::now(), Vec::new());
+    // The windows are marked ahead, because an overloaded node can delay this task's polls for seconds.
+    let mut from = began;
+    for &(window, _, seconds) in stages {
+        bench.windows.mark_at(window, from);
+        from = from + seconds * Nanos::PER_SECOND;
     }
+    bench.windows.mark_at(None, from);
+    let rates = stages.iter().map(|&(_, rate, seconds)| (rate, seconds));
+    let calls = tokio::spawn(Arc::clone(&client).offer(rates.collect()));
     for &(window, rate, seconds) in stages {
         if let Some(window) = window {
             bench.say(&format!("measuring {window}, at {rate} Puts/s"));
         }
         for _ in 0..seconds {
-            let due = at_second(lags_millis.len() as u64 + 1);
-            tokio::time::sleep_until(due).await;
+            let due = client.began + Duration::from_secs(lags_millis.len() as u64 + 1);
+            tokio::time::sleep_until(due.into()).await;
             let is_missed = due.elapsed() > Duration::from_secs(1);
             lags_millis.push(if is_missed { None } else { bench.index_lag_millis() });
         }
     }
-    if stages.iter().any(|(window, ..)| window.is_some()) {
-        bench.windows.mark(None);
-    }
-    for schedule in schedules {
-        schedule.await.expect("a stage does not panic");
-    }
+    calls.await.expect("the heavy client does not panic");
     Ok(Run { log: client.take_log(), lags_millis, began })
 }

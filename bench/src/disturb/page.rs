@@ -21,8 +21,8 @@ pub(super) fn render(results: &Results) -> String {
     for (title, table) in results.tables() {
         out += &format!("<h2>{title}</h2>{}", table.html());
     }
-    out += "<h2>Timeline</h2><p class=\"soft\">Grey bands are the measured windows. An operation counts when it \
-            ends.</p><div class=\"timeline\">";
+    out += "<h2>Timeline</h2><p class=\"soft\">Grey bands are the measured windows; a number is a row of the \
+            first table. An operation counts when it ends.</p><div class=\"timeline\">";
     out.extend(charts(results).iter().map(|chart| chart.element_of_size(CHART_SIZE)));
     out + "</div></main></body></html>\n"
 }

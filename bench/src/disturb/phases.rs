@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use forebay_net::client::Client;
 use tokio::task::JoinSet;
 
 use super::bench::{BUCKET, Bench, NODES};
@@ -23,6 +24,7 @@ const WINDOW_SECONDS_MIN: u64 = 5;
 const MEASURED_TABLES: u32 = 50;
 /// The tables that its preparation creates at once.
 const CREATIONS_IN_FLIGHT: usize = 16;
+const CREATION_ATTEMPTS_MAX: u32 = 10;
 
 /// A phase of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
@@ -78,7 +80,11 @@ pub(super) async fn run<T: Target<Codec: Send>>(
     let (args, cluster) = (bench.args, &bench.cluster);
     let natives = Vec::from_iter(cluster.natives().iter().map(ToString::to_string));
     let command = |words: String| cluster.client(&words).map(drop);
-    let restore = || command(format!("restore {TABLE} --to {RESTORED}"));
+    // The new table's own jobs, such as its first copy into the archive, continue after the command.
+    let restore = async || {
+        command(format!("restore {TABLE} --to {RESTORED} --time now"))?;
+        bench.settle().await
+    };
     let mut window = Window { phase, bench, results };
     match phase {
         Phase::Calm => {
@@ -106,7 +112,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             let export = format!("export {TABLE} s3://{BUCKET}/{TABLE}");
             window.measure(async { command(export) }).await?;
         }
-        Phase::Restore => window.measure(async { restore() }).await?,
+        Phase::Restore => window.measure(restore()).await?,
         Phase::Rebuild => {
             // The first node stays, because it serves the API.
             let rebuild = async {
@@ -122,8 +128,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
         Phase::Deletion => {
             if !args.runs(Phase::Restore) {
                 bench.say("restoring a table to delete");
-                restore()?;
-                bench.settle().await?;
+                restore().await?;
             }
             let delete = async {
                 command(format!("tables delete {RESTORED} --yes"))?;
@@ -183,10 +188,21 @@ async fn create_tables(
         let (client, own) = (client.clone(), numbers.clone().skip(first).step_by(in_flight));
         creators.spawn(async move {
             for number in own {
-                tables::create(&client, &format!("empty-{number}"), 1).await?;
+                create_table(&client, &format!("empty-{number}")).await?;
             }
             Ok(())
         });
     }
     creators.join_all().await.into_iter().collect()
+}
+
+/// Retries, because the creations can stall a node until the client gives up its connection. The table may then exist.
+async fn create_table(client: &Client, name: &str) -> Result<(), BenchError> {
+    for _ in 1..CREATION_ATTEMPTS_MAX {
+        if tables::create(client, name, 1).await.is_ok() || client.table(name).await.is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    tables::create(client, name, 1).await.map(drop)
 }

@@ -256,6 +256,12 @@ impl Results {
     /// What limits the results' meaning, and the first errors.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if cfg!(debug_assertions) {
+            warnings.push(
+                "this forebay-bench was compiled without optimisation: build it with --release"
+                    .to_owned(),
+            );
+        }
         if self.times_cache < 1.0 {
             warnings.push("the table fits in the page cache; raise --records".to_owned());
         }
@@ -265,10 +271,12 @@ impl Results {
                     .to_owned(),
             );
         }
-        for Series { table, operation, first_error, .. } in &self.series {
+        for Series { table, operation, first_error, intervals, .. } in &self.series {
+            let errors: u64 = intervals.iter().map(|row| row.errors).sum();
             warnings.extend(first_error.as_ref().map(|error| {
                 format!(
-                    "p99s omit failed operations; the first failed {operation} on {table}: {error}"
+                    "{errors} of the light client's {operation}s on {table} failed, in or between the windows, and \
+                     are in no p99; the first: {error}"
                 )
             }));
         }

@@ -35,7 +35,12 @@ impl<W: Copy> Marks<W> {
 
     /// A window begins now, and the previous one ends.
     pub(crate) fn mark(&self, window: W) {
-        self.all().push((window, ring::now()));
+        self.mark_at(window, ring::now());
+    }
+
+    /// A window begins at a moment that may lie ahead, but not before an earlier mark.
+    pub(crate) fn mark_at(&self, window: W, from: Nanos) {
+        self.all().push((window, from));
     }
 
     /// The window at a moment; None before the first mark.
@@ -123,7 +128,8 @@ mod tests {
     #[test]
     fn an_interval_belongs_to_the_window_in_which_it_ends() {
         let marks = Marks::new();
-        marks.all().extend([('a', Nanos(100)), ('b', Nanos(200))]);
+        marks.mark_at('a', Nanos(100));
+        marks.mark_at('b', Nanos(200));
         let at = [50, 100, 101, 200, 201].map(|at| marks.at(Nanos(at)));
         assert_eq!(at, [None, None, Some('a'), Some('a'), Some('b')]);
         let spans = [('a', Nanos(100), Nanos(200)), ('b', Nanos(200), Nanos(250))];
