@@ -53,7 +53,8 @@ impl World {
             let dialer = Dialer::Host { host, incarnation, token };
             let (to, listener, home) = match roles::number_at(address) {
                 _ if self.options.identities => (host, 0, None),
-                Some(role) => (self.nodes.len() + role, 0, None),
+                // A router serves the DynamoDB API at its second address.
+                Some(role) => (self.nodes.len() + role, home_of(address).into(), None),
                 None => {
                     let (node, listener) = listener_of(address);
                     (node, listener, Some(home_of(address)))

@@ -71,6 +71,9 @@ pub(super) struct Disk {
     /// Reads in flight that will fail.
     failing: Vec<OpId>,
     erred: bool,
+    /// It replaces the random latencies.
+    #[cfg(test)]
+    pub(super) device: Option<super::overload::Device>,
 }
 
 impl Disk {
@@ -92,6 +95,8 @@ impl Disk {
             bad: Vec::new(),
             failing: Vec::new(),
             erred: false,
+            #[cfg(test)]
+            device: None,
         }
     }
 
@@ -129,6 +134,8 @@ impl Disk {
             }
         };
         let at = (now + nanos * self.times).max(self.stuck_until(op.file()) + nanos);
+        #[cfg(test)]
+        let at = self.device.as_ref().map_or(at, |device| device.submit(&op, now));
         if self.strike.is_some() {
             self.aim(&op, now, at);
         }

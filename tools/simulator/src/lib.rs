@@ -47,6 +47,7 @@
 //! | `repair` | checks that corruption is repaired, and that lost members never return |
 //! | `leases` | checks for one leaseholder at a time, and no needless elections |
 //! | `outage` | one node's death and return, at any cluster size |
+//! | `overload` | tests of latency and goodput on a device of bounded throughput |
 //! | `heavy` | bursts of expensive requests, in turns that take time |
 //! | `disk_faults` | one disk at a time hangs, is slow or is full, and writes must continue |
 //! | `rolling_restart` | restarts one node after another, sometimes at new addresses |
@@ -143,6 +144,8 @@ mod moves;
 mod network;
 mod node;
 mod outage;
+#[cfg(test)]
+mod overload;
 mod plan;
 mod process;
 mod queue;

@@ -88,6 +88,8 @@ pub(super) struct Variant {
     /// Nodes are emptied, and room goes back to the file system.
     pub(super) moves: bool,
     pub(super) balances: bool,
+    /// The stores have production's proportions, and no checker sees the entries.
+    is_under_load: bool,
 }
 
 /// See [`Variant::limited`].
@@ -119,6 +121,7 @@ impl Variant {
             limited,
             moves: false,
             balances: false,
+            is_under_load: false,
         }
     }
 }
@@ -134,7 +137,7 @@ fn store_config(shard: ShardId, node_id: u128, variant: Variant) -> StoreConfig 
         ..LogConfig::standard(shard, node_id as u64)
     };
     debug_assert!(log.validate().is_ok());
-    StoreConfig {
+    let small = StoreConfig {
         log,
         overlay_generation_bytes: 1 << 20,
         cache_bytes: 1 << 20,
@@ -146,6 +149,17 @@ fn store_config(shard: ShardId, node_id: u128, variant: Variant) -> StoreConfig 
         merge_slice_micros: 200,
         checkpoint_rest_nanos: 4 * Nanos::PER_MILLI,
         marker_nanos: variant.marker_nanos,
+    };
+    if !variant.is_under_load {
+        return small;
+    }
+    StoreConfig {
+        log: LogConfig { segments: SEGMENTS, ..LogConfig::standard(shard, node_id as u64) },
+        overlay_generation_bytes: 4 << 20,
+        cache_bytes: 8 << 20,
+        overlay_fill_percent: 75,
+        marker_nanos: 5 * MILLI,
+        ..small
     }
 }
 
@@ -370,6 +384,15 @@ impl Node {
         }
     }
 
+    /// Gives a node that has never run a larger store, on this device.
+    #[cfg(test)]
+    pub(super) fn prepare_for_load(&mut self, device: super::overload::Device) {
+        let variant = Variant { limited: None, keeps_old: false, ..self.variant };
+        self.variant = Variant { is_under_load: true, ..variant };
+        self.disk.make_anew(self.store_config().log.capacity_bytes(), PAGES_BYTES);
+        self.disk.device = Some(device);
+    }
+
     /// Its node's place on the network, and in the cluster's first list.
     pub(super) fn place(&self) -> usize {
         self.number % self.variant.shape.nodes
@@ -456,13 +479,15 @@ impl Node {
             cluster: self.is_clustered.then(|| self.cluster_context()),
         };
         let mut shard = Shard::new(context, store, local);
-        shard.watch_chosen();
+        if !self.variant.is_under_load {
+            shard.watch_chosen();
+            shard.set_compare_period(Some(COMPARE_NANOS));
+        }
         self.site.iter().for_each(|site| site.prepare(&mut shard, local));
         shard.set_rebuild_after(self.variant.rebuild_after_nanos);
         shard.set_siblings(self.siblings.clone());
         shard.set_balance(self.variant.balances);
         shard.hasten_balance(super::shard_moves::HASTE);
-        shard.set_compare_period(Some(COMPARE_NANOS));
         if self.variant.moves {
             shard.give_back_after(super::moves::GIVE_BACK_NANOS);
         }
