@@ -82,6 +82,8 @@ impl ClusterVersion {
     pub const SUPERSEDING_RUNS: ClusterVersion = ClusterVersion(16);
     /// The deletion of a table respects the backups and exports that still need the table.
     pub const GUARDED_DELETION: ClusterVersion = ClusterVersion(16);
+    /// A backfill's rows have [their own request](crate::message::PartitionRequest::Fill), and yield to other writes.
+    pub const ELASTIC_BACKFILLS: ClusterVersion = ClusterVersion(16);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::SHARED_ZONES;
 

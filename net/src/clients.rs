@@ -23,10 +23,14 @@ const INBOXES_FULL: &str = "the server's memory for partly received requests is 
 
 /// A server's own state for each client.
 pub(crate) trait Kept: Default {
-    /// A client with more requests in flight is paused.
-    const UNANSWERED_PAUSE: u32 = 1024;
     /// The limit on bytes of incomplete frames over all clients.
     const INBOXES_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+    /// A client with more requests in flight is paused.
+    #[inline]
+    fn unanswered_max(&self) -> u32 {
+        1024
+    }
 
     /// The unsent reply bytes at which one client is paused, given the total for all clients.
     #[inline]
@@ -111,13 +115,13 @@ struct Client<K> {
 impl<K: Kept> Client<K> {
     fn is_full(&self, outbox_bytes_max: usize) -> bool {
         self.outbox.len() > outbox_bytes_max
-            || self.unanswered > K::UNANSWERED_PAUSE
+            || self.unanswered > self.kept.unanswered_max()
             || self.kept.is_full()
     }
 
     fn has_drained(&self) -> bool {
         self.outbox.is_empty()
-            && self.unanswered <= K::UNANSWERED_PAUSE / 2
+            && self.unanswered <= self.kept.unanswered_max() / 2
             && self.kept.has_drained()
     }
 }

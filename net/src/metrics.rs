@@ -484,7 +484,9 @@ shard_metrics! {
     Counter reads_throttled;
     /// Writes throttled by their table's capacity.
     Counter writes_throttled;
-    /// Writes that had to wait for free space in the WAL or in memory.
+    /// Writes refused because too many of their table's were waiting on this overloaded shard.
+    Counter writes_shed;
+    /// Clients' writes that had to wait for free space in the WAL or in memory, or for a lagging index.
     Counter writes_stalled;
     /// Total time that stalled writes waited.
     Counter writes_stalled_nanoseconds;

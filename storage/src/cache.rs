@@ -179,6 +179,7 @@ pub struct PageCache {
     dirty_frames: u64,
     /// Of frames that cannot be evicted until an operation ends.
     dirty_bytes: usize,
+    writing_bytes: usize,
     reading_bytes: usize,
     evictions: u64,
     read: PageTraffic,
@@ -216,6 +217,7 @@ impl PageCache {
             spare_lists: Vec::new(),
             dirty_frames: 0,
             dirty_bytes: 0,
+            writing_bytes: 0,
             reading_bytes: 0,
             evictions: 0,
             read: PageTraffic::default(),
@@ -285,6 +287,12 @@ impl PageCache {
     #[must_use]
     pub fn unwritten_bytes(&self) -> usize {
         self.dirty_bytes
+    }
+
+    /// The part of [`PageCache::unwritten_bytes`] whose writes are in flight, as a number of writes of the largest size.
+    #[must_use]
+    pub fn whole_writes_in_flight(&self) -> usize {
+        self.writing_bytes / (WRITE_BLOCKS * BLOCK_BYTES)
     }
 
     /// Whether unwritten pages hold half of the budget: a merge should then wait for writes,
@@ -578,6 +586,7 @@ impl PageCache {
             list.push(index);
             self.write_queue.pop_front();
         }
+        self.writing_bytes += bytes;
         let before = self.writes.insert(op.0, list);
         assert!(before.is_none(), "operation ids are not reused while in flight");
         Some(DiskOp::Write {
@@ -641,6 +650,8 @@ impl PageCache {
             self.large_write = false;
         }
         for index in list.drain(..) {
+            self.writing_bytes -=
+                usize::from(self.frames[index as usize].page.blocks) * BLOCK_BYTES;
             if done.result.is_ok() {
                 self.end_write(index);
             } else {

@@ -163,6 +163,7 @@ const CASES: &[(&str, &str, &str)] = &[
         "forebay_shard_unreachable_since_boottime_nanoseconds{instance=\"a\"}",
         "0x30 9x30",
     ),
+    ("ForebayOverloaded", "forebay_shard_writes_shed_total{instance=\"a\"}", "0x30 0+100x30"),
     (
         "ForebayWritesWait",
         "forebay_shard_writes_stalled_nanoseconds_total{instance=\"a\"}",

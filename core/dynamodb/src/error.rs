@@ -91,13 +91,15 @@ pub(crate) struct Error {
     pub(crate) message: String,
     /// One more member of the response: its name and its JSON.
     pub(crate) member: Option<(&'static str, Vec<u8>)>,
+    /// See [`Response::retry_after_millis`].
+    pub(crate) retry_after_millis: u32,
 }
 
 impl Error {
     pub(crate) fn new(exception: Exception, message: impl Into<String>) -> Error {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Error { exception, message, member: None }
+        Error { exception, message, member: None, retry_after_millis: 0 }
     }
 
     pub(crate) fn validation(message: impl Into<String>) -> Error {
@@ -166,7 +168,8 @@ impl Error {
         if let Some((name, json)) = &self.member {
             body.member(name).extend_from_slice(json);
         }
-        Response::json(self.exception.status(), body.finish())
+        let response = Response::json(self.exception.status(), body.finish());
+        Response { retry_after_millis: self.retry_after_millis, ..response }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Native requests and replies, as a router forwards them, and the exception for each native error.
 
-use forebay_core::admission::{Cause, Units};
+use forebay_core::admission::{Cause, OVERLOAD_THROTTLE, Units};
 use forebay_core::changes::lagging_index;
 use forebay_core::item::ItemRef;
 use forebay_core::message::transact::{self, TransactReply};
@@ -160,6 +160,7 @@ pub(crate) fn exception(
 ) -> Error {
     let Some(code) = ErrorCode::from_wire(failure.code) else { return unreadable() };
     let message = failure.message.as_str();
+    let retry_after_millis = u32::try_from(failure.retry_after_micros.div_ceil(1_000)).unwrap_or(0);
     let exception = match code {
         ErrorCode::UnknownTable => return Error::not_found(),
         ErrorCode::ConditionFailed => return condition_failed(item),
@@ -168,7 +169,7 @@ pub(crate) fn exception(
         }
         ErrorCode::Overloaded if message == CONFLICT => return conflict(),
         ErrorCode::Overloaded if let Some(reason) = Cause::named_in(message) => {
-            return throttled(reason, message, &table_arn());
+            return Error { retry_after_millis, ..throttled(reason, message, &table_arn()) };
         }
         ErrorCode::InvalidRequest
         | ErrorCode::InvalidKey
@@ -189,7 +190,7 @@ pub(crate) fn exception(
         | ErrorCode::UnsupportedVersion
         | ErrorCode::UnknownKind => Exception::InternalServerError,
     };
-    Error::new(exception, capitalized(message))
+    Error { retry_after_millis, ..Error::new(exception, capitalized(message)) }
 }
 
 pub(crate) fn access<T>(archive: &[u8]) -> Result<&T>
@@ -232,6 +233,10 @@ fn throttled(reason: &str, native_message: &str, arn: &str) -> Error {
         reason = reason.replace("Provisioned", "MaxOnDemand");
         let message =
             "Throughput exceeds the maximum OnDemandThroughput configured on table or index";
+        (Exception::Throttling, "throttlingReasons", message)
+    } else if native_message == OVERLOAD_THROTTLE {
+        let message = "Throughput exceeds the current capacity of your table or index. The shard that serves \
+                       the key is overloaded; write more slowly, or add nodes.";
         (Exception::Throttling, "throttlingReasons", message)
     } else if index.is_some() {
         let message = "The level of configured provisioned throughput for one or more global secondary indexes of \

@@ -41,6 +41,11 @@ pub use shard::{Admission, Arrival, Cause, Consumed, Throttle};
 pub use units::{READ_UNIT_BYTES, Units, WRITE_UNIT_BYTES};
 pub use width::{even_cut, partition_weight};
 
+/// The message of a write that an overloaded shard refuses. It starts with a [`Cause`] that released routers and clients
+/// take for a throttle.
+pub const OVERLOAD_THROTTLE: &str = "TableWriteKeyRangeThroughputExceeded: the shard is overloaded, and too many of this \
+     table's writes are waiting; write more slowly, or add nodes";
+
 /// The throughput limits of partitions and shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caps {

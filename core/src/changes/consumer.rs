@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::brake::Brake;
 use super::{Config, IndexTarget, Place};
 
 /// The message of a write that is throttled because its table's local indexes or stream lag. It starts with a cause
 /// that released clients know.
 pub const LAG_THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: the table's indexes or its stream lag behind; \
-     raise the indexes' capacity, or write more slowly";
+     check that their partitions have leaders, or write more slowly";
 /// The same for a global index, whose name follows.
 const INDEX_THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: the global index ";
 
@@ -80,7 +81,7 @@ impl Consumer {
         let mut indexes = config.base().into_iter().flat_map(|base| &base.indexes);
         match indexes.find(|it| self == Consumer::Index(it.table)) {
             Some(IndexTarget { index, .. }) => format!(
-                "{INDEX_THROTTLE}{} lags behind its table; raise the index's write capacity, or write more slowly",
+                "{INDEX_THROTTLE}{} lags behind its table; check that the index has leaders and enough write capacity",
                 index.name
             ),
             None => LAG_THROTTLE.to_owned(),
@@ -100,11 +101,13 @@ pub(super) struct Delivery {
     pub(super) is_dated: bool,
     /// Delivered records that no write has used up.
     pub(super) credit: u64,
+    pub(super) brake: Brake,
 }
 
 impl Delivery {
     pub(super) fn new(consumer: Consumer, cursor: Place) -> Delivery {
-        Delivery { consumer, cursor, waiting_since: None, is_dated: false, credit: 0 }
+        let brake = Brake::default();
+        Delivery { consumer, cursor, waiting_since: None, is_dated: false, credit: 0, brake }
     }
 }
 

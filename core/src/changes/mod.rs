@@ -44,6 +44,7 @@
 //! | `log` | [`ChangeLog`]: turns a write into one record for all consumers |
 //! | `queue` | [`Queue`]: the configuration, cursors and trims of all consumers but the archive |
 //! | `consumer`, `cursor` | the progress of derived tables, and of other regions |
+//! | `brake` | slows writes to the rate of deliveries |
 //! | [`feed`] | the archive's records, runs and cursor |
 //! | `record`, [`rows`] | the format of the queue's records, and the rows that each record writes |
 //! | `old_image` | reduces an old image to what the consumers need |
@@ -51,6 +52,7 @@
 //! | [`check`] | the verifications that a partition runs |
 //! | `config`, `status` | what the coordinator tells a partition, and what its leader reports |
 
+mod brake;
 pub mod check;
 mod config;
 mod consumer;
@@ -66,6 +68,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+pub use brake::BRAKE_MICROS;
 pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
 pub use consumer::{Consumer, LAG_THROTTLE, lagging_index};
 pub use cursor::{Cursor, Cursors};

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::brake::Acknowledged;
 use super::consumer::{self, Delivery};
 use super::{
     Body, Change, Config, Consumer, ConsumerStatus, Control, Cursors, Lag, Note, Place,
@@ -546,6 +547,31 @@ impl Queue {
             (it.waiting_since, it.is_dated) =
                 ((place.position < self.due).then_some(next_micros), true);
         }
+    }
+
+    /// Sets the consumer's brake after a [delivery](Queue::note_delivered) of so many records. Returns
+    /// whether that brake holds writes, or did until now.
+    pub fn update_brake(
+        &mut self,
+        consumer: Consumer,
+        records: u64,
+        was_impeded: bool,
+        now_micros: u64,
+    ) -> bool {
+        let (head, mut deliveries) = (self.head.position, self.deliveries.iter());
+        let Some(at) = deliveries.position(|it| it.consumer == consumer) else { return false };
+        let lag_micros = self.lag(&self.deliveries[at], now_micros).micros;
+        let brake = &mut self.deliveries[at].brake;
+        let was_applied = brake.writes_allowed(head, now_micros).is_some();
+        brake.update(Acknowledged { records, lag_micros, was_impeded }, head, now_micros);
+        was_applied || brake.writes_allowed(head, now_micros).is_some()
+    }
+
+    /// How many writes the consumers' brakes allow until their next deliveries; None if no brake is applied.
+    #[must_use]
+    pub fn writes_allowed(&self, now_micros: u64) -> Option<u64> {
+        let allowed = |it: &Delivery| it.brake.writes_allowed(self.head.position, now_micros);
+        self.deliveries.iter().filter_map(allowed).min()
     }
 
     /// **Rule (rising timestamps).** Timestamps rise, whatever a new leader's clock says.

@@ -136,6 +136,11 @@ pub enum PartitionRequest {
     Global(Box<GlobalRequest>),
     /// A [`CheckRequest`](crate::changes::check::CheckRequest), in JSON. Needs cluster version 14.
     Check(String),
+    /// Like [`PartitionRequest::Apply`], for a backfill's rows, which yield to other writes. Needs cluster version 16.
+    Fill {
+        /// Encoded keys and [rows](crate::derived::Row).
+        rows: Vec<(Vec<u8>, Vec<u8>)>,
+    },
 }
 
 /// See [`PartitionRequest::Global`].
@@ -193,12 +198,12 @@ pub struct ChangeReply {
     /// Of a slice or a fetch: keys and values.
     pub rows: Vec<(Vec<u8>, Vec<u8>)>,
     /// Of a slice or a fetch: the timestamp of the queue's last applied record. Every change that the rows lack is
-    /// newer (**Rule (repeated delivery)**).
+    /// newer (**Rule (repeated delivery)**). Of an apply: the retry delay in microseconds, if a throttle has ended it.
     pub version: u64,
     /// Of a slice or a sweep: the key after which the next one starts; None at the partition's end.
     pub next: Option<Vec<u8>>,
     /// The rows that an apply has dealt with, or the items that a sweep has expired. See also [`CatalogRequest::Exists`].
-    /// Of a list: where the next page starts, or 0.
+    /// Of a list: where the next page starts, or 0. Of a slice: 1 if the cluster takes [`PartitionRequest::Fill`].
     pub count: u64,
 }
 

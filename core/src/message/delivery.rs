@@ -49,6 +49,9 @@ pub struct LogRead {
     pub consumer: Consumer,
     /// The position and the timestamp up to which the consumer now has the records.
     pub delivered: Option<(u64, u64)>,
+    /// That delivery was the pump's first, or its target throttled it or had no leader. The consumer's lag then does not
+    /// mean that writes are too fast.
+    pub was_impeded: bool,
     /// Of the configuration that the reader has. The response lists the partition if it has another.
     pub revision: u64,
 }

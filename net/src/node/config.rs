@@ -225,6 +225,10 @@ pub struct NodeConfig {
     pub split_bytes: u64,
     /// Partitions that use more than their part are divided; otherwise only where an operator asks.
     pub split_by_load: bool,
+    /// An overloaded shard refuses the DynamoDB API's writes that would wait longer than this.
+    pub write_queue_millis: u32,
+    /// The least time between two deliveries to a global index.
+    pub index_linger_millis: u32,
     /// What partitions and each shard give. The same for all nodes.
     pub caps: Caps,
     /// A node of the cluster that is silent for so long is replaced, where this one decides that.
@@ -308,6 +312,8 @@ impl NodeConfig {
             compare_seconds: COMPARE_SECONDS,
             split_bytes: SPLIT_BYTES,
             split_by_load: false,
+            write_queue_millis: crate::shard::WRITE_QUEUE_MILLIS,
+            index_linger_millis: 50,
             caps: Caps::default(),
             replace_after_seconds: (DEAD_AFTER_NANOS / Nanos::PER_SECOND) as u32,
             rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS),
@@ -348,6 +354,8 @@ impl NodeConfig {
         let shards = self.shards.unwrap_or(Self::NEW_DIRECTORY.shards);
         within("shards", shards.into(), 1, SHARDS_MAX.into())?;
         self.budget(shards)?;
+        within("write_queue_milliseconds", self.write_queue_millis.into(), 10, 60_000)?;
+        within("index_linger_milliseconds", self.index_linger_millis.into(), 0, 500)?;
         if self.native.port() != 0 && self.native.port().checked_add(shards - 1).is_none() {
             let port = self.native.port();
             return refuse(

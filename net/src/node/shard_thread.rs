@@ -372,6 +372,7 @@ fn open_shard(
     shard.set_compare_period(compare.map(|seconds| seconds * Nanos::PER_SECOND));
     shard.set_split_bytes(Some(config.split_bytes).filter(|bytes| *bytes > 0));
     shard.set_split_by_load(config.split_by_load);
+    shard.set_write_queue_nanos(u64::from(config.write_queue_millis) * Nanos::PER_MILLI);
     shard.set_archives_on_demand(config.archives_on_demand);
     shard.set_start_allowance(config.has_start_allowance);
     shard.set_caps(config.caps);

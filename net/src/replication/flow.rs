@@ -54,6 +54,9 @@ const HARDLY_SLOWER: u64 = 2;
 /// The part of its window that others may be behind while one is called the only one.
 const OTHERS_PART: u64 = 4;
 
+/// Elastic work waits while a WAL lacks this much, or a quarter of the window. A client's write then queues behind little.
+const SLACK_BYTES: u64 = 128 << 10;
+
 /// The parts of a window that one group may borrow, and that all may.
 const GROUP_CREDIT_PART: u64 = 8;
 const CREDIT_PART: u64 = 2;
@@ -113,6 +116,10 @@ pub(super) struct Flow {
     looked_at: Nanos,
     /// Writes may take so much until the next look.
     room_bytes: u64,
+    /// What the slowest WAL that is not lost lacked at the last look, and the writes since.
+    ahead_bytes: u64,
+    /// All writes so far.
+    pub(super) proposed_bytes: u64,
     /// The sum of the groups' loans.
     pub(super) lent_bytes: u64,
     /// When to measure again, while a WAL lags.
@@ -127,6 +134,8 @@ impl Flow {
             logs: Vec::new(),
             looked_at: now,
             room_bytes: u64::MAX,
+            ahead_bytes: 0,
+            proposed_bytes: 0,
             lent_bytes: 0,
             due: None,
         }
@@ -228,11 +237,15 @@ impl Flow {
             room = room.min(log.room_bytes(window));
         }
         self.room_bytes = room;
+        let counted = self.logs.iter().filter(|log| log.reached && log.trouble.is_none());
+        self.ahead_bytes = counted.map(|log| log.behind_bytes).max().unwrap_or(0);
         self.due = (due < u64::MAX).then_some(Nanos(due));
     }
 
     /// Charges a proposed write.
     pub(super) fn wrote(&mut self, bytes: u64) {
+        self.ahead_bytes += bytes;
+        self.proposed_bytes += bytes;
         if self.room_bytes < u64::MAX {
             self.room_bytes = self.room_bytes.saturating_sub(bytes);
             for log in self.logs.iter_mut().filter(|log| log.behind_bytes >= self.window_bytes) {
@@ -246,6 +259,11 @@ impl Flow {
         self.room_bytes == 0
     }
 
+    /// Whether every WAL keeps up so well that elastic work may write.
+    pub(super) fn has_slack(&self) -> bool {
+        self.ahead_bytes < SLACK_BYTES.min(self.window_bytes / OTHERS_PART)
+    }
+
     /// Whether a group that has borrowed so much may write although the window is full.
     pub(super) fn lends(&self, borrowed_bytes: u64) -> bool {
         borrowed_bytes < self.window_bytes / GROUP_CREDIT_PART
@@ -254,7 +272,7 @@ impl Flow {
 
     /// No WAL lags.
     pub(super) fn rest(&mut self) {
-        self.due = None;
+        (self.due, self.ahead_bytes) = (None, 0);
     }
 
     /// To look again by then, though nothing arrives.

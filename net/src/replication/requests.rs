@@ -30,7 +30,19 @@ impl Replication {
         self.members.flow.holds()
     }
 
-    /// The same for one group that is led here, which may have credit.
+    /// Whether the WALs of all members keep up so well that elastic work may write.
+    #[must_use]
+    pub fn has_slack(&self) -> bool {
+        self.members.flow.has_slack()
+    }
+
+    /// The bytes of all entries that the leaders here have proposed.
+    #[must_use]
+    pub fn proposed_bytes(&self) -> u64 {
+        self.members.flow.proposed_bytes
+    }
+
+    /// Like [`Replication::holds_writes`], for one group that is led here, which may have credit.
     #[inline]
     #[must_use]
     pub fn holds_writes_of(&self, store: &Store, group: GroupOrdinal) -> bool {

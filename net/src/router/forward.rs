@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use forebay_client::availability::Outcome;
+use forebay_core::admission::{Cause, OVERLOAD_THROTTLE};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, Kind, version_of,
 };
@@ -17,6 +18,7 @@ use super::lookups::BEAT_NANOS;
 use super::refusal::Refusal;
 use super::requests::{Caller, Origin, Stage};
 use super::routes::Route;
+use super::throttles;
 use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame};
 use crate::machine::SendBuf;
@@ -35,8 +37,10 @@ const POLICY: Policy = Policy {
 };
 /// The retry delay when no leader is known.
 const NO_LEADER_NANOS: u64 = 20 * Nanos::PER_MILLI;
-/// How long a request waits for a new leader of the system group to load the tables.
-const LOADING_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
+/// The retry delay of a write that has found the shard's or the router's queue full.
+const FULL_NANOS: u64 = 100 * Nanos::PER_MILLI;
+/// How long a request waits for a new leader of the system group to load the tables, or for a place in a full queue.
+const HELD_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 /// A request's MemDS lookups have normally completed this long after its arrival.
 const ANSWERED_NANOS: u64 = 3 * BEAT_NANOS;
 
@@ -118,10 +122,49 @@ pub(super) fn is_stop_notice(frame: &Frame<'_>) -> bool {
 impl Router {
     /// Sends the request for the first time, by its route.
     pub(super) fn start(&mut self, slot: u32) {
+        if let Err(refusal) = self.throttle(slot) {
+            self.context.metrics.throttled.add(1);
+            return self.refuse(slot, &refusal);
+        }
         let now = self.now;
         self.begin_attempt(slot);
         let step = self.decide(slot, |attempt, known| attempt.next(now, known));
         self.carry_out(slot, step);
+    }
+
+    /// Fails if the request's partition would only throttle it, or its table holds most of the connections.
+    #[inline]
+    fn throttle(&mut self, slot: u32) -> Result<(), Refusal> {
+        let (in_flight, request) = (self.requests.count(), self.requests.at(slot));
+        let is_crowded = self.limit.is_crowded_by(request.table, in_flight);
+        if !is_crowded && self.throttles.is_empty() {
+            return Ok(());
+        }
+        match throttles::key_of(request) {
+            Some((_, true)) if is_crowded => {
+                Err(Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE)
+                    .retry_after(FULL_NANOS))
+            }
+            key => key.map_or(Ok(()), |key| self.throttles.admit(key, self.now)),
+        }
+    }
+
+    /// Tells the request's token bucket of a shard's final response.
+    fn update_bucket(&mut self, slot: u32, frame: &Frame<'_>) {
+        let is_error = frame.kind == Kind::ErrorReply as u16;
+        if !is_error && self.throttles.is_empty() {
+            return;
+        }
+        let Some(key) = throttles::key_of(self.requests.at(slot)) else { return };
+        let error = is_error.then(|| frame.message::<ArchivedErrorReply<'_>>()).flatten();
+        match error.filter(|it| Cause::named_in(&it.message).is_some()) {
+            Some(error) => {
+                let micros = error.retry_after_micros.to_native();
+                let refusal = Refusal::told(ErrorCode::Overloaded, &error.message, micros);
+                self.throttles.throttled(key, refusal, self.now);
+            }
+            None => self.throttles.accepted(key),
+        }
     }
 
     fn begin_attempt(&mut self, slot: u32) {
@@ -307,6 +350,7 @@ impl Router {
                 if request.needs_leader && !request.caller.is_eventual() {
                     self.http.health.leader_responded(self.now);
                 }
+                self.update_bucket(slot, frame);
                 return self.reply(slot, frame.kind, frame.message_version, frame.payload);
             }
             Some(Answer::Refused(refusal)) => refusal,
@@ -351,22 +395,32 @@ impl Router {
                 }
                 self.reply(slot, frame.kind, frame.message_version, frame.payload);
             }
-            // That is the end of an election, which clients do not see either.
-            ErrorCode::Overloaded
-                if now.since(self.requests.at(slot).caller.asked_at) < LOADING_NANOS_MAX
-                    && frame
-                        .message::<ArchivedErrorReply<'_>>()
-                        .is_some_and(|it| it.message.get() == TABLES_LOADING) =>
-            {
+            ErrorCode::Overloaded if let Some(nanos) = self.hold_nanos(slot, frame) => {
                 self.begin_attempt(slot);
-                self.carry_out(slot, Step::Wait { nanos: NO_LEADER_NANOS });
+                self.carry_out(slot, Step::Wait { nanos });
             }
             // The reply names a shard's address, which the router's clients must not use.
             ErrorCode::NotLeader if frame.kind == Kind::NotLeaderReply as u16 => {
                 self.give_up(slot, &Reason::Refused);
             }
-            _ => self.reply(slot, frame.kind, frame.message_version, frame.payload),
+            _ => {
+                self.update_bucket(slot, frame);
+                self.reply(slot, frame.kind, frame.message_version, frame.payload);
+            }
         }
+    }
+
+    /// After how long the router repeats a request whose `Overloaded` error its client should not see.
+    fn hold_nanos(&mut self, slot: u32, frame: &Frame<'_>) -> Option<u64> {
+        let caller = self.requests.at(slot).caller;
+        let nanos = match frame.message::<ArchivedErrorReply<'_>>()?.message.get() {
+            // That is the end of an election, which clients do not see either.
+            TABLES_LOADING => NO_LEADER_NANOS,
+            // A shard would slow this client by pausing its connection, which it must not do to a router's.
+            OVERLOAD_THROTTLE if caller.origin == Origin::Native => FULL_NANOS,
+            _ => return None,
+        };
+        (self.now.since(caller.asked_at) < HELD_NANOS_MAX).then_some(nanos)
     }
 
     /// Sends a batch, split by group if necessary, once all its routes are known.

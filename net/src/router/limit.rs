@@ -2,7 +2,11 @@
 //!
 //! The ring can only close a connection, because it knows neither HTTP nor TLS. It therefore has spare slots, in which
 //! the router tells the clients beyond the limit why. Its own connections to shards use those slots too.
+//!
+//! An HTTP call holds its connection while it waits for a shard. If one table's calls hold most of the connections, its
+//! further writes are refused at once, so that its clients reuse their connections instead of taking the rest.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use forebay_core::message::{ErrorCode, ErrorReply};
@@ -21,12 +25,36 @@ const LOG_NANOS: u64 = 60 * Nanos::PER_SECOND;
 pub(super) struct ConnectionLimit {
     /// None without a ring.
     pub(super) connections_max: Option<usize>,
+    /// The table whose calls held most of the connections at the last look.
+    crowding_table: Option<u64>,
     refused: u64,
     logged: u64,
     log_at: Nanos,
 }
 
+impl ConnectionLimit {
+    /// More calls of one table leave the others too few connections.
+    fn calls_max(&self) -> usize {
+        self.connections_max.map_or(usize::MAX, |max| max / 4 * 3)
+    }
+
+    /// Whether the table's writes are refused while the thread has so many requests in flight.
+    #[inline]
+    pub(super) fn is_crowded_by(&self, table: u64, requests: usize) -> bool {
+        self.crowding_table == Some(table) && requests > self.calls_max()
+    }
+}
+
 impl Router {
+    pub(super) fn find_crowding_table(&mut self) {
+        let (calls_max, mut calls) = (self.limit.calls_max(), BTreeMap::<u64, usize>::new());
+        if self.requests.count() > calls_max / 2 {
+            self.requests.tables_of_calls().for_each(|it| *calls.entry(it).or_default() += 1);
+        }
+        self.limit.crowding_table =
+            calls.into_iter().find(|it| it.1 > calls_max / 4 * 3).map(|it| it.0);
+    }
+
     /// Takes a client's new connection, or rejects it.
     pub(super) fn accept(&mut self, conn: ConnId, listener: usize, now: Nanos) {
         let outward = self.context.metrics.connections_outward.get() as usize;

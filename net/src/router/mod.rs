@@ -25,6 +25,8 @@
 //! | `drain` | leaving a load balancer before a stop |
 //! | `senders` | clients' identities, for rights and the audit log |
 //! | `limit` | the limit on client connections |
+//! | `throttles` | token buckets for the partitions that throttle |
+//! | `shedding` | marks the requests that may be refused under overload |
 //! | `requests` | the table of requests in flight |
 //! | `describe` | table descriptions for clients |
 //! | `api`, `http`, `names` | the DynamoDB API: its port; connections, access keys and calls; tables by name |
@@ -52,9 +54,11 @@ mod resolve;
 mod routes;
 mod senders;
 mod server;
+mod shedding;
 mod status;
 #[cfg(test)]
 mod tests;
+mod throttles;
 mod unreachable;
 mod unrouted;
 mod upstreams;
@@ -86,6 +90,8 @@ use names::Names;
 use requests::Requests;
 use routes::Routes;
 pub use server::{RouterConfig, RouterServer};
+pub(crate) use shedding::is_greeting;
+pub use shedding::{SHEDDABLE, append_greeting};
 pub use status::RouterRole;
 use upstreams::{At, Ended, Upstreams};
 
@@ -141,6 +147,7 @@ pub struct Router {
     memds_list: Arc<crate::role::AddressList>,
     memds_list_version: u64,
     requests: Requests,
+    throttles: throttles::Throttles,
     by_table: TableCounter,
     /// Requests that wait for a retry: time, slot, ticket.
     pauses: BinaryHeap<Reverse<(Nanos, u32, u32)>>,
@@ -182,6 +189,7 @@ impl Router {
             upstreams,
             watch: Watch::default(),
             requests: Requests::default(),
+            throttles: throttles::Throttles::default(),
             pauses: BinaryHeap::new(),
             now: Nanos(0),
             look_at: Nanos(0),
@@ -307,6 +315,8 @@ impl Router {
             }
         }
         self.late = late;
+        self.throttles.expire(now);
+        self.find_crowding_table();
         self.poll_policy();
         self.report_denials();
         self.report_unreachable();

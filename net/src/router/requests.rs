@@ -12,6 +12,7 @@ use forebay_core::message::{EVENTUAL_VERSION, Kind, layout_of};
 use forebay_core::routing::Attempt;
 use forebay_core::time::Nanos;
 
+use super::SHEDDABLE;
 use super::batch::{Batch, Part};
 use super::lookups::{Asked, What};
 use super::routes::Route;
@@ -50,6 +51,8 @@ pub(super) struct Caller {
     /// The table under which the response is counted; 0 for none.
     pub(super) table: u64,
     pub(super) asked_at: Nanos,
+    /// See [`SHEDDABLE`].
+    pub(super) is_sheddable: bool,
 }
 
 impl Caller {
@@ -140,7 +143,8 @@ impl Request {
     }
 
     fn correlation(&self, slot: u32) -> u64 {
-        u64::from(self.tag) << 32 | u64::from(slot)
+        let mark = if self.caller.is_sheddable { SHEDDABLE } else { 0 };
+        u64::from(self.tag) << 32 | mark | u64::from(slot)
     }
 }
 
@@ -225,7 +229,7 @@ impl Requests {
     /// The slot of the request that this response belongs to, if its latest send went to `at`.
     #[inline]
     pub(super) fn answered(&self, at: At, correlation: u64) -> Option<u32> {
-        let slot = correlation as u32;
+        let slot = (correlation & !SHEDDABLE) as u32;
         let request = self.slots.get(slot as usize)?;
         let is_asked = matches!(request.stage, Stage::Sent { at: asked, .. } if asked == at);
         (is_asked && request.correlation(slot) == correlation).then_some(slot)
@@ -258,6 +262,14 @@ impl Requests {
     pub(super) fn all(&self) -> Vec<(u32, u32)> {
         let used = self.slots.iter().zip(0..).filter(|(request, _)| request.stage != Stage::Free);
         used.map(|(request, slot)| (slot, request.ticket)).collect()
+    }
+
+    /// The table of each HTTP call that waits for a shard.
+    pub(super) fn tables_of_calls(&self) -> impl Iterator<Item = u64> {
+        let sent = self.slots.iter().filter(|it| matches!(it.stage, Stage::Sent { .. }));
+        let first =
+            sent.filter(|it| it.caller.origin == Origin::Http && it.caller.correlation == 0);
+        first.map(|it| it.table)
     }
 
     /// The requests that were queued on an upstream: slot, ticket and frame number.

@@ -48,6 +48,7 @@ impl Router {
             version: frame.message_version,
             table: kind.map_or(0, |kind| table_of(kind, frame.message_version, frame.payload)),
             asked_at: self.now,
+            is_sheddable: false,
         };
         self.context.metrics.asked(caller.kind);
         if guard::is_request(frame) {

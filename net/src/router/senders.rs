@@ -175,6 +175,7 @@ impl Router {
             version: 1,
             table: 0,
             asked_at: self.now,
+            is_sheddable: false,
         };
         self.context.metrics.asked(caller.kind);
         self.submit(caller, &batch::payload_of(&AdminRequest { command: &command.to_json() }));

@@ -17,7 +17,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use forebay_client::guard::{self, Pass, SharedGuard};
+use forebay_client::guard::{Pass, SharedGuard};
 use forebay_core::message::DescribeNodeRequest;
 use forebay_core::routing::{State, pause_nanos};
 use forebay_core::time::Nanos;
@@ -439,7 +439,7 @@ impl Upstreams {
                 }
                 Phase::Greeting { .. } if !std::mem::replace(&mut dial.probed, true) => {
                     let mut question = SendBuf::new();
-                    guard::append_request(&mut question);
+                    super::append_greeting(&mut question);
                     fx.send.push((dial.conn.expect("it is connected"), question));
                     dial.sending = true;
                 }

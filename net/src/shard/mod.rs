@@ -11,6 +11,7 @@
 //! |---|---|---|
 //! | `request` | `Requests` | connections, dispatch, waiting requests, responses |
 //! | `admission` | `Metering` | capacity units, throttling, fair queuing, hot partitions |
+//! | `scheduler` | | the order of writes that wait for space; refuses writes under overload |
 //! | `items` | `Items` | handlers for reads and writes |
 //! | `groups` | `Groups` | the store, the Paxos members and their leases; finds the partition of a key |
 //! | `control` | `Control` | tables, nodes, replica replacement, splits, routes, admin commands |
@@ -33,6 +34,7 @@ mod items;
 mod message;
 mod observe;
 mod request;
+mod scheduler;
 mod turn;
 
 use core::net::SocketAddr;
@@ -41,12 +43,13 @@ use std::sync::Arc;
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::time::Nanos;
 use forebay_storage::block::DiskDone;
-use forebay_storage::store::{PageId, Store, Tenant};
+use forebay_storage::store::{PageId, Store};
 
 pub use crate::cluster::CapacityNotice;
 pub use groups::siblings::Siblings;
 pub use message::{Envelope, ShardMessage};
 pub use observe::METRIC_NAMES;
+pub(crate) use scheduler::overload::TARGET_MILLIS as WRITE_QUEUE_MILLIS;
 
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::ShardMetrics;
@@ -148,8 +151,8 @@ pub struct Shard {
     events: Vec<Event>,
     /// Pages that arrived since the last turn.
     arrived: Vec<PageId>,
-    /// A reused buffer: the tenants with stalled writes, each after its lag.
-    stalled_tenants: Vec<(u64, Tenant)>,
+    /// A reused buffer: the lanes with stalled writes, each after its tenant's lag.
+    stalled_lanes: Vec<(u64, scheduler::Lane)>,
     /// The deadline for a stopping shard's leader transfers.
     hand_over_until: Option<Nanos>,
     /// When to stop even if clients have not read their last responses.
@@ -172,7 +175,7 @@ impl Shard {
             observer: Observer::default(),
             events: Vec::new(),
             arrived: Vec::new(),
-            stalled_tenants: Vec::new(),
+            stalled_lanes: Vec::new(),
             hand_over_until: None,
             stop_deadline: None,
         }

@@ -45,8 +45,10 @@ impl Shard {
             self.resume_queue_waits(),
         ]);
         let locks_at = self.resume_lock_waits();
+        let writes_at = earliest([self.groups.brakes.due_at, self.elastic_due_at()]);
         let store_at = self.write_proposals(now, fx);
-        fx.wake_at = earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at]);
+        fx.wake_at =
+            earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at, writes_at]);
         self.run_again_if_work_remains(now, fx);
         self.stop_if_drained(now, fx);
         self.end_replicating(now, fx);
@@ -64,6 +66,7 @@ impl Shard {
     /// After a store failure: stops the Paxos members, and fails every waiting request.
     fn fail_everything(&mut self, now: Nanos) {
         self.arrived.clear();
+        self.groups.brakes = Default::default();
         self.groups.fail_replicas(now);
         self.requests.fail_all(&self.groups.not_started());
         self.observer.report_failure(&self.groups);
@@ -156,6 +159,7 @@ impl Shard {
         self.resume_all(Wait::Chosen(Mark::Ticket(self.groups.store.wal.durable_ticket())));
         self.control.resume_system(&mut self.groups, &mut self.requests, now);
         self.resume_stalled();
+        self.resume_braked();
         self.resume_fair_queue();
         self.resume_slices();
         fence_at
@@ -276,6 +280,7 @@ impl Shard {
         let throttles_at = self.requests.connections.release_throttles(now);
         fx.wake_at = earliest([fx.wake_at, frames_at, throttles_at]);
         self.requests.connections.flush(fx);
+        debug_assert!(self.requests.overload.is_empty() || !self.requests.waiting.is_drained());
     }
 
     /// Stops the shard if a peer has shown that the WAL lost writes. The shell reopens the store.

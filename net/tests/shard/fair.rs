@@ -13,7 +13,7 @@ pub(crate) fn two_tables(seed: u64) -> (Sim, [(Client, u64); 2]) {
     two_tables_on(Sim::new(SimConfig::SMALL, seed))
 }
 
-fn two_tables_on(mut sim: Sim) -> (Sim, [(Client, u64); 2]) {
+pub(crate) fn two_tables_on(mut sim: Sim) -> (Sim, [(Client, u64); 2]) {
     let users = ["busy", "quiet"].map(|name| {
         let table = sim.create_table(name, None, 1).id.0;
         (sim.connect(0), table)

@@ -19,6 +19,7 @@
 //! | `restores` | closed tables, loads, and the relay of backup calls |
 //! | `metering` | capacity units, and tables' limits |
 //! | `fair` | tables that share a full shard |
+//! | `overload` | which writes an overloaded shard refuses |
 //! | `slices`, `lists` | turns and messages are bounded |
 //! | `splits` | partitions divide under reads and writes |
 //! | `feeds` | change feeds: records, bases, budgets |
@@ -40,6 +41,7 @@ mod lists;
 mod metering;
 mod moves;
 mod operations;
+mod overload;
 mod refusals;
 mod released_phrases;
 mod replies;

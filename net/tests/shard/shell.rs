@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use forebay_client::guard;
 use forebay_core::admission::Units;
 use forebay_core::ids::ShardId;
 use forebay_core::message::{
@@ -255,6 +256,9 @@ impl Host {
                 let Peer { replies, order, consumed, signs_of_life, .. } = peer;
                 peer.incoming
                     .receive(&buf, |frame| {
+                        if guard::affiliation_in(&frame).is_some() {
+                            return;
+                        }
                         if frame.correlation == frame::SIGN_OF_LIFE {
                             assert_eq!(decode(frame).code(), Some(ErrorCode::Overloaded));
                             *signs_of_life += 1;

@@ -481,6 +481,8 @@ impl Args {
         }
         config.split_bytes = self.split_bytes.0;
         config.split_by_load = self.split_by_load;
+        // Reads of an index wait for its deliveries here.
+        config.index_linger_millis = 0;
         config.caps.partition_read_units = self.partition_read_units;
         config.caps.partition_write_units = self.partition_write_units;
         config.busy_poll_microseconds = self.busy_poll_microseconds;

@@ -45,24 +45,23 @@ pub struct Response {
     pub content_type: &'static str,
     /// The body, uncompressed.
     pub body: Vec<u8>,
+    /// For `x-amz-retry-after`, which makes SDKs wait at least so long before a retry; 0 for none.
+    pub retry_after_millis: u32,
     /// For the audit log; it is not sent.
     pub denial: Option<Box<crate::auth::Denial>>,
 }
 
 impl Response {
     pub(crate) fn json(status: u16, body: Vec<u8>) -> Response {
-        Response { status, content_type: "application/x-amz-json-1.0", body, denial: None }
+        let content_type = "application/x-amz-json-1.0";
+        Response { status, content_type, body, retry_after_millis: 0, denial: None }
     }
 
     /// The response to a health check of a router that serves.
     #[must_use]
     pub fn healthy() -> Response {
-        Response {
-            status: 200,
-            content_type: "text/plain",
-            body: b"healthy: forebay\n".to_vec(),
-            denial: None,
-        }
+        let body = b"healthy: forebay\n".to_vec();
+        Response { content_type: "text/plain", ..Response::json(200, body) }
     }
 
     /// What DynamoDB Local responds instead, and its test harnesses wait for.
@@ -128,6 +127,10 @@ impl Response {
         write(b"\r\nx-amzn-RequestId: ");
         let hex = |byte: u8| [byte >> 4, byte & 15].map(|it| b"0123456789ABCDEF"[usize::from(it)]);
         write(stamp.request_id.to_be_bytes().map(hex).as_flattened());
+        if self.retry_after_millis > 0 {
+            write(b"\r\nx-amz-retry-after: ");
+            write(unpadded(&digits::<10>(self.retry_after_millis.into())));
+        }
         write(b"\r\nx-amz-crc32: ");
         write(unpadded(&digits::<10>(crc32fast::hash(&self.body).into())));
         write(b"\r\n\r\n");

@@ -1,5 +1,6 @@
 //! What calls make of native replies: outcomes, stale tables, pages, batches, concurrent settings.
 
+use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::global::{Member, Replicas};
 use forebay_core::item::{Item, ItemRef, Number};
 use forebay_core::key::KeyBuf;
@@ -61,6 +62,19 @@ fn an_unknown_outcome_is_500_and_no_write_is_sent_twice() {
     assert!(reason["resource"].as_str().unwrap().ends_with("/index/by-city"), "{reason}");
     let wrong_kind = reply(&GetReply { item: None });
     assert_eq!(Script::new("PutItem", &put()).reply(0, wrong_kind).error().0, 500);
+}
+
+#[test]
+fn an_overloaded_shard_is_a_throttle_that_names_its_cause_and_its_retry_delay() {
+    let (code, message) = (ErrorCode::Overloaded as u16, OVERLOAD_THROTTLE);
+    let mut script = Script::new("PutItem", &put());
+    script.reply(0, reply(&ErrorReply { code, retry_after_micros: 124_500, message, item: None }));
+    let (status, name, message) = script.error();
+    assert_eq!((status, &*name), (400, "ThrottlingException"));
+    assert!(message.contains("overloaded") && !message.contains("provision"), "{message}");
+    let (Step::Respond(response), mut bytes) = (script.step, Vec::new()) else { unreachable!() };
+    response.encode(Default::default(), Default::default(), |it| bytes.extend_from_slice(it));
+    assert!(String::from_utf8(bytes).unwrap().contains("\r\nx-amz-retry-after: 125\r\n"));
 }
 
 #[test]

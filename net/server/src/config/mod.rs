@@ -83,6 +83,8 @@ struct FileConfig {
     compare_seconds: Option<u32>,
     split_bytes: Option<ByteSize>,
     split_by_load: Option<bool>,
+    write_queue_milliseconds: Option<u32>,
+    index_linger_milliseconds: Option<u32>,
     partition_read_units: Option<u64>,
     partition_write_units: Option<u64>,
     shard_units: Option<u64>,
@@ -340,6 +342,8 @@ impl FileConfig {
         set(&mut config.compare_seconds, self.compare_seconds);
         set(&mut config.split_bytes, bytes(self.split_bytes));
         set(&mut config.split_by_load, self.split_by_load);
+        set(&mut config.write_queue_millis, self.write_queue_milliseconds);
+        set(&mut config.index_linger_millis, self.index_linger_milliseconds);
         set(&mut config.caps.partition_read_units, self.partition_read_units);
         set(&mut config.caps.partition_write_units, self.partition_write_units);
         set(&mut config.caps.shard_units, self.shard_units);

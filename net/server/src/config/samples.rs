@@ -109,6 +109,13 @@ memory = "auto"
 # On-demand tables need this to grow. If it is false, the default, `forebay admin heat` only shows the split.
 split_by_load = true
 
+# An overloaded shard throttles the DynamoDB API's writes that would wait longer than this. Keep it at about half of
+# your applications' timeout.
+# write_queue_milliseconds = 500
+
+# A busy table's changes go to each global index at most once in this time, so that they share WAL writes.
+# index_linger_milliseconds = 50
+
 # A partition's throughput limit in DynamoDB's units per second, unless its table is unmetered
 # (`forebay admin table`). Use the same values on all nodes.
 # partition_read_units = 3000

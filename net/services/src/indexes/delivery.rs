@@ -50,6 +50,8 @@ struct Source {
     group: u64,
     /// The acknowledgement that the next read carries.
     delivered: Option<(u64, u64)>,
+    /// See [`LogRead::was_impeded`].
+    was_impeded: bool,
     /// In a row.
     failures: u32,
     /// Its rows may be why a round has failed, and so travel alone.
@@ -72,6 +74,15 @@ struct Batch {
 impl Batch {
     fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.records.iter().map(|bytes| Record::trusted(bytes))
+    }
+
+    /// The derived tables that get its rows.
+    fn targets(&self) -> impl Iterator<Item = u64> {
+        let consumer = self.source.lane.1;
+        self.partition.base().into_iter().flat_map(move |base| {
+            let indexes = base.indexes.iter().filter(move |it| consumer.has_index(it));
+            indexes.map(|it| it.table).chain(base.stream_table.filter(|_| consumer.has_stream()))
+        })
     }
 
     /// For a split's child: the parent's group, and the position that must be delivered first.
@@ -101,6 +112,8 @@ pub(super) struct Deliveries<'a> {
     client: &'a Client,
     led: &'a Led,
     tally: &'a RefCell<Tally>,
+    /// See [`PumpOptions::index_linger`](super::pump::PumpOptions::index_linger).
+    index_linger: Duration,
     /// The sources that are queued or in flight, and whether each was woken since its last read began.
     active: RefCell<BTreeMap<(u64, Consumer), bool>>,
     lanes: RefCell<BTreeMap<Lane, VecDeque<Source>>>,
@@ -113,16 +126,18 @@ impl<'a> Deliveries<'a> {
         client: &'a Client,
         led: &'a Led,
         tally: &'a RefCell<Tally>,
+        index_linger: Duration,
     ) -> Deliveries<'a> {
         let (active, lanes, spawned, signal) = Default::default();
-        Deliveries { client, led, tally, active, lanes, spawned, signal }
+        Deliveries { client, led, tally, index_linger, active, lanes, spawned, signal }
     }
 
     /// The partition may have new records for this consumer.
     pub(super) fn wake(&self, partition: &Partition, consumer: Consumer) {
         let (lane, group) = ((partition.table, consumer), partition.group);
         if self.active.borrow_mut().insert((group, consumer), true).is_none() {
-            self.enqueue(Source { lane, group, delivered: None, failures: 0, is_suspect: false });
+            let (delivered, was_impeded, is_suspect) = (None, false, false);
+            self.enqueue(Source { lane, group, delivered, was_impeded, failures: 0, is_suspect });
         }
     }
 
@@ -157,10 +172,11 @@ impl<'a> Deliveries<'a> {
                 }
             }
             Task::Store(batches, done) => {
+                let began = self.client.runtime.elapsed();
                 let result = self.store(&batches).await;
                 for batch in batches {
                     match &result {
-                        Ok(()) => self.succeed(&batch),
+                        Ok(()) => self.succeed(&batch, began),
                         Err(error) => self.fail(batch.source, error),
                     }
                 }
@@ -211,8 +227,10 @@ impl<'a> Deliveries<'a> {
         let is_awaited = first.partition.base().is_some_and(|base| {
             base.indexes.iter().any(|it| it.index.is_local && consumer.has_index(it))
         });
-        let (linger, done) =
-            ((LINGER * (together.len() as u32 - 1)).min(LINGER_MAX), Rc::<Inbox>::default());
+        let least =
+            if let Consumer::Index(_) = consumer { self.index_linger } else { Duration::ZERO };
+        let linger = (LINGER * (together.len() as u32 - 1)).min(LINGER_MAX).max(least);
+        let done = Rc::<Inbox>::default();
         self.spawn(Task::Store(together, Rc::clone(&done)));
         match consumer {
             // Every partition writes to all of a global index, so another round would only add requests.
@@ -235,6 +253,7 @@ impl<'a> Deliveries<'a> {
             group: source.group,
             consumer: source.lane.1,
             delivered: source.delivered,
+            was_impeded: source.was_impeded,
             revision: partition.base().map_or(0, |it| it.revision),
         });
         let reply = self.client.call(shard, ChangeRequest::Read(reads.collect())).await;
@@ -301,7 +320,7 @@ impl<'a> Deliveries<'a> {
         }
     }
 
-    fn succeed(&self, batch @ Batch { source, partition, .. }: &Batch) {
+    fn succeed(&self, batch @ Batch { source, partition, .. }: &Batch, began: Duration) {
         let tally = &mut *self.tally.borrow_mut();
         tally.errors.remove(&source.id());
         // A change counts once, however many consumers it has.
@@ -313,7 +332,10 @@ impl<'a> Deliveries<'a> {
         }
         let delivered =
             batch.records().last().map(|it| (it.place().position, it.place().time_micros));
-        self.enqueue(Source { delivered, failures: 0, is_suspect: false, ..*source });
+        let was_impeded = source.delivered.is_none()
+            || source.failures > 0
+            || batch.targets().any(|table| self.client.was_impeded(table, began));
+        self.enqueue(Source { delivered, was_impeded, failures: 0, is_suspect: false, ..*source });
     }
 
     fn fail(&self, mut source: Source, error: &ClusterError) {

@@ -43,6 +43,8 @@ const FORGET_PAUSE: Duration = Duration::from_secs(10);
 pub struct PumpOptions {
     /// The least pause between two sweeps of a partition.
     pub ttl_pause: Duration,
+    /// The least time between two deliveries to a global index. Its rows then share requests and WAL writes.
+    pub index_linger: Duration,
     /// The memory in which one shard's backfills sort their rows.
     pub backfill_bytes: u64,
     /// The size of a run's temporary file. A new leader repeats the run. With 0, backfills start no thread.
@@ -53,6 +55,7 @@ impl Default for PumpOptions {
     fn default() -> PumpOptions {
         PumpOptions {
             ttl_pause: Duration::from_secs(1),
+            index_linger: Duration::from_millis(50),
             backfill_bytes: 64 << 20,
             backfill_scratch_bytes: 2 << 30,
         }
@@ -113,7 +116,7 @@ impl Pump {
     /// Never returns. The future may be dropped at any time.
     pub async fn run(&self) {
         let Pump { client, led, .. } = self;
-        let deliveries = Deliveries::new(client, led, &self.tally);
+        let deliveries = Deliveries::new(client, led, &self.tally, self.options.index_linger);
         let own =
             join4(self.follow_all(&deliveries), deliveries.run(), self.ship_all(), self.forget());
         let backfills = backfill::run(client, led, self.options);

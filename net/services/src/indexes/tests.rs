@@ -88,6 +88,8 @@ struct Shard {
     requests: Cell<u64>,
     throttles: Cell<u64>,
     lists: Cell<u64>,
+    /// Acknowledgements that excuse the lag, by index.
+    impeded: RefCell<BTreeMap<Consumer, u64>>,
     /// How long each request keeps the others waiting.
     cost: Cell<Duration>,
     busy_until: Cell<Duration>,
@@ -124,6 +126,8 @@ impl Shard {
         let mut logs = self.logs.borrow_mut();
         let (queue, records) = logs.get_mut(&read.group).unwrap();
         if let Some((position, _)) = read.delivered {
+            *self.impeded.borrow_mut().entry(read.consumer).or_default() +=
+                u64::from(read.was_impeded);
             queue.note_delivered(
                 read.consumer,
                 Record::trusted(&records[position as usize - 1]).place(),
@@ -194,10 +198,18 @@ impl Transport for Shard {
 
 /// Runs `script` beside the deliveries of a table with so many partitions.
 fn run(partitions: u64, script: impl AsyncFn(&Shard, &Deliveries<'_>)) {
+    run_with_linger(partitions, Duration::ZERO, script);
+}
+
+fn run_with_linger(
+    partitions: u64,
+    linger: Duration,
+    script: impl AsyncFn(&Shard, &Deliveries<'_>),
+) {
     let (shard, led, tally) = (Rc::<Shard>::default(), Led::default(), RefCell::default());
     (0..partitions).for_each(|group| led.insert(base(group)));
     let client = Client::new(shard.clone(), shard.world.clone());
-    let deliveries = Deliveries::new(&client, &led, &tally);
+    let deliveries = Deliveries::new(&client, &led, &tally, linger);
     shard.world.block_on(select(pin!(deliveries.run()), pin!(script(&shard, &deliveries))));
 }
 
@@ -231,6 +243,30 @@ fn a_throttled_index_delays_no_other_and_gets_one_request_for_each_retry_delay()
         shard.throttled.set(None);
         shard.world.sleep(Duration::from_secs(2)).await;
         assert_eq!((shard.rows(), shard.lists.get()), ([1_000; 2], 2));
+    });
+}
+
+#[test]
+fn one_partitions_rows_linger_together_but_the_first_leaves_at_once() {
+    run_with_linger(1, Duration::from_millis(50), async |shard, deliveries| {
+        for id in 0..200 {
+            shard.put(deliveries, 0, id, 1);
+            shard.world.sleep(Duration::from_millis(5)).await;
+            assert!(shard.rows().iter().all(|rows| *rows > id.saturating_sub(11) as usize));
+        }
+        assert!(shard.requests.get() <= 2 * 2 * 22, "{}", shard.requests.get());
+    });
+}
+
+#[test]
+fn only_a_pumps_first_delivery_and_a_throttled_one_excuse_an_indexs_lag() {
+    run_with_linger(1, Duration::from_millis(50), async |shard, deliveries| {
+        for id in 0..200 {
+            shard.throttled.set(Some(INDEXES[0]).filter(|_| (50..70).contains(&id)));
+            shard.put(deliveries, 0, id, 1);
+            shard.world.sleep(Duration::from_millis(5)).await;
+        }
+        assert_eq!(Vec::from_iter(shard.impeded.take().into_values()), [2, 1]);
     });
 }
 

@@ -117,11 +117,13 @@ pub(crate) struct Client {
     pub(super) timeout: Duration,
     /// When each shard last sent a response that took more than half of the timeout.
     pub(super) slow_at: RefCell<BTreeMap<SocketAddr, Duration>>,
+    /// When a request to each table was last throttled, redirected or failed.
+    impeded_at: RefCell<BTreeMap<u64, Duration>>,
 }
 
 impl Client {
     pub(crate) fn new(cluster: Rc<dyn Transport>, runtime: Rc<dyn Runtime>) -> Client {
-        let (routes, leaders, turn, slow_at) = Default::default();
+        let (routes, leaders, turn, slow_at, impeded_at) = Default::default();
         let scheduler = cluster.scheduler();
         Client {
             cluster,
@@ -131,6 +133,7 @@ impl Client {
             leaders,
             turn,
             slow_at,
+            impeded_at,
             timeout: REQUEST_TIMEOUT,
         }
     }
@@ -248,6 +251,16 @@ impl Client {
     /// Forgets the routes of the tables that `is_needed` does not select.
     pub(crate) fn retain_routes(&self, is_needed: impl Fn(u64) -> bool) {
         self.routes.borrow_mut().retain(|(table, _), _| is_needed(*table));
+        self.impeded_at.borrow_mut().retain(|table, _| is_needed(*table));
+    }
+
+    fn note_impeded(&self, table: u64) {
+        self.impeded_at.borrow_mut().insert(table, self.runtime.elapsed());
+    }
+
+    /// Whether a request to the table was throttled, redirected or has failed since then.
+    pub(crate) fn was_impeded(&self, table: u64, since: Duration) -> bool {
+        self.impeded_at.borrow().get(&table).is_some_and(|at| *at >= since)
     }
 
     async fn route(&self, table: u64, key: &[u8]) -> Result<Rc<Partition>> {
@@ -280,6 +293,7 @@ impl Client {
                 Ok(done) => return Ok(done),
                 Err(error) => error,
             };
+            self.note_impeded(table);
             attempts += 1;
             if attempts == ATTEMPTS_MAX {
                 return Err(error);
@@ -296,7 +310,8 @@ impl Client {
     ) -> Result<(ChangeReply, Rc<Partition>)> {
         let request = ChangeRequest::Partition(route.group, request);
         let members = &mut Members::led_by(route.shard);
-        let error = match self.call_leader(members, Request::Change(&request), &|_| {}).await {
+        let observe = |_: &CallError| self.note_impeded(route.table);
+        let error = match self.call_leader(members, Request::Change(&request), &observe).await {
             Ok((shard, Reply::Change(mut reply))) => match reply.partitions.pop() {
                 Some(now) => return Ok((reply, self.learn(Partition::new(shard, now)))),
                 None => CallError::new(ErrorCode::WrongPartition, "the partition has moved"),
@@ -364,7 +379,10 @@ impl Client {
                 request(rows.iter().take(rows_max).take_while(fits).cloned().collect())
             };
             let (reply, _) = self.send((table, key), request).await?;
-            // A cold or throttled partition takes only the first rows, and the others would be sent again and again.
+            if reply.version > 0 {
+                self.note_impeded(table);
+            }
+            // A busy or throttled partition takes only the first rows, and the others would be sent again and again.
             rows_max = (reply.count as usize).saturating_mul(2).clamp(ROWS_MIN, ROWS_MAX);
             rows = rows.get(reply.count as usize..).unwrap_or_default();
         }
@@ -376,6 +394,11 @@ impl Client {
         // A split's parent may repeat old changes of a key in the same batch as its child's new ones.
         rows.sort_by_key(|(_, row)| Row::parse(row).map(|it| it.version));
         self.store(table, rows, &|rows| PartitionRequest::Apply { rows }).await
+    }
+
+    /// The same for a backfill's rows, which have distinct keys.
+    pub(crate) async fn fill(&self, table: u64, rows: Rows) -> Result<()> {
+        self.store(table, rows, &|rows| PartitionRequest::Fill { rows }).await
     }
 
     /// The same for a replica of a global table, with values from the replica `peer`.

@@ -81,8 +81,8 @@ pub(super) struct Http {
     ready: VecDeque<ConnId>,
     /// Each with its task's index.
     completions: VecDeque<(ConnId, usize, Completion)>,
-    /// Large requests to shards that exceed their turn's bytes, each with its task's index.
-    unsent: VecDeque<(ConnId, usize, NativeRequest)>,
+    /// Large requests to shards that exceed their turn's bytes, each with its caller.
+    unsent: VecDeque<(Caller, NativeRequest)>,
     sleeps: Vec<(Nanos, ConnId, usize)>,
     held_bytes: usize,
     /// None while the API is not served.
@@ -301,7 +301,7 @@ impl Router {
             call.set_clock(call_time(now));
             let step = call.complete(index, completion);
             for request in call.take_afterwards() {
-                self.send(Origin::Detached, conn, 0, &request);
+                self.send(self.caller(Origin::Detached, conn, 0), &request);
             }
             self.take_step(conn, step, framing, fx);
         }
@@ -370,21 +370,21 @@ impl Router {
             Step::Respond(response) => return self.respond(conn, response, framing, fx),
             Step::Submit(tasks) => tasks,
         };
+        let is_batch = tasks.len() > 1;
         for (index, task) in tasks.into_iter().enumerate() {
+            let caller = self.caller(Origin::Http, conn, index);
+            let sender = Caller { is_sheddable: index > 0 || !is_batch, ..caller };
             match task {
-                Task::Resolve { name, is_fresh } => {
-                    let caller = self.caller(Origin::Http, conn, index);
-                    self.resolve(caller, &name, is_fresh);
-                }
+                Task::Resolve { name, is_fresh } => self.resolve(caller, &name, is_fresh),
                 // A change does not wait, because its sender is known only while the connection is open.
                 Task::Send(request)
                     if !super::senders::is_audited(request.kind)
                         && self.http.turn_bytes >= TURN_BYTES
                         && request.payload.len() > SMALL_BYTES =>
                 {
-                    self.http.unsent.push_back((conn, index, request));
+                    self.http.unsent.push_back((sender, request));
                 }
-                Task::Send(request) => self.send(Origin::Http, conn, index, &request),
+                Task::Send(request) => self.send(sender, &request),
                 Task::Sleep(nanos) => self.http.sleeps.push((self.now + nanos, conn, index)),
                 Task::Locate(addresses) => {
                     let located = Completion::Located(self.placement(&addresses));
@@ -398,25 +398,34 @@ impl Router {
     fn send_unsent(&mut self) {
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES
-            && let Some((conn, index, request)) = self.http.unsent.pop_front()
+            && let Some((caller, request)) = self.http.unsent.pop_front()
         {
-            self.send(Origin::Http, conn, index, &request);
+            self.send(caller, &request);
         }
     }
 
     /// The caller of a lookup, for the task with this index.
     fn caller(&self, origin: Origin, conn: ConnId, index: usize) -> Caller {
         let (correlation, asked_at) = (index as u64, self.now);
-        Caller { origin, conn, correlation, kind: Kind::Lookup, version: 1, table: 0, asked_at }
+        Caller {
+            origin,
+            conn,
+            correlation,
+            kind: Kind::Lookup,
+            version: 1,
+            table: 0,
+            asked_at,
+            is_sheddable: false,
+        }
     }
 
-    fn send(&mut self, origin: Origin, conn: ConnId, index: usize, request: &NativeRequest) {
+    fn send(&mut self, caller: Caller, request: &NativeRequest) {
         let NativeRequest { kind, version, ref payload } = *request;
         self.http.turn_bytes += payload.len();
         self.context.metrics.asked(kind);
         let table = table_of(kind, version, payload);
-        let caller = Caller { kind, version, table, ..self.caller(origin, conn, index) };
-        match self.http.stale_calls.contains(&conn) {
+        let caller = Caller { kind, version, table, ..caller };
+        match self.http.stale_calls.contains(&caller.conn) {
             true => self.deliver_refusal(&caller, &super::identity::replaced()),
             false => self.submit(caller, payload),
         }

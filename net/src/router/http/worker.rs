@@ -172,7 +172,9 @@ impl Router {
         };
         self.http.offload(bytes, job, move |router, result, fx| {
             let Some((step, afterwards, framing, must_finish)) = result else { return };
-            afterwards.iter().for_each(|request| router.send(Origin::Detached, conn, 0, request));
+            afterwards
+                .iter()
+                .for_each(|request| router.send(router.caller(Origin::Detached, conn, 0), request));
             if must_finish || router.http.owns(conn) {
                 return router.take_step(conn, step, framing, fx);
             }

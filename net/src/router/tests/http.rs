@@ -8,13 +8,13 @@ use crate::router::http::access::Access;
 use crate::router::http::connection::{IDLE_NANOS, TRANSFER_NANOS};
 use crate::router::http::worker::{Jobs, Worker};
 
-fn put(table: &str, id: u64) -> Vec<u8> {
+pub(super) fn put(table: &str, id: u64) -> Vec<u8> {
     let body =
         format!(r#"{{"TableName":"{table}","Item":{{"k":{{"S":"{id}"}},"id":{{"N":"{id}"}}}}}}"#);
     post("PutItem", &body)
 }
 
-fn post(operation: &str, body: &str) -> Vec<u8> {
+pub(super) fn post(operation: &str, body: &str) -> Vec<u8> {
     let head = format!("POST / HTTP/1.1\r\nX-Amz-Target: DynamoDB_20120810.{operation}");
     format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
 }

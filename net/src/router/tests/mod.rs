@@ -3,6 +3,7 @@
 mod discovery;
 mod http;
 mod identity;
+mod overload;
 mod senders;
 mod unreachable;
 mod unrouted;

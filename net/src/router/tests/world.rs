@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 
-use forebay_core::admission::Units;
+use forebay_core::admission::{OVERLOAD_THROTTLE, Units};
 use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::{Item, ItemRef, Value, ValueRef};
@@ -105,6 +105,15 @@ pub(super) struct Memds {
     pub(super) polls: u64,
 }
 
+/// Which Puts the shards refuse.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Overload {
+    /// Those that the router has marked.
+    Sheds,
+    /// All.
+    IsFull,
+}
+
 pub(super) struct World {
     pub(super) router: Router,
     pub(super) now: Nanos,
@@ -119,6 +128,7 @@ pub(super) struct World {
     pub(super) partitions: Vec<Partition>,
     pub(super) nodes_up: Vec<bool>,
     pub(super) is_system_down: bool,
+    pub(super) overload: Option<Overload>,
     pub(super) guard: super::senders::Guard,
     /// The most requests that one turn has begun.
     pub(super) turn_requests_max: usize,
@@ -201,6 +211,7 @@ impl World {
             partitions: Vec::new(),
             nodes_up: vec![true; nodes],
             is_system_down: false,
+            overload: None,
             guard: Default::default(),
             turn_requests_max: 0,
             mute: HashSet::new(),
@@ -572,6 +583,15 @@ impl World {
         }
         let Some(frame) = &self.guard.pass(frame, out) else { return };
         match Kind::from_wire(frame.kind).unwrap() {
+            Kind::Put
+                if self.overload.is_some_and(|it| {
+                    it == Overload::IsFull || correlation & crate::router::SHEDDABLE != 0
+                }) =>
+            {
+                let (code, message) = (ErrorCode::Overloaded as u16, OVERLOAD_THROTTLE);
+                let reply = ErrorReply { code, retry_after_micros: 1_000, message, item: None };
+                frame::append(out, correlation, &reply);
+            }
             Kind::Put => {
                 let put = frame.message::<ArchivedPutRequest<'_>>().unwrap();
                 let key = self.key_of(&put.item);

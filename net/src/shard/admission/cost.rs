@@ -107,7 +107,7 @@ impl Items {
     }
 
     /// The request's partition and cost. Leaves the request's first key in `self.key`.
-    pub(super) fn request_cost(
+    pub(in crate::shard) fn request_cost(
         &mut self,
         groups: &Groups,
         caller: Caller,
@@ -142,7 +142,7 @@ impl Items {
                 target.map(|target| RequestCost::writes(target, batch.operations.len()))
             }
             Kind::Query | Kind::Scan if is_free(caller, payload) => None,
-            _ if caller.eventual => self.eventual_cost(groups, caller.kind, payload),
+            _ if caller.is_eventual() => self.eventual_cost(groups, caller.kind, payload),
             Kind::Get => {
                 let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;
                 self.get_cost(groups, get, get.consistent)

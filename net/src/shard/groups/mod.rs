@@ -40,6 +40,8 @@ use crate::refusal::{QUORUM_LOST, Refusal};
 use crate::replication::{MemberState, Replication, ReplicationIdentity, peer_of};
 use crate::shard::ShardContext;
 use crate::shard::items::read::Consistency;
+use crate::shard::scheduler::brakes::Brakes;
+use crate::shard::scheduler::elastic::Guarantee;
 use forebay_core::message::{DescribeNodeReply, ShardAddress};
 use forebay_storage::store::Store;
 use locks::LockWaits;
@@ -61,6 +63,8 @@ pub(super) struct Groups {
     pub(super) agenda: Agenda,
     pub(super) watch: watch::Watch,
     pub(super) lock_waits: LockWaits,
+    pub(super) brakes: Brakes,
+    pub(super) guarantee: Guarantee,
     pub(super) clock: clock::Timekeeping,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
@@ -93,6 +97,8 @@ impl Groups {
             partitions,
             agenda,
             lock_waits,
+            brakes: Brakes::default(),
+            guarantee: Guarantee::default(),
             clock: clock::Timekeeping::default(),
             terms,
             new_children,
@@ -157,6 +163,7 @@ impl Groups {
     /// Ends the current term, so that its marks are never reached.
     pub(super) fn end_term(&mut self, group: GroupOrdinal) {
         self.partitions.remove(group, &mut self.agenda);
+        self.brakes.set(group, None, self.now);
         self.agenda.report_status(group);
         self.agenda.feed_news.note_loss(self.now);
         let index = group.0 as usize;

@@ -27,6 +27,8 @@ const FULL_READ_BYTES_MAX: usize = 4 << 10;
 const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
 /// A smaller response waits for pages, so that a backlog on disk is delivered in batches too.
 const COLD_BYTES_MIN: usize = 64 << 10;
+/// So long, a larger response waits for a partition that has less in it. That partition would otherwise fall behind.
+const COLD_WAIT_NANOS: u64 = 20 * Nanos::PER_MILLI;
 /// What a page counts for each entry besides its contents, which bounds the work of one turn.
 const ENTRY_BYTES: usize = 128;
 /// How long a follower's request waits for a change.
@@ -94,6 +96,7 @@ pub(super) fn read_all(
     reply: &mut ChangeReply,
 ) -> Option<PageRef> {
     let (mut outcomes, mut bytes, mut missing) = (Vec::new(), 0, None);
+    let mut is_any_short = false;
     for wanted in reads {
         if bytes >= RESPONSE_BYTES {
             break;
@@ -105,9 +108,11 @@ pub(super) fn read_all(
             Err(NotLogged::Later(_)) => Ok(RangeEnd::Stopped),
             Err(NotLogged::Refused(refusal)) => Err(refusal),
         };
+        let record_bytes = reply.records[records..].iter().map(Vec::len).sum::<usize>();
         if let Ok(RangeEnd::Wait(page)) = end {
             groups.store.fetch(page);
             missing = Some(page);
+            is_any_short |= record_bytes < COLD_BYTES_MIN;
         }
         outcomes.push(match end {
             Ok(RangeEnd::Exhausted) => ReadOutcome::All(reply.records.len() - records),
@@ -116,13 +121,13 @@ pub(super) fn read_all(
         });
         let statuses =
             reply.partitions[partitions..].iter().flat_map(|it| &it.status).map(String::len);
-        bytes += ENTRY_BYTES
-            + reply.records[records..].iter().map(Vec::len).chain(statuses).sum::<usize>();
+        bytes += ENTRY_BYTES + record_bytes + statuses.sum::<usize>();
     }
     reply.definitions.push(to_json(&outcomes).into_bytes());
-    missing.filter(|_| {
-        (reply.records.is_empty() || bytes < COLD_BYTES_MIN) && may_wait(groups, caller)
-    })
+    let is_small = reply.records.is_empty()
+        || bytes < COLD_BYTES_MIN
+        || is_any_short && groups.now.since(caller.arrived_at) < COLD_WAIT_NANOS;
+    missing.filter(|_| is_small && may_wait(groups, caller))
 }
 
 fn read_one(
@@ -136,7 +141,9 @@ fn read_one(
     if queue.config().base().is_some_and(|it| it.revision != wanted.revision) {
         reply.partitions.push(describe(groups, group).ok_or_else(Refusal::not_here)?);
     }
+    let before = queue_position(groups, group, wanted.consumer);
     acknowledge(groups, group, wanted.consumer, wanted.delivered)?;
+    update_brake(groups, group, wanted, before);
     let (partition, log) = groups.loaded(group);
     // Acknowledging a record that only logs the cursors would cause another.
     if partition.queue().behind().all(|it| it != wanted.consumer) {
@@ -148,6 +155,20 @@ fn read_one(
         return Ok(RangeEnd::Exhausted);
     }
     read(groups, group, wanted.consumer, &mut reply.records)
+}
+
+fn queue_position(groups: &Groups, group: GroupOrdinal, consumer: Consumer) -> u64 {
+    groups.queue(group).and_then(|it| it.cursor(consumer)).map_or(0, |it| it.position)
+}
+
+/// Lets an acknowledgement that has moved its cursor from `before` slow the partition's writes, or release them.
+fn update_brake(groups: &mut Groups, group: GroupOrdinal, read: &LogRead, before: u64) {
+    let records = queue_position(groups, group, read.consumer) - before;
+    let (now_micros, queue) = (groups.unix_micros(), groups.loaded(group).0.queue());
+    if records > 0 && queue.update_brake(read.consumer, records, read.was_impeded, now_micros) {
+        let writes = queue.writes_allowed(now_micros);
+        groups.brakes.set(group, writes, groups.now);
+    }
 }
 
 /// Moves a cursor of a running queue.

@@ -1,26 +1,24 @@
-//! Handlers for [the requests of global tables](GlobalRequest).
+//! Handlers for [the requests of global tables](forebay_core::message::GlobalRequest).
 
 use forebay_core::changes::Body;
 use forebay_core::changes::Cause;
 use forebay_core::digest::Digest;
 use forebay_core::global::{Content, Resync, Versioned};
-use forebay_core::message::{ChangeReply, GlobalRequest};
+use forebay_core::message::{ArchivedGlobalRequest, ChangeReply};
 use forebay_core::planted::{self, Bug};
-use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
 use super::Items;
 use super::feed::{NotLogged, unfit};
-use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, store_rows, version};
+use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, place_of, version};
+use super::rows::{Batch, StoredRows};
 use super::sweep::slice;
 use crate::partition::{Blocked, ItemWrite, Partition, completed};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
-
-/// How long a batch waits for pages or space before it reports its first rows. Sending the rest again takes a round trip.
-const BATCH_WAIT_NANOS: u64 = 200 * Nanos::PER_MILLI;
+use crate::shard::scheduler::Class;
 
 impl Items {
     /// The group's queue runs.
@@ -29,35 +27,40 @@ impl Items {
         groups: &mut Groups,
         caller: Caller,
         group: GroupOrdinal,
-        request: GlobalRequest,
+        (request, stored): (&ArchivedGlobalRequest, Option<StoredRows>),
         reply: &mut ChangeReply,
     ) -> Result<(), NotLogged> {
         let config = groups.queue(group).expect("it runs").config();
         let regions = config.regions().filter(|it| it.has_peers());
         let regions = regions.ok_or_else(|| unfit("the table has no replicas in other regions"))?;
         match request {
-            GlobalRequest::Ship { peer, delivered, after } => {
-                ship(groups, group, peer, delivered, after, reply)
+            ArchivedGlobalRequest::Ship { peer, delivered, after } => {
+                ship(groups, group, peer.to_native(), place_of(delivered), after.to_native(), reply)
             }
-            GlobalRequest::Copied { peer, copy, up_to } => {
-                groups.loaded(group).0.queue().note_copied(peer, copy, up_to);
+            ArchivedGlobalRequest::Copied { peer, copy, up_to } => {
+                let up_to = up_to.as_ref().map(|key| key.to_vec());
+                groups.loaded(group).0.queue().note_copied(
+                    peer.to_native(),
+                    copy.to_native(),
+                    up_to,
+                );
                 groups.visit(group, Partition::tidy_soon);
                 Ok(())
             }
-            GlobalRequest::Replicate { peer, rows } => {
+            ArchivedGlobalRequest::Replicate { peer, rows } => {
                 // The copies that follow a region's removal must have all that it has sent.
                 regions
-                    .region_of(peer)
+                    .region_of(peer.to_native())
                     .ok_or_else(|| unfit("the sender is no replica of the table"))?;
                 let floor = (regions.floor_micros, regions.resync);
-                let may_wait = groups.now.since(caller.arrived_at) < BATCH_WAIT_NANOS;
-                store_rows(groups, group, &rows, may_wait, &mut reply.count, |groups, row| {
+                let batch = Batch { caller, group, class: Class::Client, rows, stored };
+                batch.store(groups, reply, |groups, row| {
                     self.replicate(groups, caller, group, row, floor)
                 })
             }
-            GlobalRequest::Hashes { after } => {
+            ArchivedGlobalRequest::Hashes { after } => {
                 reply.version = version(groups, group)?;
-                reply.next = slice(groups, caller, group, &after, |key, value| {
+                reply.next = slice(groups, caller, group, after, |key, value| {
                     reply.count += (key.len() + value.len()) as u64;
                     let (value, mut hashed) = (Versioned::of(value), Vec::new());
                     let hash = value.item().map(|item| Digest::of(key, item).to_bytes());

@@ -29,6 +29,7 @@ pub(super) mod query;
 pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
+pub(super) mod rows;
 mod slices;
 pub(super) mod survey;
 mod sweep;

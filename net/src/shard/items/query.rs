@@ -632,7 +632,7 @@ impl Items {
                 BUDGET_REPLY_VERSION,
                 &trailer,
             );
-        } else if caller.eventual {
+        } else if caller.is_eventual() {
             requests.connections.answer(caller, &Lagging { reply, lag: page.lag });
         } else {
             requests.connections.answer(caller, &reply);

@@ -1,41 +1,43 @@
 //! Handlers for [requests about change queues and derived tables](ChangeRequest).
 
-use forebay_core::changes::Cause;
 use forebay_core::changes::{Config, Consumer};
-use forebay_core::derived::{self, Row};
+use forebay_core::derived;
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{
-    ChangeReply, ChangeRequest, GlobalRequest, PartitionQueue, PartitionRequest,
+    ArchivedGlobalRequest, ArchivedPartitionRequest, ChangeReply, ChangeRequest, PartitionQueue,
 };
-use forebay_core::planted::{self, Bug};
-use forebay_core::space::Claim;
 use forebay_core::table::{from_json, to_json};
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{Current, GroupOrdinal, Read};
+use forebay_storage::store::{GroupOrdinal, Read};
+use forebay_storage::tree::PageRef;
+use rkyv::Archived;
 
 use super::feed::{NotLogged, require_version, unfit};
+use super::rows::{Batch, StoredRows};
 use super::sweep::{slice, sweep};
 use super::{Items, deliver, lists};
-use crate::partition::{Blocked, ItemWrite, Partition};
+use crate::partition::{Blocked, Partition};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
-use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
 use crate::shard::groups::tables::Position;
 use crate::shard::request::Requests;
-use crate::shard::request::dispatch::Outcome;
+use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::waiting::{Request, Then, Wait};
+use crate::shard::scheduler::Class;
 
 /// Bytes of records or rows in one response, about. More would make the turn long for clients.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 /// Rows that one request reads or writes.
 pub(super) const ROWS_MAX: usize = 512;
+/// Keys whose pages are requested at once.
+const PREFETCHED_MAX: usize = 64;
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl Items {
-    /// Handles every request but those for the catalog.
+    /// Handles every request but those for the catalog or for one partition.
     pub(in crate::shard) fn change(
         &mut self,
         groups: &mut Groups,
@@ -43,10 +45,11 @@ impl Items {
         caller: Caller,
         request: ChangeRequest,
     ) -> Result<Outcome, Refusal> {
-        let mut reply = ChangeReply { now_micros: groups.unix_micros(), ..ChangeReply::default() };
-        reply.generation = groups.watch.next_serial(groups.now);
+        let mut reply = new_reply(groups);
         match request {
-            ChangeRequest::Catalog(_) => unreachable!("the control plane handles it"),
+            ChangeRequest::Catalog(_) | ChangeRequest::Partition(..) => {
+                unreachable!("it has another handler")
+            }
             ChangeRequest::List { tables } => {
                 let region = requests.connections.region(caller.conn);
                 reply.partitions = lists::queues(groups, &tables, None, region)?.0;
@@ -72,42 +75,48 @@ impl Items {
                     return Ok(Outcome::Fetch(page, None));
                 }
             }
-            ChangeRequest::Partition(group, request) => {
-                let group = groups
-                    .running(GroupId(group))
-                    .filter(|it| groups.tables.table_of(*it).is_some());
-                let group = group.ok_or_else(Refusal::not_here)?;
-                // These report what entries in flight may have caused.
-                let is_durable = match &request {
-                    PartitionRequest::Global(it) => matches!(**it, GlobalRequest::Replicate { .. }),
-                    it => matches!(
-                        it,
-                        PartitionRequest::Apply { .. }
-                            | PartitionRequest::Sweep { .. }
-                            | PartitionRequest::Configure(_)
-                    ),
-                };
-                let is_apply = matches!(request, PartitionRequest::Apply { .. });
-                let served = self.serve(groups, caller, group, request, &mut reply);
-                groups.store.checkpointer.set_within_batch(false);
-                match served {
-                    Ok(()) if is_apply => reply.partitions.extend(locate(groups, group)),
-                    Ok(()) => reply.partitions.extend(describe(groups, group)),
-                    Err(NotLogged::Later(outcome)) => return Ok(outcome),
-                    Err(NotLogged::Refused(refusal)) => return Err(refusal),
-                }
-                let mark = groups.last_mark(group);
-                if is_durable && groups.is_ahead(mark) {
-                    return Ok(Outcome::Answer(
-                        mark,
-                        Request { caller, then: Then::Change(Box::new(reply)) },
-                    ));
-                }
-            }
         }
-        requests.connections.reply(caller.conn, caller.correlation, &reply);
-        requests.answered(caller);
-        Ok(Outcome::Done)
+        Ok(respond(requests, caller, &reply))
+    }
+
+    pub(in crate::shard) fn change_partition(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        (id, request): (GroupId, &ArchivedPartitionRequest),
+        progress: Option<Box<Progress>>,
+    ) -> Result<Outcome, Refusal> {
+        use ArchivedPartitionRequest::{Apply, Configure, Fill, Global, Sweep};
+        let mut reply = new_reply(groups);
+        let group = groups.running(id).filter(|it| groups.tables.table_of(*it).is_some());
+        let group = group.ok_or_else(Refusal::not_here)?;
+        let is_apply = matches!(request, Apply { .. } | Fill { .. });
+        // These report what entries in flight may have caused.
+        let is_durable = match request {
+            Global(it) => matches!(it.get(), ArchivedGlobalRequest::Replicate { .. }),
+            it => is_apply || matches!(it, Sweep { .. } | Configure(_)),
+        };
+        let stored = match progress.as_deref() {
+            Some(Progress::Rows(stored)) => Some(*stored),
+            _ => None,
+        };
+        let served = self.serve(groups, caller, group, (request, stored), &mut reply);
+        groups.store.checkpointer.set_within_batch(false);
+        match served {
+            Ok(()) if is_apply => reply.partitions.extend(locate(groups, group)),
+            Ok(()) => reply.partitions.extend(describe(groups, group)),
+            Err(NotLogged::Later(outcome)) => return Ok(outcome),
+            Err(NotLogged::Refused(refusal)) => return Err(refusal),
+        }
+        let mark = groups.last_mark(group);
+        if is_durable && groups.is_ahead(mark) {
+            return Ok(Outcome::Answer(
+                mark,
+                Request { caller, then: Then::Change(Box::new(reply)) },
+            ));
+        }
+        Ok(respond(requests, caller, &reply))
     }
 
     fn serve(
@@ -115,7 +124,7 @@ impl Items {
         groups: &mut Groups,
         caller: Caller,
         group: GroupOrdinal,
-        request: PartitionRequest,
+        (request, stored): (&ArchivedPartitionRequest, Option<StoredRows>),
         reply: &mut ChangeReply,
     ) -> Result<(), NotLogged> {
         if !groups.leads(group) {
@@ -124,7 +133,7 @@ impl Items {
         require_version(groups, ClusterVersion::INDEXES, "a change queue")?;
         groups.load_queue(group)?;
         let logged = match request {
-            PartitionRequest::Configure(json) => {
+            ArchivedPartitionRequest::Configure(json) => {
                 let config: Config = from_json(json.as_bytes()).ok_or_else(Refusal::malformed)?;
                 let kind = match config {
                     Config::Base(_) => None,
@@ -148,132 +157,85 @@ impl Items {
             _ if groups.queue(group).is_none() => {
                 return Err(unfit("the partition has no configuration"));
             }
-            PartitionRequest::Check(json) => {
-                return super::check::serve(groups, group, &json, reply);
+            ArchivedPartitionRequest::Check(json) => {
+                return super::check::serve(groups, group, json, reply);
             }
             // **Rule (free space).** A lagging consumer keeps each tick from being trimmed.
-            PartitionRequest::Tick
+            ArchivedPartitionRequest::Tick
                 if groups.replica(group).lacks_space(0)
                     && groups.queue(group).is_some_and(|it| it.behind().next().is_some()) =>
             {
                 return Ok(());
             }
-            PartitionRequest::Tick => {
+            ArchivedPartitionRequest::Tick => {
                 let (partition, log) = &mut groups.loaded(group);
                 partition.log_control(log, |queue, now, to| queue.tick(now, to))
             }
-            PartitionRequest::Backfilled { revision, up_to } => {
+            ArchivedPartitionRequest::Backfilled { revision, up_to } => {
                 let backfill =
                     groups.queue(group).and_then(|queue| queue.state().backfill.as_ref());
-                if backfill.is_none_or(|it| it.revision != revision) {
+                if backfill.is_none_or(|it| it.revision != *revision) {
                     return Ok(());
                 }
+                let up_to = up_to.as_ref().map(|key| key.to_vec());
                 let (partition, log) = &mut groups.loaded(group);
                 partition.log_control(log, |queue, now, to| queue.backfilled(up_to, now, to))
             }
-            PartitionRequest::Read { delivered } => {
-                deliver::acknowledge(groups, group, Consumer::All, delivered)?;
+            ArchivedPartitionRequest::Read { delivered } => {
+                deliver::acknowledge(groups, group, Consumer::All, place_of(delivered))?;
                 return deliver::read(groups, group, Consumer::All, &mut reply.records).map(drop);
             }
-            PartitionRequest::Slice { after } => {
+            ArchivedPartitionRequest::Slice { after } => {
                 reply.version = version(groups, group)?;
-                reply.next = slice(groups, caller, group, &after, |key, value| {
+                reply.count =
+                    groups.replica(group).has_version(ClusterVersion::ELASTIC_BACKFILLS).into();
+                reply.next = slice(groups, caller, group, after, |key, value| {
                     reply.rows.push((key.into(), value.into()))
                 })?;
                 return Ok(());
             }
-            PartitionRequest::Fetch { keys } => {
+            ArchivedPartitionRequest::Fetch { keys } => {
                 reply.version = version(groups, group)?;
                 return fetch(groups, group, keys, &mut reply.rows);
             }
-            PartitionRequest::Apply { rows } => {
+            ArchivedPartitionRequest::Apply { rows } | ArchivedPartitionRequest::Fill { rows } => {
                 let floor = match groups.queue(group).expect("it runs").config() {
                     Config::Base(_) => return Err(unfit("only a derived table takes rows")),
                     Config::Index { floor, .. } => *floor,
                     Config::Stream { .. } => 0,
                 };
-                return store_rows(groups, group, &rows, false, &mut reply.count, |groups, row| {
-                    self.apply_row(groups, caller, group, row, floor)
-                });
+                let class = Class::of_service(request);
+                return Batch { caller, group, class, rows, stored }.store(
+                    groups,
+                    reply,
+                    |groups, row| self.apply_row(groups, caller, group, row, floor),
+                );
             }
-            PartitionRequest::Global(request) => {
-                return self.serve_global(groups, caller, group, *request, reply);
+            ArchivedPartitionRequest::Global(request) => {
+                return self.serve_global(groups, caller, group, (request.get(), stored), reply);
             }
-            PartitionRequest::Sweep { now_micros, .. } => {
-                return sweep(groups, caller, group, now_micros, reply);
+            ArchivedPartitionRequest::Sweep { now_micros, .. } => {
+                return sweep(groups, caller, group, now_micros.to_native(), reply);
             }
         };
         Ok(logged.map(drop)?)
     }
-
-    fn apply_row(
-        &mut self,
-        groups: &mut Groups,
-        caller: Caller,
-        group: GroupOrdinal,
-        (key, value): (&[u8], &[u8]),
-        floor: u64,
-    ) -> Result<(), NotLogged> {
-        let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
-        let table = check_key(groups, group, key)?;
-        // **Rule (index floor).** The tombstone that would outrank such a row may be gone.
-        if row.version < floor && !planted::has(Bug::IgnoreFloor) {
-            return Ok(());
-        }
-        self.old.clear();
-        match groups.store.current(group, key, &mut self.old) {
-            Current::Wait(page) => return Err(Blocked::Page(page).into()),
-            Current::Damaged => return Err(Blocked::damaged().into()),
-            Current::Item { .. } | Current::Absent { .. } => {}
-        }
-        let old = Row::parse(&self.old);
-        if old.is_some_and(|old| old.version >= row.version) && !planted::has(Bug::IgnoreVersions) {
-            return Ok(());
-        }
-        let old_bytes = old.map_or(0, |old| old.payload.len());
-        self.key.set_encoded(key);
-        self.throttle_located(
-            groups,
-            caller,
-            &RequestCost::put(Target { table, group }, row.payload),
-        )?;
-        let claim = Claim::of_row(groups.tables.get(table.0)?.derived, row);
-        let write = ItemWrite::new(key, Some(value), Cause::Client);
-        groups.claiming(claim, |groups| groups.propose(group, write))?;
-        self.metering.wrote(group, old_bytes, row.payload.len());
-        if row.payload.is_empty() {
-            groups.watch.note_tombstone(group, row.version, floor);
-        }
-        let (partition, log) = &mut groups.loaded(group);
-        partition.purge_beside(log, key, row.payload.len() as i64 - old_bytes as i64);
-        Ok(())
-    }
 }
 
-/// Counts the first rows that `store` has stored or found outdated. Fails only if there is none, or if it `may_wait`
-/// for a page or for space. The request then runs again from its first row, because a change of leaders may drop rows.
-pub(super) fn store_rows(
-    groups: &mut Groups,
-    group: GroupOrdinal,
-    rows: &Rows,
-    may_wait: bool,
-    count: &mut u64,
-    mut store: impl FnMut(&mut Groups, (&[u8], &[u8])) -> Result<(), NotLogged>,
-) -> Result<(), NotLogged> {
-    let rows = &rows[..rows.len().min(ROWS_MAX)];
-    for (at, (key, value)) in rows.iter().enumerate() {
-        let Err(reason) = store(groups, (key, value)) else {
-            groups.store.checkpointer.set_within_batch(true);
-            *count += 1;
-            continue;
-        };
-        if matches!(reason, NotLogged::Later(Outcome::Fetch(..))) {
-            prefetch(groups, group, rows[at + 1..].iter().map(|(key, _)| &key[..]));
-        }
-        let waits = may_wait && matches!(reason, NotLogged::Later(_));
-        return if at == 0 || waits { Err(reason) } else { Ok(()) };
-    }
-    Ok(())
+fn new_reply(groups: &mut Groups) -> ChangeReply {
+    let generation = groups.watch.next_serial(groups.now);
+    ChangeReply { now_micros: groups.unix_micros(), generation, ..ChangeReply::default() }
+}
+
+fn respond(requests: &mut Requests, caller: Caller, reply: &ChangeReply) -> Outcome {
+    requests.connections.reply(caller.conn, caller.correlation, reply);
+    requests.answered(caller);
+    Outcome::Done
+}
+
+/// The position and the timestamp in an acknowledgement.
+pub(super) fn place_of(delivered: &Archived<Option<(u64, u64)>>) -> Option<(u64, u64)> {
+    delivered.as_ref().map(|it| (it.0.to_native(), it.1.to_native()))
 }
 
 /// Checks that the group serves the key now. Returns its table.
@@ -290,19 +252,22 @@ pub(super) fn check_key(
     groups.readable_key(group, key).map(|()| table)
 }
 
-/// Starts to read the pages that the next request will need.
+/// Starts to read the pages that the first of these keys need. Returns the last of those pages.
 pub(super) fn prefetch<'a>(
     groups: &mut Groups,
     group: GroupOrdinal,
     keys: impl Iterator<Item = &'a [u8]>,
-) {
-    for key in keys.take(64) {
+) -> Option<PageRef> {
+    let mut last = None;
+    for key in keys.take(PREFETCHED_MAX) {
         if check_key(groups, group, key).is_ok()
             && let Read::Wait(page) = groups.store.get(group, key)
         {
             groups.store.fetch(page);
+            last = Some(page);
         }
     }
+    last
 }
 
 /// How long a disabled stream outlasts a full disk while another replica is absent: longer than a reboot.
@@ -352,7 +317,7 @@ pub(super) fn version(groups: &mut Groups, group: GroupOrdinal) -> Result<u64, N
 fn fetch(
     groups: &mut Groups,
     group: GroupOrdinal,
-    keys: Vec<Vec<u8>>,
+    keys: &[Archived<Vec<u8>>],
     rows: &mut Rows,
 ) -> Result<(), NotLogged> {
     let mut bytes = 0;
@@ -369,11 +334,11 @@ fn fetch(
         match found {
             Ok(value) if bytes < READ_BYTES_MAX => {
                 bytes += value.len();
-                rows.push((key.clone(), value));
+                rows.push((key.to_vec(), value));
             }
             Ok(_) => break,
             Err(reason) => {
-                prefetch(groups, group, keys[at + 1..].iter().map(Vec::as_slice));
+                prefetch(groups, group, keys[at + 1..].iter().map(|key| &key[..]));
                 return if at == 0 { Err(reason) } else { Ok(()) };
             }
         }

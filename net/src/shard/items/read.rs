@@ -152,13 +152,13 @@ impl Items {
                 self.scratch.clear();
                 projection.apply_into(ItemRef::trusted(item), &mut self.scratch)?;
                 let reply = GetReply { item: Some(&self.scratch) };
-                if caller.eventual {
+                if caller.is_eventual() {
                     requests.connections.answer(caller, &Lagging { reply, lag });
                 } else {
                     requests.connections.answer(caller, &reply);
                 }
             }
-            (_, item) if caller.eventual => {
+            (_, item) if caller.is_eventual() => {
                 requests.connections.answer(caller, &Lagging { reply: GetReply { item }, lag });
             }
             (_, item) => requests.connections.answer(caller, &GetReply { item }),
@@ -228,7 +228,7 @@ impl Items {
         gets.items.extend((gets.next..gets.keys).flat_map(|_| NOT_READ.to_le_bytes()));
         let (lag, reply) = (gets.lag, BatchGetReply { items: &gets.items });
         let caller = caller.consumed(gets.consumed);
-        if caller.eventual {
+        if caller.is_eventual() {
             requests.connections.answer(caller, &Lagging { reply, lag });
         } else {
             requests.connections.answer(caller, &reply);

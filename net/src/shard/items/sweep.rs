@@ -185,6 +185,13 @@ impl Step<'_> {
         {
             return Ok(false);
         }
+        // Deletes free space, so on a full disk they do not yield.
+        if !(self.groups.admits_elastic(key.len())
+            || self.groups.is_overdue(self.caller)
+            || self.groups.replica(self.group).is_disk_full())
+        {
+            return Err(STALLED);
+        }
         self.groups.propose(self.group, ItemWrite::new(key, None, Cause::Expiry))?;
         self.groups.store.checkpointer.set_within_batch(true);
         Ok(true)

@@ -365,6 +365,12 @@ impl Items {
             if !self.budget.take(slices::write_steps(operation.bytes.len())) {
                 return Ok(Outcome::next_turn(caller, Some(Progress::Writes(batch))));
             }
+            if caller.kind == Kind::Restore
+                && !groups.admits_elastic(operation.bytes.len())
+                && !groups.is_overdue(caller)
+            {
+                return Outcome::after(Blocked::Stalled, Some(Progress::Writes(batch)));
+            }
             let item = (!operation.delete).then_some(&operation.bytes[..]);
             // A restored item may nest deeper than a new one.
             self.key_of(groups, table, operation, ItemRef::validate)?;

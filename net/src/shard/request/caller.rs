@@ -16,9 +16,7 @@ pub(in crate::shard) struct Caller {
     pub(in crate::shard) kind: Kind,
     /// The table under which the response is counted; 0 for none.
     pub(in crate::shard) table: u64,
-    /// An [`Eventual`](forebay_core::message::Eventual) read, whose response reports how stale it
-    /// may be.
-    pub(in crate::shard) eventual: bool,
+    pub(in crate::shard) mode: Mode,
     pub(in crate::shard) trailer: Trailer,
     /// The capacity consumed so far, in half units.
     pub(super) consumed_halves: u32,
@@ -49,6 +47,16 @@ impl Micros {
     }
 }
 
+/// What sets a request apart from others of its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard) enum Mode {
+    Plain,
+    /// An [`Eventual`](forebay_core::message::Eventual) read, whose response reports how stale it may be.
+    Eventual,
+    /// A write that is [refused under overload](crate::shard::scheduler::overload), and counts there until its response.
+    Sheddable,
+}
+
 /// What follows the archive in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Trailer {
@@ -63,6 +71,16 @@ pub(in crate::shard) enum Trailer {
 
 impl Caller {
     #[inline]
+    pub(in crate::shard) fn is_eventual(self) -> bool {
+        self.mode == Mode::Eventual
+    }
+
+    #[inline]
+    pub(in crate::shard) fn is_sheddable(self) -> bool {
+        self.mode == Mode::Sheddable
+    }
+
+    #[inline]
     pub(in crate::shard) fn reports_consumed(self) -> bool {
         matches!(self.trailer, Trailer::Consumed | Trailer::IndexUnits)
     }
@@ -74,7 +92,7 @@ impl Caller {
             correlation: 0,
             kind: Kind::ErrorReply,
             table: 0,
-            eventual: false,
+            mode: Mode::Plain,
             trailer: Trailer::None,
             consumed_halves: 0,
             arrived_at: Nanos(0),

@@ -6,9 +6,10 @@
 //! see [`OUTBOXES_BYTES_MAX`]), when too many of the connection's writes are stalled, and while a
 //! large frame waits for [memory](crate::shard::admission::large_frames).
 //!
-//! A router sends all tables' requests over one connection, so pausing it for one table's stalled writes would delay
-//! the others. A connection that has carried several tables is paused for stalls only while the shard's queues are
-//! crowded.
+//! A router sends all tables' requests over one connection, so pausing it for one table's writes would delay the others.
+//! A connection that greets the shard as a router's is therefore never paused for waiting requests; the
+//! [scheduler](crate::shard::scheduler) refuses writes instead. Another connection that has carried several tables is paused
+//! for stalls only while the shard's queues are crowded.
 
 use std::ops::{Deref, DerefMut};
 
@@ -33,6 +34,8 @@ const OUTBOX_PAUSE_BYTES: usize = 1024 * 1024;
 const OUTBOXES_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// See [`OUTBOXES_BYTES_MAX`].
 const OUTBOX_PAUSE_BYTES_LOW: usize = 16 * 1024;
+/// Requests in flight at which a connection is paused.
+const UNANSWERED_PAUSE: u32 = 4096;
 /// Stalled writes at which a connection is paused.
 const STALLED_PAUSE: u32 = 64;
 
@@ -49,7 +52,8 @@ pub(in crate::shard) struct Connection {
     sender: Option<Box<Sender>>,
     /// The certificate is a region's, or the policy names it.
     is_limited: bool,
-    /// Writes that wait for space in the store.
+    is_router: bool,
+    /// Clients' writes that wait for space in the store, or for a brake.
     stalled: u32,
     /// The last table that a request named, and whether an earlier one named another.
     table: u64,
@@ -67,10 +71,14 @@ pub(in crate::shard) struct Connection {
 }
 
 impl Kept for Connection {
-    const UNANSWERED_PAUSE: u32 = 4096;
     /// A connection that waits for memory has already sent the start of its frame. Above this
     /// total, a connection that sends a large frame is closed.
     const INBOXES_BYTES_MAX: usize = 40 * 1024 * 1024;
+
+    #[inline]
+    fn unanswered_max(&self) -> u32 {
+        if self.is_router { u32::MAX } else { UNANSWERED_PAUSE }
+    }
 
     #[inline]
     fn outbox_bytes_max(all_bytes: usize) -> usize {
@@ -238,6 +246,15 @@ impl Connections {
         })
     }
 
+    pub(super) fn set_router(&mut self, conn: ConnId, is_router: bool) {
+        self.clients.kept_mut(conn).into_iter().for_each(|it| it.is_router = is_router);
+    }
+
+    #[inline]
+    pub(super) fn is_router(&self, conn: ConnId) -> bool {
+        self.clients.kept(conn).is_some_and(|connection| connection.is_router)
+    }
+
     /// Records the table of a request; 0 if it has none.
     #[inline]
     pub(super) fn note_table(&mut self, conn: ConnId, table: u64) {
@@ -247,19 +264,21 @@ impl Connections {
     }
 
     /// Counts a stalled write of the connection.
-    pub(super) fn stalled(&mut self, conn: ConnId, is_crowded: bool) {
+    pub(in crate::shard) fn stalled(&mut self, conn: ConnId, is_crowded: bool) {
         if let Some(connection) = self.clients.kept_mut(conn) {
             connection.stalled += 1;
-            connection.may_stall_more = connection.has_several_tables && !is_crowded;
+            connection.may_stall_more =
+                connection.is_router || connection.has_several_tables && !is_crowded;
             self.has_stalled |= connection.stalled > STALLED_PAUSE;
         }
     }
 
     /// Records that one of the connection's stalled writes has resumed.
-    pub(super) fn unstalled(&mut self, conn: ConnId, is_crowded: bool) {
+    pub(in crate::shard) fn unstalled(&mut self, conn: ConnId, is_crowded: bool) {
         if let Some(connection) = self.clients.kept_mut(conn) {
             connection.stalled -= 1;
-            connection.may_stall_more = connection.has_several_tables && !is_crowded;
+            connection.may_stall_more =
+                connection.is_router || connection.has_several_tables && !is_crowded;
             self.clients.may_go_on(conn);
         }
     }

@@ -2,7 +2,7 @@
 //! request's handler.
 //!
 //! ```text
-//!   frame ─► kind, version ─► rights ─► admit ─► throttle ─► fair queue ─► handler ─► Outcome
+//!   frame ─► kind, version ─► rights ─► admit ─► overload ─► throttle ─► brake, fair queue ─► handler ─► Outcome
 //! ```
 //!
 //! Responses on one connection can be sent in any order. Writes start in the order in which they
@@ -11,7 +11,7 @@
 
 use forebay_client::guard;
 use forebay_core::expression::work::Evaluation;
-use forebay_core::ids::TableId;
+use forebay_core::ids::{GroupId, TableId};
 use forebay_core::message::transact::ArchivedTransactRequest;
 use forebay_core::message::{
     ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
@@ -32,8 +32,7 @@ use rkyv::api::high::HighValidator;
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 
-use super::caller::Trailer;
-use super::stalls::must_queue;
+use super::caller::{Mode, Trailer};
 use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
 use super::waiting::{Request, Wait};
 use crate::audit::Sender;
@@ -43,13 +42,17 @@ use crate::metrics::table_of;
 use crate::partition::{Blocked, Hold, Mark};
 use crate::refusal::Refusal;
 use crate::rights::{TAGGED, untag};
+use crate::router::{self, SHEDDABLE};
 use crate::shard::control::identity;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
 use crate::shard::items::read::{Consistency, Gets};
 use crate::shard::items::restore::not_an_operator;
+use crate::shard::items::rows::StoredRows;
 use crate::shard::items::transact::Extents;
 use crate::shard::items::write::BatchProgress;
+use crate::shard::scheduler::Class;
+use crate::shard::scheduler::stalls::must_queue;
 use crate::shard::{Caller, Shard};
 
 /// The result of a handler: what the shard does next with the request.
@@ -106,6 +109,8 @@ pub(in crate::shard) enum Progress {
     Condition(Evaluation, Option<Hold>),
     /// A step of a transaction.
     Transact(Slices, Extents, Option<Hold>),
+    /// A service's batch of rows.
+    Rows(StoredRows),
     /// A request that may get an audit record.
     Audited(Sender),
 }
@@ -116,7 +121,10 @@ impl Progress {
             Progress::Page(page) => page.held_bytes(),
             Progress::Gets(gets) => gets.items.len(),
             Progress::Transact(slices, extents, _) => slices.held_bytes() + extents.bytes(),
-            Progress::Writes(_) | Progress::Condition(..) | Progress::Audited(_) => 0,
+            Progress::Writes(_)
+            | Progress::Condition(..)
+            | Progress::Rows(_)
+            | Progress::Audited(_) => 0,
         }
     }
 
@@ -161,7 +169,7 @@ where
 }
 
 /// The table of a client's request or of a restore; 0 for other requests.
-pub(super) fn table_named(caller: Caller, payload: &[u8]) -> Result<u64, Refusal> {
+pub(in crate::shard) fn table_named(caller: Caller, payload: &[u8]) -> Result<u64, Refusal> {
     Ok(match caller.kind {
         Kind::Restore => match message::<ArchivedRestoreRequest<'_>>(payload)? {
             ArchivedRestoreRequest::Digest(scan) => scan.table.to_native(),
@@ -211,12 +219,12 @@ impl Shard {
         let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
         let (layout, reports_consumed) = layout_of(frame.message_version);
         let table = kind.map_or(0, |kind| table_of(kind, frame.message_version, frame.payload));
-        let caller = Caller {
+        let mut caller = Caller {
             conn,
             correlation: frame.correlation,
             kind: kind.unwrap_or(Kind::ErrorReply),
             table,
-            eventual: layout == EVENTUAL_VERSION,
+            mode: if layout == EVENTUAL_VERSION { Mode::Eventual } else { Mode::Plain },
             trailer: match reports_consumed {
                 true if frame.message_version == INDEX_UNITS_VERSION => Trailer::IndexUnits,
                 true => Trailer::Consumed,
@@ -231,6 +239,7 @@ impl Shard {
         self.requests.connections.note_table(conn, table);
         // Before admission, because a refusal would make the shard look like an older release's.
         if guard::is_request(&frame) {
+            self.requests.connections.set_router(conn, router::is_greeting(&frame));
             self.requests.connections.identify(conn, &identity::reply(&self.groups));
             return self.requests.answered(caller);
         }
@@ -256,6 +265,15 @@ impl Shard {
         if let Err(refusal) = self.admit(kind) {
             return self.requests.refuse(caller, &refusal);
         }
+        if frame.correlation & SHEDDABLE != 0
+            && self.requests.connections.is_router(conn)
+            && Class::of(kind, frame.payload) == Class::Client
+        {
+            if !self.requests.overload.admit(table, now) {
+                return self.shed(caller, Payload::Arrived(frame.payload));
+            }
+            caller.mode = Mode::Sheddable;
+        }
         let is_saturated =
             self.requests.fair.is_saturated(self.items.metering.admission.served_halves());
         let Shard { items, groups, requests, .. } = self;
@@ -263,10 +281,14 @@ impl Shard {
         // Fast paths: Gets and Puts are most of the load, so they look up their partition only
         // once, for both throttling and the handler.
         let outcome = match kind {
-            Kind::Get if !is_saturated && !caller.eventual && !caller.reports_consumed() => {
+            Kind::Get if !is_saturated && !caller.is_eventual() && !caller.reports_consumed() => {
                 items.queue_get(groups, requests, caller, frame.payload)
             }
-            Kind::Put if !is_saturated && !must_queue(groups, requests, caller, frame.payload) => {
+            Kind::Put
+                if !is_saturated
+                    && groups.brakes.is_empty()
+                    && !must_queue(groups, requests, caller, frame.payload) =>
+            {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
             // Before it can wait for space, so that the audit log gets its sender.
@@ -287,13 +309,16 @@ impl Shard {
         }
     }
 
-    /// The general path: throttles the request, queues it if the shard is saturated, and otherwise
+    /// The general path: throttles the request, queues it if its partition is braked or the shard is saturated, and otherwise
     /// runs it.
     fn throttle_and_run(&mut self, caller: Caller, payload: &[u8], is_saturated: bool) {
         let target = match self.items.throttle(&self.groups, caller, payload) {
             Ok(target) => target,
             Err(refusal) => return self.requests.refuse(caller, &refusal),
         };
+        if let Some(group) = self.braked_by(caller, payload) {
+            return self.suspend(Wait::Brake(group), caller, Payload::Arrived(payload), None);
+        }
         if is_saturated
             && let Some(target) =
                 target.or_else(|| self.items.target_of(&self.groups, caller, payload))
@@ -393,7 +418,7 @@ impl Shard {
             }
             progress => progress,
         };
-        if caller.eventual {
+        if caller.is_eventual() {
             return self.dispatch_eventual(caller, payload, progress);
         }
         match caller.kind {
@@ -543,10 +568,14 @@ impl Shard {
                 if self.requests.connections.region(caller.conn).is_none() {
                     feed::check_certificate(&self.requests, caller)?;
                 }
-                let request =
-                    rkyv::deserialize::<_, Failure>(message::<ArchivedChangeRequest>(payload)?);
                 let Shard { items, control, groups, requests, .. } = self;
-                match request.map_err(|_| Refusal::malformed())? {
+                let request = message::<ArchivedChangeRequest>(payload)?;
+                // Read in place, because a batch of rows may run many times.
+                if let ArchivedChangeRequest::Partition(group, request) = request {
+                    let request = (GroupId(group.to_native()), request);
+                    return items.change_partition(groups, requests, caller, request, progress);
+                }
+                match rkyv::deserialize::<_, Failure>(request).map_err(|_| Refusal::malformed())? {
                     ChangeRequest::Catalog(request) => control.change_catalog(
                         groups,
                         requests,

@@ -7,7 +7,6 @@
 //! | [`access`], [`regions`] | what a restricted certificate and another region may ask |
 //! | [`waiting`] | the table of requests that cannot finish yet |
 //! | [`resume`] | suspending and resuming those requests |
-//! | [`stalls`] | each table's queue of writes that wait for space |
 //! | [`caller`] | a response's recipient |
 //!
 //! [`Requests`] owns this state, and sends responses and errors.
@@ -18,7 +17,6 @@ mod connections;
 pub(super) mod dispatch;
 pub(super) mod regions;
 mod resume;
-mod stalls;
 pub(super) mod waiting;
 
 use std::sync::Arc;
@@ -39,6 +37,7 @@ use crate::shard::Caller;
 use crate::shard::admission::fair_queue::FairQueue;
 use crate::shard::control::audit::Recorder;
 use crate::shard::observe::{METRIC_NAMES, reply_index, request_index};
+use crate::shard::scheduler::overload::Overload;
 use connections::Connections;
 use dispatch::Payload;
 use waiting::Waiting;
@@ -50,6 +49,7 @@ pub(super) struct Requests {
     pub(super) connections: Connections,
     pub(super) waiting: Waiting,
     pub(super) fair: FairQueue,
+    pub(super) overload: Overload,
     pub(super) policy: Arc<Policy>,
     pub(super) recorder: Recorder,
     /// The reply to a write that returns nothing.
@@ -69,6 +69,7 @@ impl Requests {
             connections,
             waiting,
             fair,
+            overload: Overload::default(),
             policy,
             recorder,
             written,
@@ -236,12 +237,18 @@ impl Requests {
 
     /// Records a successful response in the metrics.
     pub(super) fn answered(&mut self, caller: Caller) {
+        if caller.is_sheddable() {
+            self.overload.end(caller, false, self.now);
+        }
         self.by_table.count(caller.table, caller.kind, Outcome::Succeeded);
         self.count_response(caller, 0);
     }
 
     /// Records an error response in the metrics.
     pub(super) fn count_refusal(&mut self, caller: Caller, code: ErrorCode) {
+        if caller.is_sheddable() {
+            self.overload.end(caller, code != ErrorCode::ConditionFailed, self.now);
+        }
         if code == ErrorCode::NotLeader {
             // A redirected request was not served here, so it has no latency.
             return self.metrics.replies[reply_index(code)].add(1);

@@ -6,7 +6,7 @@
 //! BatchGet continues after the last key that it read.) This is correct whatever changed meanwhile,
 //! because the first run decided nothing.
 //!
-//! A write for which the store has no space right now is [stalled](super::stalls).
+//! A write for which the store has no space right now is [stalled](crate::shard::scheduler::stalls).
 //!
 //! **Rule (fence).** A request for a key that a split is moving waits until the fence ends. If
 //! the fence's queue is full, the request gets `NotLeader` with a retry delay, which clients of
@@ -22,12 +22,12 @@ use forebay_core::transaction::CONFLICT;
 use forebay_storage::store::GroupOrdinal;
 
 use super::dispatch::{Outcome, Payload, Progress};
-use super::stalls::tenant_of;
 use super::waiting::{Request, Then, Wait};
 use crate::partition::Mark;
 use crate::refusal::Refusal;
 use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::items::query::Continuation;
+use crate::shard::scheduler::{Class, Lane};
 use crate::shard::{Caller, Shard};
 
 /// How often the requests that wait for change queues check their deadlines.
@@ -101,8 +101,21 @@ impl Shard {
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
+        if wait == Wait::Space {
+            wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
+        }
+        let is_client_stall =
+            matches!(wait, Wait::Brake(_) | Wait::Stalled(Lane { class: Class::Client, .. }));
         let bytes = payload.len() + progress.as_deref().map_or(0, Progress::bytes);
         let waiting = &self.requests.waiting;
+        if is_client_stall
+            && progress.is_none()
+            && !waiting.may_stall_routed()
+            && waiting.has(wait)
+            && self.requests.connections.is_router(caller.conn)
+        {
+            return self.shed(caller, payload);
+        }
         let is_sliced_read = matches!(wait, Wait::Turn(_)) && is_read(caller.kind);
         if !waiting.can_queue(wait, bytes) || is_sliced_read && !waiting.can_hold_result(bytes) {
             let refusal = match wait {
@@ -123,10 +136,8 @@ impl Shard {
             self.cut_short(caller, progress, &refusal);
             return self.requests.done_with(payload);
         }
-        if wait == Wait::Space {
-            wait = Wait::Stalled(tenant_of(&self.groups, caller, payload.bytes()));
-            self.requests.connections.stalled(caller.conn, waiting.is_crowded());
-            self.groups.context.metrics.writes_stalled.add(1);
+        if is_client_stall {
+            self.begin_stall(caller);
         }
         let then = Then::Run(self.requests.keep(payload), progress);
         self.wait(wait, Request { caller, then });

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   Wait::Page(7)         ─► request ─► request       one queue per awaited event,
-//!   Wait::Stalled(table)  ─► request                  linked through one array of nodes
+//!   Wait::Stalled(lane)   ─► request                  linked through one array of nodes
 //!   Wait::Chosen(group 3) ─► response ─► response
 //! ```
 //!
@@ -22,7 +22,7 @@ use forebay_core::message::StepIndexUnits;
 use forebay_core::message::transact::TransactReply;
 use forebay_core::message::{ChangeReply, FeedReply};
 use forebay_core::time::Nanos;
-use forebay_storage::store::{GroupOrdinal, PageId, Tenant};
+use forebay_storage::store::{GroupOrdinal, PageId};
 
 use super::dispatch::Progress;
 use crate::machine::{ConnId, SendBuf};
@@ -31,6 +31,7 @@ use crate::partition::Mark;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::control::table_changes::Step;
+use crate::shard::scheduler::Lane;
 
 /// Requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
@@ -60,8 +61,10 @@ pub(in crate::shard) enum Wait {
     /// Space in the store, or the end of a change of members or leader. The shard queues such a write as
     /// [`Wait::Stalled`].
     Space,
-    /// The same, behind the earlier writes of its tenant.
-    Stalled(Tenant),
+    /// The same, behind the earlier writes of its lane.
+    Stalled(Lane),
+    /// Deliveries to this partition's lagging index or stream.
+    Brake(GroupOrdinal),
     /// The end of this group's split, or the group's first election.
     Fence(GroupOrdinal),
     /// Log entries to be chosen and applied.
@@ -84,7 +87,7 @@ impl Wait {
         match self {
             Wait::Chosen(_) => Stage::Quorum,
             Wait::Page(_) => Stage::PageRead,
-            Wait::Space | Wait::Stalled(_) => Stage::Pacer,
+            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) => Stage::Pacer,
             Wait::Share(_)
             | Wait::Fence(_)
             | Wait::Outbox(_)
@@ -196,7 +199,9 @@ impl Counts {
         match wait {
             Wait::Share(_) => (&mut self.share, &mut self.held_bytes),
             Wait::Page(_) => (&mut self.page, &mut self.held_bytes),
-            Wait::Space | Wait::Stalled(_) => (&mut self.space, &mut self.held_bytes),
+            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) => {
+                (&mut self.space, &mut self.held_bytes)
+            }
             Wait::Fence(_) => (&mut self.fence, &mut self.fence_bytes),
             Wait::Chosen(_) => (&mut self.chosen, &mut self.held_bytes),
             Wait::Outbox(_) => (&mut self.outbox, &mut self.outbox_bytes),
@@ -246,7 +251,7 @@ impl Queue {
 #[derive(Debug, Default)]
 struct Queues {
     /// None of them is empty.
-    stalled: BTreeMap<Tenant, Queue>,
+    stalled: BTreeMap<Lane, Queue>,
     tickets: Queue,
     /// By group.
     slots: Vec<Queue>,
@@ -259,7 +264,7 @@ impl Queues {
     #[inline(always)]
     fn of(&mut self, wait: Wait) -> &mut Queue {
         match wait {
-            Wait::Stalled(tenant) => self.stalled.entry(tenant).or_default(),
+            Wait::Stalled(lane) => self.stalled.entry(lane).or_default(),
             Wait::Chosen(Mark::Ticket(_)) => &mut self.tickets,
             Wait::Chosen(Mark::Slot(group, ..)) => {
                 let index = group.0 as usize;
@@ -319,17 +324,36 @@ impl Waiting {
             && self.counts.held_bytes < HELD_BYTES_MAX
     }
 
-    pub(super) fn has_stalled(&self, tenant: Tenant) -> bool {
-        self.queues.stalled.contains_key(&tenant)
+    /// Whether any write waits in this lane, or for this brake.
+    pub(in crate::shard) fn has(&self, wait: Wait) -> bool {
+        match wait {
+            Wait::Stalled(lane) => self.queues.stalled.contains_key(&lane),
+            _ => self.queues.others.contains_key(&wait),
+        }
     }
 
-    pub(super) fn stalled_tenants(&self) -> impl Iterator<Item = Tenant> {
+    /// The write that has waited longest in this lane, or for this brake.
+    pub(in crate::shard) fn first(&self, wait: Wait) -> Option<&Request> {
+        let queue = match wait {
+            Wait::Stalled(lane) => self.queues.stalled.get(&lane),
+            _ => self.queues.others.get(&wait),
+        };
+        self.nodes[queue.filter(|it| it.len > 0)?.first as usize].request.as_ref()
+    }
+
+    pub(in crate::shard) fn lanes(&self) -> impl Iterator<Item = Lane> {
         self.queues.stalled.keys().copied()
     }
 
     /// Whether waiting requests use a quarter of their limits.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(in crate::shard) fn is_crowded(&self) -> bool {
         self.counts.space >= STALLED_MAX / 4 || self.counts.held_bytes >= HELD_BYTES_MAX / 4
+    }
+
+    /// Whether one more of a router's writes may join others that wait. The rest of the limits is for other tables, and
+    /// for the results of reads.
+    pub(super) fn may_stall_routed(&self) -> bool {
+        self.counts.space < STALLED_MAX / 2 && self.counts.held_bytes < HELD_BYTES_MAX / 8 * 3
     }
 
     /// Whether one more request of so many bytes may wait.
@@ -337,7 +361,7 @@ impl Waiting {
         let counts = &self.counts;
         match wait {
             Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
-            Wait::Page(_) | Wait::Space | Wait::Stalled(_) => self.may_stall(),
+            Wait::Page(_) | Wait::Space | Wait::Stalled(_) | Wait::Brake(_) => self.may_stall(),
             Wait::Locks => counts.locks < STALLED_MAX,
             Wait::Turn(_) => counts.turn < STALLED_MAX && counts.held_bytes < HELD_BYTES_MAX,
             Wait::Queues => counts.queues < STALLED_MAX,
@@ -408,8 +432,8 @@ impl Waiting {
     pub(in crate::shard) fn take(&mut self, over: Wait) -> Queue {
         let reached = match over {
             Wait::Chosen(reached) => reached,
-            Wait::Stalled(tenant) => {
-                return self.queues.stalled.remove(&tenant).unwrap_or_default();
+            Wait::Stalled(lane) => {
+                return self.queues.stalled.remove(&lane).unwrap_or_default();
             }
             _ => return self.queues.others.remove(&over).unwrap_or_default(),
         };
@@ -442,7 +466,7 @@ impl Waiting {
 
     /// Reattaches the rest of a detached queue, behind the requests that were queued again.
     #[inline]
-    pub(super) fn put_back(&mut self, wait: Wait, rest: Queue) {
+    pub(in crate::shard) fn put_back(&mut self, wait: Wait, rest: Queue) {
         if rest.len > 0 {
             self.queues.of(wait).append(rest, &mut self.nodes);
         }
@@ -479,11 +503,13 @@ impl Waiting {
 #[cfg(test)]
 mod tests {
     use forebay_core::ids::Slot;
+    use forebay_storage::store::Tenant;
 
     use super::*;
     use crate::partition::Term;
+    use crate::shard::scheduler::Class;
 
-    const STALLED: Wait = Wait::Stalled(Tenant(1));
+    const STALLED: Wait = Wait::Stalled(Lane { tenant: Tenant(1), class: Class::Client });
 
     #[inline(always)]
     fn push(waiting: &mut Waiting, wait: Wait, correlation: u64) {

@@ -14,6 +14,29 @@ use crate::store::{Groups, PageStore, StoreFailure, Wal, Work};
 use crate::superblock::{LogGeometry, Superblock};
 use crate::tree::TreeRef;
 
+/// Page writes in flight while nothing is urgent: the log shares the device.
+const PAGE_WRITES_MAX: usize = 4;
+
+/// How many page writes may be in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Depth {
+    Few,
+    /// Any number of small writes, with the bytes of a few whole ones. More would not speed up a busy device, but delay
+    /// the log and clients' reads.
+    FewBytes,
+    Unbounded,
+}
+
+impl Depth {
+    fn has_room(self, writes: usize, pages: &PageStore) -> bool {
+        match self {
+            Depth::Few => writes < PAGE_WRITES_MAX,
+            Depth::FewBytes => pages.cache().whole_writes_in_flight() < PAGE_WRITES_MAX,
+            Depth::Unbounded => true,
+        }
+    }
+}
+
 /// What a commit waits for.
 #[derive(Debug)]
 pub(super) enum Step {
@@ -91,18 +114,18 @@ impl Committer {
         self.required_lsn = Lsn(0);
     }
 
-    /// Starts page writes until `max` are in flight or `bytes_max` were started. While the merge still produces
+    /// Starts page writes until `depth` is reached or `bytes_max` were started. While the merge still produces
     /// pages and the device is busy, it waits for adjacent pages to fill a write.
     pub(super) fn write_pages(
         &mut self,
-        max: usize,
+        depth: Depth,
         bytes_max: u64,
         more_to_come: bool,
         pages: &mut PageStore,
         disk: &mut DiskQueue,
     ) {
         let end_bytes = self.written_bytes.saturating_add(bytes_max);
-        while self.page_writes < max && self.written_bytes < end_bytes {
+        while depth.has_room(self.page_writes, pages) && self.written_bytes < end_bytes {
             let may_wait = more_to_come && !pages.cache().is_half_dirty();
             if may_wait && self.page_writes > 0 && !pages.cache().has_whole_write() {
                 return;

@@ -56,7 +56,7 @@ use super::{
 use crate::block::DiskDone;
 use crate::superblock::Superblock;
 use crate::tree::Subtree;
-use commit::Committer;
+use commit::{Committer, Depth};
 use merge::{MergeProgress, Merger};
 use pacing::Pacing;
 use reservation::Reservation;
@@ -65,9 +65,6 @@ use throttle::Throttle;
 
 pub(super) use reservation::{RESERVE_BLOCKS, compound_blocks, first_blocks};
 pub use shares::{Shares, Tenant};
-
-/// Page writes in flight while nothing is urgent: the log shares the device.
-const PAGE_WRITES_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -238,7 +235,7 @@ impl Checkpointer {
         self.enter(next.unwrap_or(self.phase));
         if is_throttled {
             let (bytes, is_merging) = (throttle::STEP_BYTES, self.phase.is_merging());
-            self.committer.write_pages(PAGE_WRITES_MAX, bytes, is_merging, pages, disk);
+            self.committer.write_pages(Depth::Few, bytes, is_merging, pages, disk);
         } else {
             self.write_pages(wal, memtable, pages, disk);
         }
@@ -267,7 +264,7 @@ impl Checkpointer {
         !is_urgent && throttle::is_ahead(&self.config, now.since(self.begun_at), used, finished)
     }
 
-    /// Keeps a few page writes in flight, or many when writes are about to wait for the checkpoint.
+    /// Keeps a few page writes in flight, or more when writes are about to wait for the checkpoint.
     pub(super) fn write_pages(
         &mut self,
         wal: &Wal,
@@ -275,11 +272,17 @@ impl Checkpointer {
         pages: &mut PageStore,
         disk: &mut DiskQueue,
     ) {
-        let is_late = !self.is_idle()
-            && (self.schedule.hastened
-                || self.pacing.is_falling_behind(self.progress(), wal, memtable, pages));
-        let max = if is_late || disk.is_closing() { usize::MAX } else { PAGE_WRITES_MAX };
-        self.committer.write_pages(max, u64::MAX, self.phase.is_merging(), pages, disk);
+        let is_running = !self.is_idle();
+        let is_urgent = is_running && (self.schedule.hastened || self.pacing.is_log_tight(wal));
+        let depth = if is_urgent || disk.is_closing() {
+            Depth::Unbounded
+        } else if is_running && self.pacing.is_falling_behind(self.progress(), wal, memtable, pages)
+        {
+            Depth::FewBytes
+        } else {
+            Depth::Few
+        };
+        self.committer.write_pages(depth, u64::MAX, self.phase.is_merging(), pages, disk);
     }
 
     /// Takes the completion of one of its operations. Returns whether that ended the checkpoint.
@@ -386,9 +389,9 @@ impl Checkpointer {
         self.schedule.wanted = true;
     }
 
-    /// While this is set, writes are not paced: they belong to a service's batch whose first row was admitted. Later
-    /// writes wait for it instead. Otherwise a service would get a few rows for each round trip, while clients' batches
-    /// keep their place in the queue, and it would fall ever further behind. Returns the previous value.
+    /// While this is set, writes are not paced: they belong to a trim, or to a sweep's slice whose first delete was
+    /// admitted. Later writes wait for it instead. Otherwise a sweep would read a slice for every few deletes. Returns the
+    /// previous value.
     pub fn set_within_batch(&mut self, is_within_batch: bool) -> bool {
         std::mem::replace(&mut self.pacing.pacer.is_within_batch, is_within_batch)
     }

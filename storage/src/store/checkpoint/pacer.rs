@@ -22,7 +22,7 @@ use forebay_core::time::Nanos;
 pub(super) const HEAD_START: f64 = 0.25;
 /// The merge should be done when this part of the room is used.
 pub(super) const DONE_AT: f64 = 0.8;
-/// What the highest priority adds to the allowance. It exceeds a service's batch, by which any tenant can overdraw.
+/// What the highest priority adds to the allowance. It exceeds a sweep's batch, by which any tenant can overdraw.
 const OVERDRAFT_MAX: f64 = 0.25;
 /// Writes are released in groups, which share a log batch: each batch takes whole blocks and a flush.
 const TICK_NANOS: u64 = Nanos::PER_MILLI;
@@ -49,7 +49,7 @@ pub(super) struct Pacer {
     previous: Measured,
     /// The previous checkpoint ended with writes waiting, and the store has had no turn since.
     is_saturated: bool,
-    /// Writes belong to a service's admitted batch, and are not paced.
+    /// Writes belong to a trim or to a sweep's admitted batch, and are not paced.
     pub(super) is_within_batch: bool,
 }
 
@@ -99,7 +99,8 @@ impl Pacer {
 
     /// The same for a tenant of this [priority](super::shares).
     pub(super) fn allowed_with(&self, priority: f64) -> f64 {
-        self.allowed + priority * (1.0 - self.allowed).clamp(0.0, OVERDRAFT_MAX)
+        let room = if priority < 0.0 { 1.0 } else { 1.0 - self.allowed };
+        self.allowed + priority * room.clamp(0.0, OVERDRAFT_MAX)
     }
 
     /// When [`Pacer::tick`] is due.

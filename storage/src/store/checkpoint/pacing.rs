@@ -18,6 +18,7 @@ use forebay_core::ids::Lsn;
 use forebay_core::time::Nanos;
 
 use super::pacer::{DONE_AT, HEAD_START, Pacer};
+use super::shares::PRIORITY_MIN;
 use super::{Phase, Progress};
 use crate::block::BLOCK_BYTES;
 use crate::space::GROW_BLOCKS_MIN;
@@ -104,7 +105,7 @@ impl Pacing {
             return Ok(());
         }
         let used = self.headroom_used(wal, memtable);
-        if used <= self.pacer.allowed()
+        if used <= self.pacer.allowed_with(PRIORITY_MIN)
             || self.pacer.is_within_batch
             || used <= self.pacer.allowed_with(priority())
         {
@@ -173,14 +174,17 @@ impl Pacing {
         memtable: &Memtable,
         pages: &PageStore,
     ) {
-        let was_holding = self.admit(|| 0.0, progress, wal, memtable).is_err();
+        let holds = |it: &Pacing, priority| it.admit(|| priority, progress, wal, memtable).is_err();
+        let priorities = [PRIORITY_MIN, 0.0];
+        let was_holding = priorities.map(|it| holds(self, it));
         if now >= self.pacer.next_tick() {
             let share = progress.phase.writes_pages().then(|| self.finished_share(progress, pages));
             self.pacer.tick(share, now);
         }
-        match self.admit(|| 0.0, progress, wal, memtable) {
-            Ok(()) => work.run_again |= was_holding,
-            Err(_) => work.wake_by(self.pacer.next_tick()),
+        let is_holding = priorities.map(|it| holds(self, it));
+        work.run_again |= is_holding != was_holding;
+        if is_holding[0] {
+            work.wake_by(self.pacer.next_tick());
         }
     }
 
@@ -252,7 +256,7 @@ impl Pacing {
         of_log.max(memtable.overlay().active_used()).max(self.deletes_used)
     }
 
-    /// Whether writes outrun the checkpoint or wait for its end. Page writes then run at full speed.
+    /// Whether writes outrun the checkpoint or wait for its end.
     pub(super) fn is_falling_behind(
         &self,
         progress: Progress,
@@ -262,7 +266,7 @@ impl Pacing {
     ) -> bool {
         let used = self.headroom_used(wal, memtable);
         let is_late = used > DONE_AT || used * DONE_AT > self.finished_share(progress, pages);
-        is_late || self.is_log_tight(wal) || self.are_writes_pressed(progress, wal, memtable)
+        is_late || self.are_writes_pressed(progress, wal, memtable)
     }
 
     /// See [`Store::are_writes_pressed`](crate::store::Store::are_writes_pressed).

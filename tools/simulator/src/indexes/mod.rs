@@ -278,6 +278,7 @@ impl Indexing {
         let options = PumpOptions {
             // Sweeps often meet a renewal in flight.
             ttl_pause: Duration::from_millis(50),
+            index_linger: Duration::from_millis(seed % 2 * 50),
             // A backfill stores its progress after each slice.
             backfill_bytes: 1,
             backfill_scratch_bytes: 0,

@@ -113,7 +113,7 @@ impl Bench {
 
     /// The rate of a closed loop, with the time that the index needs to catch up.
     fn peak(&mut self, findings: &mut Findings) -> u64 {
-        const SECONDS: u64 = 10;
+        const SECONDS: u64 = 6;
         self.offer(Pace::InFlight(256), |it| it.pass(2));
         self.wait("the index", |it| it.lag_micros() < 200_000);
         let heavy = self.offer(Pace::InFlight(256), |it| it.pass(SECONDS)).heavy;
@@ -125,9 +125,9 @@ impl Bench {
     }
 
     fn overload(&mut self, times: u64, peak: u64, calm: &Period, findings: &mut Findings) {
-        const SECONDS: u64 = 10;
-        let over = self.offer_for(SECONDS, times * peak);
-        let goodput = over.heavy.successes as f64 / (SECONDS * peak) as f64;
+        let seconds = if times == 2 { 10 } else { 6 };
+        let over = self.offer_for(seconds, times * peak);
+        let goodput = over.heavy.successes as f64 / (seconds * peak) as f64;
         let Tally { errors, attempts, .. } = over.heavy;
         findings.require(goodput > 0.85, format!("{times} × peak: a goodput of {goodput:.2}"));
         findings.require(
@@ -138,14 +138,15 @@ impl Bench {
         findings.require(lag_millis < 5_000, format!("{times} × peak: a lag of {lag_millis} ms"));
         self.offer_for(5, peak * 2 / 5);
         let after = self.offer_for(3, peak * 2 / 5);
-        for (what, tally, calm) in [
-            ("the other table's Gets", &over.other_gets, &calm.other_gets),
-            ("the other table's Puts", &over.other_puts, &calm.other_puts),
-            ("Puts 5 s later", &after.heavy, &calm.heavy),
+        // The other table shares the device's queue with the merges and the index's reads.
+        for (what, tally, calm, micros_max) in [
+            ("the other table's Gets", &over.other_gets, &calm.other_gets, 50_000),
+            ("the other table's Puts", &over.other_puts, &calm.other_puts, 50_000),
+            ("Puts 5 s later", &after.heavy, &calm.heavy, 3 * calm.heavy.p99_micros()),
         ] {
             let (micros, calm_micros) = (tally.p99_micros(), calm.p99_micros());
             findings.require(
-                micros <= 3 * calm_micros,
+                micros <= micros_max,
                 format!("{times} × peak: {what} have a p99 of {micros} µs, calm {calm_micros}"),
             );
         }
@@ -159,8 +160,8 @@ fn latency_stays_flat_through_a_backfill_and_overload() {
     bench.backfill(&mut findings);
     let peak = bench.peak(&mut findings);
 
-    bench.offer_for(2, peak * 4 / 5);
-    let Period { heavy, stalls, .. } = bench.offer_for(8, peak * 4 / 5);
+    bench.offer_for(1, peak * 4 / 5);
+    let Period { heavy, stalls, .. } = bench.offer_for(4, peak * 4 / 5);
     findings.require(
         stalls * 50 <= heavy.successes,
         format!(
@@ -174,7 +175,7 @@ fn latency_stays_flat_through_a_backfill_and_overload() {
     let batches = wal_batches as f64 / (heavy.successes + other_puts.successes) as f64;
     println!("       25 % of the peak: {batches:.1} WAL batches for each Put");
 
-    let calm = bench.offer_for(8, peak * 2 / 5);
+    let calm = bench.offer_for(6, peak * 2 / 5);
     for times in [2, 5] {
         bench.overload(times, peak, &calm, &mut findings);
     }

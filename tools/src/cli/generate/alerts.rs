@@ -199,6 +199,13 @@ const ALERTS: &[Alert] = &[
         "hands over its groups, because routers cannot connect to its client ports. Check its firewall and address.",
     ),
     soon(
+        "ForebayOverloaded",
+        "10m",
+        "rate(<writes_shed>[5m]) > 0",
+        "refuses writes, because applications write faster than it can store them. Add nodes, or limit the \
+         busiest table.",
+    ),
+    soon(
         "ForebayWritesWait",
         "10m",
         "rate(<writes_stalled_nanoseconds>[5m]) / 1e9 > 1",

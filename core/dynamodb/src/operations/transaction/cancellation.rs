@@ -30,6 +30,7 @@ pub(super) fn error(reasons: Vec<Option<Error>>) -> Error {
             codes.join(", ")
         ),
         member: Some(("CancellationReasons", [b"[", &list[..], b"]"].concat())),
+        retry_after_millis: 0,
     }
 }
 

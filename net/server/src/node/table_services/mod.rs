@@ -82,7 +82,8 @@ fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
     let threads_max = spare_cores.as_ref().map_or(usize::MAX, |cores| cores.len().max(1));
     let count = natives.len().div_ceil(threads_max).max(SHARDS_PER_THREAD);
     let JobPlan { backfill_bytes, .. } = JobPlan::new(config.memory_bytes, natives.len() as u16);
-    let options = PumpOptions { backfill_bytes, ..PumpOptions::default() };
+    let index_linger = Duration::from_millis(config.index_linger_millis.into());
+    let options = PumpOptions { backfill_bytes, index_linger, ..PumpOptions::default() };
     let report = Arc::<Report>::default();
     node.show_roles(vec![report.clone()]);
     let _span = log_span(node.native_addrs()[0]).entered();

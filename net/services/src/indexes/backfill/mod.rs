@@ -9,7 +9,7 @@
 
 mod run;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -64,7 +64,8 @@ pub(super) async fn run(client: &Client, led: &Led, options: PumpOptions) {
         let partition = led.get(group)?;
         let target = Vec::from_iter(targets(&partition).map(|it| &*it.index.name)).join(", ");
         let spec = JobSpec { target, deadline: Some(DEADLINE), ..partition.job(JobKind::Backfill) };
-        Filler { client, led, job: client.job(spec), partition }.fill(buffers, options).await
+        let (job, is_elastic) = (client.job(spec), Cell::new(false));
+        Filler { client, led, job, partition, is_elastic }.fill(buffers, options).await
     };
     led.run_jobs(|it| Vec::from_iter(due(it)), task).await;
 }
@@ -75,6 +76,8 @@ struct Filler<'a> {
     led: &'a Led,
     job: Job,
     partition: Rc<Partition>,
+    /// The cluster takes [`PartitionRequest::Fill`].
+    is_elastic: Cell<bool>,
 }
 
 impl Filler<'_> {
@@ -169,13 +172,17 @@ impl Filler<'_> {
         let config = now.base().filter(|_| is_settled && due(&now) == due(&self.partition));
         let (config, bytes) = (config.ok_or(ClusterError::Stale)?, bytes_of(&slice.rows));
         self.job.charge(bytes);
+        self.is_elastic.set(slice.count == 1);
         let rows = targets(&now)
             .map(|it| (it.table, rows::of_items(config, &it.index, &slice.rows, slice.version)));
         Ok((rows.collect(), bytes, slice.next))
     }
 
     async fn write(&self, table: u64, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<()> {
-        let stored = rows.chunks(PART_ROWS_MAX).map(|it| self.client.apply(table, it.to_vec()));
+        let stored = rows.chunks(PART_ROWS_MAX).map(async |part| match self.is_elastic.get() {
+            true => self.client.fill(table, part.to_vec()).await,
+            false => self.client.apply(table, part.to_vec()).await,
+        });
         join_all(stored).await.into_iter().collect::<Result<()>>()?;
         self.job.charge(bytes_of(rows));
         Ok(())

@@ -1,0 +1,139 @@
+//! Slows a partition's writes to the rate at which an index or a stream takes them.
+//!
+//! ```text
+//!   writes allowed for     1.25 ┤      ╷·.
+//!   each delivered record     1 ┤      │   ˙·.           unlimited below 1 s
+//!                           0.5 ┤      │       ˙·.____
+//!                               └──────1───2───3───4──► seconds of lag
+//! ```
+//!
+//! Under overload, the lag settles at about two seconds. ScyllaDB delays base writes for its views in a similar way.
+//!
+//! Only an acknowledged delivery applies the brake, so a consumer that stands still slows nothing here. Lag is also
+//! *excused* if it arose while the consumer was throttled or unreachable, or before the pump began. The brake then acts
+//! only if the lag grows beyond that, and [`Limits`](super::Limits) bound the rest.
+
+/// The brake applies from this lag on.
+const LAG_MICROS_MIN: u64 = 1_000_000;
+/// Each quarter of a write for each record costs this much more lag.
+const MICROS_PER_QUARTER: u64 = 1_000_000;
+/// The brake is released if no delivery is acknowledged for so long.
+pub const BRAKE_MICROS: u64 = 1_000_000;
+
+/// One consumer's brake.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Brake {
+    excused_micros: u64,
+    /// The position up to which the log may grow, and the time until which that holds.
+    limit: Option<(u64, u64)>,
+}
+
+/// An acknowledged delivery.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Acknowledged {
+    pub(super) records: u64,
+    /// The age of the oldest record that still waits.
+    pub(super) lag_micros: u64,
+    pub(super) was_impeded: bool,
+}
+
+impl Brake {
+    /// `head` is the position of the log's last record.
+    pub(super) fn update(&mut self, delivery: Acknowledged, head: u64, now_micros: u64) {
+        let Acknowledged { records, lag_micros, was_impeded } = delivery;
+        self.excused_micros =
+            if was_impeded { lag_micros } else { self.excused_micros.min(lag_micros) };
+        // Writes that the shard has released may be logged after the limit was reached.
+        let overdrawn = self.limit.map_or(0, |(position, _)| head.saturating_sub(position));
+        self.limit = (lag_micros - self.excused_micros).checked_sub(LAG_MICROS_MIN).map(|excess| {
+            let quarters_micros = 5 * MICROS_PER_QUARTER - excess.min(3 * MICROS_PER_QUARTER);
+            let writes = records * quarters_micros / (4 * MICROS_PER_QUARTER);
+            (head + writes - overdrawn.min(records).min(head), now_micros + BRAKE_MICROS)
+        });
+    }
+
+    /// How many writes may follow `head`; None if the brake is released.
+    pub(super) fn writes_allowed(&self, head: u64, now_micros: u64) -> Option<u64> {
+        let (position, _) = self.limit.filter(|(_, until_micros)| now_micros < *until_micros)?;
+        Some(position.saturating_sub(head))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const SECOND: u64 = 1_000_000;
+    const ROUND_MICROS: u64 = SECOND / 10;
+
+    /// A log whose consumer takes 100 records in each round.
+    #[derive(Default)]
+    struct Log {
+        brake: Brake,
+        times: VecDeque<u64>,
+        head: u64,
+        now_micros: u64,
+    }
+
+    impl Log {
+        /// Returns how many of the offered writes were allowed.
+        fn write(&mut self, offered: u64) -> u64 {
+            let allowed = self.brake.writes_allowed(self.head, self.now_micros);
+            let writes = offered.min(allowed.unwrap_or(offered));
+            self.times.extend((0..writes).map(|_| self.now_micros));
+            (self.head, self.now_micros) = (self.head + writes, self.now_micros + ROUND_MICROS);
+            writes
+        }
+
+        /// Returns the lag.
+        fn deliver(&mut self, was_impeded: bool) -> u64 {
+            let records = self.times.drain(..self.times.len().min(100)).count() as u64;
+            let lag_micros = self.times.front().map_or(0, |time| self.now_micros - time);
+            let delivery = Acknowledged { records, lag_micros, was_impeded };
+            self.brake.update(delivery, self.head, self.now_micros);
+            lag_micros
+        }
+    }
+
+    #[test]
+    fn under_overload_the_lag_settles_at_two_seconds_and_writes_at_the_delivery_rate() {
+        for offered in [110, 200, 400] {
+            let mut log = Log::default();
+            let rounds = Vec::from_iter((0..900).map(|_| (log.write(offered), log.deliver(false))));
+            assert!(rounds.iter().all(|(_, lag)| *lag < 5 * SECOND), "{offered} offered");
+            for (writes, lag_micros) in &rounds[600..] {
+                assert!(writes.abs_diff(100) <= 5, "{writes} of {offered}");
+                assert!(lag_micros.abs_diff(2 * SECOND) <= SECOND / 4, "{lag_micros} µs");
+            }
+        }
+    }
+
+    #[test]
+    fn a_consumer_that_catches_up_after_an_outage_slows_no_write() {
+        let mut log = Log::default();
+        (0..200).for_each(|_| assert_eq!(log.write(90), 90));
+        assert!(log.deliver(true) > 19 * SECOND);
+        for _ in 0..2_000 {
+            assert_eq!(log.write(90), 90);
+            log.deliver(false);
+        }
+        assert_eq!(log.brake, Brake::default(), "the excuse has ended with the lag");
+    }
+
+    #[test]
+    fn a_throttled_consumer_slows_no_write_and_a_silent_one_only_for_a_second() {
+        let mut log = Log::default();
+        for _ in 0..300 {
+            assert_eq!(log.write(200), 200);
+            log.deliver(true);
+        }
+        for _ in 0..100 {
+            log.write(200);
+            log.deliver(false);
+        }
+        let writes = Vec::from_iter((0..11).map(|_| log.write(200)));
+        assert_eq!(writes[1..], [0, 0, 0, 0, 0, 0, 0, 0, 0, 200]);
+    }
+}

@@ -1,0 +1,51 @@
+//! What clients see of an overloaded shard.
+
+use super::http::{post, put};
+use super::world::{MILLI, Overload, World};
+
+#[test]
+fn an_overloaded_shard_throttles_a_put_but_takes_a_batchs_first_item_and_native_writes() {
+    let mut world = World::new(1, 3, 1, None);
+    let conn = world.connect_http();
+    world.overload = Some(Overload::Sheds);
+    let item = |id: u64| {
+        format!(r#"{{"PutRequest":{{"Item":{{"k":{{"S":"{id}"}},"id":{{"N":"{id}"}}}}}}}}"#)
+    };
+    let batch = format!(r#"{{"RequestItems":{{"users":[{}]}}}}"#, [2, 3, 4].map(item).join(","));
+    world.send_http(conn, [put("users", 1), post("BatchWriteItem", &batch)].concat());
+    world.put(5, "native");
+    world.run_for(50 * MILLI);
+    assert_eq!(world.take_statuses(conn), [400, 200]);
+    assert_eq!(world.written, std::collections::HashMap::from([(2, 1), (5, 1)]));
+}
+
+#[test]
+fn a_native_write_waits_in_the_router_while_the_shards_queue_is_full() {
+    let mut world = World::new(1, 3, 1, None);
+    world.overload = Some(Overload::IsFull);
+    world.put(1, "native");
+    world.run_for(1_000 * MILLI);
+    assert!(world.replies.is_empty());
+    world.overload = None;
+    world.run_for(200 * MILLI);
+    assert_eq!((world.replies[&1].code(), world.written[&1]), (None, 1));
+}
+
+#[test]
+fn a_table_whose_calls_hold_most_connections_gets_no_more_of_them() {
+    let mut world = World::new(1, 3, 1, None);
+    let first = world.connect_http();
+    world.send_http(first, put("users", 0));
+    world.run_for(50 * MILLI);
+    world.router.limit.connections_max = Some(100);
+    world.mute.insert(world.partitions[0].leader);
+    let mut call = |id| {
+        let conn = world.connect_http();
+        world.send_http(conn, put("users", id));
+        world.run_for(4 * MILLI);
+        world.take_statuses(conn)
+    };
+    let statuses = Vec::from_iter((1..=80).map(&mut call));
+    assert!(statuses[..75].iter().all(Vec::is_empty), "{statuses:?}");
+    assert_eq!(statuses[75..], [[400]; 5]);
+}

@@ -1,0 +1,142 @@
+//! Stores a service's batch of rows: those of an index or a stream, or another region's writes.
+//!
+//! A batch waits for pages and for space with its progress, so that it costs one round trip and few WAL writes. One that
+//! is throttled or [overdue](Groups::is_overdue) reports its first rows, and the service sends the rest again.
+
+use forebay_core::changes::Cause;
+use forebay_core::derived::Row;
+use forebay_core::message::ChangeReply;
+use forebay_core::planted::{self, Bug};
+use forebay_core::space::Claim;
+use forebay_storage::store::{Current, GroupOrdinal};
+use rkyv::Archived;
+
+use super::Items;
+use super::feed::{NotLogged, STALLED};
+use super::queue::{ROWS_MAX, check_key, prefetch};
+use crate::partition::{Blocked, ItemWrite, Term};
+use crate::refusal::Refusal;
+use crate::shard::Caller;
+use crate::shard::admission::cost::{RequestCost, Target};
+use crate::shard::groups::Groups;
+use crate::shard::request::dispatch::{Outcome, Progress};
+use crate::shard::scheduler::Class;
+
+/// Rows that an overdue elastic batch stores without slack.
+const OVERDUE_ROWS: usize = 32;
+
+/// How many of a batch's first rows are stored or outdated. A change of leaders may drop them, so this holds for one term.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::shard) struct StoredRows {
+    count: usize,
+    term: Term,
+}
+
+/// A request's rows.
+pub(super) struct Batch<'a> {
+    pub(super) caller: Caller,
+    pub(super) group: GroupOrdinal,
+    pub(super) class: Class,
+    pub(super) rows: &'a [Archived<(Vec<u8>, Vec<u8>)>],
+    /// None in its first run.
+    pub(super) stored: Option<StoredRows>,
+}
+
+impl Batch<'_> {
+    /// Passes the rows to `store` in order. Fails only if it has stored none, or has to wait.
+    pub(super) fn store(
+        self,
+        groups: &mut Groups,
+        reply: &mut ChangeReply,
+        mut store: impl FnMut(&mut Groups, (&[u8], &[u8])) -> Result<(), NotLogged>,
+    ) -> Result<(), NotLogged> {
+        let Batch { caller, group, class, rows, stored } = self;
+        let (rows, term) = (&rows[..rows.len().min(ROWS_MAX)], groups.term(group));
+        let first = stored.filter(|it| it.term == term).map_or(0, |it| it.count);
+        let is_overdue = groups.is_overdue(caller);
+        let fetch = |groups: &mut Groups, at: usize| {
+            prefetch(groups, group, rows[at..].iter().map(|it| &it.0[..]))
+        };
+        let (mut at, mut result) = (first, Ok(()));
+        // Otherwise each cached row before a missing one would be logged on its own.
+        if stored.is_none()
+            && rows.len() > 1
+            && let Some(page) = fetch(groups, 0)
+        {
+            result = Err(Blocked::Page(page).into());
+        }
+        while let (Ok(()), Some(row)) = (&result, rows.get(at)) {
+            let is_admitted = class != Class::Elastic
+                || groups.admits_elastic(row.0.len() + row.1.len())
+                || is_overdue && at < first + OVERDUE_ROWS;
+            result = if is_admitted { store(groups, (&row.0, &row.1)) } else { Err(STALLED) };
+            match &mut result {
+                Ok(()) => at += 1,
+                Err(NotLogged::Later(Outcome::Fetch(page, _))) => {
+                    // After a run without progress, the other pages may displace this row's from the cache.
+                    *page = fetch(groups, at).filter(|_| at > first).unwrap_or(*page);
+                }
+                Err(_) => {}
+            }
+        }
+        match result {
+            Err(NotLogged::Later(mut outcome)) if at == 0 || !is_overdue => {
+                if let Outcome::Wait(_, progress) | Outcome::Fetch(_, progress) = &mut outcome {
+                    *progress = Some(Box::new(Progress::Rows(StoredRows { count: at, term })));
+                }
+                return Err(NotLogged::Later(outcome));
+            }
+            Err(refused) if at == 0 => return Err(refused),
+            Err(NotLogged::Refused(refusal)) => reply.version = refusal.retry_after_micros,
+            _ => {}
+        }
+        reply.count = at as u64;
+        Ok(())
+    }
+}
+
+impl Items {
+    /// Stores a row of a derived table, unless a newer one is there.
+    pub(super) fn apply_row(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        group: GroupOrdinal,
+        (key, value): (&[u8], &[u8]),
+        floor: u64,
+    ) -> Result<(), NotLogged> {
+        let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
+        let table = check_key(groups, group, key)?;
+        // **Rule (index floor).** The tombstone that would outrank such a row may be gone.
+        if row.version < floor && !planted::has(Bug::IgnoreFloor) {
+            return Ok(());
+        }
+        self.old.clear();
+        match groups.store.current(group, key, &mut self.old) {
+            Current::Wait(page) => return Err(Blocked::Page(page).into()),
+            Current::Damaged => return Err(Blocked::damaged().into()),
+            Current::Item { .. } | Current::Absent { .. } => {}
+        }
+        let old = Row::parse(&self.old);
+        if old.is_some_and(|old| old.version >= row.version) && !planted::has(Bug::IgnoreVersions) {
+            return Ok(());
+        }
+        let old_bytes = old.map_or(0, |old| old.payload.len());
+        self.key.set_encoded(key);
+        self.throttle_located(
+            groups,
+            caller,
+            &RequestCost::put(Target { table, group }, row.payload),
+        )?;
+        let claim = Claim::of_row(groups.tables.get(table.0)?.derived, row);
+        let write = ItemWrite::new(key, Some(value), Cause::Client);
+        groups.claiming(claim, |groups| groups.propose(group, write))?;
+        self.metering.wrote(group, old_bytes, row.payload.len());
+        if row.payload.is_empty() {
+            groups.watch.note_tombstone(group, row.version, floor);
+        }
+        let (partition, log) = &mut groups.loaded(group);
+        partition.purge_beside(log, key, row.payload.len() as i64 - old_bytes as i64);
+        Ok(())
+    }
+}

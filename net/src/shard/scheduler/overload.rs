@@ -1,0 +1,248 @@
+//! Bounds the time for which a table's writes wait on a shard.
+//!
+//! A queue absorbs bursts, and slows a loader with bounded concurrency. But applications that write faster than the shard
+//! for long would fill any queue, time out, and send their writes again. So a table counts as *overloaded* once its writes
+//! in flight keep growing beyond what the shard completes in the target time. Further writes are then refused on arrival,
+//! and so are those that have waited for the whole target.
+//!
+//! This applies only to the writes that a router [marks](crate::router::SHEDDABLE). An election or a pause of the
+//! process is no overload, because the queue shrinks as soon as the shard serves again.
+
+use forebay_core::ids::IdMap;
+use forebay_core::time::Nanos;
+
+use crate::shard::Caller;
+
+/// The default target.
+pub(crate) const TARGET_MILLIS: u32 = 500;
+/// A table may always have so many writes in flight, so that no loader with at most that concurrency is refused.
+const WRITES_MIN: u32 = 256;
+/// An interval ends with the first write that completes after this time.
+const INTERVAL_NANOS: u64 = 100 * Nanos::PER_MILLI;
+/// Intervals in a row in which the queue must grow. An election or a pause explains one.
+const GROWING_INTERVALS: u32 = 2;
+/// In each of those, writes must wait for this part of the target on average. That excludes one partition's election
+/// while the table's other partitions serve.
+const WAIT_PART: u64 = 4;
+/// The completion rate is averaged over about this time.
+const AVERAGED_NANOS: f64 = 400e6;
+/// An overload ends so long after the last refusal.
+const OVERLOAD_NANOS: u64 = Nanos::PER_SECOND;
+
+#[derive(Debug)]
+struct Interval {
+    began_at: Nanos,
+    writes_at_begin: u32,
+    completed: u64,
+    waited_nanos: u64,
+}
+
+/// One table's sheddable writes in flight.
+#[derive(Debug)]
+struct Backlog {
+    writes: u32,
+    interval: Interval,
+    /// Completions for each nanosecond; None during the first interval.
+    rate: Option<f64>,
+    growing_intervals: u32,
+    overloaded_until: Nanos,
+}
+
+impl Interval {
+    fn new(began_at: Nanos, writes_at_begin: u32) -> Interval {
+        Interval { began_at, writes_at_begin, completed: 0, waited_nanos: 0 }
+    }
+}
+
+impl Backlog {
+    fn new(now: Nanos) -> Backlog {
+        let interval = Interval::new(now, 0);
+        Backlog { writes: 0, interval, rate: None, growing_intervals: 0, overloaded_until: now }
+    }
+
+    fn is_full(&self, target_nanos: u64) -> bool {
+        self.writes >= WRITES_MIN.max((self.rate.unwrap_or(0.0) * target_nanos as f64) as u32)
+    }
+
+    /// Whether the table is overloaded. If so, a refusal follows, which prolongs that.
+    fn refuses(&mut self, now: Nanos) -> bool {
+        let is_overloaded = now < self.overloaded_until;
+        if is_overloaded {
+            self.overloaded_until = now + OVERLOAD_NANOS;
+        }
+        is_overloaded
+    }
+
+    fn complete(&mut self, waited_nanos: u64, target_nanos: u64, now: Nanos) {
+        self.interval.completed += 1;
+        self.interval.waited_nanos += waited_nanos;
+        if now.since(self.interval.began_at) < INTERVAL_NANOS {
+            return;
+        }
+        let ended = std::mem::replace(&mut self.interval, Interval::new(now, self.writes));
+        let nanos = now.since(ended.began_at) as f64;
+        let (rate, weight) = (ended.completed as f64 / nanos, nanos / (nanos + AVERAGED_NANOS));
+        self.rate = Some(self.rate.map_or(rate, |old| old + weight * (rate - old)));
+        let is_growing = self.writes > ended.writes_at_begin
+            && self.is_full(target_nanos)
+            && ended.waited_nanos / ended.completed >= target_nanos / WAIT_PART;
+        self.growing_intervals = if is_growing { self.growing_intervals + 1 } else { 0 };
+        if self.growing_intervals >= GROWING_INTERVALS {
+            self.overloaded_until = now + OVERLOAD_NANOS;
+        }
+    }
+}
+
+/// The sheddable writes in flight, by table.
+#[derive(Debug)]
+pub(in crate::shard) struct Overload {
+    pub(in crate::shard) target_nanos: u64,
+    /// None of them is empty.
+    tables: IdMap<u64, Backlog>,
+}
+
+impl Default for Overload {
+    fn default() -> Overload {
+        let target_nanos = u64::from(TARGET_MILLIS) * Nanos::PER_MILLI;
+        Overload { target_nanos, tables: IdMap::default() }
+    }
+}
+
+impl Overload {
+    /// Counts an arriving write until [`Overload::end`], unless it is to be refused.
+    pub(in crate::shard) fn admit(&mut self, table: u64, now: Nanos) -> bool {
+        let backlog = self.tables.entry(table).or_insert_with(|| Backlog::new(now));
+        let is_admitted = !(backlog.is_full(self.target_nanos) && backlog.refuses(now));
+        backlog.writes += u32::from(is_admitted);
+        is_admitted
+    }
+
+    /// Whether a write that leaves a queue is to be refused, because its client will soon give up.
+    pub(in crate::shard) fn expires(&mut self, caller: Caller, now: Nanos) -> bool {
+        let (waited_nanos, target_nanos) = (now.since(caller.arrived_at), self.target_nanos);
+        self.overdue(caller, now).is_some_and(|it| {
+            (it.writes > WRITES_MIN || waited_nanos > target_nanos / 2 * 3) && it.refuses(now)
+        })
+    }
+
+    /// Like [`Overload::expires`], for a write that waits for a brake or the pacer. No election explains that wait, so it shows an
+    /// overload even while no write completes.
+    pub(in crate::shard) fn expires_held(&mut self, caller: Caller, now: Nanos) -> bool {
+        if let Some(backlog) = self.overdue(caller, now).filter(|it| it.writes > WRITES_MIN) {
+            backlog.overloaded_until = now + OVERLOAD_NANOS;
+        }
+        self.expires(caller, now)
+    }
+
+    /// The backlog of a sheddable write that has waited for the whole target.
+    fn overdue(&mut self, caller: Caller, now: Nanos) -> Option<&mut Backlog> {
+        let is_overdue = caller.is_sheddable() && now.since(caller.arrived_at) > self.target_nanos;
+        is_overdue.then(|| self.tables.get_mut(&caller.table))?
+    }
+
+    /// An admitted write has its response. One that was refused says nothing about the shard's speed.
+    pub(in crate::shard) fn end(&mut self, caller: Caller, is_refused: bool, now: Nanos) {
+        let Some(backlog) = self.tables.get_mut(&caller.table) else { return };
+        backlog.writes -= 1;
+        if backlog.writes == 0 {
+            self.tables.remove(&caller.table);
+        } else if !is_refused {
+            backlog.complete(now.since(caller.arrived_at), self.target_nanos, now);
+        }
+    }
+
+    /// Whether no admitted write is without its response.
+    pub(in crate::shard) fn is_empty(&self) -> bool {
+        self.tables.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+    use crate::shard::request::caller::Mode;
+
+    /// A shard with one table, in steps of a millisecond.
+    #[derive(Default)]
+    struct Model {
+        overload: Overload,
+        queue: VecDeque<Caller>,
+        now: Nanos,
+        served: u64,
+        refused: u64,
+        wait_millis_max: u64,
+    }
+
+    impl Model {
+        fn arrive(&mut self, writes: usize) {
+            let mut caller = Caller::internal();
+            (caller.table, caller.mode, caller.arrived_at) = (1, Mode::Sheddable, self.now);
+            for _ in 0..writes {
+                match self.overload.admit(1, self.now) {
+                    true => self.queue.push_back(caller),
+                    false => self.refused += 1,
+                }
+            }
+        }
+
+        fn serve(&mut self, writes: u64) {
+            self.now = self.now + Nanos::PER_MILLI;
+            let end = self.served + writes;
+            while self.served < end
+                && let Some(caller) = self.queue.pop_front()
+            {
+                let is_refused = self.overload.expires(caller, self.now);
+                self.overload.end(caller, is_refused, self.now);
+                self.refused += u64::from(is_refused);
+                self.served += u64::from(!is_refused);
+                let millis = self.now.since(caller.arrived_at) / Nanos::PER_MILLI;
+                self.wait_millis_max = self.wait_millis_max.max(millis);
+            }
+        }
+
+        fn run(&mut self, millis: u64, arrivals: usize, capacity: u64) {
+            for _ in 0..millis {
+                self.arrive(arrivals);
+                self.serve(capacity);
+            }
+        }
+    }
+
+    #[test]
+    fn at_any_overload_writes_wait_about_the_target_and_the_shard_stays_busy() {
+        for arrivals in [11, 20, 50, 200] {
+            let mut model = Model::default();
+            model.run(10_000, arrivals, 10);
+            assert_eq!(model.served, 100_000, "{arrivals} a millisecond");
+            assert!(model.wait_millis_max < 600, "{arrivals}: {} ms", model.wait_millis_max);
+            model.run(2_000, 4, 10);
+            assert!(model.overload.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_loader_with_bounded_concurrency_is_never_refused_however_slow_the_shard() {
+        let mut model = Model::default();
+        for millis in 0..20_000 {
+            let concurrency = (millis / 10).min(WRITES_MIN as usize);
+            model.arrive(concurrency - model.queue.len());
+            model.serve(u64::from(millis % 10 == 0));
+        }
+        assert!(model.refused == 0 && model.wait_millis_max > 2_000);
+    }
+
+    #[test]
+    fn neither_an_election_nor_a_pause_of_the_process_is_an_overload() {
+        let mut model = Model::default();
+        model.run(1_000, 7, 10);
+        model.run(2_000, 7, 0);
+        model.run(6_000, 7, 10);
+        model.arrive(100);
+        model.now = model.now + 2 * Nanos::PER_SECOND;
+        model.arrive(14_000);
+        model.run(6_000, 7, 10);
+        assert!(model.refused == 0 && model.wait_millis_max >= 2_000 && model.queue.is_empty());
+    }
+}

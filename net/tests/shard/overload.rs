@@ -1,0 +1,88 @@
+//! What a shard does with a router's writes when it cannot keep up. The simulator's tests measure the whole path.
+
+use forebay_core::admission::OVERLOAD_THROTTLE;
+use forebay_core::time::Nanos;
+use forebay_net::frame;
+use forebay_net::machine::SendBuf;
+use forebay_net::router::{SHEDDABLE, append_greeting};
+
+use crate::fair::two_tables_on;
+use crate::requests::{bytes, get, item, key, put};
+use crate::shell::{Client, Reply, Sim, SimConfig};
+
+/// A shard with a router's connection, and the ids of a busy and a quiet table.
+fn routed() -> (Sim, Client, [u64; 2]) {
+    let interval = 60 * Nanos::PER_SECOND;
+    let config =
+        SimConfig { segments: 64, checkpoint_interval_nanos: interval, ..SimConfig::SMALL };
+    let (mut sim, [(router, busy), (_, quiet)]) = two_tables_on(Sim::new(config, 1));
+    let mut greeting = SendBuf::new();
+    append_greeting(&mut greeting);
+    sim.send_bytes(router, &greeting);
+    (sim, router, [busy, quiet])
+}
+
+/// Sends a Put whose key is its correlation id.
+fn send_put(sim: &mut Sim, client: Client, table: u64, correlation: u64) -> u64 {
+    let (row, mut out) = (bytes(&item(&correlation.to_string(), "x".repeat(900))), SendBuf::new());
+    frame::append(&mut out, correlation, &put(table, &row));
+    sim.send_bytes(client, &out);
+    correlation
+}
+
+/// Waits for these Puts, and checks that exactly the acknowledged ones have had an effect. Returns how many were refused.
+fn refusals(sim: &mut Sim, client: Client, table: u64, correlations: &[u64]) -> usize {
+    let mut is_refused = |correlation: &&u64| {
+        let is_refused = match sim.wait(client, **correlation) {
+            Reply::Error(error) => {
+                assert_eq!(error.message, OVERLOAD_THROTTLE);
+                true
+            }
+            _ => false,
+        };
+        let found = sim.call(client, &get(table, &key(&correlation.to_string()))).item();
+        assert_eq!(found.is_none(), is_refused);
+        is_refused
+    };
+    correlations.iter().filter(|it| is_refused(it)).count()
+}
+
+#[test]
+fn one_tables_stalled_writes_never_pause_a_routers_connection() {
+    let (mut sim, router, [busy, quiet]) = routed();
+    sim.hosts[0].hold_log = true;
+    let sent = Vec::from_iter((1..=6_000).map(|it| send_put(&mut sim, router, busy, it << 32)));
+    assert!(sim.call(router, &get(quiet, &key("a"))).item().is_some());
+    let other = send_put(&mut sim, router, quiet, 1 << 30);
+    sim.steps(100);
+    assert!(!sim.peer(router).was_paused);
+    sim.hosts[0].hold_log = false;
+    assert!((1..2_000).contains(&refusals(&mut sim, router, busy, &sent)));
+    assert_eq!(refusals(&mut sim, router, quiet, &[other]), 0);
+}
+
+#[test]
+fn a_standing_queue_refuses_only_the_writes_that_a_router_has_marked() {
+    let (mut sim, router, [busy, _]) = routed();
+    sim.hosts[0].shard.set_write_queue_nanos(100 * Nanos::PER_MILLI);
+    let native = sim.connect(0);
+    let [mut marked, mut unmarked, mut direct] = [(); 3].map(|()| Vec::new());
+    for step in 1..12_000_u64 {
+        match step % 100 {
+            0 => unmarked.push(send_put(&mut sim, router, busy, step << 32)),
+            2 => direct.push(send_put(&mut sim, native, busy, step << 32 | SHEDDABLE)),
+            _ if step % 2 == 1 => {
+                marked.push(send_put(&mut sim, router, busy, step << 32 | SHEDDABLE));
+            }
+            _ => {}
+        }
+        sim.hosts[0].hold_pages = step % 100 != 0;
+        sim.step();
+    }
+    sim.hosts[0].hold_pages = false;
+    let refused = refusals(&mut sim, router, busy, &marked);
+    assert!(refused > 1_000, "{refused}");
+    assert_eq!(sim.hosts[0].metrics.writes_shed.get(), refused as u64);
+    assert_eq!(refusals(&mut sim, router, busy, &unmarked), 0);
+    assert_eq!(refusals(&mut sim, native, busy, &direct), 0);
+}
