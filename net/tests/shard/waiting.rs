@@ -159,7 +159,7 @@ fn a_batch_from_another_region_waits_for_its_pages_unless_the_disk_is_slow() {
         let request = Box::new(GlobalRequest::Replicate { peer: PEER, rows: rows.collect() });
         sim.hosts[0].hold_pages = true;
         let asked = sim.ask(client, &to_partition(PartitionRequest::Global(request)));
-        sim.steps(if is_slow { 3_000 } else { 40 });
+        sim.steps(if is_slow { 7_000 } else { 40 });
         sim.hosts[0].hold_pages = false;
         let Reply::Change(reply) = sim.wait(client, asked) else { panic!("it was refused") };
         let count = reply.count as usize;

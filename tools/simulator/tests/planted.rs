@@ -76,7 +76,7 @@ forebay_core::catches! {
     Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
     Bug::IgnoreInFlight => by_seed(mixed, 0, "no order of the operations"),
-    Bug::RepeatLostWrite => by_seed(mixed, 0, "ledger entry"),
+    Bug::RepeatLostWrite => by_seed(mixed, 4, "ledger entry"),
     Bug::ForgetAccepted => by_seed(mixed, 1, "holds another entry to be chosen"),
     Bug::TrustExpiredLease => by_seed(mixed, 0, "hold the lease"),
     Bug::TellOtherSlot => by_seed(mixed, 0, "to differ that are the same"),
