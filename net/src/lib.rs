@@ -35,4 +35,5 @@ pub mod ring;
 pub mod role;
 pub mod router;
 pub mod shard;
+pub mod shedding;
 pub mod tls;

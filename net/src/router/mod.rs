@@ -26,7 +26,6 @@
 //! | `senders` | clients' identities, for rights and the audit log |
 //! | `limit` | the limit on client connections |
 //! | `throttles` | token buckets for the partitions that throttle |
-//! | `shedding` | marks the requests that may be refused under overload |
 //! | `requests` | the table of requests in flight |
 //! | `describe` | table descriptions for clients |
 //! | `api`, `http`, `names` | the DynamoDB API: its port; connections, access keys and calls; tables by name |
@@ -54,7 +53,6 @@ mod resolve;
 mod routes;
 mod senders;
 mod server;
-mod shedding;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -90,8 +88,6 @@ use names::Names;
 use requests::Requests;
 use routes::Routes;
 pub use server::{RouterConfig, RouterServer};
-pub(crate) use shedding::is_greeting;
-pub use shedding::{SHEDDABLE, append_greeting};
 pub use status::RouterRole;
 use upstreams::{At, Ended, Upstreams};
 

@@ -12,12 +12,12 @@ use forebay_core::message::{EVENTUAL_VERSION, Kind, layout_of};
 use forebay_core::routing::Attempt;
 use forebay_core::time::Nanos;
 
-use super::SHEDDABLE;
 use super::batch::{Batch, Part};
 use super::lookups::{Asked, What};
 use super::routes::Route;
 use super::upstreams::At;
 use crate::machine::{ConnId, SendBuf};
+use crate::shedding::SHEDDABLE;
 
 /// The limit on one thread's requests in flight.
 pub(super) const REQUESTS_MAX: usize = 16 * 1024;

@@ -439,7 +439,7 @@ impl Upstreams {
                 }
                 Phase::Greeting { .. } if !std::mem::replace(&mut dial.probed, true) => {
                     let mut question = SendBuf::new();
-                    super::append_greeting(&mut question);
+                    crate::shedding::append_greeting(&mut question);
                     fx.send.push((dial.conn.expect("it is connected"), question));
                     dial.sending = true;
                 }

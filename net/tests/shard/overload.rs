@@ -1,10 +1,13 @@
 //! What a shard does with a router's writes when it cannot keep up. The simulator's tests measure the whole path.
 
 use forebay_core::admission::OVERLOAD_THROTTLE;
+use forebay_core::message::transact::{
+    Action, Address, Attempt, Decide, Identity, Step, TransactReply, Verb,
+};
 use forebay_core::time::Nanos;
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
-use forebay_net::router::{SHEDDABLE, append_greeting};
+use forebay_net::shedding::{SHEDDABLE, append_greeting};
 
 use crate::fair::two_tables_on;
 use crate::requests::{bytes, get, item, key, put};
@@ -26,6 +29,28 @@ fn routed() -> (Sim, Client, [u64; 2]) {
 fn send_put(sim: &mut Sim, client: Client, table: u64, correlation: u64) -> u64 {
     let (row, mut out) = (bytes(&item(&correlation.to_string(), "x".repeat(900))), SendBuf::new());
     frame::append(&mut out, correlation, &put(table, &row));
+    sim.send_bytes(client, &out);
+    correlation
+}
+
+/// Sends a transaction's only step.
+fn send_decide(sim: &mut Sim, client: Client, table: u64, correlation: u64) -> u64 {
+    let (home, attempt) =
+        (Address { table, key: Vec::new() }, Attempt { start_micros: 1, id: correlation });
+    let action =
+        Action { item: key("k"), verb: Verb::Put, condition: None, return_old_on_failure: false };
+    let decide = Decide {
+        identity: Identity { attempt, token: 1, home: home.clone() },
+        digest: 0,
+        actions: vec![(0, action)],
+        participants: Vec::new(),
+        prepared_micros: 0,
+        prepared_bytes: 0,
+        may_commit: true,
+        consulted: None,
+    };
+    let mut out = SendBuf::new();
+    frame::append(&mut out, correlation, &home.request(Step::Decide(decide)));
     sim.send_bytes(client, &out);
     correlation
 }
@@ -66,11 +91,12 @@ fn a_standing_queue_refuses_only_the_writes_that_a_router_has_marked() {
     let (mut sim, router, [busy, _]) = routed();
     sim.hosts[0].shard.set_write_queue_nanos(100 * Nanos::PER_MILLI);
     let native = sim.connect(0);
-    let [mut marked, mut unmarked, mut direct] = [(); 3].map(|()| Vec::new());
+    let [mut marked, mut unmarked, mut direct, mut decides] = [(); 4].map(|()| Vec::new());
     for step in 1..12_000_u64 {
         match step % 100 {
             0 => unmarked.push(send_put(&mut sim, router, busy, step << 32)),
             2 => direct.push(send_put(&mut sim, native, busy, step << 32 | SHEDDABLE)),
+            4 => decides.push(send_decide(&mut sim, router, busy, step << 32 | SHEDDABLE)),
             _ if step % 2 == 1 => {
                 marked.push(send_put(&mut sim, router, busy, step << 32 | SHEDDABLE));
             }
@@ -82,7 +108,14 @@ fn a_standing_queue_refuses_only_the_writes_that_a_router_has_marked() {
     sim.hosts[0].hold_pages = false;
     let refused = refusals(&mut sim, router, busy, &marked);
     assert!(refused > 1_000, "{refused}");
-    assert_eq!(sim.hosts[0].metrics.writes_shed.get(), refused as u64);
+    // After an error, a coordinator would have to resolve its transaction.
+    let rejected = decides.iter().filter(|it| match sim.wait(router, **it) {
+        Reply::Transact(reply) => matches!(*reply, TransactReply::Rejected(_)),
+        other => panic!("{other:?}"),
+    });
+    let rejected = rejected.count();
+    assert!(rejected > 0);
+    assert_eq!(sim.hosts[0].metrics.writes_shed.get(), (refused + rejected) as u64);
     assert_eq!(refusals(&mut sim, router, busy, &unmarked), 0);
     assert_eq!(refusals(&mut sim, native, busy, &direct), 0);
 }

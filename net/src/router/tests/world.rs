@@ -585,7 +585,7 @@ impl World {
         match Kind::from_wire(frame.kind).unwrap() {
             Kind::Put
                 if self.overload.is_some_and(|it| {
-                    it == Overload::IsFull || correlation & crate::router::SHEDDABLE != 0
+                    it == Overload::IsFull || correlation & crate::shedding::SHEDDABLE != 0
                 }) =>
             {
                 let (code, message) = (ErrorCode::Overloaded as u16, OVERLOAD_THROTTLE);

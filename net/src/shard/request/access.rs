@@ -3,9 +3,7 @@
 
 use forebay_core::derived;
 use forebay_core::ids::TableId;
-use forebay_core::message::transact::{
-    ArchivedStep, ArchivedTransactRequest, ArchivedVerb, TransactReply,
-};
+use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest, ArchivedVerb};
 use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedCreateTableRequest,
     ArchivedDeleteTableRequest, ArchivedDescribeSettingsRequest, ArchivedDescribeTableRequest,
@@ -97,17 +95,7 @@ impl Shard {
         let sender = requests.connections.sender(caller.conn, tag);
         let record = Record { sender, ..Record::new(&format!("{:?}", caller.kind), &table, "") };
         requests.record(record.refused(Verdict::Denied, &refusal.message));
-        // After an error, a coordinator would keep asking whether its transaction has committed.
-        let votes = |it: &ArchivedTransactRequest| {
-            matches!(it.step, ArchivedStep::Prepare(..) | ArchivedStep::Decide(_))
-        };
-        if caller.kind == Kind::Transact && message(payload).is_ok_and(votes) {
-            requests.count_refusal(caller, refusal.code);
-            let reply = TransactReply::Rejected((*refusal).into());
-            requests.connections.reply(caller.conn, caller.correlation, &reply);
-        } else {
-            requests.send_refusal(caller, &refusal);
-        }
+        requests.refuse_unstarted(caller, payload, *refusal);
         false
     }
 

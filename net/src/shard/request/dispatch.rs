@@ -42,7 +42,6 @@ use crate::metrics::table_of;
 use crate::partition::{Blocked, Hold, Mark};
 use crate::refusal::Refusal;
 use crate::rights::{TAGGED, untag};
-use crate::router::{self, SHEDDABLE};
 use crate::shard::control::identity;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
@@ -54,6 +53,7 @@ use crate::shard::items::write::BatchProgress;
 use crate::shard::scheduler::Class;
 use crate::shard::scheduler::stalls::must_queue;
 use crate::shard::{Caller, Shard};
+use crate::shedding::{self, SHEDDABLE};
 
 /// The result of a handler: what the shard does next with the request.
 pub(in crate::shard) enum Outcome {
@@ -149,7 +149,7 @@ pub(in crate::shard) enum Payload<'a> {
 }
 
 impl Payload<'_> {
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(in crate::shard) fn bytes(&self) -> &[u8] {
         match self {
             Payload::Arrived(bytes) => bytes,
             Payload::Copied(copy) => copy,
@@ -239,7 +239,7 @@ impl Shard {
         self.requests.connections.note_table(conn, table);
         // Before admission, because a refusal would make the shard look like an older release's.
         if guard::is_request(&frame) {
-            self.requests.connections.set_router(conn, router::is_greeting(&frame));
+            self.requests.connections.set_router(conn, shedding::is_greeting(&frame));
             self.requests.connections.identify(conn, &identity::reply(&self.groups));
             return self.requests.answered(caller);
         }

@@ -22,6 +22,7 @@ pub(super) mod waiting;
 use std::sync::Arc;
 
 use forebay_client::availability::Outcome;
+use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest, TransactReply};
 use forebay_core::message::{
     BatchWriteReply, ErrorCode, ErrorReply, Kind, NotLeaderReply, WriteReply,
 };
@@ -134,6 +135,20 @@ impl Requests {
             return self.connections.throttle(caller, &refusal.reply(), self.now);
         }
         self.connections.reply(caller.conn, caller.correlation, &refusal.reply());
+    }
+
+    /// Like [`Requests::send_refusal`], for a request that has never run. A transaction's vote gets a rejection, because
+    /// after an error its coordinator would keep asking whether it has committed.
+    pub(super) fn refuse_unstarted(&mut self, caller: Caller, payload: &[u8], refusal: Refusal) {
+        let votes = |it: &ArchivedTransactRequest| {
+            matches!(it.step, ArchivedStep::Prepare(..) | ArchivedStep::Decide(_))
+        };
+        if caller.kind != Kind::Transact || !dispatch::message(payload).is_ok_and(votes) {
+            return self.send_refusal(caller, &refusal);
+        }
+        self.count_refusal(caller, refusal.code);
+        let reply = TransactReply::Rejected(refusal.into());
+        self.connections.reply(caller.conn, caller.correlation, &reply);
     }
 
     pub(super) fn refuse_stream(&mut self, conn: ConnId, error: FrameError) {

@@ -121,6 +121,9 @@ impl Shard {
             unreachable!("only requests are braked, never responses")
         };
         self.end_stall(caller);
+        if progress.is_none() && self.requests.overload.expires(caller, self.groups.now) {
+            return self.shed(caller, Payload::Copied(payload));
+        }
         let writes = self.writes_of(caller, &payload).map_or(0, |(_, writes)| writes);
         self.groups.brakes.charge(group, writes);
         self.run(caller, Payload::Copied(payload), progress);

@@ -5,8 +5,10 @@
 //! in flight keep growing beyond what the shard completes in the target time. Further writes are then refused on arrival,
 //! and so are those that have waited for the whole target.
 //!
-//! This applies only to the writes that a router [marks](crate::router::SHEDDABLE). An election or a pause of the
+//! This applies only to the writes that a router [marks](crate::shedding::SHEDDABLE). An election or a pause of the
 //! process is no overload, because the queue shrinks as soon as the shard serves again.
+
+use std::ops::Range;
 
 use forebay_core::ids::IdMap;
 use forebay_core::time::Nanos;
@@ -28,6 +30,8 @@ const WAIT_PART: u64 = 4;
 const AVERAGED_NANOS: f64 = 400e6;
 /// An overload ends so long after the last refusal.
 const OVERLOAD_NANOS: u64 = Nanos::PER_SECOND;
+/// A hold has ended if no turn has seen it for so long.
+const HOLD_GAP_NANOS: u64 = 200 * Nanos::PER_MILLI;
 
 #[derive(Debug)]
 struct Interval {
@@ -46,6 +50,8 @@ struct Backlog {
     rate: Option<f64>,
     growing_intervals: u32,
     overloaded_until: Nanos,
+    /// The latest time during which a brake or the pacer has held writes without a break.
+    held: Range<Nanos>,
 }
 
 impl Interval {
@@ -57,7 +63,14 @@ impl Interval {
 impl Backlog {
     fn new(now: Nanos) -> Backlog {
         let interval = Interval::new(now, 0);
-        Backlog { writes: 0, interval, rate: None, growing_intervals: 0, overloaded_until: now }
+        Backlog {
+            writes: 0,
+            interval,
+            rate: None,
+            growing_intervals: 0,
+            overloaded_until: now,
+            held: now..now,
+        }
     }
 
     fn is_full(&self, target_nanos: u64) -> bool {
@@ -125,10 +138,17 @@ impl Overload {
         })
     }
 
-    /// Like [`Overload::expires`], for a write that waits for a brake or the pacer. No election explains that wait, so it shows an
-    /// overload even while no write completes.
+    /// Like [`Overload::expires`], for the first write that a brake or the pacer holds. A long hold shows an overload
+    /// even while no write completes. The write's earlier wait does not, because an election may explain it.
     pub(in crate::shard) fn expires_held(&mut self, caller: Caller, now: Nanos) -> bool {
-        if let Some(backlog) = self.overdue(caller, now).filter(|it| it.writes > WRITES_MIN) {
+        let Some(backlog) = self.tables.get_mut(&caller.table) else { return false };
+        if now.since(backlog.held.end) > HOLD_GAP_NANOS {
+            backlog.held.start = now;
+        }
+        backlog.held.end = now;
+        if now.since(backlog.held.start) > self.target_nanos / 2
+            && let Some(backlog) = self.overdue(caller, now).filter(|it| it.writes > WRITES_MIN)
+        {
             backlog.overloaded_until = now + OVERLOAD_NANOS;
         }
         self.expires(caller, now)
@@ -244,5 +264,19 @@ mod tests {
         model.arrive(14_000);
         model.run(6_000, 7, 10);
         assert!(model.refused == 0 && model.wait_millis_max >= 2_000 && model.queue.is_empty());
+    }
+
+    #[test]
+    fn a_long_hold_is_an_overload_but_a_short_one_after_an_election_is_not() {
+        let expires_after_millis = |election_millis| {
+            let mut model = Model::default();
+            model.arrive(1_000);
+            model.run(election_millis, 0, 0);
+            (0..1_000).position(|_| {
+                model.serve(0);
+                model.overload.expires_held(model.queue[0], model.now)
+            })
+        };
+        assert_eq!([0, 2_000].map(expires_after_millis), [Some(500), Some(251)]);
     }
 }

@@ -141,7 +141,8 @@ impl Shard {
     pub(in crate::shard) fn shed(&mut self, caller: Caller, payload: Payload<'_>) {
         let refusal = Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE);
         self.groups.context.metrics.writes_shed.add(1);
-        self.requests.refuse(caller, &refusal.retry_after(self.requests.overload.target_nanos / 4));
+        let refusal = refusal.retry_after(self.requests.overload.target_nanos / 4);
+        self.requests.refuse_unstarted(caller, payload.bytes(), refusal);
         self.requests.done_with(payload);
     }
 }
