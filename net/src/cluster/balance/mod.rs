@@ -292,7 +292,7 @@ impl Balance {
 
     /// Who goes where a group has one member more than it needs: one that shares its node, or breaks the zone rule;
     /// of those, one whose node is to be emptied; then who is not the newest, and then the one of the fuller shard.
-    pub(crate) fn leaver(&self, seats: &[Seat]) -> Option<Peer> {
+    pub(crate) fn leaver(&self, id: GroupId, seats: &[Seat]) -> Option<Peer> {
         let shares = |seat: &Seat| {
             let others = || seats.iter().filter(|other| other.peer != seat.peer);
             let near = others().filter(|other| self.az(other.peer) == self.az(seat.peer));
@@ -303,7 +303,10 @@ impl Balance {
         let newest = seats.iter().map(|seat| seat.number).max();
         let may_go = seats.iter().filter(|seat| !is_crowded || shares(seat));
         let rank = |seat: &&Seat| {
-            let bytes = self.shard(seat.peer).map_or(0, |shard| shard.bytes);
+            // The group's own weight lies where the last choice has put it, and would reverse that choice.
+            let bytes = self.shard(seat.peer).map_or(0, |shard| {
+                shard.bytes - shard.members.get(&id).map_or(0, |own| own.bytes + MEMBER_BYTES)
+            });
             let drains = self.drains(node_of(seat.peer));
             (drains, Some(seat.number) != newest, bytes, seat.peer)
         };

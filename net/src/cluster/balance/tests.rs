@@ -341,18 +341,30 @@ fn what_cannot_be_emptied_is_refused_by_name() {
 }
 
 #[test]
+fn the_choice_of_a_surplus_member_does_not_depend_on_the_previous_choice() {
+    let mut balance = Balance::default();
+    balance.set_nodes([0, 0, 1, 2].into_iter().map(|az| (Az(az), 1)));
+    let seats = [0, 1, 2, 3].map(|node| Seat { peer: shard_of(node, 0), number: node as u32 });
+    let [first, second] = [0, 1].map(|stays| {
+        balance.hold(GroupId(1), &[stays, 2, 3].map(|node| shard_of(node, 0)), None, None, false);
+        balance.leaver(GroupId(1), &seats)
+    });
+    assert!(first.is_some() && first == second, "{first:?}, then {second:?}");
+}
+
+#[test]
 fn who_is_one_too_many_shares_a_zone_or_is_to_go() {
     let seat = |node, number| Seat { peer: shard_of(node, 0), number };
     let mut balance = Balance::default();
     let nodes = |azs: &'static [u16]| azs.iter().map(|az| (Az(*az), 1));
     balance.set_nodes(nodes(&[0, 1, 2, 1]));
     let seats = [seat(0, 1), seat(1, 2), seat(2, 3), seat(3, 4)];
-    assert_eq!(balance.leaver(&seats), Some(shard_of(1, 0)), "the older one of AZ 1");
+    assert_eq!(balance.leaver(GroupId(1), &seats), Some(shard_of(1, 0)), "the older one of AZ 1");
     balance.set_drains(&BTreeSet::from([0, 3]));
-    assert_eq!(balance.leaver(&seats), Some(shard_of(3, 0)), "it came too late");
+    assert_eq!(balance.leaver(GroupId(1), &seats), Some(shard_of(3, 0)), "it came too late");
     balance.set_nodes(nodes(&[0, 0, 0, 0]));
     balance.set_drains(&BTreeSet::from([2]));
-    assert_eq!(balance.leaver(&seats), Some(shard_of(2, 0)));
+    assert_eq!(balance.leaver(GroupId(1), &seats), Some(shard_of(2, 0)));
 }
 
 #[test]

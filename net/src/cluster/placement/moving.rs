@@ -183,7 +183,7 @@ impl Placement {
             let is_planned = |seat: &Seat| Some(seat.peer) == planned;
             let leaver = match seats.iter().any(is_planned) {
                 true => planned,
-                false => self.balance.leaver(&seats),
+                false => self.balance.leaver(id, &seats),
             };
             seats.retain(|seat| Some(seat.peer) != leaver);
         }
@@ -322,13 +322,13 @@ impl Placement {
     }
 
     /// The group has one member more than it needs, and all have the state.
-    fn next_leaver(&self, id: GroupId, voters: &[Member]) -> Next {
+    fn next_leaver(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
         let (leader, report) = group.report.expect("it was decided by it");
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let seats: Vec<Seat> = voters.iter().map(seat).collect();
         let planned = group.leaves.filter(|peer| seats.iter().any(|seat| seat.peer == *peer));
-        let leaver = planned.or_else(|| self.balance.leaver(&seats));
+        let leaver = planned.or_else(|| self.balance.leaver(id, &seats));
         let leaver = voters.iter().find(|member| Some(member.peer) == leaver);
         let Some(leaver) = leaver.filter(|_| is_well(&report)) else { return Next::Nothing };
         let slot = report.at.slot;
@@ -342,6 +342,8 @@ impl Placement {
         };
         let heirs = voters.iter().filter(|member| member.peer != leader);
         let heir = heirs.min_by_key(leads).expect("there are four");
+        // Other groups' moves change the shards' weights, so a new choice could fall on the heir.
+        self.groups.entry(id).and_modify(|it| it.leaves = Some(leader));
         let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
         Next::Order(leader, order, RETRY_NANOS)
     }

@@ -104,6 +104,31 @@ fn groups_share_a_zone_once_another_was_down_for_the_delay_and_move_back_when_it
 }
 
 #[test]
+fn a_new_planner_ends_a_move_with_one_leader_transfer_whichever_member_leads() {
+    for (groups, leader) in (1..=8).flat_map(|groups| (0..4).map(move |it| (groups, it))) {
+        // The nodes of a zone come first among the heirs, so that each would hand over to the other.
+        let mut world = World::in_zones(1, &[1, 1, 2, 3], groups);
+        world.kill(3);
+        world.pass_with(DELAY_SECONDS + 10, 2);
+        world.down[3] = None;
+        let has_four = |group: &Group| group.at.configuration.voters().count() == 4;
+        let id = (0..10_000).find_map(|_| {
+            world.step();
+            world.groups.iter().find(|it| has_four(it.1)).map(|it| *it.0)
+        });
+        let id = id.expect("a member moves back");
+        world.change_system_leader();
+        let group = world.groups.get_mut(&id).unwrap();
+        group.leader = group.at.configuration.voters().nth(leader).map(|it| it.id);
+        group.ballot += 1;
+        let ballot = group.ballot;
+        world.pass_with(5, 2);
+        let group = &world.groups[&id];
+        assert!(!has_four(group) && group.ballot <= ballot + 1, "{groups} groups, leader {leader}");
+    }
+}
+
+#[test]
 fn groups_that_share_a_zone_survive_and_heal_the_loss_of_any_further_node() {
     for node in [0, 1, 3, 4] {
         let mut world = after_zone_loss(FIVE);
