@@ -151,7 +151,7 @@ fn serve(mut stream: TcpStream, script: &[(u16, &str)], puts: &AtomicUsize) {
     }
 }
 
-/// Makes one call against [`serve`]. Returns its attempts, its latency, and the connections that it opened anew.
+/// Sends one Put to [`serve`]. Returns the attempts, the latency in microseconds, and the number of reconnections.
 fn call(script: &'static [(u16, &str)]) -> (Attempts, f64, usize) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("dynamodb+http://{}", listener.local_addr().unwrap()).parse().unwrap();

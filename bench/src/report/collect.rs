@@ -212,7 +212,7 @@ pub(crate) fn collect(
     let mut collector = Collector::new(recycle.len(), timing, watch);
     for sample in samples {
         collector.take(&sample);
-        // A thread that has ended no longer wants its memory back.
+        // The thread reuses the interval. Sending fails only if the thread has ended.
         let _ = recycle[sample.thread as usize].send(sample.interval);
     }
     collector.finish()

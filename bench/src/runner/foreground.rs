@@ -105,7 +105,7 @@ impl<T: Tally> Foreground<T> {
                 generator::run_gathered(&own, &target, &plan, source, |samples, recycle| {
                     for sample in samples {
                         tally.add(sample.from, &sample.interval);
-                        // A thread that has ended no longer wants its memory back.
+                        // The thread reuses the interval. Sending fails only if the thread has ended.
                         let _ = recycle[sample.thread as usize].send(sample.interval);
                     }
                 })?;

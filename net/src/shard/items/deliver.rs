@@ -27,7 +27,7 @@ const FULL_READ_BYTES_MAX: usize = 4 << 10;
 const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
 /// A smaller response waits for pages, so that a backlog on disk is delivered in batches too.
 const COLD_BYTES_MIN: usize = 64 << 10;
-/// So long, a larger response waits for a partition that has less in it. That partition would otherwise fall behind.
+/// How long a larger response waits for the pages of a partition with few records in it, which would fall behind.
 const COLD_WAIT_NANOS: u64 = 20 * Nanos::PER_MILLI;
 /// What a page counts for each entry besides its contents, which bounds the work of one turn.
 const ENTRY_BYTES: usize = 128;

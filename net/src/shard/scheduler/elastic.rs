@@ -15,7 +15,7 @@ use crate::shard::groups::Groups;
 const GUARANTEED_PART: u64 = 8;
 /// The most that it can save.
 const CREDIT_BYTES_MAX: i64 = 32 << 10;
-/// A service's request waits no longer before it makes progress. That is well within the service's timeout.
+/// The wait after which a service's request is overdue. It is well within the service's timeout.
 const PATIENCE_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
 /// Elastic work's guaranteed share.

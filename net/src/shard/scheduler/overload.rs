@@ -17,7 +17,7 @@ use crate::shard::Caller;
 
 /// The default target.
 pub(crate) const TARGET_MILLIS: u32 = 500;
-/// A table may always have so many writes in flight, so that no loader with at most that concurrency is refused.
+/// No overload begins with at most so many writes in flight, so a loader with that concurrency causes none.
 const WRITES_MIN: u32 = 256;
 /// An interval ends with the first write that completes after this time.
 const INTERVAL_NANOS: u64 = 100 * Nanos::PER_MILLI;
