@@ -187,6 +187,12 @@ impl Locks {
         self.locking().map(|held| held.prepared_micros).min()
     }
 
+    /// When the attempt was prepared here; 0 if it has no rows.
+    #[must_use]
+    pub fn prepared_micros(&self, attempt: Attempt) -> u64 {
+        self.held(attempt).map_or(0, |held| held.prepared_micros)
+    }
+
     /// How long the oldest lock has been held; 0 without locks.
     #[must_use]
     pub fn oldest_micros(&self, now_micros: u64) -> u64 {

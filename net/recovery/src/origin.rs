@@ -5,7 +5,9 @@ use forebay_core::archive::ClusterArchive;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::ids::TableId;
 use forebay_core::routing::KeyRange;
-use forebay_net::recover::{Activity, ReplicaDetails, ReplicaReport, Seal, Source};
+use forebay_net::recover::{
+    Activity, OpenTransaction, ReplicaDetails, ReplicaReport, Seal, Source,
+};
 
 use crate::nodes::Nodes;
 use crate::quorums::{Quorum, has_state, is_new, takes_part};
@@ -178,6 +180,21 @@ pub(crate) async fn choose(
     let latest = latest.filter(|_| seal.source == Source::Archive);
     let recipe = latest.map(|(timeline, it)| timeline.recipe(it.restorable_micros)).transpose()?;
     Ok(Origin { seal, survivor, recipe, has_records })
+}
+
+/// The time from which the lost members' runs may lack a transaction that the recovery commits. `others` are the open
+/// transactions of the table's other partitions.
+///
+/// The survivor may have logged a commit that the lost members never chose. The other partitions still have that
+/// transaction's locks, and will apply it at its commit time. A restore to a later time would then be torn. While the
+/// locks were held, no such time was restorable.
+pub(crate) fn doubted_micros<'a>(
+    survivor: &ReplicaDetails,
+    others: impl Iterator<Item = &'a OpenTransaction>,
+) -> Option<u64> {
+    let is_decided = |id| survivor.transactions.iter().any(|it| it.id == id && it.keys.is_empty());
+    let locked = others.filter(|it| !it.keys.is_empty() && is_decided(it.id));
+    locked.filter(|it| it.prepared_micros > 0).map(|it| it.prepared_micros + 1).min()
 }
 
 /// The floor of the replica's last recovery, or of its parent's.

@@ -16,7 +16,7 @@ use futures_util::{StreamExt, stream};
 
 use crate::leader::Leader;
 use crate::nodes::{Nodes, Rows};
-use crate::origin::{self, History, Origin};
+use crate::origin::{self, History, Origin, doubted_micros};
 use crate::quorums::{Quorum, is_new};
 use crate::reconcile;
 use crate::reconcile::sole_record;
@@ -552,7 +552,12 @@ impl Recovery {
             Some(_) if self.is_archive_unwritable.get() => return Ok(()),
             Some((archive, _)) => {
                 let table = TableKey { cluster: ClusterId(stored.cluster_id), id: loss.table_id.0 };
-                let stored = archive.put_recovery(table, &loss.range, loss.seal.floor_micros).await;
+                let replicas = view.groups.values().flat_map(|it| &it.replicas);
+                let open =
+                    replicas.filter(|it| it.table == loss.table_id).flat_map(|it| &it.transactions);
+                let doubted = origin.survivor.as_ref().and_then(|it| doubted_micros(&it.1, open));
+                let stored =
+                    archive.put_recovery(table, &loss.range, loss.seal.floor_micros, doubted).await;
                 let Err(error) = stored else { return Ok(()) };
                 self.is_archive_unwritable.set(true);
                 error.to_string()

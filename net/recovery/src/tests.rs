@@ -7,10 +7,11 @@ use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::KeyRange;
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableSettings, TableStatus};
 use forebay_net::recover::{
-    Activity, CatalogImage, PHANTOM, ReplicaDetails, ReplicaId, ReplicaReport, Source, TableImage,
+    Activity, Bytes, CatalogImage, OpenTransaction, PHANTOM, ReplicaDetails, ReplicaId,
+    ReplicaReport, Source, TableImage,
 };
 
-use crate::origin::{Archived, seal};
+use crate::origin::{Archived, doubted_micros, seal};
 use crate::quorums::{Quorum, judge};
 use crate::ranges::lost;
 use crate::reconcile::{follow_shards, merge_copies, merge_named_archive, sole_record};
@@ -324,4 +325,21 @@ fn timestamps_continue_above_those_that_a_wrong_clock_has_left() {
     let seal = seal(Some(&survivor), None, 1_000);
     assert!(seal.floor_micros > (1 << 40) + 1_000_000);
     assert_eq!(seal.complete_micros, None);
+}
+
+#[test]
+fn the_lost_members_runs_are_doubted_from_the_first_lock_that_waits_for_the_survivors_commit() {
+    let open = |id, prepared_micros, keys| OpenTransaction {
+        start_micros: 1,
+        id,
+        prepared_micros,
+        keys: vec![Bytes(vec![1]); keys],
+    };
+    // It has decided the transactions 1 and 2, and only takes part in 3.
+    let transactions = vec![open(1, 50, 0), open(2, 20, 0), open(3, 30, 1)];
+    let survivor = ReplicaDetails { transactions, ..ReplicaDetails::default() };
+    let unrelated = [open(2, 20, 0), open(3, 30, 1), open(4, 10, 1)];
+    assert_eq!(doubted_micros(&survivor, unrelated.iter()), None);
+    let waiting = [open(1, 45, 1), open(1, 40, 2)];
+    assert_eq!(doubted_micros(&survivor, unrelated.iter().chain(&waiting)), Some(41));
 }

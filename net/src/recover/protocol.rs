@@ -212,6 +212,9 @@ pub struct OpenTransaction {
     pub start_micros: u64,
     /// The attempt's id.
     pub id: u64,
+    /// When it was prepared there; 0 from a node before cluster version 16.
+    #[serde(default)]
+    pub prepared_micros: u64,
     /// The encoded keys that it has locked there.
     pub keys: Vec<Bytes>,
 }

@@ -305,8 +305,8 @@ impl Timeline {
     /// The [time](forebay_core::changes::feed::RunUpdate::recovered_micros) of the last recovery of any of these keys.
     #[must_use]
     pub fn recovered_micros(&self, range: &KeyRange) -> u64 {
-        let recoveries = self.index.recovered_ranges().filter(|it| it.0.overlaps(range));
-        recoveries.map(|(_, micros)| micros).max().unwrap_or(0)
+        let recoveries = self.index.recovered_ranges().filter(|it| it.range.overlaps(range));
+        recoveries.map(|it| it.micros).max().unwrap_or(0)
     }
 
     fn hiding(&self, time_micros: u64) -> impl Iterator<Item = Exclusion> {

@@ -26,6 +26,7 @@ use forebay_core::routing::{KeyRange, Separator};
 
 use crate::archive::Archive;
 use crate::format::RunId;
+use crate::index::recoveries::RecoveredRange;
 use crate::index::{Index, Slices};
 use crate::run::{GapCause, Run};
 
@@ -98,10 +99,10 @@ impl Exclusions {
             return Exclusions::default();
         }
         let recoveries = Vec::from_iter(index.recovered_ranges());
-        let slices = Slices::new(&index.runs, recoveries.iter().map(|(range, _)| *range));
+        let slices = Slices::new(&index.runs, recoveries.iter().map(|it| it.range));
         let mut by_slice = vec![(Vec::new(), Vec::<(&Run, u64)>::new()); slices.count()];
-        for (range, micros) in recoveries {
-            by_slice[slices.of(range)].iter_mut().for_each(|(times, _)| times.push(micros));
+        for recovery in recoveries {
+            by_slice[slices.of(recovery.range)].iter_mut().for_each(|(all, _)| all.push(recovery));
         }
         for run in &index.runs {
             for coverage in &run.coverage {
@@ -115,12 +116,12 @@ impl Exclusions {
         let mut begins = index.runs.iter().filter_map(|run| run.begin);
         let has_recovery = begins.any(|it| it.previous_stop == Some(GapCause::Recovered));
         let mut all = BTreeMap::<RunId, Vec<_>>::new();
-        for (at, (recovery_times, runs)) in by_slice.into_iter().enumerate() {
-            if recovery_times.is_empty() && runs.len() < 2 {
+        for (at, (recoveries, runs)) in by_slice.into_iter().enumerate() {
+            if recoveries.is_empty() && runs.len() < 2 {
                 continue;
             }
             let mut families = families_of(runs);
-            exclude_superseded(&mut families, &recovery_times);
+            exclude_superseded(&mut families, &recoveries);
             exclude_inferred(&mut families, has_recovery, choice);
             for Family { runs, exclusion, .. } in families {
                 let Some(exclusion) = exclusion else { continue };
@@ -179,10 +180,10 @@ fn families_of(mut runs: Vec<(&Run, u64)>) -> Vec<Family<'_>> {
     families
 }
 
-fn exclude_superseded(families: &mut [Family<'_>], recovery_times: &[u64]) {
+fn exclude_superseded(families: &mut [Family<'_>], recoveries: &[RecoveredRange<'_>]) {
     for family in families {
-        let later = recovery_times.iter().filter(|it| **it > family.recovered_micros());
-        if let Some(&from_micros) = later.min() {
+        let later = recoveries.iter().filter(|it| it.micros > family.recovered_micros());
+        if let Some(from_micros) = later.map(|it| it.from_micros).min() {
             family.exclude(Exclusion {
                 from_micros,
                 cause: GapCause::Recovered,

@@ -165,7 +165,7 @@ impl Index {
         // Taken before the listing, which may show a segment and miss one that was stored just before it.
         let (covered_micros, superseded_micros) = self.covered_micros();
         // Lost members may have advanced it before the index knew of their recovery.
-        let recovery_micros = BTreeSet::from_iter(self.recovered_ranges().map(|it| it.1));
+        let recovery_micros = BTreeSet::from_iter(self.recovered_ranges().map(|it| it.micros));
         let first_new = recovery_micros.difference(&self.listed_recovery_micros).next();
         self.settled_micros =
             self.settled_micros.min(superseded_micros).min(*first_new.unwrap_or(&u64::MAX));

@@ -23,6 +23,19 @@ static ALL_KEYS: KeyRange = KeyRange::ALL;
 struct Body {
     #[serde(with = "json::range")]
     range: KeyRange,
+    /// See [`Archive::put_recovery`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    doubted_micros: Option<u64>,
+}
+
+/// A recovery, as a record or a run shows it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RecoveredRange<'a> {
+    pub(crate) range: &'a KeyRange,
+    /// The time that identifies the recovery.
+    pub(crate) micros: u64,
+    /// Earlier runs do not count from this time on.
+    pub(crate) from_micros: u64,
 }
 
 /// What an index has of one object.
@@ -37,14 +50,18 @@ pub(crate) struct Recovery {
 impl Archive {
     /// Records that from `recovered_micros` on, only runs that name this recovery or a later one have these keys. Since
     /// cluster version 16.
+    ///
+    /// With `doubted_micros`, the earlier runs end at that time already, because they may lack a transaction's commit.
     pub async fn put_recovery(
         &self,
         table: TableKey,
         range: &KeyRange,
         recovered_micros: u64,
+        doubted_micros: Option<u64>,
     ) -> Result<(), Error> {
         let name = Name { micros: recovered_micros, random: Standing::hash_of(range) };
-        self.put_shared(&table.path(Folder::Recoveries, name), &Body { range: range.clone() }).await
+        let body = Body { range: range.clone(), doubted_micros };
+        self.put_shared(&table.path(Folder::Recoveries, name), &body).await
     }
 }
 
@@ -76,19 +93,23 @@ impl Index {
         Ok(())
     }
 
-    /// The keys and the time of each recovery that an object or a run names. An unreadable object may concern any key,
+    /// Each recovery that an object or a run names. An unreadable object may concern any key,
     /// so it counts for all until a run names its recovery or a later one.
-    pub(crate) fn recovered_ranges(&self) -> impl Iterator<Item = (&KeyRange, u64)> {
+    pub(crate) fn recovered_ranges(&self) -> impl Iterator<Item = RecoveredRange<'_>> {
+        let found = |range, micros: u64, doubted_micros: Option<u64>| RecoveredRange {
+            range,
+            micros,
+            from_micros: micros.min(doubted_micros.unwrap_or(micros)),
+        };
         let named_micros = self.runs.iter().map(|it| it.recovered_micros).max().unwrap_or(0);
         let recorded =
             self.recoveries.iter().filter_map(move |Recovery { name, body }| match body {
-                Some(body) => Some((&body.range, name.micros)),
-                None => (name.micros > named_micros).then_some((&ALL_KEYS, name.micros)),
+                Some(body) => Some(found(&body.range, name.micros, body.doubted_micros)),
+                None => (name.micros > named_micros).then(|| found(&ALL_KEYS, name.micros, None)),
             });
         let recovered = self.runs.iter().filter(|run| run.recovered_micros > 0);
-        recorded.chain(
-            recovered
-                .flat_map(|run| run.coverage.iter().map(|it| (&it.range, run.recovered_micros))),
-        )
+        recorded.chain(recovered.flat_map(move |run| {
+            run.coverage.iter().map(move |it| found(&it.range, run.recovered_micros, None))
+        }))
     }
 }

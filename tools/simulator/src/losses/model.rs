@@ -58,12 +58,15 @@ impl Model {
         if let Some(key) = items.keys().find(|key| !self.by_key.contains_key(*key)) {
             return Err(format!("has the item {}, which no client has written", name(key)));
         }
-        // A transaction with one visible item has committed, so its other writes must be there too.
+        let may_be_lost = |request: &Request, key: &[u8]| {
+            ledger.may_have_lost(key, (request.sent_micros, request.ended_micros), micros)
+        };
+        // A transaction with one visible item has committed, so its other writes must be there too. Only a recovery
+        // can lose its decision.
         let is_visible = |request: &Request| {
-            request
-                .writes
-                .iter()
-                .any(|(key, item)| item.is_some() && items.get(key) == item.as_ref())
+            let mut writes = request.writes.iter();
+            writes.clone().any(|(key, item)| item.is_some() && items.get(key) == item.as_ref())
+                && !writes.any(|(key, _)| may_be_lost(request, key))
         };
         for (key, writes) in &self.by_key {
             let writes = writes.iter().map(|&(number, at)| {
@@ -73,12 +76,7 @@ impl Model {
             let is_certain = |request: &&Request| {
                 let is_past =
                     request.is_acknowledged && request.ended_micros + SKEW_MICROS <= micros;
-                (is_past || is_visible(request))
-                    && !ledger.may_have_lost(
-                        key,
-                        (request.sent_micros, request.ended_micros),
-                        micros,
-                    )
+                is_past && !may_be_lost(request, key) || is_visible(request)
             };
             let last_micros =
                 writes.clone().map(|it| it.0).filter(is_certain).map(|it| it.sent_micros).max();

@@ -45,7 +45,8 @@ impl Setup {
         let named = if matches!(kind, Kind::Recorded | Kind::Named) { recovered_micros } else { 0 };
         let model = Rc::new(self.model.recover(0, named, kind != Kind::Unmarked));
         if kind == Kind::Recorded {
-            self.world.block_on(self.archive.put_recovery(TABLE, &self.range(), named)).unwrap();
+            let range = self.range();
+            self.world.block_on(self.archive.put_recovery(TABLE, &range, named, None)).unwrap();
         }
         Lost { model, recovered_micros }
     }
@@ -123,6 +124,23 @@ fn a_recorded_recovery_refuses_the_lost_members_times_before_the_new_run_arrives
         let path = setup.paths("/recoveries/").remove(0);
         setup.world.objects.contents().get_mut(&path).unwrap().truncate(20);
         assert_eq!(latest_micros().await, Some(lost.recovered_micros - 1), "it is unreadable");
+    });
+}
+
+#[test]
+fn times_after_a_doubted_commit_are_refused_and_earlier_ones_stay_restorable() {
+    let setup = Setup::new(2);
+    let [before, after] = [(); 2].map(|()| setup.prepare());
+    let Lost { recovered_micros, .. } = setup.recover(Kind::Named);
+    setup.run(async |_| {
+        let (archive, range) = (&setup.archive, setup.range());
+        archive.put_recovery(TABLE, &range, recovered_micros, Some(before + 1)).await.unwrap();
+        setup.write_for(3000).await;
+        setup.restore(setup.settle().await).await.unwrap();
+        setup.restore(before).await.unwrap();
+        let refused = archive.replay(&archive.timeline(TABLE).await.unwrap(), after).await.err();
+        assert!(matches!(refused, Some(Error::NotRestorable { cause: GapCause::Recovered, .. })));
+        assert!(verify(archive, TABLE, EVERYTHING).await.unwrap().is_ok());
     });
 }
 

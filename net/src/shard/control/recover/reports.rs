@@ -115,6 +115,7 @@ fn overdue(locks: &Locks, now_micros: u64) -> Vec<OpenTransaction> {
     let open = locks.overdue(now_micros).map(|it| OpenTransaction {
         start_micros: it.attempt.start_micros,
         id: it.attempt.id,
+        prepared_micros: locks.prepared_micros(it.attempt),
         keys: locks.keys_of(it.attempt).cloned().map(Bytes).collect(),
     });
     open.collect()
