@@ -16,7 +16,7 @@
 //! | read a large table by key ranges, on all nodes | [`Work::divide`], [`Part::items`] |
 //! | compare a replay with the partitions' digests | [`Archive::reference`] |
 //!
-//! Only [`Bucket`] does I/O. Everything else reaches the world through [`Objects`] and [`Runtime`], and
+//! Only [`Bucket`] and [`SlicedFile`] do I/O. Everything else reaches the world through [`Objects`] and [`Runtime`], and
 //! iterates in a fixed order, so the simulator runs the same code as a node. Futures are not `Send`. Replay sorts on the
 //! calling thread.
 //!
@@ -62,6 +62,7 @@ mod totals;
 mod transfers;
 mod view;
 mod work;
+mod writeback;
 
 pub use archive::{Archive, Guard, Limits, Meter};
 pub use backup::Backup;
@@ -93,3 +94,4 @@ pub use view::TableView;
 pub use work::{
     ArchiveTask, Crew, Part, Shuffle, Shuffled, ShuffledRange, Stage, StageCache, Work,
 };
+pub use writeback::SlicedFile;

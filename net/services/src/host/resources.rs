@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use forebay_archive::{Limits, Scratch};
+use forebay_archive::{Limits, Scratch, SlicedFile};
 use forebay_core::size::ByteSize;
 use rustix::fs::Access;
 
@@ -82,7 +82,7 @@ pub(super) fn scratch() -> io::Result<Box<dyn Scratch>> {
     let resources = Resources::current();
     let (file, bytes_max) =
         (resources.create().map_err(io::Error::other)?, resources.scratch_bytes);
-    Ok(Box::new(Counted { file, bytes: 0, used_bytes: &USED_BYTES, bytes_max }))
+    Ok(Box::new(Counted { file: file.into(), bytes: 0, used_bytes: &USED_BYTES, bytes_max }))
 }
 
 pub(super) fn spare_scratch_bytes() -> u64 {
@@ -93,7 +93,7 @@ pub(super) fn spare_scratch_bytes() -> u64 {
 
 /// A temporary file whose size counts towards a limit.
 struct Counted<'a> {
-    file: File,
+    file: SlicedFile,
     bytes: u64,
     used_bytes: &'a AtomicU64,
     bytes_max: u64,
@@ -144,7 +144,7 @@ mod tests {
     fn temporary_files_share_one_limit_and_free_their_part() {
         let used_bytes = &AtomicU64::new(0);
         let open = || Counted {
-            file: tempfile::tempfile().unwrap(),
+            file: tempfile::tempfile().unwrap().into(),
             bytes: 0,
             used_bytes,
             bytes_max: 100,

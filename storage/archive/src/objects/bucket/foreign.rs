@@ -63,9 +63,7 @@ impl Bucket {
         bytes: Vec<u8>,
     ) -> Result<(), ObjectError> {
         let (path, payload) = (parse(key)?, PutPayload::from(bytes));
-        let put =
-            || async { self.store.put(&path, payload.clone()).await.map(drop).map_err(failure) };
-        Retries::PATIENT.run(runtime, put).await
+        Retries::PATIENT.run(runtime, || self.store(&path, payload.clone())).await
     }
 
     /// Deletes an object if it exists, through a short outage.

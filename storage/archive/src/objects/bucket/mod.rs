@@ -294,7 +294,7 @@ impl Objects for Bucket {
     ) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
         Box::pin(async move {
             self.check_marker().await?;
-            self.store.put(&path.into(), bytes.into()).await.map_err(failure)?;
+            self.store(&path.into(), bytes.into()).await?;
             self.check_marker().await
         })
     }
