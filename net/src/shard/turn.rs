@@ -45,7 +45,8 @@ impl Shard {
             self.resume_queue_waits(),
         ]);
         let locks_at = self.resume_lock_waits();
-        let writes_at = earliest([self.groups.brakes.due_at, self.elastic_due_at()]);
+        let writes_at =
+            earliest([self.groups.brakes.due_at, self.elastic_due_at(), self.expiry_due_at()]);
         let store_at = self.write_proposals(now, fx);
         fx.wake_at =
             earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at, writes_at]);
@@ -158,6 +159,7 @@ impl Shard {
         let fence_at = self.resume_fenced();
         self.resume_all(Wait::Chosen(Mark::Ticket(self.groups.store.wal.durable_ticket())));
         self.control.resume_system(&mut self.groups, &mut self.requests, now);
+        self.shed_expired();
         self.resume_stalled();
         self.resume_braked();
         self.resume_fair_queue();

@@ -135,7 +135,7 @@ impl Progress {
     }
 
     /// Whether any of the request's writes has taken effect, or still may.
-    pub(super) fn has_written(&self) -> bool {
+    pub(in crate::shard) fn has_written(&self) -> bool {
         matches!(self, Progress::Writes(batch) if batch.has_begun())
     }
 }

@@ -39,6 +39,7 @@ use crate::shard::admission::fair_queue::FairQueue;
 use crate::shard::control::audit::Recorder;
 use crate::shard::observe::{METRIC_NAMES, reply_index, request_index};
 use crate::shard::scheduler::overload::Overload;
+use crate::shedding::SHEDDABLE;
 use connections::Connections;
 use dispatch::Payload;
 use waiting::Waiting;
@@ -120,10 +121,7 @@ impl Requests {
 
     /// Like [`Requests::refuse`], without an audit record.
     pub(super) fn send_refusal(&mut self, caller: Caller, refusal: &Refusal) {
-        self.count_refusal(caller, refusal.code);
-        if let Some(outcome) = refusal.outcome() {
-            self.by_table.count(caller.table, caller.kind, outcome);
-        }
+        self.count_failure(caller, refusal);
         if refusal.is_leader_redirect() {
             let reply = refusal.leader.map_or_else(
                 || NotLeaderReply::unknown(refusal.retry_after_micros),
@@ -137,16 +135,18 @@ impl Requests {
         self.connections.reply(caller.conn, caller.correlation, &refusal.reply());
     }
 
-    /// Like [`Requests::send_refusal`], for a request that has never run. A transaction's vote gets a rejection, because
-    /// after an error its coordinator would keep asking whether it has committed.
+    /// Like [`Requests::send_refusal`], for a request that has never run. The vote of a router's own transaction gets a
+    /// rejection, because after an error its coordinator would keep asking whether it has committed. A native client's
+    /// vote gets the error, so that the router can hold it.
     pub(super) fn refuse_unstarted(&mut self, caller: Caller, payload: &[u8], refusal: Refusal) {
         let votes = |it: &ArchivedTransactRequest| {
             matches!(it.step, ArchivedStep::Prepare(..) | ArchivedStep::Decide(_))
         };
-        if caller.kind != Kind::Transact || !dispatch::message(payload).is_ok_and(votes) {
+        let is_routers_step = caller.kind == Kind::Transact && caller.correlation & SHEDDABLE != 0;
+        if !is_routers_step || !dispatch::message(payload).is_ok_and(votes) {
             return self.send_refusal(caller, &refusal);
         }
-        self.count_refusal(caller, refusal.code);
+        self.count_failure(caller, &refusal);
         let reply = TransactReply::Rejected(refusal.into());
         self.connections.reply(caller.conn, caller.correlation, &reply);
     }
@@ -257,6 +257,14 @@ impl Requests {
         }
         self.by_table.count(caller.table, caller.kind, Outcome::Succeeded);
         self.count_response(caller, 0);
+    }
+
+    /// Like [`Requests::count_refusal`], and also in its table's metrics.
+    fn count_failure(&mut self, caller: Caller, refusal: &Refusal) {
+        self.count_refusal(caller, refusal.code);
+        if let Some(outcome) = refusal.outcome() {
+            self.by_table.count(caller.table, caller.kind, outcome);
+        }
     }
 
     /// Records an error response in the metrics.

@@ -332,15 +332,6 @@ impl Waiting {
         }
     }
 
-    /// The write that has waited longest in this lane, or for this brake.
-    pub(in crate::shard) fn first(&self, wait: Wait) -> Option<&Request> {
-        let queue = match wait {
-            Wait::Stalled(lane) => self.queues.stalled.get(&lane),
-            _ => self.queues.others.get(&wait),
-        };
-        self.nodes[queue.filter(|it| it.len > 0)?.first as usize].request.as_ref()
-    }
-
     pub(in crate::shard) fn lanes(&self) -> impl Iterator<Item = Lane> {
         self.queues.stalled.keys().copied()
     }

@@ -17,9 +17,6 @@ use crate::shard::request::dispatch::{Payload, message};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Shard};
 
-/// How often a brake without credit looks for writes that have waited too long.
-const EXPIRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
-
 #[derive(Debug)]
 struct Brake {
     /// Writes that may still pass. A batch can overdraw it.
@@ -31,7 +28,7 @@ struct Brake {
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Brakes {
     by_group: BTreeMap<GroupOrdinal, Brake>,
-    /// When a brake next has new credit, ends, or looks for expired writes.
+    /// When a brake next has new credit, or ends.
     pub(in crate::shard) due_at: Option<Nanos>,
 }
 
@@ -48,6 +45,10 @@ impl Brakes {
             self.by_group.insert(group, Brake { credit: writes.unwrap_or(0) as i64, until });
             self.due_at = Some(now);
         }
+    }
+
+    pub(super) fn groups(&self) -> impl Iterator<Item = GroupOrdinal> {
+        self.by_group.keys().copied()
     }
 
     fn is_open(&self, group: GroupOrdinal, now: Nanos) -> bool {
@@ -97,14 +98,13 @@ impl Shard {
         }
     }
 
-    /// Runs the writes that deliveries have allowed, and refuses those that have waited too long.
+    /// Runs the writes that deliveries have allowed.
     pub(in crate::shard) fn resume_braked(&mut self) {
         let now = self.groups.now;
         if self.groups.brakes.due_at.is_none_or(|at| at > now && !self.groups.stopping) {
             return;
         }
-        for group in Vec::from_iter(self.groups.brakes.by_group.keys().copied()) {
-            self.shed_expired(Wait::Brake(group));
+        for group in Vec::from_iter(self.groups.brakes.groups()) {
             while (self.groups.brakes.is_open(group, now) || self.groups.stopping)
                 && let Some(request) = self.requests.waiting.pop(Wait::Brake(group))
             {
@@ -113,7 +113,7 @@ impl Shard {
         }
         let Brakes { by_group, due_at } = &mut self.groups.brakes;
         by_group.retain(|_, it| now < it.until);
-        *due_at = by_group.values().map(|it| it.until.min(now + EXPIRY_NANOS)).min();
+        *due_at = by_group.values().map(|it| it.until).min();
     }
 
     fn release(&mut self, group: GroupOrdinal, Request { caller, then }: Request) {
@@ -121,9 +121,6 @@ impl Shard {
             unreachable!("only requests are braked, never responses")
         };
         self.end_stall(caller);
-        if progress.is_none() && self.requests.overload.expires(caller, self.groups.now) {
-            return self.shed(caller, Payload::Copied(payload));
-        }
         let writes = self.writes_of(caller, &payload).map_or(0, |(_, writes)| writes);
         self.groups.brakes.charge(group, writes);
         self.run(caller, Payload::Copied(payload), progress);

@@ -13,7 +13,8 @@
 //! | module | job |
 //! |---|---|
 //! | [`stalls`] | queues writes, and resumes them in order |
-//! | [`overload`] | refuses writes that would wait longer than a target time |
+//! | [`overload`] | decides when a table's writes wait longer than a target time |
+//! | [`expiry`] | refuses such writes |
 //! | [`brakes`] | holds clients' writes while an index or a stream lags |
 //! | [`elastic`] | limits background work to the slack, and a minimum |
 //!
@@ -23,6 +24,7 @@
 
 pub(super) mod brakes;
 pub(super) mod elastic;
+mod expiry;
 pub(super) mod overload;
 pub(super) mod stalls;
 

@@ -30,7 +30,7 @@ const WAIT_PART: u64 = 4;
 const AVERAGED_NANOS: f64 = 400e6;
 /// An overload ends so long after the last refusal.
 const OVERLOAD_NANOS: u64 = Nanos::PER_SECOND;
-/// A hold has ended if no turn has seen it for so long.
+/// A hold has ended if no check has seen it for so long.
 const HOLD_GAP_NANOS: u64 = 200 * Nanos::PER_MILLI;
 
 #[derive(Debug)]
@@ -86,6 +86,13 @@ impl Backlog {
         is_overloaded
     }
 
+    /// Notes that writes are held now, and returns for how long they have been.
+    fn hold(&mut self, now: Nanos) -> u64 {
+        let has_had_break = now.since(self.held.end) > HOLD_GAP_NANOS;
+        self.held = if has_had_break { now..now } else { self.held.start..now };
+        now.since(self.held.start)
+    }
+
     fn complete(&mut self, waited_nanos: u64, target_nanos: u64, now: Nanos) {
         self.interval.completed += 1;
         self.interval.waited_nanos += waited_nanos;
@@ -110,6 +117,8 @@ impl Backlog {
 #[derive(Debug)]
 pub(in crate::shard) struct Overload {
     pub(in crate::shard) target_nanos: u64,
+    /// When the queues are next checked for [expired](super::expiry) writes.
+    pub(super) check_at: Nanos,
     /// None of them is empty.
     tables: IdMap<u64, Backlog>,
 }
@@ -117,7 +126,7 @@ pub(in crate::shard) struct Overload {
 impl Default for Overload {
     fn default() -> Overload {
         let target_nanos = u64::from(TARGET_MILLIS) * Nanos::PER_MILLI;
-        Overload { target_nanos, tables: IdMap::default() }
+        Overload { target_nanos, check_at: Nanos(0), tables: IdMap::default() }
     }
 }
 
@@ -130,34 +139,21 @@ impl Overload {
         is_admitted
     }
 
-    /// Whether a write that leaves a queue is to be refused, because its client will soon give up.
-    pub(in crate::shard) fn expires(&mut self, caller: Caller, now: Nanos) -> bool {
-        let (waited_nanos, target_nanos) = (now.since(caller.arrived_at), self.target_nanos);
-        self.overdue(caller, now).is_some_and(|it| {
-            (it.writes > WRITES_MIN || waited_nanos > target_nanos / 2 * 3) && it.refuses(now)
-        })
-    }
-
-    /// Like [`Overload::expires`], for the first write that a brake or the pacer holds. A long hold shows an overload
-    /// even while no write completes. The write's earlier wait does not, because an election may explain it.
-    pub(in crate::shard) fn expires_held(&mut self, caller: Caller, now: Nanos) -> bool {
+    /// Whether a sheddable write in a queue is to be refused, because its client will soon give up.
+    ///
+    /// `is_held`: a brake or the pacer holds the queue. A long hold shows an overload even while no write completes. The
+    /// write's earlier wait does not, because an election may explain it.
+    pub(super) fn expires(&mut self, caller: Caller, is_held: bool, now: Nanos) -> bool {
         let Some(backlog) = self.tables.get_mut(&caller.table) else { return false };
-        if now.since(backlog.held.end) > HOLD_GAP_NANOS {
-            backlog.held.start = now;
+        let is_held_long = is_held && backlog.hold(now) > self.target_nanos / 2;
+        let (waited_nanos, is_long) = (now.since(caller.arrived_at), backlog.writes > WRITES_MIN);
+        if waited_nanos <= self.target_nanos {
+            return false;
         }
-        backlog.held.end = now;
-        if now.since(backlog.held.start) > self.target_nanos / 2
-            && let Some(backlog) = self.overdue(caller, now).filter(|it| it.writes > WRITES_MIN)
-        {
+        if is_held_long && is_long {
             backlog.overloaded_until = now + OVERLOAD_NANOS;
         }
-        self.expires(caller, now)
-    }
-
-    /// The backlog of a sheddable write that has waited for the whole target.
-    fn overdue(&mut self, caller: Caller, now: Nanos) -> Option<&mut Backlog> {
-        let is_overdue = caller.is_sheddable() && now.since(caller.arrived_at) > self.target_nanos;
-        is_overdue.then(|| self.tables.get_mut(&caller.table))?
+        (is_long || waited_nanos > self.target_nanos / 2 * 3) && backlog.refuses(now)
     }
 
     /// An admitted write has its response. One that was refused says nothing about the shard's speed.
@@ -213,7 +209,7 @@ mod tests {
             while self.served < end
                 && let Some(caller) = self.queue.pop_front()
             {
-                let is_refused = self.overload.expires(caller, self.now);
+                let is_refused = self.overload.expires(caller, false, self.now);
                 self.overload.end(caller, is_refused, self.now);
                 self.refused += u64::from(is_refused);
                 self.served += u64::from(!is_refused);
@@ -274,7 +270,7 @@ mod tests {
             model.run(election_millis, 0, 0);
             (0..1_000).position(|_| {
                 model.serve(0);
-                model.overload.expires_held(model.queue[0], model.now)
+                model.overload.expires(model.queue[0], true, model.now)
             })
         };
         assert_eq!([0, 2_000].map(expires_after_millis), [Some(500), Some(251)]);

@@ -5,12 +5,9 @@
 
 use std::cmp::Reverse;
 
-use forebay_core::admission::OVERLOAD_THROTTLE;
-use forebay_core::message::ErrorCode;
 use forebay_core::time::Nanos;
 
 use super::{Class, Lane};
-use crate::refusal::Refusal;
 use crate::replication::Replication;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -46,16 +43,11 @@ impl Shard {
         let shares = &self.groups.store.checkpointer.shares;
         lanes.extend(self.requests.waiting.lanes().map(|it| (shares.lag_bytes(it.tenant), it)));
         lanes.sort_unstable_by_key(|(lag_bytes, it)| (Reverse(*lag_bytes), it.class, it.tenant));
-        for (_, lane) in &lanes {
+        for (_, lane) in lanes.drain(..) {
             if !self.groups.has_space(lane.tenant.base()) {
                 break;
             }
-            self.resume_lane(*lane);
-        }
-        for (_, lane) in lanes.drain(..) {
-            if lane.class == Class::Client && !self.groups.has_space(lane.tenant) {
-                self.shed_expired(Wait::Stalled(lane));
-            }
+            self.resume_lane(lane);
         }
         self.stalled_lanes = lanes;
     }
@@ -84,11 +76,6 @@ impl Shard {
             let Then::Run(payload, progress) = then else {
                 unreachable!("only requests stall, never responses")
             };
-            if progress.is_none() && self.requests.overload.expires(caller, self.groups.now) {
-                self.end_stall(caller);
-                self.shed(caller, Payload::Copied(payload));
-                continue;
-            }
             match self.dispatch(caller, &payload, progress).or_else(Outcome::wait_if_temporary) {
                 Ok(Outcome::Wait(Wait::Space, progress)) => {
                     let then = Then::Run(payload, progress);
@@ -122,27 +109,5 @@ impl Shard {
         // Arrival approximates the start of the stall: a write stalls in its first turn, or as soon as its page is read.
         let waited = self.groups.now.since(caller.arrived_at);
         self.groups.context.metrics.writes_stalled_nanoseconds.add(waited);
-    }
-
-    /// Refuses the writes that have waited too long at the front of a queue that does not move.
-    pub(super) fn shed_expired(&mut self, wait: Wait) {
-        while let Some(&Request { caller, then: Then::Run(_, None) }) =
-            self.requests.waiting.first(wait)
-            && self.requests.overload.expires_held(caller, self.groups.now)
-            && let Some(Request { caller, then: Then::Run(payload, _) }) =
-                self.requests.waiting.pop(wait)
-        {
-            self.end_stall(caller);
-            self.shed(caller, Payload::Copied(payload));
-        }
-    }
-
-    /// Refuses a write because of overload.
-    pub(in crate::shard) fn shed(&mut self, caller: Caller, payload: Payload<'_>) {
-        let refusal = Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE);
-        self.groups.context.metrics.writes_shed.add(1);
-        let refusal = refusal.retry_after(self.requests.overload.target_nanos / 4);
-        self.requests.refuse_unstarted(caller, payload.bytes(), refusal);
-        self.requests.done_with(payload);
     }
 }
