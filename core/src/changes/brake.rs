@@ -1,13 +1,13 @@
 //! Slows a partition's writes to the rate at which an index or a stream takes them.
 //!
 //! ```text
-//!   writes allowed for     1.25 ┤      ╷·.
-//!   each delivered record     1 ┤      │   ˙·.           unlimited below 1 s
-//!                           0.5 ┤      │       ˙·.____
-//!                               └──────1───2───3───4──► seconds of lag
+//!   writes allowed for     1.25 ┤       ╷·.
+//!   each delivered record     1 ┤       │   ˙·.           unlimited below 1 s
+//!                           0.5 ┤       │       ˙·.____
+//!                               └───────1───────2───────3──► seconds of lag
 //! ```
 //!
-//! Under overload, the lag settles at about two seconds. ScyllaDB delays base writes for its views in a similar way.
+//! Under overload, the lag settles at about 1.5 s. ScyllaDB delays base writes for its views in a similar way.
 //!
 //! Only an acknowledged delivery applies the brake, so a consumer that stands still slows nothing here. Lag is also
 //! *excused* if it arose while the consumer was throttled or unreachable, or before the pump began. The brake then acts
@@ -16,7 +16,7 @@
 /// The brake applies from this lag on.
 const LAG_MICROS_MIN: u64 = 1_000_000;
 /// Each quarter of a write for each record costs this much more lag.
-const MICROS_PER_QUARTER: u64 = 1_000_000;
+const MICROS_PER_QUARTER: u64 = 500_000;
 /// The brake is released if no delivery is acknowledged for so long.
 pub const BRAKE_MICROS: u64 = 1_000_000;
 
@@ -98,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn under_overload_the_lag_settles_at_two_seconds_and_writes_at_the_delivery_rate() {
+    fn under_overload_the_lag_settles_at_one_and_a_half_seconds_and_writes_at_the_delivery_rate() {
         for offered in [110, 200, 400] {
             let mut log = Log::default();
             let rounds = Vec::from_iter((0..900).map(|_| (log.write(offered), log.deliver(false))));
             assert!(rounds.iter().all(|(_, lag)| *lag < 5 * SECOND), "{offered} offered");
             for (writes, lag_micros) in &rounds[600..] {
                 assert!(writes.abs_diff(100) <= 5, "{writes} of {offered}");
-                assert!(lag_micros.abs_diff(2 * SECOND) <= SECOND / 4, "{lag_micros} µs");
+                assert!(lag_micros.abs_diff(3 * SECOND / 2) <= SECOND / 4, "{lag_micros} µs");
             }
         }
     }

@@ -106,7 +106,9 @@ impl LongReads<'_> {
     /// Starts to read the pages of the items after this key. Returns the last absent one, to wait for.
     pub fn read_ahead(&mut self, group: GroupOrdinal, after: &[u8]) -> Option<PageRef> {
         let (first, end) = self.0.groups.within_borders(group, just_after(after), None);
-        request_ahead(self.0, group, (&first, end.as_deref()))
+        let absent = absent_ahead(self.0, group, (&first, end.as_deref()));
+        absent.iter().for_each(|page| self.0.pages.prefetch(*page, &mut self.0.disk));
+        absent.last().copied()
     }
 
     /// The size of the items from `first` on and before `end`, in the group's newest tree.
@@ -128,18 +130,17 @@ impl LongReads<'_> {
     }
 }
 
-/// Like [`LongReads::read_ahead`], for any rows from the first bound on and before the second.
-pub(super) fn request_ahead(
+/// The pages to read ahead, for any rows from the first bound on and before the second.
+pub(super) fn absent_ahead(
     store: &mut Store,
     group: GroupOrdinal,
     bounds: (&[u8], Option<&[u8]>),
-) -> Option<PageRef> {
-    let root = store.groups.get(group).tree.root?.page;
+) -> Vec<PageRef> {
+    let Some(root) = store.groups.get(group).tree.root.map(|it| it.page) else { return Vec::new() };
     let (mut blocks, mut absent) = (LongReads(store).read_ahead_bytes() / BLOCK_BYTES, Vec::new());
     find_absent(store.pages.cache(), (root, &[]), bounds, &mut blocks, &mut absent);
     absent.retain(|page| !store.pages.is_unreadable(*page));
-    absent.iter().for_each(|page| store.pages.prefetch(*page, &mut store.disk));
-    absent.pop()
+    absent
 }
 
 /// Collects the absent ones of the next `blocks` of pages and extents from `first` on.

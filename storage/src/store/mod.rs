@@ -34,6 +34,7 @@
 //! * the WAL keeps everything from the *older* valid superblock's `checkpoint_lsn` on;
 //! * after a failed WAL write or flush, the store serves and writes nothing more.
 
+mod bulk_reads;
 pub mod catalog;
 mod catch_up;
 mod change_log;
@@ -82,6 +83,7 @@ use items::GroupItems;
 use page_mover::MoverTurn;
 use wal::PendingEntry;
 
+pub use bulk_reads::BulkReader;
 pub use catch_up::CatchUp;
 pub use change_log::ChangeLogReader;
 pub use checkpoint::{Checkpointer, Shares, Tenant};
@@ -369,6 +371,7 @@ impl Store {
             self.scrubber.step(now, &mut work, groups, pages, checkpointer, receiver, disk);
             wal.seal(now, &mut work, disk);
             self.marks.step(now, &mut work, wal, checkpointer, disk);
+            pages.bulk_reads.release(disk);
         }
         self.marks.persist_rollback(&self.wal, &mut self.disk);
         out.append(self.disk.ops_mut());

@@ -16,6 +16,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 
+use super::bulk_reads::{BulkReader, BulkReads};
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
 use super::{GroupOrdinal, Groups, PageId, Read, Refused, StoreStats, Work};
@@ -57,6 +58,7 @@ pub struct PageStore {
     /// Pages to read as soon as a cache frame is free.
     unread: Vec<PageRef>,
     pub(super) requests_first_until: Option<Nanos>,
+    pub(super) bulk_reads: BulkReads,
     /// Unreadable pages, and when each may be read again.
     damaged: HashMap<PageRef, Nanos>,
     /// In a cell, because readers have only shared access.
@@ -89,6 +91,7 @@ impl PageStore {
             loaded: Vec::new(),
             unread: Vec::new(),
             requests_first_until: None,
+            bulk_reads: BulkReads::default(),
             damaged: HashMap::new(),
             suspects: RefCell::default(),
             page_read_errors: 0,
@@ -136,7 +139,7 @@ impl PageStore {
     }
 
     /// Call it when a request that does not itself wait for the merge reads a page. A submitted read cannot be
-    /// overtaken, so merges keep few reads in flight for a while.
+    /// overtaken, so merges and bulk reads keep few reads in flight for a while.
     pub fn put_requests_first(&mut self, now: Nanos) {
         self.requests_first_until = Some(now + REQUESTS_FIRST_NANOS);
     }
@@ -192,11 +195,41 @@ impl PageStore {
         let op = disk.next_op();
         match self.cache.begin_read(&page, op) {
             ReadStart::Started(op) => disk.push(op),
-            ReadStart::InFlight(_) => {}
+            ReadStart::InFlight(op) => self.bulk_reads.expedite(op, disk),
             ReadStart::Cached => self.loaded.push(PageId(page.id)),
             ReadStart::Full => self.unread.push(page),
         }
         PageId(page.id)
+    }
+
+    /// See [`Store::fetch_in_bulk`](crate::store::Store::fetch_in_bulk).
+    pub(super) fn fetch_in_bulk(
+        &mut self,
+        page: PageRef,
+        reader: BulkReader,
+        disk: &mut DiskQueue,
+    ) -> PageId {
+        self.prefetch_in_bulk(page, reader, disk);
+        match self.cache.expects(&page) && !self.cache.contains(&page) {
+            true => PageId(page.id),
+            false => self.fetch(page, disk),
+        }
+    }
+
+    /// Like [`PageStore::prefetch`], as a [bulk read](super::bulk_reads).
+    pub(super) fn prefetch_in_bulk(
+        &mut self,
+        page: PageRef,
+        reader: BulkReader,
+        disk: &mut DiskQueue,
+    ) {
+        if self.requests_first_until.is_none() || self.is_unreadable(page) {
+            return self.prefetch(page, disk);
+        }
+        let op = disk.next_op();
+        if let ReadStart::Started(read) = self.cache.begin_read(&page, op) {
+            self.bulk_reads.hold(reader, op, read);
+        }
     }
 
     /// Starts to read a page if a cache frame is free and the page is not unreadable.
@@ -219,6 +252,7 @@ impl PageStore {
 
     pub(super) fn read_done(&mut self, done: DiskDone, now: Nanos) {
         let page = self.cache.page_of_read(done.op);
+        self.bulk_reads.read_done(done.op);
         if let Err(error) = self.cache.finish_read(done) {
             self.page_read_errors += 1;
             self.wrong_pages += u64::from(!matches!(error, ReadError::Disk { .. }));

@@ -10,7 +10,8 @@ use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
 use forebay_core::planted::{self, Bug};
 
-use super::long_reads::request_ahead;
+use super::bulk_reads::BulkReader;
+use super::long_reads::absent_ahead;
 use super::{GroupOrdinal, Store};
 use crate::overlay::KeyHash;
 use crate::tree::halve::{self, Middle};
@@ -227,7 +228,9 @@ impl Store {
         let end = self.walk_rows::<false>(group, &lower, upper.as_deref(), descending, visit);
         // A consumer whose backlog has left the cache must not get slower, or it would never catch up.
         if matches!(end, RangeEnd::Wait(_)) && !descending && is_reserved(&lower) {
-            request_ahead(self, group, (&lower, upper.as_deref()));
+            for page in absent_ahead(self, group, (&lower, upper.as_deref())) {
+                self.pages.prefetch_in_bulk(page, BulkReader::Service, &mut self.disk);
+            }
         }
         end
     }
@@ -301,6 +304,12 @@ impl Store {
     /// Starts to read a page. [`PageStore::take_loaded`](crate::store::PageStore::take_loaded) names it when the read has succeeded or failed.
     pub fn fetch(&mut self, page: PageRef) -> PageId {
         self.pages.fetch(page, &mut self.disk)
+    }
+
+    /// Like [`Store::fetch`], for work that reads many pages at once. The read may wait while
+    /// [other requests go first](crate::store::PageStore::put_requests_first).
+    pub fn fetch_in_bulk(&mut self, page: PageRef, reader: BulkReader) -> PageId {
+        self.pages.fetch_in_bulk(page, reader, &mut self.disk)
     }
 
     /// Starts to read a group's entries from the WAL; [`WalReader::take_read_entries`](crate::store::WalReader::take_read_entries) has the result. Returns

@@ -19,7 +19,7 @@ use forebay_core::message::{
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::CONFLICT;
-use forebay_storage::store::GroupOrdinal;
+use forebay_storage::store::{BulkReader, GroupOrdinal};
 
 use super::dispatch::{Outcome, Payload, Progress};
 use super::waiting::{Request, Then, Wait};
@@ -65,13 +65,17 @@ impl Shard {
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
                 // The writes of the busiest tables wait for the merge anyway.
                 let (store, tables) = (&mut self.groups.store, &self.groups.tables);
-                if is_read(caller.kind)
+                let goes_first = is_read(caller.kind)
                     || caller.table != 0
-                        && store.checkpointer.shares.is_within_share(tables.tenant(caller.table))
-                {
+                        && store.checkpointer.shares.is_within_share(tables.tenant(caller.table));
+                let page = if goes_first {
                     store.pages.put_requests_first(self.groups.now);
-                }
-                let page = store.fetch(page);
+                    store.fetch(page)
+                } else if caller.table == 0 {
+                    store.fetch_in_bulk(page, BulkReader::Service)
+                } else {
+                    store.fetch_in_bulk(page, BulkReader::Client)
+                };
                 return self.suspend(Wait::Page(page), caller, payload, progress);
             }
             Ok(Outcome::Fetch(_, progress)) => {

@@ -16,6 +16,8 @@ use crate::tree::TreeRef;
 
 /// Page writes in flight while nothing is urgent: the log shares the device.
 const PAGE_WRITES_MAX: usize = 4;
+/// Their bytes, in writes of the largest size. A write of the log or a client's read may have to wait for all of them.
+const WHOLE_WRITES_MAX: usize = 2;
 
 /// How many page writes may be in flight.
 #[derive(Clone, Copy, Debug)]
@@ -29,9 +31,10 @@ pub(super) enum Depth {
 
 impl Depth {
     fn has_room(self, writes: usize, pages: &PageStore) -> bool {
+        let has_few_bytes = pages.cache().whole_writes_in_flight() < WHOLE_WRITES_MAX;
         match self {
-            Depth::Few => writes < PAGE_WRITES_MAX,
-            Depth::FewBytes => pages.cache().whole_writes_in_flight() < PAGE_WRITES_MAX,
+            Depth::Few => has_few_bytes && writes < PAGE_WRITES_MAX,
+            Depth::FewBytes => has_few_bytes,
             Depth::Unbounded => true,
         }
     }

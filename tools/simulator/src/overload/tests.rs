@@ -126,15 +126,14 @@ impl Bench {
         findings.require(lag_millis < 5_000, format!("{times} × peak: a lag of {lag_millis} ms"));
         self.offer_for(5, peak * 2 / 5);
         let after = self.offer_for(3, peak * 2 / 5);
-        // The other table shares the device's queue with the merges and the index's reads.
-        for (what, tally, calm, micros_max) in [
-            ("the other table's Gets", &over.other_gets, &calm.other_gets, 50_000),
-            ("the other table's Puts", &over.other_puts, &calm.other_puts, 50_000),
-            ("Puts 5 s later", &after.heavy, &calm.heavy, 3 * calm.heavy.p99_micros()),
+        for (what, tally, calm) in [
+            ("the other table's Gets", &over.other_gets, &calm.other_gets),
+            ("the other table's Puts", &over.other_puts, &calm.other_puts),
+            ("Puts 5 s later", &after.heavy, &calm.heavy),
         ] {
             let (micros, calm_micros) = (tally.p99_micros(), calm.p99_micros());
             findings.require(
-                micros <= micros_max,
+                micros <= 3 * calm_micros,
                 format!("{times} × peak: {what} have a p99 of {micros} µs, calm {calm_micros}"),
             );
         }
