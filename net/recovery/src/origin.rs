@@ -192,8 +192,8 @@ pub(crate) fn doubted_micros<'a>(
     survivor: &ReplicaDetails,
     others: impl Iterator<Item = &'a OpenTransaction>,
 ) -> Option<u64> {
-    let is_decided = |id| survivor.transactions.iter().any(|it| it.id == id && it.keys.is_empty());
-    let locked = others.filter(|it| !it.keys.is_empty() && is_decided(it.id));
+    let is_open_there = |id| survivor.transactions.iter().any(|it| it.id == id);
+    let locked = others.filter(|it| !it.keys.is_empty() && is_open_there(it.id));
     locked.filter(|it| it.prepared_micros > 0).map(|it| it.prepared_micros + 1).min()
 }
 

@@ -565,7 +565,8 @@ impl Recovery {
         };
         self.report.borrow_mut().warnings.insert(format!(
             "The recovery is not recorded in the archive: {obstacle}. Make sure that the lost nodes are off. If they \
-             still reach the archive, restores return their items until the recovered ranges are archived again."
+             still reach the archive, restores return their items until the recovered ranges are archived again. A \
+             restore to a time between the loss and now may have a part of an interrupted transaction."
         ));
         Ok(())
     }

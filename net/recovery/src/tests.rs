@@ -335,11 +335,12 @@ fn the_lost_members_runs_are_doubted_from_the_first_lock_that_waits_for_the_surv
         prepared_micros,
         keys: vec![Bytes(vec![1]); keys],
     };
-    // It has decided the transactions 1 and 2, and only takes part in 3.
-    let transactions = vec![open(1, 50, 0), open(2, 20, 0), open(3, 30, 1)];
+    // It has applied the commits of 1 and 2, and still has its own locks of 3.
+    let transactions = vec![open(1, 50, 0), open(2, 20, 0), open(3, 60, 1)];
     let survivor = ReplicaDetails { transactions, ..ReplicaDetails::default() };
-    let unrelated = [open(2, 20, 0), open(3, 30, 1), open(4, 10, 1)];
+    let unrelated = [open(2, 20, 0), open(4, 10, 1)];
     assert_eq!(doubted_micros(&survivor, unrelated.iter()), None);
     let waiting = [open(1, 45, 1), open(1, 40, 2)];
     assert_eq!(doubted_micros(&survivor, unrelated.iter().chain(&waiting)), Some(41));
+    assert_eq!(doubted_micros(&survivor, [open(3, 55, 1)].iter()), Some(56));
 }

@@ -3,7 +3,8 @@
 use forebay_core::derived::stream_table_name;
 use forebay_core::item::Item;
 use forebay_core::message::transact::{
-    Action, Address, Attempt, Claim, Decide, Identity, Step, TransactReply, Verb,
+    Action, Address, ArchivedStep, ArchivedTransactRequest, Attempt, Claim, Decide, Identity, Step,
+    TransactReply, Verb,
 };
 use forebay_core::message::*;
 use forebay_core::table::{Features, StreamView, TableSettings};
@@ -92,8 +93,21 @@ impl Row {
             Reply::Transact(reply) => {
                 matches!(*reply, TransactReply::Rejected(it) if it.is(ErrorCode::AccessDenied))
             }
-            reply => reply.code() == Some(ErrorCode::AccessDenied),
+            reply => {
+                let is_denied = reply.code() == Some(ErrorCode::AccessDenied);
+                assert!(!(is_denied && self.is_vote() && tag.is_none() && !is_revoked), "{name}");
+                is_denied
+            }
         }
+    }
+
+    /// Whether a denial must be a rejection, because a coordinator takes an error for an unknown outcome.
+    fn is_vote(&self) -> bool {
+        let request = rkyv::access::<ArchivedTransactRequest, rkyv::rancor::Failure>(&self.payload);
+        let votes = |it: &ArchivedTransactRequest| {
+            matches!(it.step, ArchivedStep::Prepare(..) | ArchivedStep::Decide(_))
+        };
+        self.kind == Kind::Transact && request.is_ok_and(votes)
     }
 }
 

@@ -229,7 +229,7 @@ impl Store {
         // A consumer whose backlog has left the cache must not get slower, or it would never catch up.
         if matches!(end, RangeEnd::Wait(_)) && !descending && is_reserved(&lower) {
             for page in absent_ahead(self, group, (&lower, upper.as_deref())) {
-                self.pages.prefetch_in_bulk(page, BulkReader::Service, &mut self.disk);
+                self.pages.prefetch_in_bulk(page, BulkReader::Owed, &mut self.disk);
             }
         }
         end

@@ -256,6 +256,7 @@ pub(super) fn check_key(
 pub(super) fn prefetch<'a>(
     groups: &mut Groups,
     group: GroupOrdinal,
+    reader: BulkReader,
     keys: impl Iterator<Item = &'a [u8]>,
 ) -> Option<PageRef> {
     let mut last = None;
@@ -263,7 +264,7 @@ pub(super) fn prefetch<'a>(
         if check_key(groups, group, key).is_ok()
             && let Read::Wait(page) = groups.store.get(group, key)
         {
-            groups.store.fetch_in_bulk(page, BulkReader::Service);
+            groups.store.fetch_in_bulk(page, reader);
             last = Some(page);
         }
     }
@@ -338,7 +339,12 @@ fn fetch(
             }
             Ok(_) => break,
             Err(reason) => {
-                prefetch(groups, group, keys[at + 1..].iter().map(|key| &key[..]));
+                prefetch(
+                    groups,
+                    group,
+                    BulkReader::Other,
+                    keys[at + 1..].iter().map(|key| &key[..]),
+                );
                 return if at == 0 { Err(reason) } else { Ok(()) };
             }
         }

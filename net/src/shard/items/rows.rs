@@ -55,7 +55,7 @@ impl Batch<'_> {
         let first = stored.filter(|it| it.term == term).map_or(0, |it| it.count);
         let is_overdue = groups.is_overdue(caller);
         let fetch = |groups: &mut Groups, at: usize| {
-            prefetch(groups, group, rows[at..].iter().map(|it| &it.0[..]))
+            prefetch(groups, group, class.reader(), rows[at..].iter().map(|it| &it.0[..]))
         };
         let (mut at, mut result) = (first, Ok(()));
         // Otherwise each cached row before a missing one would be logged on its own.

@@ -39,7 +39,6 @@ use crate::shard::admission::fair_queue::FairQueue;
 use crate::shard::control::audit::Recorder;
 use crate::shard::observe::{METRIC_NAMES, reply_index, request_index};
 use crate::shard::scheduler::overload::Overload;
-use crate::shedding::SHEDDABLE;
 use connections::Connections;
 use dispatch::Payload;
 use waiting::Waiting;
@@ -135,15 +134,13 @@ impl Requests {
         self.connections.reply(caller.conn, caller.correlation, &refusal.reply());
     }
 
-    /// Like [`Requests::send_refusal`], for a request that has never run. The vote of a router's own transaction gets a
-    /// rejection, because after an error its coordinator would keep asking whether it has committed. A native client's
-    /// vote gets the error, so that the router can hold it.
+    /// Like [`Requests::send_refusal`], for a request that has had no effect. A transaction's vote gets a rejection,
+    /// because after an error its coordinator would keep asking whether it has committed.
     pub(super) fn refuse_unstarted(&mut self, caller: Caller, payload: &[u8], refusal: Refusal) {
         let votes = |it: &ArchivedTransactRequest| {
             matches!(it.step, ArchivedStep::Prepare(..) | ArchivedStep::Decide(_))
         };
-        let is_routers_step = caller.kind == Kind::Transact && caller.correlation & SHEDDABLE != 0;
-        if !is_routers_step || !dispatch::message(payload).is_ok_and(votes) {
+        if caller.kind != Kind::Transact || !dispatch::message(payload).is_ok_and(votes) {
             return self.send_refusal(caller, &refusal);
         }
         self.count_failure(caller, &refusal);

@@ -19,7 +19,7 @@ use forebay_core::message::{
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::CONFLICT;
-use forebay_storage::store::{BulkReader, GroupOrdinal};
+use forebay_storage::store::GroupOrdinal;
 
 use super::dispatch::{Outcome, Payload, Progress};
 use super::waiting::{Request, Then, Wait};
@@ -71,10 +71,8 @@ impl Shard {
                 let page = if goes_first {
                     store.pages.put_requests_first(self.groups.now);
                     store.fetch(page)
-                } else if caller.table == 0 {
-                    store.fetch_in_bulk(page, BulkReader::Service)
                 } else {
-                    store.fetch_in_bulk(page, BulkReader::Client)
+                    store.fetch_in_bulk(page, Class::of(caller.kind, payload.bytes()).reader())
                 };
                 return self.suspend(Wait::Page(page), caller, payload, progress);
             }

@@ -9,11 +9,20 @@ use crate::refusal::Refusal;
 use crate::shard::request::dispatch::{Payload, Progress};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Shard};
+use crate::shedding::SHEDDABLE;
 
 /// The queues are checked so many times in each target time.
 const CHECKS_PER_TARGET: u64 = 20;
-/// The same for a long target. A hold is recognised only if several checks see it.
+/// The shortest time between checks, because each visits every queued write.
+const CHECK_NANOS_MIN: u64 = 5 * Nanos::PER_MILLI;
+/// The longest time between checks, because a hold is recognised only if several of them see it.
 const CHECK_NANOS_MAX: u64 = 25 * Nanos::PER_MILLI;
+
+/// A transaction's step can stall between its locks, and a rejection would not release them.
+fn has_had_effect(progress: &Progress) -> bool {
+    progress.has_written()
+        || matches!(progress, Progress::Transact(slices, ..) if slices.is_locking)
+}
 
 impl Shard {
     /// Checks all queues of clients' writes, if that is due.
@@ -23,7 +32,8 @@ impl Shard {
             return;
         }
         let overload = &mut self.requests.overload;
-        overload.check_at = now + (overload.target_nanos / CHECKS_PER_TARGET).min(CHECK_NANOS_MAX);
+        let pause_nanos = overload.target_nanos / CHECKS_PER_TARGET;
+        overload.check_at = now + pause_nanos.clamp(CHECK_NANOS_MIN, CHECK_NANOS_MAX);
         let lanes = self.requests.waiting.lanes().filter(|it| it.class == Class::Client);
         let stalled = lanes.map(|it| (Wait::Stalled(it), !self.groups.has_space(it.tenant)));
         let braked = self.groups.brakes.groups().map(|it| (Wait::Brake(it), true));
@@ -47,7 +57,7 @@ impl Shard {
                 unreachable!("only requests stall, never responses")
             };
             let may_refuse =
-                caller.is_sheddable() && !progress.as_deref().is_some_and(Progress::has_written);
+                caller.is_sheddable() && !progress.as_deref().is_some_and(has_had_effect);
             if may_refuse && self.requests.overload.expires(caller, is_held, now) {
                 self.end_stall(caller);
                 self.shed(caller, Payload::Copied(payload));
@@ -63,7 +73,28 @@ impl Shard {
         let refusal = Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE);
         self.groups.context.metrics.writes_shed.add(1);
         let refusal = refusal.retry_after(self.requests.overload.target_nanos / 4);
-        self.requests.refuse_unstarted(caller, payload.bytes(), refusal);
+        match caller.correlation & SHEDDABLE {
+            // A router holds a native client's write after this error, also a transaction's step.
+            0 => self.requests.send_refusal(caller, &refusal),
+            _ => self.requests.refuse_unstarted(caller, payload.bytes(), refusal),
+        }
         self.requests.done_with(payload);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::transaction::Slices;
+
+    use super::*;
+
+    #[test]
+    fn a_transactions_step_can_expire_only_until_it_begins_to_lock() {
+        let has_had_effect = [false, true].map(|is_locking| {
+            let mut slices = Slices::default();
+            slices.is_locking = is_locking;
+            has_had_effect(&Progress::Transact(slices, Default::default(), None))
+        });
+        assert_eq!(has_had_effect, [false, true]);
     }
 }

@@ -34,7 +34,7 @@ use forebay_core::message::{
     ArchivedChangeRequest, ArchivedFeedRequest, ArchivedGlobalRequest, ArchivedPartitionRequest,
     Kind,
 };
-use forebay_storage::store::Tenant;
+use forebay_storage::store::{BulkReader, Tenant};
 
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -75,6 +75,11 @@ impl Class {
             },
             _ => Class::Owed,
         }
+    }
+
+    /// The priority of its page reads.
+    pub(super) fn reader(self) -> BulkReader {
+        if self == Class::Owed { BulkReader::Owed } else { BulkReader::Other }
     }
 
     pub(super) fn of_service(request: &ArchivedPartitionRequest) -> Class {

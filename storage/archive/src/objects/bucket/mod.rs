@@ -127,10 +127,12 @@ impl Bucket {
             if !std::fs::metadata(directory).map_err(|error| location.invalid(error))?.is_dir() {
                 return Err(location.invalid("it is not a directory"));
             }
+            // All objects must go to one directory, even if a symbolic link changes later.
+            let directory = std::fs::canonicalize(directory).map_err(|it| location.invalid(it))?;
             let store =
-                LocalFileSystem::new_with_prefix(directory).map_err(|it| location.invalid(it))?;
+                LocalFileSystem::new_with_prefix(&directory).map_err(|it| location.invalid(it))?;
             let store = store.with_fsync(true).with_automatic_cleanup(true);
-            return Ok(Bucket { directory: Some(directory.into()), ..Bucket::new(store) });
+            return Ok(Bucket { directory: Some(directory), ..Bucket::new(store) });
         }
         let (mut builder, prefix) = location.s3(variables)?;
         if key.current().is_some() {
