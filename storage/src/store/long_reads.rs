@@ -1,7 +1,7 @@
-//! Range reads that pass many rows: skipping runs of dead ones, and reading far ahead.
+//! Reads that pass many rows: skipping runs of dead ones, reading far ahead, and fetching pages in bulk.
 
 use super::read::just_after;
-use super::{GroupOrdinal, RangeEnd, Store, Visit};
+use super::{BulkReader, GroupOrdinal, PageId, RangeEnd, Store, Visit};
 use crate::block::BLOCK_BYTES;
 use crate::cache::PageCache;
 use crate::tree::page::PageView;
@@ -43,7 +43,7 @@ impl Streak {
     }
 }
 
-/// A store's operations for range reads that pass many rows.
+/// A store's operations for reads that pass many rows or pages.
 #[derive(Debug)]
 pub struct LongReads<'a>(pub &'a mut Store);
 
@@ -109,6 +109,12 @@ impl LongReads<'_> {
         let absent = absent_ahead(self.0, group, (&first, end.as_deref()));
         absent.iter().for_each(|page| self.0.pages.prefetch(*page, &mut self.0.disk));
         absent.last().copied()
+    }
+
+    /// Like [`Store::fetch`], for work that reads many pages at once. The read may wait while
+    /// [other requests go first](crate::store::PageStore::put_requests_first).
+    pub fn fetch_in_bulk(&mut self, page: PageRef, reader: BulkReader) -> PageId {
+        self.0.pages.fetch_in_bulk(page, reader, &mut self.0.disk)
     }
 
     /// The size of the items from `first` on and before `end`, in the group's newest tree.

@@ -202,7 +202,7 @@ impl PageStore {
         PageId(page.id)
     }
 
-    /// See [`Store::fetch_in_bulk`](crate::store::Store::fetch_in_bulk).
+    /// See [`LongReads::fetch_in_bulk`](crate::store::LongReads::fetch_in_bulk).
     pub(super) fn fetch_in_bulk(
         &mut self,
         page: PageRef,

@@ -306,12 +306,6 @@ impl Store {
         self.pages.fetch(page, &mut self.disk)
     }
 
-    /// Like [`Store::fetch`], for work that reads many pages at once. The read may wait while
-    /// [other requests go first](crate::store::PageStore::put_requests_first).
-    pub fn fetch_in_bulk(&mut self, page: PageRef, reader: BulkReader) -> PageId {
-        self.pages.fetch_in_bulk(page, reader, &mut self.disk)
-    }
-
     /// Starts to read a group's entries from the WAL; [`WalReader::take_read_entries`](crate::store::WalReader::take_read_entries) has the result. Returns
     /// false if the slots are trimmed, corrupt or not durable yet. Concurrent reads need different tokens.
     pub fn read_entries(

@@ -9,7 +9,7 @@ use forebay_core::message::{
 };
 use forebay_core::table::{from_json, to_json};
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{BulkReader, GroupOrdinal, Read};
+use forebay_storage::store::{BulkReader, GroupOrdinal, LongReads, Read};
 use forebay_storage::tree::PageRef;
 use rkyv::Archived;
 
@@ -264,7 +264,7 @@ pub(super) fn prefetch<'a>(
         if check_key(groups, group, key).is_ok()
             && let Read::Wait(page) = groups.store.get(group, key)
         {
-            groups.store.fetch_in_bulk(page, reader);
+            LongReads(&mut groups.store).fetch_in_bulk(page, reader);
             last = Some(page);
         }
     }

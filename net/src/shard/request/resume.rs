@@ -19,7 +19,7 @@ use forebay_core::message::{
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::CONFLICT;
-use forebay_storage::store::GroupOrdinal;
+use forebay_storage::store::{GroupOrdinal, LongReads};
 
 use super::dispatch::{Outcome, Payload, Progress};
 use super::waiting::{Request, Then, Wait};
@@ -72,7 +72,8 @@ impl Shard {
                     store.pages.put_requests_first(self.groups.now);
                     store.fetch(page)
                 } else {
-                    store.fetch_in_bulk(page, Class::of(caller.kind, payload.bytes()).reader())
+                    let reader = Class::of(caller.kind, payload.bytes()).reader();
+                    LongReads(store).fetch_in_bulk(page, reader)
                 };
                 return self.suspend(Wait::Page(page), caller, payload, progress);
             }
