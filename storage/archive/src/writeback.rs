@@ -1,7 +1,7 @@
 //! Writes a job's files without bursts of writeback.
 //!
 //! The kernel collects a file's dirty pages, and then sends them to the device together. If a node's WAL is on that
-//! device, each of its writes waits for all of them: 200 ms for a file of 64 MiB on a small disk.
+//! device, each of its writes waits for all of them.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
