@@ -20,6 +20,14 @@ use crate::refusal::Refusal;
 const COPY_BYTES_MAX: usize = 64 << 10;
 
 impl Partition {
+    /// The latest time for which the archive may have the partition's keys.
+    ///
+    /// **Rule (commit time).** The lost members' run may reach a recovery's floor, which may be ahead of this node's
+    /// clock. A commit before that time would be in the other partitions' restores, but not in this one's.
+    pub(crate) fn archived_micros(&self) -> u64 {
+        self.changes.feed.time_micros().max(self.floor_micros)
+    }
+
     /// The slot and the times of the archive's next record.
     #[inline]
     pub(super) fn stamp(&self, log: &Log<'_>, cause: Cause) -> Stamp {

@@ -1,7 +1,7 @@
 //! A partition on a group of one member and a simulated disk, without a shard.
 
 use forebay_core::changes::feed::{Stop, StopReason};
-use forebay_core::changes::rows::{TransactionRow, feed_key};
+use forebay_core::changes::rows::{TransactionRow, feed_key, seal_key};
 use forebay_core::changes::{BaseConfig, Body, Cause, Config, Consumer, IndexTarget, Limits};
 use forebay_core::derived::Row;
 use forebay_core::entry::Write;
@@ -167,6 +167,15 @@ fn a_new_leader_loads_a_lock_that_admits_only_the_commit() {
         }
         log.append(Proposal::Write(Write { key, item: None })).unwrap();
         assert_eq!(put(&mut next_leader(log, disk), log, &item("Rome")), Ok(2));
+    });
+}
+
+#[test]
+fn a_recovered_partition_counts_as_archived_until_its_floor_although_its_clock_is_behind() {
+    with_partition(StreamView::NewImage, |_, log, disk| {
+        let seal = br#"{"source": "archive", "is_estimate": false, "floor_micros": 250000}"#;
+        log.append(Proposal::Write(Write { key: &seal_key(ID), item: Some(seal) })).unwrap();
+        assert_eq!(next_leader(log, disk).archived_micros(), 250_000);
     });
 }
 

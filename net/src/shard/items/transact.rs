@@ -350,7 +350,7 @@ impl Leader for Leading<'_> {
     }
 
     fn feed_micros(&self) -> u64 {
-        self.led().changes.feed.time_micros()
+        self.led().archived_micros()
     }
 
     fn slot(&self) -> u64 {
