@@ -580,6 +580,9 @@ impl Router {
         if !matches!(code, ErrorCode::WrongPartition | ErrorCode::ShuttingDown) {
             let outcome = Outcome::of_code(code, reply.message.get());
             self.by_table.count(caller.table, caller.kind, outcome);
+            if outcome == Outcome::Throttled && caller.origin == Origin::Http {
+                self.http.note_throttle(conn, caller.table);
+            }
         }
     }
 

@@ -63,7 +63,7 @@ values! {
     Counter routes_learned: "New or changed routes received from MemDS",
     Counter records_refused: "Invalid responses from MemDS",
     Counter redirects: "Requests that a shard redirected",
-    Counter throttled: "Requests that the router throttled itself, because their partition was throttling or their table held most connections",
+    Counter throttled: "Requests that the router throttled itself, because their partition or table was throttling, or their table held most connections",
     Counter interrupted: "Requests whose connection to a shard closed",
     Counter batches_divided: "Batches that were split across partitions",
     Counter foreign_connections: "Connections that were closed because the server belongs to another cluster",

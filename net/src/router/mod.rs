@@ -312,6 +312,7 @@ impl Router {
         }
         self.late = late;
         self.throttles.expire(now);
+        self.http.expire_throttles(now);
         self.find_crowding_table();
         self.poll_policy();
         self.report_denials();
@@ -455,6 +456,7 @@ impl Machine for Router {
         }
         self.look_for_routes();
         if now >= self.look_at {
+            self.upstreams.excuse_silence(now.since(self.look_at).saturating_sub(LOOK_NANOS), now);
             self.look_at = now + LOOK_NANOS;
             self.look();
         }

@@ -9,7 +9,8 @@
 //!
 //! A connection carries requests only after the server has shown its cluster. That also excludes a stopped process,
 //! for which the kernel accepts connections. Later, if requests are in flight and nothing arrives, the router
-//! probes again after half of [`SILENCE_NANOS`], and closes the connection after all of it.
+//! probes again after half of [`SILENCE_NANOS`], and closes the connection after all of it. Only time in which the
+//! router itself keeps up counts.
 //!
 //! **Which requests were sent.** Frames are numbered as they are appended. Those up to `flushed` may have reached
 //! the other side. Later ones are dropped with the connection, and are never sent.
@@ -380,6 +381,16 @@ impl Upstreams {
         }
         if !dial.out.is_empty() {
             self.queue(at);
+        }
+    }
+
+    /// This thread was busy or paused for so long. It could neither probe nor listen, so that time is no silence.
+    pub(super) fn excuse_silence(&mut self, nanos: u64, now: Nanos) {
+        for dial in &mut self.all {
+            dial.silent_since = now.min(dial.silent_since + nanos);
+            if let Phase::Connecting { since } | Phase::Greeting { since } = &mut dial.phase {
+                *since = now.min(*since + nanos);
+            }
         }
     }
 

@@ -49,6 +49,8 @@ pub(super) struct Connection {
     pub(super) counted_bytes: usize,
     pub(super) has_input_ended: bool,
     pub(super) begun: Option<Begun>,
+    /// The last table that has throttled one of its writes.
+    pub(super) throttled_table: Option<u64>,
     is_paused: bool,
 }
 
@@ -65,6 +67,7 @@ impl Connection {
             counted_bytes: 0,
             has_input_ended: false,
             begun: None,
+            throttled_table: None,
             is_paused: false,
         }
     }

@@ -35,6 +35,8 @@ pub(super) struct Begun {
     /// The index in [`OPERATIONS`].
     operation: usize,
     at: Nanos,
+    /// The table that has throttled one of its requests.
+    pub(super) throttled_table: Option<u64>,
 }
 
 impl Begun {
@@ -42,7 +44,12 @@ impl Begun {
     pub(super) fn of(request: &Request, now: Nanos) -> Option<Begun> {
         let name = request.target.rsplit('.').next().unwrap_or_default();
         let operation = OPERATIONS.iter().position(|it| *it == name).unwrap_or(OTHER);
-        (request.method == Method::Post).then_some(Begun { operation, at: now })
+        let begun = Begun { operation, at: now, throttled_table: None };
+        (request.method == Method::Post).then_some(begun)
+    }
+
+    pub(super) fn writes_one_item(self) -> bool {
+        matches!(OPERATIONS[self.operation], "PutItem" | "UpdateItem" | "DeleteItem")
     }
 }
 
@@ -58,7 +65,7 @@ impl Router {
         else {
             return;
         };
-        let Some(Begun { operation, at }) = connection.begun.take() else { return };
+        let Some(Begun { operation, at, .. }) = connection.begun.take() else { return };
         // A router answers some calls within the turn that has read them.
         let nanos = self.now.since(at).max(1);
         self.context.metrics.api[operation].record(nanos);

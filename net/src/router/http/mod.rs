@@ -11,6 +11,7 @@
 //! wait for recovery.
 
 pub(super) mod access;
+mod backlog;
 pub(super) mod connection;
 pub(super) mod health;
 pub(super) mod latency;
@@ -95,6 +96,7 @@ pub(super) struct Http {
     turn_bytes: usize,
     sweep_at: Nanos,
     slow: SlowLog<latency::SlowCall>,
+    last_throttles: backlog::LastThrottles,
 }
 
 impl Http {
@@ -335,9 +337,10 @@ impl Router {
             Method::Post if self.http.is_large(body_bytes) => {
                 return self.http.parse_on_worker(conn, request, framing);
             }
-            Method::Post => match &mut self.http.access {
-                Some(access) => access.call(request, self.http.options),
-                None => Call::new(request, self.http.options),
+            Method::Post => match (self.repeat_throttle(conn, &request), &mut self.http.access) {
+                (Some(throttle), _) => Err(throttle),
+                (None, Some(access)) => access.call(request, self.http.options),
+                (None, None) => Call::new(request, self.http.options),
             },
         };
         self.begin_call(conn, call, (framing, body_bytes), fx);
@@ -445,6 +448,9 @@ impl Router {
         fx: &mut Effects,
     ) {
         framing.keep_alive &= self.stop_by.is_none() && !self.http.drain.has_begun();
+        if response.status == 400 {
+            self.http.keep_throttle(conn, &response, self.now);
+        }
         self.time_call(conn, response.status);
         self.http.end_orphan(conn);
         if !self.http.stale_calls.is_empty() {

@@ -49,3 +49,49 @@ fn a_table_whose_calls_hold_most_connections_gets_no_more_of_them() {
     assert!(statuses[..75].iter().all(Vec::is_empty), "{statuses:?}");
     assert_eq!(statuses[75..], [[400]; 5]);
 }
+
+#[test]
+fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else() {
+    let mut world = World::new(1, 3, 1, None);
+    let [stranger, reader, other] = [(); 3].map(|()| world.connect_http());
+    let writers = Vec::from_iter((0..200).map(|_| world.connect_http()));
+    let puts = |conns: &[_]| Vec::from_iter(conns.iter().map(|it| (*it, put("users", 1))));
+    world.overload = Some(Overload::Sheds);
+    world.send_http_at_once(&puts(&[&writers[..], &[reader, other]].concat()));
+    world.run_for(50 * MILLI);
+    for conn in writers.iter().chain([&reader, &other]) {
+        assert_eq!(world.take_statuses(*conn), [400]);
+    }
+
+    // Only a request that is read can be found invalid, and only the others count as throttled.
+    let invalid = |operation, table| post(operation, &format!(r#"{{"TableName":"{table}"}}"#));
+    let mut requests = vec![
+        (stranger, invalid("PutItem", "users")),
+        (reader, invalid("GetItem", "users")),
+        (other, invalid("PutItem", "others")),
+    ];
+    requests.extend(writers.iter().map(|it| (*it, invalid("PutItem", "users"))));
+    let mut refused_unread = |requests: &[_], pause_millis| {
+        let before = world.router.context.metrics.throttled.get();
+        world.send_http_at_once(requests);
+        world.run_for(pause_millis * MILLI);
+        world.router.context.metrics.throttled.get() - before
+    };
+    assert_eq!(refused_unread(&requests[..129], 1), 0);
+    assert_eq!(refused_unread(&requests, 300), 200 - 129);
+    assert_eq!(refused_unread(&requests, 1), 0);
+}
+
+#[test]
+fn a_router_that_is_slow_itself_does_not_take_a_shard_for_dead() {
+    let mut world = World::new(1, 3, 1, None);
+    world.put(1, "first");
+    world.run_until_answered([1]);
+    world.put(2, "second");
+    while world.router.requests.count() == 0 {
+        world.run_for(1_000);
+    }
+    (0..3).for_each(|_| world.pause_router(600 * MILLI));
+    world.run_until_answered([2]);
+    assert_eq!(world.replies[&2].code(), None);
+}

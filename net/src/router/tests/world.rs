@@ -309,6 +309,24 @@ impl World {
         conn
     }
 
+    /// The router does not run for so long. What is due meanwhile happens afterwards, and its own turn first.
+    pub(super) fn pause_router(&mut self, nanos: u64) {
+        self.now += nanos;
+        for Reverse((at, number)) in std::mem::take(&mut self.events) {
+            self.events.push(Reverse((at + nanos, number)));
+        }
+        self.turn(Effects::default());
+    }
+
+    /// The requests arrive in one turn.
+    pub(super) fn send_http_at_once(&mut self, requests: &[(ConnId, Vec<u8>)]) {
+        let mut fx = Effects::default();
+        for (conn, bytes) in requests {
+            self.router.received(*conn, bytes, self.now, &mut fx);
+        }
+        self.turn(fx);
+    }
+
     pub(super) fn send_http(&mut self, conn: ConnId, bytes: Vec<u8>) {
         self.arrive(conn, What::ToRouter(conn, bytes));
     }
