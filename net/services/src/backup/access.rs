@@ -84,6 +84,7 @@ where
     let (access, (mut sender, receiver)) = (access.clone(), oneshot::channel());
     // If the thread or its runtime cannot start, the sender is dropped.
     let _ = std::thread::Builder::new().name("archive-job".to_owned()).spawn(move || {
+        crate::host::lower_priority();
         block_on(async {
             tokio::select! {
                 result = async { work(open_detached(&access)?).await } => drop(sender.send(result)),

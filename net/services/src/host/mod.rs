@@ -32,6 +32,13 @@ pub fn runtime() -> Rc<dyn Runtime> {
     Rc::new(Tokio { started: *STARTED })
 }
 
+/// Gives the calling thread, and those that it starts, about a tenth of a normal thread's weight on a busy core. Requests
+/// then go before a job that sorts or compresses, and the job still makes progress.
+pub fn lower_priority() {
+    // Linux keeps the value for each thread. If a sandbox refuses the call, only latency suffers.
+    let _ = rustix::process::nice(10);
+}
+
 /// Runs `work`, and the tasks that it passes to `spawn_local`, on this thread.
 pub fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -41,6 +41,7 @@ impl Run {
     pub(super) fn new(runtime: &Rc<dyn Runtime>, scratch_bytes: u64) -> Run {
         let (sender, calls) = mpsc::channel::<Call>();
         let serve = move || {
+            crate::host::lower_priority();
             let mut sorting = Sorting::new(crate::host::runtime(), scratch_bytes);
             calls.iter().for_each(|call| call(&mut sorting));
         };
