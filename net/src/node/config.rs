@@ -313,7 +313,7 @@ impl NodeConfig {
             split_bytes: SPLIT_BYTES,
             split_by_load: false,
             write_queue_millis: crate::shard::WRITE_QUEUE_MILLIS,
-            index_linger_millis: 50,
+            index_linger_millis: 60,
             caps: Caps::default(),
             replace_after_seconds: (DEAD_AFTER_NANOS / Nanos::PER_SECOND) as u32,
             rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS),

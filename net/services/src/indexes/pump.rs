@@ -55,7 +55,7 @@ impl Default for PumpOptions {
     fn default() -> PumpOptions {
         PumpOptions {
             ttl_pause: Duration::from_secs(1),
-            index_linger: Duration::from_millis(50),
+            index_linger: Duration::from_millis(60),
             backfill_bytes: 64 << 20,
             backfill_scratch_bytes: 2 << 30,
         }
