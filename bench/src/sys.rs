@@ -1,6 +1,8 @@
 //! Linux system calls that std does not wrap, and the description of this machine's hardware.
 #![allow(unsafe_code)]
 
+use forebay_core::plural::counted;
+
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::fd::AsRawFd as _;
@@ -304,7 +306,10 @@ pub(crate) fn device_of(path: &Path) -> String {
     let queues = fs::read_dir(format!("/sys/block/{name}/mq")).map(Iterator::count);
     match (setting("write_cache"), setting("rq_affinity"), queues) {
         (Some(cache), Some(affinity), Ok(queues)) => {
-            format!("{kind} on {name}, {cache} cache, {queues} queue(s), rq_affinity {affinity}")
+            format!(
+                "{kind} on {name}, {cache} cache, {}, rq_affinity {affinity}",
+                counted(queues, "queue")
+            )
         }
         _ => format!("{kind} on {name}"),
     }

@@ -39,7 +39,7 @@ fn top_shows_the_throttle_with_its_reason_the_division_and_the_throughput_that_f
     let common = format!("--target forebay://{} --table hot --scenario hot.toml", node.address);
     succeeds(&tool(&format!("load {common}"), dir.path()).output().unwrap());
     let table = ask(&["admin", "table", &node.address, "hot", "--on-demand"]);
-    assert!(table.contains("1 partition(s): on demand"), "{table}");
+    assert!(table.contains("1 partition: on demand"), "{table}");
 
     let run = format!("run {common} --warmup 0 --duration 600 --timeout 60000 --report hot");
     let mut load = OwnedChild(tool(&run, dir.path()).stdout(Stdio::null()).spawn().unwrap());

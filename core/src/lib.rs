@@ -26,6 +26,7 @@ pub mod liveness;
 pub mod message;
 pub mod paxos;
 pub mod planted;
+pub mod plural;
 pub mod random;
 pub mod routing;
 pub mod size;

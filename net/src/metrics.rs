@@ -228,6 +228,8 @@ macro_rules! shard_metrics {
             nodes_down: Mutex<Vec<[u8; 16]>>,
             heat: Mutex<Vec<TableHeat>>,
             jobs_json: Mutex<String>,
+            /// Where the node serves these metrics. That port opens after the shards have started.
+            pub(crate) http_addr: std::sync::OnceLock<std::net::SocketAddr>,
             definitions: Mutex<Arc<Definitions>>,
             leave: Mutex<LeaveNote>,
             moves: Mutex<Option<MovesStatus>>,
@@ -257,6 +259,7 @@ macro_rules! shard_metrics {
                     nodes_down: Mutex::default(),
                     heat: Mutex::default(),
                     jobs_json: Mutex::default(),
+                    http_addr: Default::default(),
                     definitions: Mutex::default(),
                     leave: Mutex::default(),
                     moves: Mutex::default(),

@@ -95,7 +95,7 @@ class Copies(Case):
             'differs: {"pk":{"S":"key-30"},"sk":{"N":"0"}} is only in the target',
         ]
         self.assertEqual(sorted(it for it in copy.run("--verify", code=17).splitlines() if "differs" in it), expected)
-        self.assertIn("3 item(s) differ", copy.run("--finish", code=17))
+        self.assertIn("differ in 3 items", copy.run("--finish", code=17))
         copy.state.unlink()
         self.assertIn("verified: no item differed", copy.run("--overwrite", "--verify", "--finish"))
 

@@ -71,7 +71,7 @@ class Export(Case):
         # As if the item had expired since the export.
         path = Path(self.directory, "folder", "table.json")
         path.write_text(path.read_text().replace("unused", "ends"))
-        self.assertIn("1 expired item(s); `forebay ttl expired ends`", self.transfer("import", "expired"))
+        self.assertIn("1 expired item; `forebay ttl expired ends`", self.transfer("import", "expired"))
         self.assertEqual((self.ttl("expired"), self.client.scan(TableName="expired")["Count"]), (None, 1))
         forebay("ttl", "expired", "ends", "--node", self.dev.node)
         self.assertIn("the TTL of table expired will delete them", self.transfer("import", "expired"))

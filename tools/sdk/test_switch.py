@@ -148,7 +148,7 @@ class Switch(unittest.TestCase):
         self.source.retention = 30
         self.source.jumped += 35
         self.assertIn("is missing in the target", self.copy.run("--finish", code=17))
-        self.assertIn("1 item(s) differed or were changing, and were copied again", self.finish("--verify", "--repair"))
+        self.assertIn("after a second copy of 1 item that differed or changed", self.finish("--verify", "--repair"))
 
     def test_a_shard_that_is_opened_late_breaks_the_stream_only_if_it_has_lost_records(self):
         for has_lost in [False, True]:

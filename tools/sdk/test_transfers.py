@@ -133,9 +133,9 @@ class Transfers(Case):
             rows = "".join(f"{n // 3},{n % 3},{'x' * 100_000}\n" for n in range(70 * file, 70 * file + 71))
             (self.bucket / f"wide-{file}.csv").write_text("pk,sk,text\n" + rows)
         place = f"s3://{self.bucket.name}/wide"
-        self.assertIn("211 item(s) stored", self.command("import", "wide", place + "-", "--key", "pk:S", "--sort", "sk:N").stderr)
+        self.assertIn("211 items stored", self.command("import", "wide", place + "-", "--key", "pk:S", "--sort", "sk:N").stderr)
         url = self.command("export", "wide", place).stdout.strip()
-        self.assertIn("211 item(s) stored", self.command("import", "wide-again", url).stderr)
+        self.assertIn("211 items stored", self.command("import", "wide-again", url).stderr)
         self.assertTrue(self.imported("wide-again") == self.imported("wide"))
         min(self.bucket.glob("wide/**/*.gz")).unlink()
         self.assertIn("manifest counts 211", self.command("import", "wide-part", url).stderr)
@@ -195,8 +195,8 @@ class ThroughS3(Case):
         self.s3.objects["files/in.csv"] = b"pk\na\n"
         statuses = iter([503] * 7 + [None] + [503] * 7)
         self.s3.fault = lambda _, key: key.endswith((".csv", ".gz")) and next(statuses, None)
-        self.assertIn("1 item(s) stored", self.command("import", "rows", "s3://files/in", "--key", "pk:S"))
-        self.assertIn("1 item(s) of rows", self.command("export", "rows", "s3://files/out"))
+        self.assertIn("1 item stored", self.command("import", "rows", "s3://files/in", "--key", "pk:S"))
+        self.assertIn("1 item of rows", self.command("export", "rows", "s3://files/out"))
         self.assertNotRegex(self.dev.log(), "will be retried.*503")
         self.s3.fault = lambda _, key: 403 if key.endswith(".csv") else key.endswith("manifest-summary.json") and 301
         self.assertRegex(self.command("import", "denied", "s3://files/in", "--key", "pk:S"), "import failed: access was denied")

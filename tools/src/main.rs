@@ -22,7 +22,7 @@ use forebay_server::exit::{self, Exit, Failure};
 use forebay_server::{console, identity, logging};
 
 use cli::{
-    admin, archive, audit, availability, backup, canary, certs, check, copy, data, generate,
+    admin, archive, audit, availability, backup, canary, certs, check, copy, data, generate, help,
     inspect, jobs, node, probe_disk, recover, replace_drive, simulate, status, top, transfer,
     trigger,
 };
@@ -89,9 +89,22 @@ const EXAMPLES: &str = "Examples:
 
 ";
 
+const GROUPS: &help::Groups = &[
+    ("Development", &["dev"]),
+    ("Tables and items", &["tables", "get", "put", "delete", "query", "scan", "index", "ttl"]),
+    ("Streams and regions", &["tail", "trigger", "replicas"]),
+    ("Import and export", &["import", "export", "copy"]),
+    ("Backups", &["backup", "restore", "archive"]),
+    ("Set up and run servers", &["generate", "certs", "check", "probe-disk", "node", "admin"]),
+    ("Monitor", &["status", "top", "jobs", "availability", "canary", "audit"]),
+    ("Repair and debug", &["replace-drive", "recover", "inspect", "simulate"]),
+];
+
 /// All commands, with their help.
 fn program() -> clap::Command {
-    Cli::command().after_help(format!("{EXAMPLES}{}", exit::table()))
+    help::grouped(Cli::command(), GROUPS)
+        .mut_subcommand("admin", |it| help::grouped(it, admin::GROUPS))
+        .after_help(format!("{EXAMPLES}{}", exit::table()))
 }
 
 fn main() -> ExitCode {
@@ -189,4 +202,25 @@ fn report(failure: &Failure) -> ExitCode {
         console::note(&failure.message);
     }
     ExitCode::from(failure.exit as u8)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check_options(command: &clap::Command) {
+        let (name, flags) = (command.get_bin_name().unwrap(), command.get_arguments());
+        let flags = Vec::from_iter(flags.filter_map(clap::Arg::get_long));
+        assert_eq!(flags.contains(&"node"), flags.contains(&"certificates"), "{name}");
+        let is_listing = ["list", "describe"].contains(&command.get_name());
+        assert!(!is_listing || flags.contains(&"json"), "{name} lacks --json");
+        command.get_subcommands().filter(|it| it.get_name() != "help").for_each(check_options);
+    }
+
+    #[test]
+    fn each_command_with_certificates_takes_node_and_each_listing_takes_json() {
+        let mut program = program();
+        program.build();
+        program.get_subcommands().filter(|it| it.get_name() != "help").for_each(check_options);
+    }
 }

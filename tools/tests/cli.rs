@@ -269,7 +269,7 @@ fn a_server_is_looked_at_before_a_node_runs_there() {
         .unwrap();
     let output = forebay(&["check", "--config", text(&file)]);
     assert_eq!(code(&output), 23, "{}", stdout(&output));
-    assert!(stderr(&output).contains("the 1 failed check(s)"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("the 1 failed check"), "{}", stderr(&output));
 }
 
 #[test]

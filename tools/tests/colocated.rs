@@ -211,10 +211,10 @@ fn auto_keeps_the_shards_of_an_existing_directory() {
     let auto = fs::read_to_string(&file).unwrap().replace("shards = 2", "shards = \"auto\"");
     fs::write(&file, auto).unwrap();
     let shown = stdout(&forebay(&["check", "--config", text(&file)]));
-    assert!(shown.contains("plan           2 shard(s) with"), "{shown}");
+    assert!(shown.contains("plan           2 shards with"), "{shown}");
     let node = Node::configured(&file);
     assert_eq!(node.value("shards"), "2");
-    assert!(node.stop().contains("planned for this machine: 2 shard(s)"));
+    assert!(node.stop().contains("planned for this machine: 2 shards"));
 }
 
 #[test]

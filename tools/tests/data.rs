@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader, Write};
 use std::process::{Command, Output, Stdio};
 
 use forebay_net::client::{Client, ClientConfig, Item};
+use serde_json::json;
 
 use crate::support::nodes::{Nodes, wait_for};
 use crate::support::process::{Node, code, command, stderr, stdout};
@@ -92,11 +93,11 @@ fn a_person_makes_a_table_and_works_with_its_items() {
     let many: String =
         (1..=40).map(|day| format!("{{\"user\":\"bob\",\"day\":{day}}}\n")).collect();
     let put = shell.put_all("visits", &many);
-    assert!(code(&put) == 0 && stderr(&put).contains("40 item(s) stored"), "{}", stderr(&put));
+    assert!(code(&put) == 0 && stderr(&put).contains("40 items stored"), "{}", stderr(&put));
     let put = shell.put_all("visits", "{\"user\":\"eve\",\"day\":1}{\"user\":\"eve\"}");
     assert_eq!(code(&put), 2);
     assert!(
-        stderr(&put).contains("item 2: ") && stderr(&put).contains("1 item(s) were stored"),
+        stderr(&put).contains("item 2: ") && stderr(&put).contains("stored 1 item before it"),
         "{}",
         stderr(&put)
     );
@@ -226,6 +227,33 @@ fn indexes_ttl_and_tail_work_across_a_split() {
 }
 
 #[test]
+fn listings_print_json_and_status_finds_the_http_port_of_a_node() {
+    let Some(dir) = scratch() else { return };
+    let node = Node::dev(&dir.path().join("data"), &["--nodes", "1", "--http", "127.0.0.1:0"]);
+    let shell = Shell { address: node.native().to_string(), node };
+    let output_of = |line: &str| {
+        let output = shell.run(&Vec::from_iter(line.split(' ')));
+        assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
+        stdout(&output)
+    };
+    let json_of = |line| serde_json::from_str::<serde_json::Value>(&output_of(line)).unwrap();
+    output_of("tables create visits --key user:S --sort day:N --partitions 2");
+    output_of("index create visits by-city --key city:S --include note");
+    let id = output_of("backup create visits monday");
+
+    assert_eq!(json_of("tables list --json"), json!([{ "name": "visits" }]));
+    let table = json_of("tables describe visits --json");
+    assert_eq!([&table["sort_key"], &table["partitions"]], [&json!("day:N"), &json!(2)]);
+    let index = &json_of("index list visits --json")[0];
+    assert_eq!([&index["key"], &index["included"]], [&json!(["city:S"]), &json!(["note"])]);
+    assert_eq!(json_of("replicas list visits --json"), json!([]));
+    let backup = &json_of("backup list --json")[0];
+    assert_eq!([&backup["id"], &backup["status"]], [id.trim(), "complete"]);
+    assert!(json_of("status --json")["shards"].is_array());
+    shell.node.stop();
+}
+
+#[test]
 fn commands_take_a_list_of_nodes_and_default_to_the_environment() {
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
@@ -249,6 +277,24 @@ fn commands_take_a_list_of_nodes_and_default_to_the_environment() {
     succeeds(&["admin", "nodes", &list]);
     succeeds(&["admin", "routes"]);
     succeeds(&["admin", "table", "users"]);
+
+    // The flag overrides the variable, in each of its spellings and places.
+    let first = nodes.natives[0].to_string();
+    for words in [
+        &["admin", "keys", "list", "--node", "127.0.0.1:1"][..],
+        &["admin", "keys", "--cluster", "127.0.0.1:1", "list"],
+        &["admin", "--node", "127.0.0.1:1", "groups"],
+        &["admin", "can-stop", &first, "--node", "127.0.0.1:1"],
+        &["admin", "heat", "127.0.0.1:1", "users"],
+        &["jobs", "--node", "127.0.0.1:1", "cancel", "users", "backup"],
+    ] {
+        let output = command().env("FOREBAY_NODE", &list).args(words).output().unwrap();
+        assert!(code(&output) != 0 && stderr(&output).contains("127.0.0.1:1"), "{words:?}");
+    }
+    for words in [&["admin", "finish-upgrade"][..], &["admin", "forget", &first]] {
+        let output = command().args(words).output().unwrap();
+        assert!(code(&output) == 2 && stderr(&output).contains("--node"), "{words:?}");
+    }
     nodes.stop();
 }
 

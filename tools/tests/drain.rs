@@ -78,7 +78,7 @@ fn a_node_that_the_others_cannot_replace_is_refused_by_name() {
     admin(&nodes, &["join", &names[3], "--cluster", &names[0]], 0);
     nodes.wait_until_whole(3);
     nodes.kill(1);
-    assert!(admin(&nodes, &["drain", &names[1]], 18).contains("--cluster"));
+    assert!(admin(&nodes, &["drain", &names[1]], 18).contains("--node"));
     admin(&nodes, &["drain", &names[1], "--cluster", &names[0]], 0);
     nodes.wait_until_whole(3);
     let said = admin(&nodes, &["moves", &names[0]], 0);

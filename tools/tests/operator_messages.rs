@@ -74,7 +74,7 @@ fn a_cluster_says_who_is_in_it_and_what_it_refuses_and_why() {
     wait_for_line(&nodes, "(no_quorum)");
     let http = nodes.node(0).http().to_string();
     // A shard without groups may report the outage first.
-    let words = "REJECTS   writes and strongly consistent reads of 1 group(s), since 20";
+    let words = "REJECTS   writes and strongly consistent reads of 1 group, since 20";
     wait_for(words, || stdout(&forebay(&["status", "--http", &http])).contains(words));
     let groups = admin(&nodes, &["groups", &names[0]], 0);
     for gone in &names[1..] {
@@ -118,7 +118,7 @@ fn the_directory_that_dev_makes_can_be_inspected() {
     dev.args(["--memory", "192MiB", "--log", "64MiB"]);
     piped(&mut dev);
     Node::spawn(dev).stop();
-    for (what, words) in [("superblock", "chosen: checkpoint"), ("tree", "group 0: 3 member(s)")] {
+    for (what, words) in [("superblock", "chosen: checkpoint"), ("tree", "group 0: 3 members")] {
         let output = forebay(&["inspect", what, text(&data)]);
         assert_eq!(code(&output), 0, "{}", stderr(&output));
         assert_eq!(stdout(&output).matches(words).count(), 3, "{}", stdout(&output));

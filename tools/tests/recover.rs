@@ -73,7 +73,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
         assert!(stderr(&output).contains(words), "{}", stderr(&output));
     }
     let said = stdout(&output);
-    assert!(said.contains("table ledger: 4 partition(s)") && !said.contains("MISSING"), "{said}");
+    assert!(said.contains("table ledger: 4 partitions") && !said.contains("MISSING"), "{said}");
     assert!(!nodes.data_dir(2).join("before-recover").exists());
 
     // There is a way back, until the node runs.
@@ -239,7 +239,7 @@ async fn a_group_whose_other_members_lost_their_data_stops_and_says_what_to_do()
     let error = client.table("ledger").await.expect_err("nobody leads").to_string();
     assert!(error.contains("forebay admin recover"), "{error}");
     let said = nodes.stop();
-    assert!(said[2].1.contains("group(s) have lost their quorum"), "{}", said[2].1);
+    assert!(said[2].1.contains("no quorum is left in"), "{}", said[2].1);
 }
 
 fn assert_start_refused(nodes: &mut Nodes, place: usize) {

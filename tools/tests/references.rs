@@ -81,7 +81,9 @@ fn describe_command(words: &[&str], page: &mut String) {
     let title = [&["forebay"], words].concat().join(" ");
     *page += &format!("\n## {title}\n\n```text\n{}\n```\n", text.trim_end());
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for name in listed.map_while(|line| line.split_whitespace().next()) {
+    // A heading is indented less than its commands.
+    let entries = listed.take_while(|line| !line.is_empty()).filter(|line| line.starts_with("  "));
+    for name in entries.filter_map(|line| line.split_whitespace().next()) {
         if name != "help" {
             describe_command(&[words, &[name]].concat(), page);
         }

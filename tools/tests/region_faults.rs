@@ -107,7 +107,7 @@ fn drain_a_lagging_replica(dir: &Path, eu: &Node, us: &Node) {
     std::fs::write(&file, lines.concat()).unwrap();
     well(us, &format!("import things {}", text(&file)));
     let verified = well(eu, "replicas verify things");
-    assert!(verified.contains("on their way") && verified.contains("up to"), "{verified}");
+    assert!(verified.contains("in transit") && verified.contains("up to"), "{verified}");
     assert!(!verified.contains("equal") && !verified.contains("backlog 0 B"), "{verified}");
 
     let node = eu.native().to_string();
@@ -212,7 +212,7 @@ fn a_difference_is_repaired_and_the_removal_of_a_lost_table_names_the_loss() {
     refused_with(run(&eu, "replicas repair things --trust mars"), 1, &["no complete replica"]);
     let undecided = run(&eu, "replicas repair things");
     assert!(
-        code(&undecided) == 17 && stdout(&undecided).contains("2 difference(s)"),
+        code(&undecided) == 17 && stdout(&undecided).contains("2 differences"),
         "{undecided:?}"
     );
     assert!(items(&eu) == expected && items(&us).contains("new"));

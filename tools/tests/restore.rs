@@ -99,7 +99,7 @@ async fn a_lost_cluster_returns_with_all_its_tables_at_one_time() {
     let restored = well(run(&node, &all));
     let said = stderr(&restored);
     for words in [
-        "3 table(s)",
+        "3 tables",
         "forebay ttl debits 'expires'",
         "access keys are not archived",
         "no table is missing",
@@ -281,7 +281,7 @@ async fn the_nodes_pin_copy_and_restore_a_large_table_for_the_commands() {
     assert!(said.contains("resuming") && said.contains("the nodes restore"), "{said}");
     assert_eq!(stdout(&well(run("scan again"))).lines().count(), 60);
     let said = stderr(&well(run("restore orders --to third --backup monday --here")));
-    assert!(said.contains("60 item(s)") && !said.contains("the nodes restore"), "{said}");
+    assert!(said.contains("60 items") && !said.contains("the nodes restore"), "{said}");
     node.stop();
 }
 

@@ -195,7 +195,7 @@ async fn what_one_node_has_of_a_partition_that_has_just_been_divided_begins_a_ne
     let output = forebay(&["recover", "--yes", text(&left)]);
     assert_eq!(code(&output), 0, "{}", stderr(&output));
     let said = stdout(&output);
-    assert!(said.contains("table ledger: 3 partition(s)") && !said.contains("MISSING"), "{said}");
+    assert!(said.contains("table ledger: 3 partitions") && !said.contains("MISSING"), "{said}");
     nodes.restart(2);
     let client = nodes.connect_to(2..3).await;
     let table = client.table("ledger").await.expect("the table is there");

@@ -134,5 +134,5 @@ async fn dev_with_one_node_becomes_dev_with_three() {
     let node = dev(&[]);
     check(&connect(&node).await.table("ledger").await.expect("it is there")).await;
     node.stop();
-    refused(&["dev", "--nodes", "1", "--data", text(&data)], 2, &["has 3 node(s)"]);
+    refused(&["dev", "--nodes", "1", "--data", text(&data)], 2, &["has 3 nodes"]);
 }

@@ -134,7 +134,7 @@ async fn a_node_for_development_makes_its_own_certificates_and_keeps_them() {
     assert!(error.to_string().contains("this port speaks TLS"), "{error}");
     assert!(error.to_string().contains("forebay+tls://"), "{error}");
     refused(&["tables", "--node", &node.native().to_string()], 1, &["add --certificates DIR"]);
-    let words = ["requires TLS", "forebay admin --certificates", "operator.pem"];
+    let words = ["requires TLS", "end-plain-text --certificates", "operator.pem"];
     for command in ["groups", "init"] {
         refused(&["admin", command, &node.native().to_string()], 1, &words);
     }

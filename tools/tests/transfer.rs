@@ -130,7 +130,7 @@ fn a_table_comes_back_whole_although_everything_was_killed() {
     let mark = place.dir.path().join("items.json.import-things");
     place.killed_at(&import, &mark, || ());
     let words = place.does(&import);
-    assert!(words.contains("resuming after") && words.contains("401 item(s) stored"), "{words}");
+    assert!(words.contains("resuming after") && words.contains("401 items stored"), "{words}");
     assert!(!mark.exists());
 
     let export = ["export", "things", "@copy", "--file-bytes", "1KiB"];
@@ -140,7 +140,7 @@ fn a_table_comes_back_whole_although_everything_was_killed() {
     });
     place.refuses(&["import", "again", text(&folder)], "unfinished export");
     let words = place.does(&export);
-    assert!(words.contains("resuming after") && words.contains("401 item(s) of things"), "{words}");
+    assert!(words.contains("resuming after") && words.contains("401 items of things"), "{words}");
     assert!(words.contains("read from 20") && words.contains("Z to 20"), "{words}");
     place.refuses(&export, "already holds an export");
 
@@ -203,7 +203,7 @@ fn pipes_keep_every_type_and_a_rejected_input_leaves_nothing() {
     let (exit, message) = import("many", &many, &[]);
     assert!(exit == 2 && message.contains("line 1501: the key is that of line 8"), "{message}");
     assert_eq!(stdout(&place.run(&["tables"])), "");
-    assert!(import("many", &many, &["--keep-last"]).1.contains("1500 item(s) stored"));
+    assert!(import("many", &many, &["--keep-last"]).1.contains("1500 items stored"));
     assert_eq!(place.items("many").len(), 1500);
 
     assert_eq!(import("every", TYPES, &[]).0, 0);

@@ -296,7 +296,7 @@ async fn a_mixed_cluster_splits_limits_and_drains() {
     check(&table, &written).await;
     let limit = ["table", &names[0], "ledger", "--read-units", "2000", "--write-units", "500"];
     let set = admin(&nodes, &limit);
-    assert!(set.contains("4 partition(s)") && set.contains("500 write units"), "{set}");
+    assert!(set.contains("4 partitions") && set.contains("500 write units"), "{set}");
     let show = [&limit[..3], &["--json"]].concat();
     let shown = admin(&nodes, &show);
     nodes.operator = None;

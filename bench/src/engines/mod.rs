@@ -30,6 +30,7 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use forebay_core::plural::counted;
 use forebay_peers::Setting;
 use serde::Serialize;
 
@@ -283,11 +284,11 @@ fn page(report: &EnginesReport<'_>, rounds: &[EngineRounds], took: Duration) -> 
         if busy.is_empty() { "none".to_owned() } else { busy.join(", ") }
     ));
     line(format!(
-        "{} items of 24 + 150 random bytes, cache {} MiB each, seed {}, {} round(s), {:.0} s in all  ",
+        "{} items of 24 + 150 random bytes, cache {} MiB each, seed {}, {}, {:.0} s in all  ",
         counts.items,
         report.cache_bytes >> 20,
         report.seed,
-        rounds.first().map_or(0, |engine| engine.rounds.len()),
+        counted(rounds.first().map_or(0, |engine| engine.rounds.len()), "round"),
         took.as_secs_f64()
     ));
     line(format!(

@@ -18,6 +18,7 @@ mod worker;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use forebay_core::plural::counted;
 use forebay_core::text::TextError;
 use forebay_net::ring::RingError;
 
@@ -171,8 +172,9 @@ pub(crate) enum BenchError {
     },
     /// Two reports are of different loads. Their ratios say nothing about the stores.
     #[error(
-        "the two runs differ in {settings} workload or load setting(s): these ratios do not \
-         compare the stores"
+        "the two runs differ in {}: these ratios do not \
+         compare the stores",
+        counted(settings, "workload or load setting")
     )]
     LoadsDiffer {
         /// How many settings.

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use forebay_core::plural::counted;
 use forebay_launcher::ledger::Verdict;
 use serde::Serialize;
 
@@ -223,15 +224,17 @@ impl Results {
         let stayed = self.trials.iter().filter(|trial| trial.stayed).count();
         if stayed > 0 {
             remarks.push(format!(
-                "In {stayed} trial(s) the node with the full or frozen disk remained the leader: \
-                 use a longer --hold, so that the cluster detects the fault."
+                "In {} the node with the full or frozen disk remained the leader: \
+                 use a longer --hold, so that the cluster detects the fault.",
+                counted(stayed, "trial")
             ));
         }
         let stuck = self.trials.iter().filter(|trial| !trial.recovered && !trial.other).count();
         if stuck > 0 {
             remarks.push(format!(
-                "In {stuck} trial(s) no write succeeded again before the timeout: this is a bug \
-                 in forebay."
+                "In {} no write succeeded again before the timeout: this is a bug \
+                 in forebay.",
+                counted(stuck, "trial")
             ));
         }
         let refused: u64 = self.trials.iter().map(|trial| trial.refused).sum();

@@ -2,6 +2,7 @@
 //!
 //! All of the node's threads run on one hyperthread of each of its cores. The load generator gets the other cores.
 
+use forebay_core::plural::counted;
 use forebay_net::client::{Client, ClientConfig};
 use forebay_net::node::hardware::Hardware;
 use forebay_net::ring::{confine_to_cores, cores_allowed};
@@ -29,18 +30,19 @@ pub(super) fn cores(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         "Throughput against cores",
         &format!(
             "A standalone node with a shard for each core; {} records and {} requests in flight per shard. \
-             The load generator runs on the other cores. Medians of {} round(s).",
-            args.records,
-            args.connections as usize * DEPTH,
-            args.rounds
-        ),
+             The load generator runs on the other cores. Medians of {}.", args.records, args.connections as usize * DEPTH, counted(args.rounds, "round")),
     );
     let mut table =
         Table::new(["cores", "gets/s", "of linear", "puts/s", "of linear", "generator's cores"]);
     let (mut commands, mut rows) = (Vec::new(), Vec::new());
     for count in steps(&hardware, bench.args.shards) {
         let rates = measure(args, &hardware, count, &mut commands)?;
-        eprintln!("{count} core(s): {} gets/s, {} puts/s", whole(rates[0]), whole(rates[1]));
+        eprintln!(
+            "{}: {} gets/s, {} puts/s",
+            counted(count, "core"),
+            whole(rates[0]),
+            whole(rates[1])
+        );
         rows.push((count as f64, rates));
         let linear =
             |at: usize| format!("{:.2}", quotient(rates[at], rows[0].1[at] * count as f64));

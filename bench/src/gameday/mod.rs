@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use clap::ValueEnum as _;
+use forebay_core::plural::counted;
 use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::client::{Client, ClientError, Table};
 use rand::rngs::SmallRng;
@@ -38,7 +39,7 @@ use crate::interrupt;
 use crate::report::json::{write_json, write_text};
 use crate::runner;
 use crate::transfers::Load;
-use results::{Injected, Results, counted};
+use results::{Injected, Results};
 use schedule::{Fault, Kind};
 use traffic::Traffic;
 use verify::{Check, until};

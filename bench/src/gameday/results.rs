@@ -1,5 +1,6 @@
 //! The results of a game day: the content of `gameday.json`, and the summary on standard output.
 
+use forebay_core::plural::counted;
 use serde::Serialize;
 
 use super::GamedayArgs;
@@ -58,10 +59,6 @@ impl Service {
         self.percent()
             .map_or("–".to_owned(), |it| format!("{:.2} %", (it * 100.0).floor() / 100.0))
     }
-}
-
-pub(super) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(super) fn latency(micros: Option<u32>) -> String {

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use forebay_archive::Runtime;
 use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::plural::counted;
 use forebay_core::routing::KeyRange;
 use forebay_net::recover::{RecoverAnswer, RecoverCommand};
 use forebay_net::replication::{Topology, peer_of};
@@ -35,7 +36,7 @@ impl fmt::Display for Unserved {
             Some(table) => write!(f, "table {table}, {}", ranges::describe(&self.range))?,
             None => write!(f, "the system group")?,
         }
-        write!(f, ": {} replica(s) left", self.replicas)
+        write!(f, ": {} left", counted(self.replicas, "replica"))
     }
 }
 

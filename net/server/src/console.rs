@@ -7,6 +7,11 @@ pub fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
+/// Prints the result of `--json`.
+pub fn print_json(value: &serde_json::Value) {
+    print(&format!("{value:#}\n"));
+}
+
 /// Prints a short-lived command's message to standard error, and ignores write errors.
 pub fn note(message: &str) {
     let _ = std::io::stderr().write_all(format!("forebay: {message}\n").as_bytes());

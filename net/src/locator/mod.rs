@@ -32,6 +32,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use forebay_core::ids::ShardId;
 use forebay_core::planted::{self, Bug};
+use forebay_core::plural::counted;
 
 use crate::replication::{NodeDescription, Topology, TopologyError, TopologyNode, peer_of};
 
@@ -90,8 +91,9 @@ pub enum Obstacle {
     Copy,
     /// It ends when more nodes run.
     #[error(
-        "{responses} other node(s) respond, and {needed} must confirm that it no longer runs at its listed \
-         address; start the others, or run `forebay admin join THIS-NODE --cluster ANOTHER-NODE`"
+        "it has reached {}, and {needed} must confirm that it no longer runs at its listed \
+         address; start the others, or run `forebay admin join THIS-NODE --node ANOTHER-NODE`",
+        counted(responses, "other node")
     )]
     FewResponses {
         /// Peers that have responded.
@@ -102,7 +104,7 @@ pub enum Obstacle {
     /// Behind NAT, the listed address may still be right.
     #[error(
         "it cannot tell at which address the others reach it; if that address has changed, run `forebay admin \
-         join THIS-NODE --cluster ANOTHER-NODE`"
+         join THIS-NODE --node ANOTHER-NODE`"
     )]
     UnknownAddress,
     /// Its configuration must change.

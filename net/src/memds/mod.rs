@@ -55,6 +55,7 @@ use forebay_core::message::{
     ArchivedRoutesReply, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind,
     LookupRequest, version_of,
 };
+use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 
 use crate::access_keys::KeyCache;
@@ -468,7 +469,9 @@ impl Memds {
             match is_complete {
                 // The ready line reports the first time.
                 true if !std::mem::replace(&mut self.has_been_complete, true) => {}
-                true => tracing::info!("MemDS is complete again: {partitions} partition(s)"),
+                true => {
+                    tracing::info!("MemDS is complete again: {}", counted(partitions, "partition"))
+                }
                 false => tracing::info!(
                     "MemDS is no longer complete: a shard has not reported its partitions, or none responds"
                 ),

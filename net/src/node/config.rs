@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use forebay_core::admission::Caps;
 use forebay_core::identity::ClusterId;
 use forebay_core::ids::ShardId;
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_core::time::Nanos;
 use forebay_storage::block::BLOCK_BYTES;
@@ -453,8 +454,9 @@ impl NodeConfig {
         if share < MEMORY_BYTES_PER_SHARD_MIN {
             let needed = MEMORY_BYTES_PER_SHARD_MIN * u64::from(shards);
             let problem = format!(
-                "{} is too little for {shards} shard(s); give at least {}",
+                "{} is too little for {}; give at least {}",
                 ByteSize(self.memory_bytes),
+                counted(shards, "shard"),
                 ByteSize(needed)
             );
             return Err(ConfigError { field: "memory", problem });

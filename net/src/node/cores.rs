@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+use forebay_core::plural::counted;
+
 use super::config::NodeConfig;
 use crate::ring::cores_allowed;
 
@@ -12,7 +14,11 @@ pub enum Unpinned {
     #[error("pin_cores is off")]
     Off,
     /// The other lanes would have none.
-    #[error("{cores} core(s) for {shards} shard(s), and the other threads need one more")]
+    #[error(
+        "{} for {}, and the other threads need one more",
+        counted(cores, "core"),
+        counted(shards, "shard")
+    )]
     TooFew {
         /// Cores that the node may use.
         cores: usize,

@@ -38,6 +38,7 @@ use std::time::{Duration, Instant, SystemTime};
 use forebay_client::guard::SharedGuard;
 use forebay_core::identity::Guard;
 use forebay_core::ids::ShardId;
+use forebay_core::plural::counted;
 use forebay_storage::directory::{DataDirectory, DirectoryError};
 use forebay_storage::maintenance::VerifierError;
 use forebay_storage::store::OpenError;
@@ -115,10 +116,8 @@ pub enum NodeError {
     /// A shard's thread is blocked, because the device or file system does not respond. All threads that could exit
     /// have exited. Exit the process to end the rest.
     #[error(
-        "a shard did not open its files and port within {} s; {threads} thread(s) are blocked, and keep their \
-         files locked until this process exits; check the device and the kernel log, then restart the node",
-        START_MAX.as_secs()
-    )]
+        "a shard did not open its files and port within {} s; the files of {} stay \
+         locked until this process exits; check the device and the kernel log, then restart the node", START_MAX.as_secs(), counted(threads, "blocked thread"))]
     Stuck {
         /// The number of threads that were still running.
         threads: usize,
@@ -345,6 +344,9 @@ impl Node {
                     return Err(error.into());
                 }
             }
+        }
+        if let Some(http) = node.http_addr() {
+            node.shards.iter().for_each(|it| _ = it.metrics.http_addr.set(http));
         }
         Ok(node)
     }
@@ -709,6 +711,6 @@ mod tests {
         drop(keep);
         assert_eq!(still_running(threads.iter(), Duration::from_secs(10)), 0);
         let said = NodeError::Stuck { threads: 1 }.to_string();
-        assert!(said.contains("1 thread(s)") && said.contains("this process"), "{said}");
+        assert!(said.contains("1 blocked thread") && said.contains("this process"), "{said}");
     }
 }

@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use forebay_core::calendar::utc;
+use forebay_core::plural::counted;
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::{Gauge, ShardMetrics};
@@ -147,7 +148,7 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
     let groups = sum(|shard| shard.groups_leaderless.get());
     let strong = match groups {
         0 => "all requests except eventually consistent reads".to_owned(),
-        _ => format!("writes and strongly consistent reads of {groups} group(s)"),
+        _ => format!("writes and strongly consistent reads of {}", counted(groups, "group")),
     };
     match cause {
         Cause::NoCluster => ("everything".to_owned(), NO_CLUSTER_ADVICE.to_owned()),
@@ -175,7 +176,7 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
             format!("the disk is full; free up space on the file system of {data_dir}, or delete items"),
         ),
         Cause::DriveFailed => (
-            format!("replicas on {} shard(s); other shards serve their partitions", shards.len()),
+            format!("replicas on {}; other shards serve their partitions", counted(shards.len(), "shard")),
             format!("the drive of {data_dir} has failed or is not mounted; see `forebay replace-drive --help`"),
         ),
         Cause::ConnectionsMax => {
@@ -187,7 +188,7 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
             ("new connections".to_owned(), advice)
         }
         Cause::Unreachable => (
-            format!("leadership on {} shard(s), wherever another replica can lead", shards.len()),
+            format!("leadership on {}, wherever another replica can lead", counted(shards.len(), "shard")),
             "several routers cannot connect to their client ports; check the firewall, connections_max, and the \
              node's address in `forebay admin nodes`"
                 .to_owned(),
@@ -283,7 +284,7 @@ mod tests {
         lost.groups_leaderless.set(3);
         assert_eq!(of(&[&lost], &["/data".into()], 5 * SECOND, UNIX_EPOCH), [], "an election");
         assert_eq!(look(10).why, "no_quorum");
-        assert!(look(10).what.contains("3 group(s)"));
+        assert!(look(10).what.contains("3 groups"));
         let wrong = forebay_core::message::peer::HelloRefusal::WrongCertificate;
         lost.refused_by_peers[wrong.index()].add(2);
         lost.refused_by_peers_boottime_nanoseconds.set(9 * SECOND);

@@ -310,6 +310,9 @@ pub struct Instance {
     pub has_joined: bool,
     /// It has begun a graceful shutdown.
     pub is_stopping: bool,
+    /// Where its HTTP port listens, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http: Option<SocketAddr>,
 }
 
 /// What one node knows of another, or of itself.

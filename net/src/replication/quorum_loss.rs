@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use forebay_core::liveness::Peer;
+use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
@@ -77,10 +78,11 @@ impl QuorumLoss {
             here.filter(|status| self.has_lost_quorum(members, mesh, status.ordinal, now)).count();
         if groups > self.groups {
             tracing::warn!(
-                "shard {}: {groups} group(s) have lost their quorum, because most of their members lost \
-                 their data; they stop, since acknowledged writes may be missing. Start any node that \
+                "shard {}: no quorum is left in {}, because most members lost \
+                 their data; such groups stop, since acknowledged writes may be missing. Start any node that \
                  still has its data, or run `forebay admin recover`",
-                mesh.me.shard().0
+                mesh.me.shard().0,
+                counted(groups, "group")
             );
         }
         self.groups = groups;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::message::{ArchivedAdminReply, Kind};
+use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 
 use super::Router;
@@ -91,9 +92,9 @@ impl Router {
         {
             reports.log_at = self.now + LOG_NANOS;
             tracing::warn!(
-                "this router cannot connect to {} running shard(s), including {first}; check the network and the \
+                "this router cannot connect to {}, including {first}; check the network and the \
                  firewall between them",
-                running.len()
+                counted(running.len(), "running shard")
             );
         }
     }

@@ -79,7 +79,7 @@ fn each_change_has_one_record_without_items_or_secrets() {
             "operator.ada Accepted CreateKey app (FBAKAAAAAAAAAAAAAAAA): ",
             "operator.ada Accepted RevokeKey app (FBAKAAAAAAAAAAAAAAAA)",
             "operator.ada Accepted NameRegion eu",
-            "operator.ada Accepted StartArchive /a, for 3 day(s)",
+            "operator.ada Accepted StartArchive /a, for 3 days",
             "operator.ada Accepted StopArchive ",
         ]
     );

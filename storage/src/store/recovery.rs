@@ -25,6 +25,7 @@ use std::collections::VecDeque;
 
 use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::Lsn;
+use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 
 use super::catalog::{CatalogEntry, catalog_group, dropped_subtree};
@@ -185,8 +186,8 @@ pub fn open_after(
     // Batches that an earlier recovery cut may still be there, and need no warning.
     if let Some(cut) = recovered.cut.filter(|cut| cut.batches > cut.stale_batches) {
         let words = format!(
-            "{} unacknowledged batch(es) beyond the log's end were cut ({})",
-            cut.batches - cut.stale_batches,
+            "cut {} beyond the log's end ({})",
+            counted(cut.batches - cut.stale_batches, "unacknowledged batch"),
             cut.bad
         );
         warning = Some(warning.map_or(words.clone(), |first| format!("{first}; {words}")));
@@ -198,9 +199,9 @@ pub fn open_after(
     }
     if let Some(damage) = lost {
         let words = format!(
-            "{damage}; Paxos promises may be lost, so this shard's {} member(s) are replaced by new \
+            "{damage}; Paxos promises may be lost, so this shard replaces its {} with new \
              members, which start from the last checkpoint and fetch the rest. Check the device",
-            opening.members
+            counted(opening.members, "member")
         );
         warning = Some(warning.map_or(words.clone(), |first| format!("{first}; {words}")));
     }

@@ -83,7 +83,7 @@ class MigrationFaults(unittest.TestCase):
                     victim.peak(), victim.kill(), victim.start()
         self.assertEqual((command.returncode, kills == 0), (0, is_calm))
         traffic, peaks = self.s3.traffic.copy(), [it.peak() for it in self.nodes]
-        print(f"{words[0]}: {time.monotonic() - began:.0f} s, {kills} kill(s), MB {[it // 10**6 for it in traffic.values()]}, peak MiB {peaks}", flush=True)
+        print(f"{words[0]}: {time.monotonic() - began:.0f} s, kills {kills}, MB {[it // 10**6 for it in traffic.values()]}, peak MiB {peaks}", flush=True)
         with self.subTest(words):
             self.assertLessEqual(max(peaks), self.nodes[0].total_mib)
             if is_calm and words[0] != "restore":

@@ -74,7 +74,7 @@ fn fixed_seeds_are_clean() {
         |seed| [(seed, 1), (seed, 3), (seed, 4)].into_iter().take(if seed < 8 { 3 } else { 2 });
     for (seed, nodes) in (0..or_soak(1, 16)).flat_map(kinds) {
         let outcome = run(&short(seed, nodes));
-        assert_eq!(outcome.failure, None, "seed {seed}, {nodes} node(s)");
+        assert_eq!(outcome.failure, None, "seed {seed}, nodes {nodes}");
         let (stats, operations) = (outcome.stats, outcome.stats.operations);
         assert!(stats.faults >= 1 && stats.checkpoints >= 1);
         assert!(operations.wanted >= 100 * (NANOS_MIN / 1_000_000_000 - 3), "{operations:?}");

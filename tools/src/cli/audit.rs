@@ -16,8 +16,8 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use futures_util::{StreamExt, stream};
 
-use super::data::Connection;
 use super::progress::Progress;
+use crate::cli::connection::Connection;
 use crate::common::{ArchiveArgs, parse_seconds};
 
 const EXAMPLES: &str = "Examples:

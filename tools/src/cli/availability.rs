@@ -10,9 +10,10 @@ use forebay_server::availability::summary::{Availability, Bucket, GOAL_PERCENT, 
 use forebay_server::console;
 use forebay_server::exit::Failure;
 
-use super::data::{Connection, failed, finish};
+use super::data::{failed, finish};
 use super::progress::Progress;
 use super::status::block;
+use crate::cli::connection::Connection;
 use crate::common::parse_seconds;
 
 /// The most characters of the timeline.

@@ -6,10 +6,10 @@ use forebay_server::config::HttpAt;
 use forebay_server::config::canary::{ApiUrl, Targets};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::logging::{self, Format};
+use forebay_server::names;
 use forebay_server::node::canary::{CanaryConfig, process};
-use forebay_server::{address, admin_client, names};
 
-use crate::cli::nodes::default_nodes;
+use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
   forebay canary --node 10.0.0.1:4700 --zone 2 --certificates certificates \\
@@ -24,10 +24,8 @@ forebay.canary. A [canary] section in a node's configuration needs neither these
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Any nodes of the cluster [default: $FOREBAY_NODE, or 127.0.0.1:4700]
-    #[arg(long, value_name = "HOST:PORT,…")]
-    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
-    node: String,
+    #[command(flatten)]
+    connection: Connection,
     /// The availability zone of this machine
     #[arg(long, value_name = "N")]
     zone: Option<u16>,
@@ -37,9 +35,6 @@ pub(crate) struct Args {
     /// Endpoints of the DynamoDB API to probe
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     dynamodb: Vec<ApiUrl>,
-    /// For TLS: the directory with authority.pem, operator.pem and operator.key from `forebay certs`
-    #[arg(long, value_name = "DIR")]
-    certificates: Option<PathBuf>,
     /// The file that keeps results while the cluster is unavailable
     #[arg(long, value_name = "FILE", default_value = "forebay-canary.json")]
     spool: PathBuf,
@@ -53,7 +48,9 @@ pub(crate) struct Args {
 
 /// Runs the command until a signal.
 pub(crate) fn run(args: Args) -> Result<(), Failure> {
-    let nodes: Vec<_> = address::list(&args.node)
+    let nodes: Vec<_> = args
+        .connection
+        .nodes()
         .map(names::checked)
         .collect::<Result<_, _>>()
         .map_err(|words| Failure::new(Exit::Usage, words))?;
@@ -71,16 +68,17 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
             return Err(Failure::new(Exit::Usage, message));
         }
     };
-    args.certificates.as_deref().map(admin_client::use_operator_certificate).transpose()?;
+    args.connection.use_operator_certificate()?;
+    let certificates = args.connection.certificates().map(PathBuf::from);
     logging::begin(args.log_format)?;
     let config = CanaryConfig {
         targets: Targets { probe: true, routers: args.router, dynamodb: args.dynamodb },
         nodes,
         zone: args.zone,
         spool: args.spool,
-        authority: args.certificates.as_ref().map(|directory| directory.join("authority.pem")),
+        authority: certificates.as_ref().map(|directory| directory.join("authority.pem")),
         access_key,
         host: None,
     };
-    process::run(config, args.http, args.certificates)
+    process::run(config, args.http, certificates)
 }

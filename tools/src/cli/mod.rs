@@ -1,5 +1,5 @@
-//! The commands. Each module is named after its command, except for the helpers `api`, `nodes` and `progress`, [`data`]
-//! (`get`, `put`, `delete`, `query`, `scan`, `tables`) and [`transfer`] (`export`, `import`).
+//! The commands. Each module is named after its command, except for the helpers `api`, `connection`, `help` and
+//! `progress`, [`data`] (`get`, `put`, `delete`, `query`, `scan`, `tables`) and [`transfer`] (`export`, `import`).
 
 pub(crate) mod admin;
 mod api;
@@ -10,13 +10,14 @@ pub(crate) mod backup;
 pub(crate) mod canary;
 pub(crate) mod certs;
 pub(crate) mod check;
+mod connection;
 pub(crate) mod copy;
 pub(crate) mod data;
 pub(crate) mod generate;
+pub(crate) mod help;
 pub(crate) mod inspect;
 pub(crate) mod jobs;
 pub(crate) mod node;
-mod nodes;
 pub(crate) mod probe_disk;
 mod progress;
 pub(crate) mod recover;

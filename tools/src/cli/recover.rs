@@ -17,6 +17,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use forebay_core::ids::GroupId;
+use forebay_core::plural::counted;
 use forebay_net::node::recover::{self, Found, Stage};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::node::cluster_node;
@@ -40,7 +41,7 @@ Examples:
   forebay recover --yes --replace /var/lib/forebay
                                               recover; repeat the command if it is interrupted
   forebay node --config forebay.toml          start the node as before
-  forebay admin join 10.0.0.2:4700 --cluster 10.0.0.1:4700
+  forebay admin join 10.0.0.2:4700 --node 10.0.0.1:4700
                                               in a cluster, add two empty nodes to restore three replicas
   forebay recover --undo /var/lib/forebay     undo the recovery, if the node has not run since";
 
@@ -221,9 +222,9 @@ fn report(found: &Found) -> String {
                 "  acknowledged writes in that range are missing; earlier and later ones are kept",
             );
             if shard.strays > 0 {
-                let words = "record(s) belong to partitions that were deleted, or were created in the \
+                let words = "of partitions that were deleted, or were created in the \
                      unreadable range";
-                line(say, format!("  {} {words}", shard.strays));
+                line(say, format!("  {} {words}", counted(shard.strays, "record")));
             }
         }
     }
@@ -246,7 +247,7 @@ fn report(found: &Found) -> String {
     for table in &found.tables {
         let name = &table.description.name;
         let partitions = &table.description.partitions;
-        line(say, format!("table {name}: {} partition(s)", partitions.len()));
+        line(say, format!("table {name}: {}", counted(partitions.len(), "partition")));
         if !table.listed && found.has_list {
             line(say, "  the table is newer than this node's table list, or was being deleted");
         }
@@ -276,10 +277,20 @@ fn report(found: &Found) -> String {
     let missing: u64 = groups().map(|group| group.missing).sum();
     let damaged: u64 = groups().map(|group| group.damaged_items).sum();
     line(say, "");
-    line(say, format!("kept, although they may not have been acknowledged: {in_doubt} write(s)"));
     line(
         say,
-        format!("known to be missing: {missing} write(s), {damaged} item(s) on corrupt pages"),
+        format!(
+            "kept, although they may not have been acknowledged: {}",
+            counted(in_doubt, "write")
+        ),
+    );
+    line(
+        say,
+        format!(
+            "known to be missing: {}, {} on corrupt pages",
+            counted(missing, "write"),
+            counted(damaged, "item")
+        ),
     );
     if found.clustered {
         line(
@@ -307,12 +318,16 @@ fn line(text: &mut String, words: impl AsRef<str>) {
 fn describe(text: &mut String, what: &str, group: &SalvagedGroup) {
     let SalvagedGroup { chosen_slot, in_doubt, missing, items, .. } = group;
     let mut words = format!(
-        "  {what}: {items} item(s) plus later WAL entries; known to be chosen up to slot \
-         {chosen_slot}"
+        "  {what}: {} plus later WAL entries; known to be chosen up to slot \
+         {chosen_slot}",
+        counted(items, "item")
     );
     if *in_doubt > 0 {
-        let _ =
-            write!(words, "; {in_doubt} more write(s) that may have been acknowledged are kept");
+        let _ = write!(
+            words,
+            "; keeps {} that may have been acknowledged",
+            counted(in_doubt, "more write")
+        );
     }
     line(text, words);
     if let Some(after) = group.log_only_after {
@@ -326,11 +341,18 @@ fn describe(text: &mut String, what: &str, group: &SalvagedGroup) {
         line(text, format!("    MISSING: {words}"));
     }
     if *missing > 0 {
-        line(text, format!("    MISSING: {missing} write(s) that cannot be read"));
+        line(text, format!("    MISSING: {} that cannot be read", counted(missing, "write")));
     }
     if group.damaged_pages > 0 {
         let (pages, items) = (group.damaged_pages, group.damaged_items);
-        line(text, format!("    MISSING: {items} item(s) on {pages} corrupt page(s)"));
+        line(
+            text,
+            format!(
+                "    MISSING: {} on {}",
+                counted(items, "item"),
+                counted(pages, "corrupt page")
+            ),
+        );
     }
 }
 

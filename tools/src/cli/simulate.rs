@@ -8,6 +8,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use ::forebay_simulator as simulate;
+use forebay_core::plural::counted;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::signals::listen_for_signals;
@@ -366,9 +367,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let kind: String = kinds.iter().filter(|(given, _)| *given).map(|(_, words)| *words).collect();
     let kind = match args.identities {
         true => "reused addresses, clones and replaced clusters".to_owned(),
-        false => format!("{} s with {} node(s){kind}", args.seconds, args.nodes),
+        false => format!("{} s with {}{kind}", args.seconds, counted(args.nodes, "node")),
     };
-    console::print(&format!("seed {first}, {} seed(s) of {kind}\n", args.seeds));
+    console::print(&format!("seed {first}, {} of {kind}\n", counted(args.seeds, "seed")));
     let stop = stop_on_signal()?;
     let bar = progress_bar(args.seeds);
     let began = Instant::now();
@@ -401,8 +402,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Some(first) => Err(Failure::new(
             Exit::Simulation,
             format!(
-                "{} seed(s) failed, the first is {first}; to reproduce it: {}",
-                failing.len(),
+                "{} failed, the first is {first}; to reproduce it: {}",
+                counted(failing.len(), "seed"),
                 again(args, *first)
             ),
         )),
@@ -529,9 +530,9 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
     let simulated = stats.simulated_nanos as f64 / 1e9;
     let Operations { wanted, answered, refused, unknown, not_sent, too_stale, .. } = operations;
     console::print(&format!(
-        "{} of {} seed(s) clean: {}\n",
+        "{} of {} clean: {}\n",
         totals.seeds - failed as u64,
-        totals.seeds,
+        counted(totals.seeds, "seed"),
         totals.speed(real_seconds)
     ));
     if stats.foreign_connections + stats.nodes_stopped > 0 {

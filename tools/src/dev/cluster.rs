@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use forebay_net::metrics::{ShardMetrics, ShardPhase};
 use forebay_net::node::config::{ClusterPlace, NodeConfig};
@@ -97,9 +98,10 @@ pub(crate) fn same(data: &Path, nodes: u32, asked: u32) -> Result<u32, Failure> 
         true => Ok(nodes),
         false => {
             let message = format!(
-                "--nodes {asked}: {} has {nodes} node(s), and that number is fixed; omit --nodes, \
+                "--nodes {asked}: {} has {}, and that number is fixed; omit --nodes, \
                  or use another --data",
-                data.display()
+                data.display(),
+                counted(nodes, "node")
             );
             Err(Failure::new(Exit::Usage, message))
         }
@@ -443,7 +445,7 @@ mod tests {
         let found = Found::Several { nodes: 3, shards: Some(2), began_alone: false };
         assert_eq!(find(data.path()).unwrap(), found);
         let failure = read_or_create(data.path(), 5, 2, false).unwrap_err();
-        assert!(failure.message.contains("has 3 node(s)"), "{}", failure.message);
+        assert!(failure.message.contains("has 3 nodes"), "{}", failure.message);
         std::fs::write(data.path().join("cluster.toml"), "nonsense").unwrap();
         assert!(read_or_create(data.path(), 3, 2, false).is_err());
     }

@@ -177,7 +177,7 @@ fn make_certificates(data: &Path, nodes: u32) -> Result<(), Failure> {
     certs::make(&directory, &names, CERTIFICATE_DAYS, false)?;
     let shown = directory.display();
     tracing::info!(
-        "the client certificates are in {shown}: use forebay admin --certificates {shown} …, or \
+        "the client certificates are in {shown}: use forebay … --certificates {shown}, or \
          forebay-bench … --target 'forebay+tls://HOST:PORT?certificates={shown}'"
     );
     Ok(())

@@ -30,7 +30,7 @@ pub const AWS_SECRET: &str = "made-up-secret";
 /// The command to be tested.
 pub fn command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_forebay"));
-    command.env_remove("FOREBAY_NODE");
+    command.env_remove("FOREBAY_NODE").env_remove("FOREBAY_CERTIFICATES");
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_"))
     {

@@ -8,6 +8,8 @@ mod ceilings;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Instant;
 
+use forebay_core::plural::counted;
+
 use super::{Bench, PUBLISHED_AFTER};
 use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
@@ -59,15 +61,8 @@ pub(super) fn sizing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         "Sizing",
         &format!(
             "{}. Three nodes without TLS, {GROUPS_PER_SHARD} groups a shard, cached values of {} B, {} native requests in \
-             flight per shard of a node, {} HTTP connections. Medians of {} round(s) of {} s, summed over the nodes. \
-             Packets and network bytes are all that crosses this machine's loopback interface.",
-            rig.cluster.forebay(&["--version".to_owned()])?.lines().collect::<Vec<_>>().join(", "),
-            args.value_bytes,
-            NATIVE_LOAD.0 * NATIVE_LOAD.1,
-            args.connections,
-            args.rounds,
-            args.duration
-        ),
+             flight per shard of a node, {} HTTP connections. Medians of {} of {} s, summed over the nodes. \
+             Packets and network bytes are all that crosses this machine's loopback interface.", rig.cluster.forebay(&["--version".to_owned()])?.lines().collect::<Vec<_>>().join(", "), args.value_bytes, NATIVE_LOAD.0 * NATIVE_LOAD.1, args.connections, counted(args.rounds, "round"), args.duration),
     );
     row("idle shard and second, 3 × 1", rig.idle()?);
     rig.load()?;

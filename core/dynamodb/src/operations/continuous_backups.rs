@@ -4,6 +4,8 @@
 
 use serde_json::{Value, json};
 
+use forebay_core::plural::counted;
+
 use super::names::table_name;
 use super::table_description::{Table, describe_request};
 use super::update_table::{Change, modify};
@@ -115,8 +117,9 @@ impl ContinuousBackups {
                     let days = recovery_days(archive);
                     if wanted.days > Some(days) {
                         return Err(Error::validation(format!(
-                            "RecoveryPeriodInDays exceeds this cluster's retention of {days} day(s); raise \
-                             retention_days in [archive]"
+                            "RecoveryPeriodInDays exceeds this cluster's retention of {}; raise \
+                             retention_days in [archive]",
+                            counted(days, "day")
                         )));
                     }
                     wanted.days.take_if(|it| *it == days);

@@ -106,8 +106,7 @@ pub fn join(
     loop {
         let known = describe(cluster)?;
         let Some(topology) = &known.topology else {
-            let message =
-                format!("{cluster} is not in a cluster: --cluster must name a node that is");
+            let message = format!("{cluster} is not in a cluster: --node must name a node that is");
             return Err(Failure::new(Exit::Usage, message));
         };
         let listed = topology.member(&new.node_id);

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use forebay_recovery::Unserved;
 use forebay_services::host::{block_on, runtime};
@@ -30,9 +31,9 @@ pub fn render(unserved: &Result<Vec<Unserved>, String>) -> String {
     match unserved {
         Ok(ranges) if ranges.is_empty() => String::new(),
         Ok(ranges) => format!(
-            "{} partition(s) have no quorum. Start the nodes that are down, and mount missing drives. If they are lost \
+            "There is no quorum for {}. Start the nodes that are down, and mount missing drives. If they are lost \
              for good, run `forebay admin recover`.\n{}",
-            ranges.len(),
+            counted(ranges.len(), "partition"),
             String::from_iter(ranges.iter().map(|it| format!("  {it}\n")))
         ),
         Err(why) => format!("The partitions' quorums could not be checked: {why}\n"),

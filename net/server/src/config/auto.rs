@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::hardware::Hardware;
@@ -112,9 +113,9 @@ impl Planned {
             return Ok(());
         }
         Err(format!(
-            "memory: the node's {} shard(s) need at least {}, but this process may use {}: raise \
+            "memory: for its {} the node needs at least {}, but this process may use {}: raise \
              its memory limit, or use a larger machine",
-            self.plan.shards,
+            counted(self.plan.shards, "shard"),
             ByteSize(needed),
             ByteSize(there)
         ))
@@ -124,8 +125,11 @@ impl Planned {
     pub fn summary(&self) -> String {
         let Plan { shards, memory_bytes, router_threads, memds_threads, .. } = self.plan;
         format!(
-            "{shards} shard(s) with {}, {router_threads} router thread(s), {memds_threads} MemDS thread(s)",
-            ByteSize(memory_bytes)
+            "{} with {}, {}, {}",
+            counted(shards, "shard"),
+            ByteSize(memory_bytes),
+            counted(router_threads, "router thread"),
+            counted(memds_threads, "MemDS thread")
         )
     }
 
@@ -137,20 +141,23 @@ impl Planned {
         let remedy = match limit {
             _ if (drives..shards_min).contains(&shards.into()) => {
                 return Some(format!(
-                    "{shards} shard(s) cannot fill the drives, because a file on ext4 ends at 16 TiB: use \
-                     `shards = {shards_min}`, or XFS"
+                    "{} cannot fill the drives, because a file on ext4 ends at 16 TiB: use \
+                     `shards = {shards_min}`, or XFS",
+                    counted(shards, "shard")
                 ));
             }
             _ if usize::from(shards) > cpus => {
                 return Some(format!(
-                    "{shards} shards share {cpus} CPU(s), which adds latency: give the node more CPUs, \
-                     or in a cluster fewer shards (`forebay admin drain --keep-shards`)"
+                    "{shards} shards share {}, which adds latency: give the node more CPUs, \
+                     or in a cluster fewer shards (`forebay admin drain --keep-shards`)",
+                    counted(cpus, "CPU")
                 ));
             }
             _ if shards <= advised / 2 => {
                 return Some(format!(
-                    "{shards} shard(s) leave cores unused: a new node, or one in a cluster, can have \
-                     `shards = {advised}` here"
+                    "with {}, cores stay unused: a new node, or one in a cluster, can have \
+                     `shards = {advised}` here",
+                    counted(shards, "shard")
                 ));
             }
             _ if shards != advised => return None,
@@ -161,7 +168,10 @@ impl Planned {
                 "more free ports above `native` and `peer`, as with port 5000 for `peer`"
             }
         };
-        Some(format!("the cores suffice for more than {shards} shard(s), which need {remedy}"))
+        Some(format!(
+            "the cores suffice for more than {}, but more shards need {remedy}",
+            counted(shards, "shard")
+        ))
     }
 
     /// Logs what `"auto"` means at this start.
@@ -210,13 +220,13 @@ mod tests {
         assert!(larger.planned.advice().unwrap().contains("`shards = 32`"));
         let smaller = on(Hardware::typical(2, 1, 1), Some(32), ALL);
         assert_eq!((smaller.node.shards, smaller.node.validate()), (Some(32), Ok(())));
-        assert!(smaller.planned.advice().unwrap().contains("32 shards share 4 CPU(s)"));
+        assert!(smaller.planned.advice().unwrap().contains("32 shards share 4 CPUs"));
         let mut huge = Hardware::typical(2, 1, 1);
         huge.drives[0].shards_min = Some(2);
         assert!(on(huge, Some(1), ALL).planned.advice().unwrap().contains("16 TiB"));
         let tiny = Hardware { memory_bytes: 512 << 20, ..Hardware::typical(2, 1, 1) };
         let error = on(tiny, Some(32), ALL).planned.check().unwrap_err();
-        assert!(error.contains("32 shard(s) need at least 1 GiB"), "{error}");
+        assert!(error.contains("32 shards the node needs at least 1 GiB"), "{error}");
     }
 
     #[test]

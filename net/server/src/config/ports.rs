@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use forebay_core::plural::counted;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::router::RouterConfig;
 
@@ -72,7 +73,8 @@ pub fn overlap(all: &[PortRun]) -> Option<String> {
         let other = all.iter().find(|it| run.distance_to(it).is_some_and(|to| to < run.count))?;
         let PortRun { key, first, count } = run;
         Some(format!(
-            "{key} takes {count} port(s) from {first}, but port {} is configured for {}: move one of them",
+            "{key} takes {} from {first}, but port {} is configured for {}: move one of them",
+            counted(count, "port"),
             other.first.port(),
             other.key
         ))

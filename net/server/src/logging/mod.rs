@@ -4,7 +4,7 @@
 //! ```text
 //!   any thread ── tracing ─► line ── never blocks ─► queue ─► writer thread ─► standard error
 //!                                        │ full: dropped and counted   │ also draws progress bars
-//!                                        └─────────────────────────────┴─► "… log messages were dropped"
+//!                                        └─────────────────────────────┴─► "dropped … log messages"
 //! ```
 //!
 //! Short-lived commands write directly, with [`crate::console::note`].

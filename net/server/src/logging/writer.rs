@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use tracing::Level;
 
+use forebay_core::plural::counted;
+
 use super::Format;
 use super::line::{self, Fields};
 
@@ -205,7 +207,7 @@ impl<W: Write> Writer<W> {
             Some(error) => format!("writing to standard error failed ({error})"),
             None => "the reader of standard error was too slow".to_owned(),
         };
-        let words = format!("{missing} log message(s) were dropped here: {why}");
+        let words = format!("dropped {} here: {why}", counted(missing, "log message"));
         if self.write(&line::make(self.format, Level::WARN, Fields::default(), &words)).is_ok() {
             self.counts.missing.fetch_sub(missing, Relaxed);
             self.refused = None;
@@ -316,10 +318,10 @@ mod tests {
         (0..all).for_each(|number| queue.send(line(number)));
         queue.wait_until_written(Duration::from_millis(10));
         reader.set(|state| state.is_asleep = false);
-        let text = reader.wait_for("were dropped here");
+        let text = reader.wait_for(" log messages here");
         let taken = text.lines().filter(|line| line.starts_with("line ")).count();
         assert!((QUEUE_LINES..=QUEUE_LINES + 1).contains(&taken));
-        let told = format!("{} log message(s) were dropped here", all - taken);
+        let told = format!("dropped {} here", counted(all - taken, "log message"));
         assert!(text.contains(&told), "{told}: {text}");
         queue.send(line(all));
         queue.wait_until_written(Duration::from_secs(60));
@@ -336,9 +338,6 @@ mod tests {
         reader.set(|state| state.is_full = false);
         let text = reader.wait_for("}\n");
         let told: serde_json::Value = serde_json::from_str(&text).unwrap();
-        assert!(
-            told["message"].as_str().unwrap().starts_with("3 log message(s) were dropped"),
-            "{text}"
-        );
+        assert!(told["message"].as_str().unwrap().starts_with("dropped 3 log messages"), "{text}");
     }
 }

@@ -15,6 +15,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use forebay_core::identity::ClusterId;
+use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use forebay_net::locator::Setup;
 use forebay_net::metrics::ShardMetrics;
@@ -133,7 +134,7 @@ pub(crate) fn open_directory(
     let place = topology.place_of(&directory.node_id().to_be_bytes()).expect("just checked");
     let allowed = topology.check_resize(place, count.into());
     allowed.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
-    tracing::info!("changing from {} to {count} shard(s)", directory.geometry().shards);
+    tracing::info!("changing from {} to {}", directory.geometry().shards, counted(count, "shard"));
     Ok(directory.resize((count, topology.nodes[place].peer.len() as u16), progress)?)
 }
 
@@ -309,7 +310,7 @@ impl StoredTopology {
                 "node {node_id:032x} is no longer in cluster {cluster:032x}: it was removed with \
                  `forebay admin forget` or `recover`, or it rejoined as a new node after losing its data. The \
                  data in {} is obsolete. Empty that directory and any others in `data`, start \
-                 the node, and add it as a new one: `forebay admin join THIS-NODE --cluster ANOTHER-NODE`",
+                 the node, and add it as a new one: `forebay admin join THIS-NODE --node ANOTHER-NODE`",
                 data.display()
             );
             return Err(Failure::new(Exit::Usage, message));
@@ -401,7 +402,10 @@ fn changes(before: Option<&Topology>, after: &Topology) -> Vec<String> {
             lines.push(format!("the node at {name}, at index {place}, has moved to {now}"));
         }
         if stays && node.peer.len() != before.nodes[place].peer.len() {
-            lines.push(format!("the node at {address} has {} shard(s) now", node.peer.len()));
+            lines.push(format!(
+                "the node at {address} has {} now",
+                counted(node.peer.len(), "shard")
+            ));
         }
         if place >= before.nodes.len() && !node.is_gone() {
             lines.push(format!("the node at {address} joined cluster {id:032x}, at index {place}"));

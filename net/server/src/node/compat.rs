@@ -39,7 +39,7 @@ impl OwnAddress {
             tracing::warn!(
                 "the cluster lists this node at {address}, where it no longer responds, so \
                  clients and peers cannot find it. Update its address with `forebay admin join \
-                 THIS-NODE --cluster ANOTHER-NODE`"
+                 THIS-NODE --node ANOTHER-NODE`"
             );
         }
         if !self.is_named {

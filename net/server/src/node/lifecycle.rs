@@ -16,6 +16,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_net::metrics::{ShardMetrics, ShardPhase};
 use forebay_net::node::config::NodeConfig;
@@ -185,7 +186,11 @@ fn open_all(configs: Vec<NodeConfig>) -> Result<Vec<(NodeConfig, DataDirectory)>
         if let Some(first) = directories.first() {
             let paths: Vec<_> =
                 directories.iter().map(|it| it.path().display().to_string()).collect();
-            tracing::info!("{verb} {} with {} shard(s)", paths.join(", "), first.geometry().shards);
+            tracing::info!(
+                "{verb} {} with {}",
+                paths.join(", "),
+                counted(first.geometry().shards, "shard")
+            );
         }
     }
     Ok(opened)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_core::plural::counted;
 use forebay_net::replication::{GroupDescription, MEMBERS_WANTED};
 
 use super::{Census, leader, place_of};
@@ -27,7 +28,7 @@ impl Objections {
     /// One for each reason.
     pub fn lines(&self) -> Vec<String> {
         let line = |(reason, (count, first)): (&String, &(usize, String))| {
-            format!("{count} group(s), including {first}, {reason}")
+            format!("{}, including {first}, {reason}", counted(count, "group"))
         };
         self.of_groups.iter().map(line).chain(self.gap.clone()).collect()
     }

@@ -3,6 +3,8 @@
 //! A service keeps nothing that a restart needs, so the supervisor just calls it again. The pause doubles while the
 //! failures follow each other closely.
 
+use forebay_core::plural::counted;
+
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -77,7 +79,10 @@ impl Supervisor {
     #[must_use]
     pub fn problems(&self, now: Duration) -> Vec<String> {
         let line = |(name, Failures { count, last_cause, .. }): (&&str, &Failures)| {
-            format!("the thread {name} has failed {count} time(s); the last cause: {last_cause}")
+            format!(
+                "the thread {name} has failed {}; the last cause: {last_cause}",
+                counted(count, "time")
+            )
         };
         self.failures().iter().filter(|(_, it)| now < it.last_at + SHOWN).map(line).collect()
     }
@@ -110,7 +115,7 @@ mod tests {
             (&[100, 200, 400][..], &[30_000, 30_000, 100][..])
         );
         let problem =
-            "the thread pump has failed 12 time(s); the last cause: it panicked: a bug in run 12";
+            "the thread pump has failed 12 times; the last cause: it panicked: a bug in run 12";
         assert_eq!(supervisor.problems(now.get()), [problem]);
         assert!(supervisor.problems(now.get() + SHOWN).is_empty());
     }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::Az;
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 
 use super::choose::has_room;
@@ -20,7 +21,8 @@ use crate::cluster::placement::MEMBERS_WANTED;
 pub(crate) enum Refusal {
     /// Let more nodes join.
     #[error(
-        "only {left} other node(s) would be left, and a group needs three: add a node first (`forebay admin join`)"
+        "only {} would be left, and a group needs three: add a node first (`forebay admin join`)",
+        counted(left, "other node")
     )]
     Nodes {
         /// That live, and stay.

@@ -11,6 +11,7 @@ pub(super) mod topology;
 pub(super) mod zones;
 
 use forebay_core::liveness::Peer;
+use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -125,13 +126,15 @@ impl SystemState {
         match (told, untold) {
             (0, 0) => Ok(()),
             (0, _) => Err(format!(
-                "may hold members: the leaders of {untold} group(s) have not reported their members yet; try again"
+                "may hold members: the leaders of {} have not reported their members yet; try again",
+                counted(untold, "group")
             )),
             _ => Err(format!(
-                "holds members of {told} group(s). They are replaced automatically if another node can take them: \
+                "holds members of {}. They are replaced automatically if another node can take them: \
                  check `forebay admin moves`, add a node with `forebay admin join` if there are fewer than three \
                  others, and repeat this command. `forebay admin drain` replaces them without waiting for \
-                 rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`"
+                 rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`",
+                counted(told, "group")
             )),
         }
     }

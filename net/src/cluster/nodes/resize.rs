@@ -8,6 +8,7 @@
 //! Every node stores the list, so it can check a lower count before it starts.
 
 use forebay_core::liveness::SHARDS_PER_NODE;
+use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
@@ -93,7 +94,8 @@ impl Topology {
         if keeps.is_some_and(|keeps| !(1..shards).contains(&keeps.into())) {
             let name = name_of(place, node);
             return Err(format!(
-                "{name} has {shards} shard(s): --keep-shards must be lower, and at least 1"
+                "{name} has {}: --keep-shards must be lower, and at least 1",
+                counted(shards, "shard")
             ));
         }
         if keeps.is_some() && self.nodes.len() - self.former().count() < MEMBERS_WANTED {

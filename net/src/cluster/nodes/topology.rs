@@ -31,6 +31,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::message::peer::Expected;
 use forebay_core::paxos::{Az, MemberId};
+use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
@@ -200,8 +201,9 @@ pub enum TopologyError {
     },
     /// Drain them.
     #[error(
-        "the node cannot run with {shards} shard(s) until the others are drained: start it with `shards = \
-         {listed}`, and run `forebay admin drain NODE --keep-shards {shards}`"
+        "the node cannot run with {} until the others are drained: start it with `shards = \
+         {listed}`, and run `forebay admin drain NODE --keep-shards {shards}`",
+        counted(shards, "shard")
     )]
     Undrained {
         /// The new count.

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::planted::{self, Bug};
+use forebay_core::plural::counted;
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableSettings, TableStatus};
 use forebay_core::time::Nanos;
@@ -164,9 +165,9 @@ impl SystemState {
                 });
                 let groups = Vec::from_iter(open.map(|it| it.group.to_string()));
                 format!(
-                    "{} group(s) with no leader or with unfinished commits: {}; delete the other tables without a \
+                    "{} with no leader or with unfinished commits: {}; delete the other tables without a \
                      quorum, and remove the lost nodes (the last resort is to delete {name}, which discards their decisions)",
-                    groups.len(),
+                    counted(groups.len(), "group"),
                     groups[..groups.len().min(GROUPS_NAMED_MAX)].join(", ")
                 )
             }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use forebay_core::ids::{GroupId, Slot};
+use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{InstallProgress, InstallStage};
@@ -65,7 +66,7 @@ impl fmt::Display for CopyStatus {
             (None, _) => Ok(()),
             (Some(reason), 0) => write!(f, "; last interruption: {reason}"),
             (Some(reason), restarts) => {
-                write!(f, "; {restarts} restart(s), last interruption: {reason}")
+                write!(f, "; {}, last interruption: {reason}", counted(restarts, "restart"))
             }
         }
     }
@@ -219,7 +220,7 @@ mod tests {
             "{words}"
         );
         assert!(words.contains("writes are slowed"), "{words}");
-        assert!(words.ends_with("1 restart(s), last interruption: the disk is full"), "{words}");
+        assert!(words.ends_with("1 restart, last interruption: the disk is full"), "{words}");
         assert_eq!(Progress::status(GroupId(7), None, None).to_string(), "waiting");
     }
 }

@@ -320,6 +320,7 @@ impl Control {
             instance: Instance {
                 is_copy: groups.store.marks.is_copy(),
                 has_joined: cluster.is_some_and(|cluster| cluster.belongs_to.is_some()),
+                http: groups.context.metrics.http_addr.get().copied(),
                 ..self.settings.instance.clone()
             },
             began_alone: groups.began_alone(),

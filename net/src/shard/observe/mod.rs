@@ -7,6 +7,7 @@ mod outages;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{ErrorCode, Kind};
 use forebay_core::paxos::{MemberRole, RoleName};
+use forebay_core::plural::counted;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_storage::block::BLOCK_BYTES;
@@ -429,7 +430,8 @@ pub(super) fn observe_leave(metrics: &ShardMetrics, replication: &Replication) {
             LeaveNote::Kept(format!("{} is also about to stop, and goes first", node(Some(*peer))))
         }
         Leave::Kept(groups, cause, peer) => LeaveNote::Kept(format!(
-            "{groups} group(s) would stop, because {}",
+            "{} would stop, because {}",
+            counted(groups, "group"),
             cause.words(&node(*peer))
         )),
     };

@@ -124,7 +124,7 @@ fn clone_a_node(servers: &mut Servers<'_>) -> Option<()> {
     if losses > if may_take_over { TAKEOVER_LOSSES_MAX } else { 0 } {
         return servers.fail(
             FailureKind::Identity,
-            format!("a clone has cost a node its replicas {losses} time(s)"),
+            format!("a clone has cost a node its replicas; losses: {losses}"),
         );
     }
     // The survivor must count towards the quorum.

@@ -3,18 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use forebay_core::plural::counted;
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{admin_client, console, redundancy};
 
 use super::cluster_changes::find;
 use super::drain::cluster_around;
-use crate::cli::nodes::first_reachable;
+use crate::cli::connection::Connection;
 use crate::common::parse_seconds;
 
 const EXAMPLES: &str = "Examples:
   forebay admin can-stop 10.0.0.3:4700 --wait && ssh 10.0.0.3 systemctl restart forebay
   forebay admin can-stop 10.0.0.3:4700 10.0.0.6:4700              a whole zone
-  forebay admin can-stop 10.0.0.3:4700 --cluster 10.0.0.1:4700    before you erase a node that is down
+  forebay admin can-stop 10.0.0.3:4700 --node 10.0.0.1:4700       before you erase a node that is down
 
 The exit code is 0 if every group with a replica on these nodes has, on other nodes, a quorum that is caught up and
 includes a full copy. Otherwise it is 24. The command reserves nothing, so run one rolling procedure at a time.";
@@ -34,17 +35,14 @@ pub(super) struct Args {
     /// Check for the last time after this long, such as 90s, 15min or 2h
     #[arg(long, value_name = "TIME", requires = "wait", value_parser = |it: &str| parse_seconds(it, 30 * 86_400))]
     timeout: Option<u32>,
-    /// Another node of the cluster, to contact if the first one is unreachable or is named by its id
-    #[arg(long, value_name = "HOST:PORT")]
-    cluster: Option<String>,
 }
 
-pub(super) fn run(args: &Args) -> Result<(), Failure> {
+pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     let deadline = args.timeout.map(|it| Instant::now() + Duration::from_secs(it.into()));
     let (mut shown, mut has_responded) = (String::new(), false);
     loop {
         let begun = Instant::now();
-        let Err(failure) = check(args) else { break };
+        let Err(failure) = check(args, connection) else { break };
         has_responded |= failure.exit == Exit::CannotStop;
         // A refused connection fails at once, but a node that stalls, or restarts during a long wait, does not end it.
         let may_pass = failure.exit == Exit::CannotStop
@@ -68,8 +66,8 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check(args: &Args) -> Result<(), Failure> {
-    let (_, list) = cluster_around(&args.nodes[0], args.cluster.as_deref().map(first_reachable))?;
+fn check(args: &Args, connection: &Connection) -> Result<(), Failure> {
+    let (_, list) = cluster_around(&args.nodes[0], connection)?;
     let place = |name: &String| {
         let unknown = format!("the cluster has no node {name}; see `forebay admin nodes`");
         list.place_of(&find(&list, name)?).ok_or(Failure::new(Exit::Usage, unknown))
@@ -82,7 +80,7 @@ fn check(args: &Args) -> Result<(), Failure> {
     }
     if lines.len() > LINES_MAX {
         let more = lines.split_off(LINES_MAX).len();
-        lines.push(format!("and {more} more reason(s)"));
+        lines.push(format!("and {}", counted(more, "more reason")));
     }
     let message = format!(
         "{} cannot stop now:\n  {}\nStart the nodes that are down, wait for the rebuilds in `forebay admin groups`, \

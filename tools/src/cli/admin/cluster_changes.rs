@@ -111,7 +111,7 @@ pub(super) fn finish_upgrade(name: &str) -> Result<(), Failure> {
 pub(super) fn end_plain_text(name: &str) -> Result<(), Failure> {
     if !has_certificate() {
         let message = "this command needs an operator certificate, as all later admin commands will: use \
-             `forebay admin --certificates DIR end-plain-text …`, where DIR has the operator.pem \
+             `forebay admin end-plain-text --certificates DIR …`, where DIR has the operator.pem \
              from `forebay certs`";
         return Err(Failure::new(Exit::Usage, message));
     }

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
@@ -24,6 +25,7 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
 use super::cluster_changes::{find, list_of};
+use crate::cli::connection::Connection;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -45,14 +47,15 @@ pub(super) fn rebuild_outlook(name: &str) -> String {
     }
 }
 
-/// The cluster of the node that a command is about, found through that node or through `--cluster`.
+/// The cluster of the node that a command is about, found through that node or through another.
 pub(super) fn cluster_around(
     name: &str,
-    cluster: Option<&str>,
+    connection: &Connection,
 ) -> Result<(Cluster, Topology), Failure> {
-    cluster_of(cluster.unwrap_or(name)).map_err(|failure| {
-        let hint = "; if that node is down, name another one with --cluster HOST:PORT";
-        let hint = if cluster.is_none() && failure.exit == Exit::Unreachable { hint } else { "" };
+    let contact = connection.node_about(name);
+    cluster_of(contact).map_err(|failure| {
+        let hint = "; if that node is down, name another one with --node HOST:PORT";
+        let hint = if contact == name && failure.exit == Exit::Unreachable { hint } else { "" };
         Failure::new(failure.exit, format!("{}{hint}", failure.message))
     })
 }
@@ -73,11 +76,11 @@ fn require_moves(list: &Topology) -> Result<(), Failure> {
 /// Starts a drain and shows its progress, or cancels it.
 pub(super) fn drain(
     name: &str,
-    cluster: Option<&str>,
+    connection: &Connection,
     keeps: Option<u16>,
     cancel: bool,
 ) -> Result<(), Failure> {
-    let (cluster, list) = cluster_around(name, cluster)?;
+    let (cluster, list) = cluster_around(name, connection)?;
     require_moves(&list)?;
     let node_id = find(&list, name)?;
     if let Some(keeps) = keeps {
@@ -169,8 +172,9 @@ fn drain_shards(cluster: &Cluster, name: &str, id: [u8; 16], keeps: u16) -> Resu
         let allows = |list: Topology| list.check_resize(place, keeps.into()).is_ok();
         if (node.resize.is_drained || node.resize.keeps.is_none()) && own.is_some_and(allows) {
             console::print(&format!(
-                "{name} has replicas only on its first {keeps} shard(s): restart it with `shards = \
-                 {keeps}`, or use all shards again with `forebay admin drain --cancel`\n"
+                "{name} has replicas only on its first {}: restart it with `shards = \
+                 {keeps}`, or use all shards again with `forebay admin drain --cancel`\n",
+                counted(keeps, "shard")
             ));
             return Ok(());
         }
@@ -218,7 +222,8 @@ impl Progress {
     /// The progress line, if it has changed.
     fn words(&mut self, drain: &DrainStatus, now: Instant) -> Option<String> {
         let DrainStatus { node, members, bytes, refused, .. } = drain;
-        let mut words = format!("{node} has {members} replica(s) left, {}", ByteSize(*bytes));
+        let mut words =
+            format!("{node} has {} left, {}", counted(members, "replica"), ByteSize(*bytes));
         // A new leader of the system group learns the sizes within seconds.
         if self.begun.is_none_or(|(_, most, _)| most < *bytes) {
             self.begun = Some((now, *bytes, *members));
@@ -275,7 +280,7 @@ mod tests {
             progress.words(&drain, begun + Duration::from_secs(seconds)).unwrap_or_default()
         };
         // Nobody has told yet what the members weigh.
-        assert!(words(drain(9, 0), 0).ends_with("has 9 replica(s) left, 0 B"));
+        assert!(words(drain(9, 0), 0).ends_with("has 9 replicas left, 0 B"));
         assert!(!words(drain(9, 100 << 20), 5).contains("/s"));
         assert!(!words(drain(8, (100 << 20) - 130), 6).contains("remaining"), "130 B are no rate");
         let said = words(drain(4, 50 << 20), 15);

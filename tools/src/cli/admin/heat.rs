@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use forebay_core::plural::counted;
 use forebay_net::replication::{AdminAnswer, AdminCommand, PartitionHeat, SplitNote};
 use forebay_server::admin_client::heat::{Heat, Partition, merge_reports};
 use forebay_server::admin_client::{ask_all, describe, resolve, unexpected};
@@ -86,12 +87,15 @@ fn render(heat: &Heat) -> String {
         if heat.lock_conflicts > 0 {
             let most = heat.contended_key.as_ref().map(|key| format!(", most for key {key}"));
             let (count, most) = (heat.lock_conflicts, most.unwrap_or_default());
-            text.push_str(&format!("  {count} conflict(s) with transactions' locks{most}\n"));
+            text.push_str(&format!(
+                "  {} with transactions' locks{most}\n",
+                counted(count, "conflict")
+            ));
         }
     }
     let more = heat.partitions.len().saturating_sub(SHOWN);
     if more > 0 {
-        text.push_str(&format!("and {more} partition(s) with less load\n"));
+        text.push_str(&format!("and {} with less load\n", counted(more, "partition")));
     }
     if !heat.splits.is_empty() {
         text.push_str("\nsplit decisions for hot partitions:\n");

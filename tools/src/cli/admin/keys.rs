@@ -12,12 +12,12 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use rand::Rng as _;
 
-use crate::cli::nodes::{default_nodes, first_reachable};
+use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
-  forebay admin keys create shop --read 'shop-*' --write 'shop-*' --cluster 10.0.0.1:4700
+  forebay admin keys create shop --read 'shop-*' --write 'shop-*' --node 10.0.0.1:4700
   forebay admin keys create deploy --read '*' --write '*' --admin '*' > deploy.env
-  . deploy.env; forebay admin keys create deploy --import --read '*' --cluster 10.1.0.1:4700
+  . deploy.env; forebay admin keys create deploy --import --read '*' --node 10.1.0.1:4700
   forebay admin keys list
   forebay admin keys revoke shop
 
@@ -31,10 +31,6 @@ pub(super) const PROPAGATION: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Any node of the cluster, or a standalone node [default: $FOREBAY_NODE, or 127.0.0.1:4700]
-    #[arg(long, global = true, value_name = "HOST:PORT")]
-    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
-    cluster: String,
     #[command(subcommand)]
     command: Command,
 }
@@ -86,8 +82,8 @@ pub(super) fn pattern(text: &str) -> Result<String, String> {
     check_pattern(text).map(|()| text.to_owned())
 }
 
-pub(super) fn run(args: &Args) -> Result<(), Failure> {
-    let node = resolve(first_reachable(&args.cluster))?;
+pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
+    let node = resolve(connection.any_node())?;
     let cluster = Cluster::requiring(node, "access keys", ClusterVersion::ACCESS_KEYS)?;
     match &args.command {
         Command::Create { name, read, write, admin, import, json } => {

@@ -13,6 +13,7 @@ use forebay_server::exit::Failure;
 
 use super::cluster_changes::find;
 use super::drain::cluster_around;
+use crate::cli::connection::Connection;
 
 /// Groups have two storage replicas meanwhile, so a typing error must not last for months.
 const SECONDS_MAX: u32 = 7 * 86_400;
@@ -23,8 +24,8 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
 }
 
 /// Announces maintenance for so many seconds; 0 ends it.
-pub(super) fn announce(name: &str, cluster: Option<&str>, seconds: u32) -> Result<(), Failure> {
-    let (cluster, list) = cluster_around(name, cluster)?;
+pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Result<(), Failure> {
+    let (cluster, list) = cluster_around(name, connection)?;
     require("maintenance requires", ClusterVersion::MAINTENANCE, list.version, FINISH_UPGRADE)?;
     match cluster.ask(&AdminCommand::Maintenance { node_id: find(&list, name)?, seconds })? {
         (_, AdminAnswer::Accepted) => {}

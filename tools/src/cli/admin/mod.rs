@@ -39,58 +39,65 @@ mod table;
 pub(crate) use routes::standalone_partitions;
 pub(crate) use table::capacity;
 
-use std::path::PathBuf;
-
-use forebay_server::admin_client::use_operator_certificate;
 use forebay_server::exit::Failure;
 
-use crate::cli::nodes::{AnyNode, NodeAndTable, default_nodes, first_reachable};
+use crate::cli::connection::{Connection, NodeArgument, TableArgument};
+use crate::cli::help::Groups;
+
+pub(crate) const GROUPS: &Groups = &[
+    ("Inspect", &["nodes", "groups", "moves", "routes", "heat", "encryption", "id"]),
+    ("Add and remove nodes", &["init", "join", "drain", "forget"]),
+    ("Maintain and upgrade", &["can-stop", "maintenance", "move-leader", "finish-upgrade"]),
+    ("Tables and regions", &["table", "split", "rebuild-index", "regions"]),
+    ("Security", &["keys", "rights", "end-plain-text"]),
+    ("After a loss", &["recover", "replace-transactions"]),
+];
 
 const EXAMPLES: &str = "Examples:
   forebay admin init 10.0.0.1:4700 10.0.0.2:4700 10.0.0.3:4700
-  forebay admin join 10.0.0.4:4700 --cluster 10.0.0.1:4700    add a node
-  forebay admin drain 10.0.0.1:4700                           move all replicas off a node
-  forebay admin can-stop 10.0.0.1:4700 --wait                 wait until a node can stop
-  forebay admin maintenance 10.0.0.1:4700 --for 15min         reboot a node without a rebuild
-  forebay admin nodes 10.0.0.1:4700                           list the nodes and their state
-  forebay admin groups 10.0.0.1:4700                          list replicas, leaders and lag
-  forebay admin move-leader 10.0.0.1:4700 --group 0 --to 10.0.0.2:4700
+  forebay admin nodes --node 10.0.0.1:4700               list the nodes and their state
+  export FOREBAY_NODE=10.0.0.1:4700                      instead of --node in each command
+  forebay admin groups                                   list replicas, leaders and lag
+  forebay admin join 10.0.0.4:4700                       add a node
+  forebay admin drain 10.0.0.3:4700                      move all replicas off a node
+  forebay admin can-stop 10.0.0.3:4700 --wait            wait until a node can stop
+  forebay admin maintenance 10.0.0.3:4700 --for 15min    reboot a node without a rebuild
 
 Each node needs a [cluster] section in its configuration; see `forebay node --print-sample-config`.";
 
 const JOIN_EXAMPLES: &str = "Examples:
   forebay node --config node-4.toml     with an empty data directory and a [cluster] section
-  forebay admin join 10.0.0.4:4700 --cluster 10.0.0.1:4700
+  forebay admin join 10.0.0.4:4700 --node 10.0.0.1:4700
 
 The node's AZ, ports and number of shards come from its configuration. You can safely repeat the command.
 A node whose data directory was deleted needs no command: if it starts at its old addresses, it rejoins
 automatically as a new node. At another address, this command replaces the lost node of the same host name.";
 
 const FINISH_EXAMPLES: &str = "Examples:
-  forebay admin nodes 10.0.0.1:4700              show the newest version that each node supports
-  forebay admin finish-upgrade 10.0.0.1:4700
+  forebay admin nodes --node 10.0.0.1:4700              show the newest version that each node supports
+  forebay admin finish-upgrade --node 10.0.0.1:4700
 
 Until you run this command, you can roll back any node to the previous binary. Afterwards you cannot, and the
 cluster rejects older binaries. The command fails until every listed node, including those that are down, has
 shown that it supports the version. You can safely repeat it.";
 
 const PLAIN_TEXT_EXAMPLES: &str = "Examples:
-  forebay admin --certificates certificates end-plain-text 10.0.0.1:4700
+  forebay admin end-plain-text --node 10.0.0.1:4700 --certificates certificates
 
 This is the last step of enabling TLS in a cluster that was created with `insecure = true`. First give every node
 a [tls] section with `plain_text = true`, and give the clients certificates. The command fails until every node
 has presented a certificate.";
 
 const FORGET_EXAMPLES: &str = "Examples:
-  forebay admin forget 10.0.0.3:4700 --cluster 10.0.0.1:4700
-  forebay admin forget 0f1e2d3c4b5a69788796a5b4c3d2e1f0 --cluster 10.0.0.1:4700
+  forebay admin forget 10.0.0.3:4700 --node 10.0.0.1:4700
+  forebay admin forget 0f1e2d3c4b5a69788796a5b4c3d2e1f0 --node 10.0.0.1:4700
 
 The command fails while the node is running or still holds a replica. The cluster replaces a dead node's replicas
 automatically if another node can take them. If a removed node returns, the cluster rejects it.";
 
 const DRAIN_EXAMPLES: &str = "Examples:
   forebay admin drain 10.0.0.1:4700                            drain a running node
-  forebay admin drain 10.0.0.3:4700 --cluster 10.0.0.1:4700    drain an unreachable node
+  forebay admin drain 10.0.0.3:4700 --node 10.0.0.1:4700       drain an unreachable node
   forebay admin drain 10.0.0.1:4700 --keep-shards 8            before a restart with `shards = 8`
   forebay admin drain 10.0.0.1:4700 --cancel
 
@@ -101,7 +108,7 @@ stop the node and remove it with `forebay admin forget`.";
 
 const MAINTENANCE_EXAMPLES: &str = "Examples:
   forebay admin maintenance 10.0.0.3:4700 --for 15min
-  forebay admin maintenance 10.0.0.3:4700 --for 2h --cluster 10.0.0.1:4700    extend it while the node is down
+  forebay admin maintenance 10.0.0.3:4700 --for 2h --node 10.0.0.1:4700    extend it while the node is down
   forebay admin maintenance 10.0.0.3:4700 --end
 
 While the node is absent, log replicas on spare nodes vote in its place, and its groups have two storage replicas.
@@ -109,9 +116,9 @@ When it returns, its replicas catch up and take their places back. If it is stil
 its replicas are rebuilt on nodes that can take them.";
 
 const TABLE_EXAMPLES: &str = "Examples:
-  forebay admin table 10.0.0.1:4700 orders                                        show the capacity
-  forebay admin table 10.0.0.1:4700 orders --read-units 2000 --write-units 500    set a limit
-  forebay admin table 10.0.0.1:4700 orders --unmetered                            remove the limit
+  forebay admin table orders                                        show the capacity
+  forebay admin table orders --read-units 2000 --write-units 500    set a limit
+  forebay admin table orders --unmetered                            remove the limit
 
 Units are DynamoDB's. A read unit is one strongly consistent read of up to 4 KB, or two eventually consistent
 ones. A write unit is one write of up to 1 KB. Unused capacity is saved for bursts, for up to five minutes.
@@ -119,8 +126,8 @@ By default a partition serves at most 3000 read and 1000 write units per second;
 if it needs more partitions.";
 
 const GROUPS_EXAMPLES: &str = "Examples:
-  forebay admin groups 10.0.0.1:4700
-  watch -n1 forebay admin groups 10.0.0.1:4700    watch the cluster replace a dead node's replicas
+  forebay admin groups
+  watch -n1 forebay admin groups    watch the cluster replace a dead node's replicas
 
 kind: a storage replica has the log and the data; a log replica has only the recent log.
 role: `joining` and `filling` replicas are being added. A `removed` replica keeps its data until its group is
@@ -128,22 +135,22 @@ role: `joining` and `filling` replicas are being added. A `removed` replica keep
 lag:  log entries behind the most advanced replica; `snapshot` if the replica needs one, then its progress.";
 
 const ROUTES_EXAMPLES: &str = "Examples:
-  forebay admin routes 10.0.0.1:4700 --table shop    ask the cluster's shards
-  forebay admin routes 10.0.0.1:4600 --table shop    ask a MemDS server, which does not know sizes
+  forebay admin routes --node 10.0.0.1:4700 --table shop    ask the cluster's shards
+  forebay admin routes --node 10.0.0.1:4600 --table shop    ask a MemDS server, which does not know sizes
 
 Keys are ordered by their hashes, which are shown in hexadecimal: 80 is the middle of the key space.";
 
 const SPLIT_EXAMPLES: &str = "Examples:
-  forebay admin split 10.0.0.1:4700 --table shop                 split the largest partition in the middle
-  forebay admin split 10.0.0.1:4700 --table shop --at ada        split before this partition key, in hash order
-  forebay admin split 10.0.0.1:4700 --table visits --at ada 7    split within a partition key, after this item
+  forebay admin split --table shop                 split the largest partition in the middle
+  forebay admin split --table shop --at ada        split before this partition key, in hash order
+  forebay admin split --table visits --at ada 7    split within a partition key, after this item
 
 A split is transparent to clients and routers, and requires cluster version 5. The command waits for any replica
 replacement, membership change, checkpoint or other split that blocks it. If it times out, repeat it.";
 
 const REBUILD_EXAMPLES: &str = "Examples:
-  forebay admin rebuild-index 10.0.0.1:4700 orders                        rebuild all of the table's indexes
-  forebay admin rebuild-index 10.0.0.1:4700 orders --index by-customer
+  forebay admin rebuild-index orders                        rebuild all of the table's indexes
+  forebay admin rebuild-index orders --index by-customer
 
 Use it when a verification has found an index to differ from its table. The command returns at once. The rebuild
 runs in the background, and the index serves reads meanwhile.";
@@ -152,10 +159,8 @@ runs in the background, and the index serves reads meanwhile.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// For TLS: the directory with authority.pem, operator.pem and operator.key from `forebay
-    /// certs`
-    #[arg(long, value_name = "DIR", global = true)]
-    certificates: Option<PathBuf>,
+    #[command(flatten)]
+    connection: Connection,
     #[command(subcommand)]
     command: Command,
 }
@@ -165,7 +170,7 @@ enum Command {
     /// Print the id of the cluster that a node, a router or a MemDS server belongs to
     Id {
         #[command(flatten)]
-        node: AnyNode,
+        at: NodeArgument,
         /// Print JSON, with all ids that admit the cluster
         #[arg(long)]
         json: bool,
@@ -174,24 +179,23 @@ enum Command {
     Init {
         /// Each node's client address, separated by spaces or commas
         #[arg(required = true, num_args = 1.., value_name = "HOST:PORT", value_delimiter = ',')]
+        #[arg(conflicts_with = "node")]
         nodes: Vec<String>,
     },
     /// Add a running, empty node to a cluster, which then rebalances data onto it
     #[command(after_help = JOIN_EXAMPLES)]
     Join {
         /// The new node's client address; the cluster keeps a host name
-        node: String,
+        #[arg(value_name = "NODE")]
+        subject: String,
         /// The lost node that it replaces, by name, address or id [default: one with the same name]
         #[arg(long, value_name = "NODE")]
         replace: Option<String>,
-        /// Any node of the cluster
-        #[arg(long, value_name = "HOST:PORT")]
-        cluster: String,
     },
     /// List the cluster's nodes with their addresses, supported versions and reachability
     Nodes {
         #[command(flatten)]
-        node: AnyNode,
+        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -199,7 +203,7 @@ enum Command {
     /// Show the active cluster key, and each node's keys and drive encryption
     Encryption {
         #[command(flatten)]
-        node: AnyNode,
+        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -207,32 +211,28 @@ enum Command {
     /// Activate the newest cluster version after a rolling upgrade; you cannot roll back afterwards
     #[command(after_help = FINISH_EXAMPLES)]
     FinishUpgrade {
-        /// Any node of the cluster
-        node: String,
+        #[command(flatten)]
+        at: NodeArgument,
     },
     /// Permanently require TLS for all connections, once every node has a certificate
     #[command(after_help = PLAIN_TEXT_EXAMPLES)]
     EndPlainText {
-        /// Any node of the cluster
-        node: String,
+        #[command(flatten)]
+        at: NodeArgument,
     },
     /// Remove a permanently stopped node from the cluster
     #[command(after_help = FORGET_EXAMPLES)]
     Forget {
         /// The node's client address, or its id
-        node: String,
-        /// Any other node of the cluster
-        #[arg(long, value_name = "HOST:PORT")]
-        cluster: String,
+        #[arg(value_name = "NODE")]
+        subject: String,
     },
     /// Move all replicas off a node while it keeps serving
     #[command(after_help = DRAIN_EXAMPLES)]
     Drain {
         /// The node's client address, or its id
-        node: String,
-        /// Another node of the cluster, to contact if this one is unreachable
-        #[arg(long, value_name = "HOST:PORT")]
-        cluster: Option<String>,
+        #[arg(value_name = "NODE")]
+        subject: String,
         /// Drain only the shards from this number on, so that the node can restart with this many
         #[arg(long, value_name = "N", conflicts_with = "cancel")]
         keep_shards: Option<u16>,
@@ -245,16 +245,14 @@ enum Command {
     #[command(group = clap::ArgGroup::new("time").required(true))]
     Maintenance {
         /// The node's client address, or its id
-        node: String,
+        #[arg(value_name = "NODE")]
+        subject: String,
         /// The duration from now, such as 90s, 15min or 2h; at most 7d
         #[arg(long = "for", value_name = "TIME", group = "time", value_parser = maintenance::seconds)]
         seconds: Option<u32>,
         /// End the maintenance now
         #[arg(long, group = "time")]
         end: bool,
-        /// Another node of the cluster, to contact if this one is unreachable
-        #[arg(long, value_name = "HOST:PORT")]
-        cluster: Option<String>,
     },
     CanStop(can_stop::Args),
     Keys(keys::Args),
@@ -263,7 +261,7 @@ enum Command {
     /// Show replica moves in progress, drains and totals
     Moves {
         #[command(flatten)]
-        node: AnyNode,
+        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -273,7 +271,7 @@ enum Command {
     #[command(after_help = GROUPS_EXAMPLES)]
     Groups {
         #[command(flatten)]
-        node: AnyNode,
+        at: NodeArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -281,10 +279,8 @@ enum Command {
     /// List every partition with its key range, leader and size
     #[command(after_help = ROUTES_EXAMPLES)]
     Routes {
-        /// Any node, or a MemDS server to see the routes that it gives routers [default:
-        /// $FOREBAY_NODE, or 127.0.0.1:4700]
-        #[arg(value_name = "HOST:PORT", default_value_t = default_nodes(), hide_default_value = true)]
-        at: String,
+        #[command(flatten)]
+        at: NodeArgument,
         /// Show only this table
         #[arg(long)]
         table: Option<String>,
@@ -294,10 +290,9 @@ enum Command {
     },
     /// Show or set a table's capacity
     #[command(after_help = TABLE_EXAMPLES)]
-    #[command(override_usage = "forebay admin table [OPTIONS] [HOST:PORT,…] <TABLE>")]
     Table {
         #[command(flatten)]
-        table: NodeAndTable,
+        table: TableArgument,
         #[command(flatten)]
         wanted: table::CapacityArgs,
         /// Print JSON
@@ -305,20 +300,18 @@ enum Command {
         json: bool,
     },
     /// Show a table's load in the last second: units per partition, throttled requests and hot keys
-    #[command(override_usage = "forebay admin heat [OPTIONS] [HOST:PORT,…] <TABLE>")]
     Heat {
         #[command(flatten)]
-        table: NodeAndTable,
+        table: TableArgument,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Rebuild a table's secondary indexes from its items, online
     #[command(after_help = REBUILD_EXAMPLES)]
-    #[command(override_usage = "forebay admin rebuild-index [OPTIONS] [HOST:PORT,…] <TABLE>")]
     RebuildIndex {
         #[command(flatten)]
-        table: NodeAndTable,
+        table: TableArgument,
         /// Rebuild only this index
         #[arg(long, value_name = "NAME")]
         index: Option<String>,
@@ -329,7 +322,7 @@ enum Command {
     #[command(after_help = SPLIT_EXAMPLES)]
     Split {
         #[command(flatten)]
-        node: AnyNode,
+        contact: NodeArgument,
         /// The table's name
         #[arg(long)]
         table: String,
@@ -341,7 +334,7 @@ enum Command {
     /// Transfer a group's leadership to another replica
     MoveLeader {
         #[command(flatten)]
-        node: AnyNode,
+        at: NodeArgument,
         /// The group's id, from `admin groups`
         #[arg(long)]
         group: u64,
@@ -353,55 +346,57 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    if let Some(directory) = &args.certificates {
-        use_operator_certificate(directory)?;
-    }
-    match &args.command {
+pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
+    connection.use_operator_certificate()?;
+    match command {
         Command::Init { nodes } => init::init(nodes),
-        Command::Join { node, cluster, replace } => {
-            cluster_changes::join(node, first_reachable(cluster), replace.as_deref())
+        Command::Join { subject, replace } => {
+            cluster_changes::join(subject, connection.named_node()?, replace.as_deref())
         }
-        Command::Id { node, json } => id::show(&node.choose(), *json),
-        Command::Nodes { node, json } => nodes::show(&node.choose(), *json),
-        Command::Encryption { node, json } => encryption::show(&node.choose(), *json),
-        Command::FinishUpgrade { node } => cluster_changes::finish_upgrade(first_reachable(node)),
-        Command::EndPlainText { node } => cluster_changes::end_plain_text(first_reachable(node)),
-        Command::Forget { node, cluster } => {
-            cluster_changes::forget(node, first_reachable(cluster))
+        Command::Id { at, json } => id::show(connection.with(at).any_node(), *json),
+        Command::Nodes { at, json } => nodes::show(connection.with(at).any_node(), *json),
+        Command::Encryption { at, json } => encryption::show(connection.with(at).any_node(), *json),
+        Command::FinishUpgrade { at } => {
+            cluster_changes::finish_upgrade(connection.with(at).named_node()?)
         }
-        Command::Drain { node, cluster, keep_shards, cancel } => {
-            drain::drain(node, cluster.as_deref().map(first_reachable), *keep_shards, *cancel)
+        Command::EndPlainText { at } => {
+            cluster_changes::end_plain_text(connection.with(at).named_node()?)
         }
-        Command::Maintenance { node, seconds, cluster, .. } => maintenance::announce(
-            node,
-            cluster.as_deref().map(first_reachable),
-            seconds.unwrap_or(0),
-        ),
-        Command::Moves { node, json } => drain::show(&node.choose(), *json),
-        Command::Groups { node, json } => groups::show(&node.choose(), *json),
+        Command::Forget { subject } => cluster_changes::forget(subject, connection.named_node()?),
+        Command::Drain { subject, keep_shards, cancel } => {
+            drain::drain(subject, connection, *keep_shards, *cancel)
+        }
+        Command::Maintenance { subject, seconds, .. } => {
+            maintenance::announce(subject, connection, seconds.unwrap_or(0))
+        }
+        Command::Moves { at, json } => drain::show(connection.with(at).any_node(), *json),
+        Command::Groups { at, json } => groups::show(connection.with(at).any_node(), *json),
         Command::Routes { at, table, json } => {
-            routes::show(first_reachable(at), table.as_deref(), *json)
+            routes::show(connection.with(at).any_node(), table.as_deref(), *json)
         }
         Command::Table { table, wanted, json } => {
-            let (node, table) = table.split()?;
-            table::run(&node.choose(), table, *wanted, *json)
+            let (node, table) = connection.node_and_table(table)?;
+            table::run(node, table, *wanted, *json)
         }
         Command::Heat { table, json } => {
-            let (node, table) = table.split()?;
-            heat::show(&node.choose(), table, *json)
+            let (node, table) = connection.node_and_table(table)?;
+            heat::show(node, table, *json)
         }
         Command::RebuildIndex { table, index } => {
-            let (node, table) = table.split()?;
-            rebuild_index::run(&node.choose(), table, index.as_deref())
+            let (node, table) = connection.node_and_table(table)?;
+            rebuild_index::run(node, table, index.as_deref())
         }
-        Command::Recover(it) => recover::run(it, args.certificates.as_deref()),
-        Command::ReplaceTransactions(args) => replace_transactions::run(args),
-        Command::Split { node, table, at } => split::split(&node.choose(), table, at),
-        Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),
-        Command::CanStop(args) => can_stop::run(args),
-        Command::Keys(args) => keys::run(args),
-        Command::Rights(rights) => rights::run(rights, args.certificates.as_deref()),
-        Command::Regions(args) => regions::run(args),
+        Command::Recover(args) => recover::run(args, connection),
+        Command::ReplaceTransactions(args) => replace_transactions::run(args, connection),
+        Command::Split { contact, table, at } => {
+            split::split(connection.with(contact).any_node(), table, at)
+        }
+        Command::MoveLeader { at, group, to } => {
+            groups::move_leader(connection.with(at).any_node(), *group, to)
+        }
+        Command::CanStop(args) => can_stop::run(args, connection),
+        Command::Keys(args) => keys::run(args, connection),
+        Command::Rights(args) => rights::run(args, connection),
+        Command::Regions(args) => regions::run(args, connection),
     }
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use forebay_core::calendar::utc;
+use forebay_core::plural::counted;
 use forebay_core::size::duration;
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
@@ -91,11 +92,11 @@ impl Roles {
 impl std::fmt::Display for Roles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Roles { storage_members, log_members, leads, leads_system_group } = self;
-        write!(f, "leads {leads} group(s)")?;
+        write!(f, "leads {}", counted(leads, "group"))?;
         if *leads_system_group {
             f.write_str(", including the system group")?;
         }
-        write!(f, "; holds {} replica(s)", storage_members + log_members)?;
+        write!(f, "; holds {}", counted(storage_members + log_members, "replica"))?;
         match log_members {
             0 => Ok(()),
             logs => write!(f, ", {logs} of them log replicas"),
@@ -190,7 +191,9 @@ fn table(lines: &[Line], active: ClusterVersion) -> String {
         };
         let state = match (line.keeps_shards, line.shards_drained) {
             (Some(keeps), true) => format!("{state}; ready to restart with `shards = {keeps}`"),
-            (Some(keeps), false) => format!("{state}; draining all but {keeps} shard(s)"),
+            (Some(keeps), false) => {
+                format!("{state}; draining all but {}", counted(keeps, "shard"))
+            }
             (None, _) => state,
         };
         let Line { place, az, node_id, .. } = line;
@@ -276,13 +279,13 @@ mod tests {
         lines[0].roles = Some(roles);
         lines[2].maintenance_seconds_left = Some(90);
         let text = table(&lines, list.version);
-        let leads = "up; leads 2 group(s), including the system group; holds 3 replica(s), 1 of them log replicas";
+        let leads = "up; leads 2 groups, including the system group; holds 3 replicas, 1 of them log replicas";
         for words in [
             "10.0.0.2:4700",
             "removed",
             "in maintenance for 1 min 30 s more; unreachable for 2.3 s, since 20",
             "finish-upgrade",
-            "draining all but 1 shard(s)",
+            "draining all but 1 shard",
             "ready to restart with `shards = 2`",
             leads,
         ] {

@@ -26,7 +26,7 @@ use serde_json::json;
 use super::cluster_changes::{find, list_of};
 use super::drain::rebuild_outlook;
 use crate::cli::backup::moment::HistoryArgs;
-use crate::cli::nodes::{default_nodes, first_reachable};
+use crate::cli::connection::Connection;
 use crate::common::ArchiveArgs;
 
 const EXAMPLES: &str = "Examples:
@@ -47,9 +47,6 @@ pub(crate) struct Args {
     /// A lost node's HOST:PORT or id. For one of its drives, add a colon and the data directory
     #[arg(long, value_name = "NODE[:DRIVE]", num_args = 1..)]
     lost: Vec<String>,
-    /// A surviving node
-    #[arg(long, value_name = "HOST:PORT,…", default_value_t = default_nodes())]
-    cluster: String,
     /// Confirm that the lost nodes and drives are off for good, and carry out the plan
     #[arg(long)]
     yes: bool,
@@ -68,8 +65,9 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(super) fn run(args: &Args, certificates: Option<&Path>) -> Result<(), Failure> {
-    let address = resolve(first_reachable(&args.cluster))?;
+pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
+    let (survivor, certificates) = (connection.any_node(), connection.certificates());
+    let address = resolve(survivor)?;
     let node = describe(address)?;
     let request = request(args, list_of(address, &node)?)?;
     block_on(async {
@@ -84,7 +82,7 @@ pub(super) fn run(args: &Args, certificates: Option<&Path>) -> Result<(), Failur
             console::print(&if args.json {
                 to_json(&report, is_done)
             } else {
-                to_text(&report, args, is_done)
+                to_text(&report, args, survivor, is_done)
             });
         }
         result.map_err(failure)
@@ -226,7 +224,7 @@ fn to_json(report: &Report, is_done: bool) -> String {
     format!("{all:#}\n")
 }
 
-fn to_text(report: &Report, args: &Args, is_done: bool) -> String {
+fn to_text(report: &Report, args: &Args, survivor: &str, is_done: bool) -> String {
     let mut text = String::from(match report.system {
         Some(Source::Replica) => "The system group continues from a surviving replica.\n",
         Some(_) => "The system group is rebuilt from what the nodes hold.\n",
@@ -242,7 +240,7 @@ fn to_text(report: &Report, args: &Args, is_done: bool) -> String {
     }
     transactions(report).for_each(|it| _ = writeln!(text, "  {it}"));
     report.warnings.iter().for_each(|it| _ = write!(text, "\nWarning: {it}"));
-    let outlook = || rebuild_outlook(first_reachable(&args.cluster));
+    let outlook = || rebuild_outlook(survivor);
     let end = match (report.is_empty(), args.yes) {
         (true, _) => {
             &format!("Every table has its quorums, so nothing was changed.\n{}", outlook())

@@ -15,7 +15,7 @@ use forebay_server::archive::block_on;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
-use crate::cli::nodes::{default_nodes, first_reachable};
+use crate::cli::connection::Connection;
 use crate::cli::status::block;
 use crate::common::certs::failed;
 
@@ -31,10 +31,6 @@ authority.pem, region.eu.pem and region.eu.key. `forebay replicas add` then make
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Any node of this cluster, or a standalone node [default: $FOREBAY_NODE, or 127.0.0.1:4700]
-    #[arg(long, global = true, value_name = "HOST:PORT")]
-    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
-    cluster: String,
     #[command(subcommand)]
     command: Command,
 }
@@ -90,8 +86,8 @@ fn usage(message: impl Into<String>) -> Failure {
     Failure::new(Exit::Usage, message.into())
 }
 
-pub(super) fn run(args: &Args) -> Result<(), Failure> {
-    let node = resolve(first_reachable(&args.cluster))?;
+pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
+    let node = resolve(connection.any_node())?;
     let cluster = Cluster::requiring(node, "regions", ClusterVersion::GLOBAL_TABLES)?;
     let before = cluster.change_pairings(RegionCommand::List)?;
     let command = match &args.command {

@@ -5,24 +5,24 @@ use forebay_server::admin_client::{Cluster, describe, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
-use crate::cli::nodes::AnyNode;
+use crate::cli::connection::{Connection, NodeArgument};
 
 /// Replace the internal table of transactions after it has lost data on nodes that still run
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
-    node: AnyNode,
+    at: NodeArgument,
     /// Confirm that transactions fail for over ten minutes
     #[arg(long)]
     yes: bool,
 }
 
-pub(super) fn run(args: &Args) -> Result<(), Failure> {
+pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     if !args.yes {
         let message = "this would reject transactions for over ten minutes (`admin recover` does not): add --yes to confirm";
         return Err(Failure::new(Exit::NotAgreed, message));
     }
-    let node = resolve(&args.node.choose())?;
+    let node = resolve(connection.with(&args.at).any_node())?;
     let cluster = Cluster::around(node, describe(node)?.topology.as_ref());
     match cluster.ask(&AdminCommand::ReplaceTransactions)? {
         (_, AdminAnswer::Accepted) => {}

@@ -12,12 +12,12 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
 use super::keys::{PROPAGATION, pattern};
-use crate::cli::nodes::{default_nodes, first_reachable};
+use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
-  forebay admin --certificates certificates rights restrict client.shop --read 'shop-*' --write 'shop-*'
-  forebay admin --certificates certificates rights revoke certificates/shop.pem --yes
-  forebay admin --certificates certificates rights list
+  forebay admin rights restrict client.shop --read 'shop-*' --write 'shop-*'
+  forebay admin rights revoke certificates/shop.pem --yes
+  forebay admin rights list
 
 Name a certificate as `forebay certs DIR --list` does, or by its .pem file. A command applies to all certificates of
 that name, also to future ones. In a pattern, * stands for any characters; quote it. No right includes another.";
@@ -26,10 +26,6 @@ that name, also to future ones. In a pattern, * stands for any characters; quote
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Any node of the cluster, or a standalone node [default: $FOREBAY_NODE, or 127.0.0.1:4700]
-    #[arg(long, global = true, value_name = "HOST:PORT")]
-    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
-    cluster: String,
     #[command(subcommand)]
     command: Command,
 }
@@ -99,8 +95,8 @@ fn has_certificate(directory: &Path, name: &str) -> bool {
         .any(|path| tls::full_name(&path).is_ok_and(|it| it.as_deref() == Some(name)))
 }
 
-pub(super) fn run(args: &Args, certificates: Option<&Path>) -> Result<(), Failure> {
-    let node = resolve(first_reachable(&args.cluster))?;
+pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
+    let node = resolve(connection.any_node())?;
     let cluster = Cluster::requiring(node, "rights of certificates", ClusterVersion::AUDIT)?;
     if describe(node)?.certified.is_none() {
         console::note(&format!("{node} does not use TLS, so its clients have all rights"));
@@ -121,7 +117,7 @@ pub(super) fn run(args: &Args, certificates: Option<&Path>) -> Result<(), Failur
         }
     };
     // The cluster does not know which certificates exist, and a typing error would leave one with all rights.
-    if let Some(directory) = certificates.filter(|it| !has_certificate(it, name)) {
+    if let Some(directory) = connection.certificates().filter(|it| !has_certificate(it, name)) {
         let directory = directory.display();
         console::note(&format!(
             "{directory} has no certificate named {name}; check the name with `forebay certs {directory} --list`"

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use forebay_core::admission::{Capacity, even_cut};
 use forebay_core::message::ErrorCode;
+use forebay_core::plural::counted;
 use forebay_core::routing::Separator;
 use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription, TableCapacity};
 use forebay_server::admin_client::{
@@ -168,7 +169,7 @@ fn shown(table: &str, known: &TableCapacity, json: bool) -> String {
         return serde_json::to_string_pretty(known).expect("plain data serializes") + "\n";
     }
     let TableCapacity { capacity, partitions, .. } = known;
-    format!("table {table}, with {partitions} partition(s): {capacity}\n")
+    format!("table {table}, with {}: {capacity}\n", counted(partitions, "partition"))
 }
 
 #[cfg(test)]
@@ -236,7 +237,7 @@ mod tests {
         let known = TableCapacity { capacity, partitions: 3, needed: None };
         assert_eq!(
             shown("users", &known, false),
-            "table users, with 3 partition(s): 5 read units and 7 write units a second\n"
+            "table users, with 3 partitions: 5 read units and 7 write units a second\n"
         );
         let json: serde_json::Value = serde_json::from_str(&shown("users", &known, true)).unwrap();
         assert_eq!(json["capacity"]["mode"], "provisioned");

@@ -6,26 +6,26 @@ mod verify;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Keys, Remembered, TableKey};
 use forebay_core::keyring::KeyId;
 use forebay_core::message::{PartitionFeed, list_feeds};
+use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use forebay_net::client::availability::is_internal_table;
 use forebay_net::replication::{
     ArchiveCommand, ArchiveSettings, ArchiveState, ClusterArchive, NodeDescription,
 };
 use forebay_server::admin_client::transport::{all_shards, archived_cluster};
-use forebay_server::admin_client::{Cluster, describe, resolve, use_operator_certificate};
+use forebay_server::admin_client::{Cluster, describe, resolve};
 use forebay_server::archive::{block_on, bucket, open};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::archiver::Shards;
 
-use crate::cli::nodes::{default_nodes, first_reachable};
+use crate::cli::connection::Connection;
 use crate::common::ArchiveArgs;
 
 const EXAMPLES: &str = "Examples:
@@ -35,7 +35,8 @@ const EXAMPLES: &str = "Examples:
   forebay archive exclude sessions                           stop archiving a table
 
 `status` and `verify` read the archive from this machine, so it needs the directory or the AWS credentials. They exit
-with code 17 if a table has a mismatch, or a missing or corrupt object.";
+with code 17 if a table has a mismatch, or a missing or corrupt object. With --archive and without --node, they
+need no cluster.";
 
 /// How long `exclude` waits for the table's feeds to stop.
 const EXCLUDE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,12 +45,8 @@ const EXCLUDE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Any nodes of the cluster [default without --archive: $FOREBAY_NODE, or 127.0.0.1:4700]
-    #[arg(long, value_name = "HOST:PORT,…", global = true)]
-    node: Option<String>,
-    /// For TLS: the directory with authority.pem, operator.pem and operator.key from `forebay certs`
-    #[arg(long, value_name = "DIR", global = true)]
-    certificates: Option<PathBuf>,
+    #[command(flatten)]
+    connection: Connection,
     #[command(subcommand)]
     command: Command,
 }
@@ -122,7 +119,6 @@ struct Reading {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    args.certificates.as_deref().map(use_operator_certificate).transpose()?;
     match &args.command {
         Command::Status(how) => block_on(status::run(Source::new(args, &how.archive)?, how)),
         Command::Verify(how) => block_on(verify::run(Source::new(args, &how.archive)?, how)),
@@ -209,8 +205,10 @@ async fn exclude(live: Live, table: &str) -> Result<(), Failure> {
 
 fn adopt(live: &Live, folder: ClusterId, is_confirmed: bool) -> Result<(), Failure> {
     let days = live.archive.settings.retention_days;
-    let effect =
-        format!("the tables in the folder {folder} expire {days} day(s) after its last upload");
+    let effect = format!(
+        "the tables in the folder {folder} expire {} after its last upload",
+        counted(days, "day")
+    );
     if !is_confirmed {
         let message = format!(
             "this lets {effect}; if no other cluster needs them, not even a stopped or lost one, confirm with --yes"
@@ -257,7 +255,8 @@ struct Live {
 
 impl Live {
     fn connect(args: &Args) -> Result<Live, Failure> {
-        let address = resolve(first_reachable(&args.node.clone().unwrap_or_else(default_nodes)))?;
+        args.connection.use_operator_certificate()?;
+        let address = resolve(args.connection.any_node())?;
         let node = describe(address)?;
         let active = node.topology.as_ref().map_or(node.knows, |topology| topology.version);
         let is_member = !node.clustered || node.topology.is_some();
@@ -317,7 +316,7 @@ struct Source {
 impl Source {
     fn new(args: &Args, named: &ArchiveArgs) -> Result<Source, Failure> {
         match named.settings() {
-            Some(settings) if args.node.is_none() => {
+            Some(settings) if !args.connection.has_node_flag() => {
                 Ok(Source { settings, live: None, keys: named.keys()? })
             }
             settings => {
@@ -326,7 +325,7 @@ impl Source {
                     (live.has_workers, live.archived) = Default::default();
                 }
                 Ok(Source {
-                    keys: named.keys_of_cluster(live.active_key, args.certificates.as_deref())?,
+                    keys: named.keys_of_cluster(live.active_key, args.connection.certificates())?,
                     settings: settings.unwrap_or_else(|| live.archive.settings.clone()),
                     live: Some(live),
                 })
@@ -426,7 +425,8 @@ fn name_of((key, table): &FoundTable) -> String {
 /// The result of a command that found `tables` tables with a mismatch or a bad object.
 fn verdict(tables: usize) -> Result<(), Failure> {
     let message = format!(
-        "{tables} table(s) have a mismatch, or missing or corrupt objects; docs/operate/archive.md says what to do"
+        "there is a mismatch, or a missing or corrupt object, in {}; docs/operate/archive.md says what to do",
+        counted(tables, "table")
     );
     if tables == 0 { Ok(()) } else { Err(Failure::new(Exit::Damage, message)) }
 }

@@ -9,6 +9,7 @@ use forebay_core::changes::feed::{Base, FeedStatus};
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::ids::TableId;
 use forebay_core::message::PartitionFeed;
+use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::TableStatus;
 use forebay_net::client::availability::{is_internal_table, unix_seconds};
@@ -331,7 +332,7 @@ fn render(status: &Status, now_seconds: u64) -> String {
     let mut text = format!("archive   {}", status.url);
     match (status.is_on, status.retention_days) {
         (Some(false), _) => text += ", STOPPED",
-        (_, Some(days)) => _ = write!(text, ", with a retention of {days} day(s)"),
+        (_, Some(days)) => _ = write!(text, ", with a retention of {}", counted(days, "day")),
         _ => {}
     }
     text.push('\n');

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use forebay_archive::{Archive, Error, Owner, TableKey, Verification};
 use forebay_core::calendar::utc;
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
@@ -235,8 +236,10 @@ fn render(Entry { name, backlog_bytes, is_backlog_partial, verified, .. }: &Entr
     };
     let rebuilt = rebuilt_unix_micros.map_or("no time is restorable".to_owned(), |micros| {
         format!(
-            "{items} item(s) at {}; {compared_partitions} of {partitions} partition(s) had a live digest to compare",
-            utc(micros / 1_000_000)
+            "{} at {}; {compared_partitions} of {} had a live digest to compare",
+            counted(items, "item"),
+            utc(micros / 1_000_000),
+            counted(partitions, "partition")
         )
     });
     let backlog = backlog_bytes.map_or(String::new(), |it| {

@@ -13,6 +13,7 @@ mod restore_all;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::ItemRef;
+use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::{TableRecord, validate_table_name};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect, BackupInfo};
@@ -23,7 +24,7 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::backup::{Catalog, SystemClient, UNMARKED, time};
 
-use crate::cli::data::Connection;
+use crate::cli::connection::Connection;
 use crate::common::ArchiveArgs;
 
 const PAGE_BACKUPS: usize = 100;
@@ -68,6 +69,9 @@ enum Command {
         table: Option<String>,
         #[command(flatten)]
         archive: ArchiveArgs,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Delete a backup
     Delete {
@@ -185,7 +189,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
             Command::Create { table, name, no_wait } => {
                 create(&Server::new(connection, None).await?, table, name, !no_wait).await
             }
-            Command::List { table, archive } => {
+            Command::List { table, archive, json } => {
                 let server = Server::new(connection, Some(archive)).await?;
                 let backups = server.list(table.as_deref().unwrap_or_default()).await?;
                 if backups.is_empty() && matches!(server, Server::Nodes(_)) {
@@ -193,7 +197,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                         "`forebay backup list --archive URL` also lists other clusters' backups",
                     );
                 }
-                print(&backups)
+                if *json { print_json(&backups) } else { print(&backups) }
             }
             Command::Delete { table, backup, yes: false, .. } => {
                 let message = format!(
@@ -275,30 +279,56 @@ async fn create(
     let verdict =
         if backup.is_marked { ", as of its request".to_owned() } else { format!("; {UNMARKED}") };
     console::note(&format!(
-        "backup {name} of {table} has {items} item(s), {}{verdict}",
+        "backup {name} of {table} has {}, {}{verdict}",
+        counted(items, "item"),
         ByteSize(bytes)
     ));
     console::print(&format!("{}\n", backup.id));
     Ok(())
 }
 
+fn table_name(backup: &BackupInfo) -> Result<String, Failure> {
+    let item = ItemRef::validate(&backup.table).map_err(|_| unexpected())?;
+    Ok(TableRecord::from_item(item).map_err(|_| unexpected())?.name)
+}
+
+fn status(backup: &BackupInfo) -> &'static str {
+    match (backup.defect, backup.totals) {
+        (Some(BackupDefect::Failed), _) => "failed",
+        (Some(BackupDefect::MissingObjects), _) => "corrupt",
+        (None, Some(_)) => "complete",
+        (None, None) if backup.pinned_bytes.is_some() => "pinned",
+        (None, None) => "incomplete",
+    }
+}
+
+fn print_json(backups: &[BackupInfo]) -> Result<(), Failure> {
+    let to_json = |backup: &BackupInfo| {
+        let (items, bytes) = backup.totals.unzip();
+        Ok(serde_json::json!({
+            "table": table_name(backup)?,
+            "name": backup.name,
+            "id": backup.id,
+            "created": time(backup.unix_millis * 1000),
+            "status": status(backup),
+            "items": items,
+            "bytes": bytes,
+            "error": backup.error,
+        }))
+    };
+    backups.iter().map(to_json).collect::<Result<_, Failure>>().map(|it| console::print_json(&it))
+}
+
 fn print(backups: &[BackupInfo]) -> Result<(), Failure> {
     let mut rows = vec![["table", "name", "id", "created", "items", "size"].map(str::to_owned)];
     for backup in backups {
-        let record = ItemRef::validate(&backup.table)
-            .ok()
-            .and_then(|item| TableRecord::from_item(item).ok());
-        let without_items = |state: &str| ("-".to_owned(), state.to_owned());
-        let (items, size) = match (backup.defect, backup.totals) {
-            (Some(BackupDefect::Failed), _) => without_items("failed"),
-            (Some(BackupDefect::MissingObjects), _) => without_items("corrupt"),
-            (None, Some((items, bytes))) => (items.to_string(), ByteSize(bytes).to_string()),
-            (None, None) if backup.pinned_bytes.is_some() => without_items("pinned"),
-            (None, None) => without_items("incomplete"),
+        let (items, size) = match backup.totals.filter(|_| backup.defect.is_none()) {
+            Some((items, bytes)) => (items.to_string(), ByteSize(bytes).to_string()),
+            None => ("-".to_owned(), status(backup).to_owned()),
         };
         let created = time(backup.unix_millis / 1000 * 1_000_000);
         rows.push([
-            record.ok_or_else(unexpected)?.name,
+            table_name(backup)?,
             backup.name.clone(),
             backup.id.clone(),
             created,

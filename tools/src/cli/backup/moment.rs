@@ -12,7 +12,7 @@ use forebay_services::archiver::wait_restorable;
 use forebay_services::backup::restore::When;
 use forebay_services::backup::{Access, Catalog, Found, Source, UNMARKED, time};
 
-use crate::cli::data::Connection;
+use crate::cli::connection::Connection;
 use crate::common::ArchiveArgs;
 
 /// How long the archive may take to reach a recent time, in addition to two of its intervals.
@@ -137,8 +137,7 @@ impl Moment {
                 let (stored, active) = (state.archive, state.encryption.key);
                 let message = "this cluster has no archive; name one with --archive";
                 let stored = stored.ok_or_else(|| Failure::new(Exit::Usage, message))?;
-                let keys =
-                    self.archive.keys_of_cluster(active, connection.certificates.as_deref())?;
+                let keys = self.archive.keys_of_cluster(active, connection.certificates())?;
                 (stored.settings, keys, Some((cluster, ClusterId(stored.cluster_id))))
             }
         };

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 
 use forebay_archive::Definition;
+use forebay_core::plural::counted;
 use forebay_core::table::validate_table_name;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_server::archive::block_on;
@@ -15,7 +16,7 @@ use forebay_services::backup::{SystemClient, time};
 
 use super::compat;
 use super::moment::{Moment, reading_progress};
-use crate::cli::data::Connection;
+use crate::cli::connection::Connection;
 use crate::cli::progress::Progress;
 
 const EXAMPLES: &str = "Examples:
@@ -86,8 +87,9 @@ async fn restore(
                 return Err(Failure::new(Exit::Usage, message));
             }
             let failure = failure.map(|why| format!("; it had failed: {why}")).unwrap_or_default();
-            let after =
-                Some(loaded.items).filter(|it| *it > 0).map(|it| format!(" after {it} item(s)"));
+            let after = Some(loaded.items)
+                .filter(|it| *it > 0)
+                .map(|it| format!(" after {}", counted(it, "item")));
             console::note(&format!(
                 "resuming the restore of {source}{}{failure}",
                 after.unwrap_or_default()
@@ -142,7 +144,7 @@ async fn restore(
     };
     if let Delegated::Restored(items) = delegated.map_err(advise)? {
         let items = items.map_or("all".to_owned(), |it| it.to_string());
-        console::note(&format!("{items} item(s) of {source} restored to {to}{verdict}"));
+        console::note(&format!("{} of {source} restored to {to}{verdict}", counted(items, "item")));
         return Ok(());
     }
     // A replay that lacks an object fails here, before a table exists.
@@ -163,7 +165,10 @@ async fn restore(
     let completed = complete(&cluster, to, &source, async { Ok(reader) }, show).await;
     drop(progress);
     completed.map_err(advise)?;
-    console::note(&format!("{} item(s) of {source} restored to {to}{verdict}", totals.items));
+    console::note(&format!(
+        "{} of {source} restored to {to}{verdict}",
+        counted(totals.items, "item")
+    ));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use forebay_archive::{Archive, ClusterId};
+use forebay_core::plural::counted;
 use forebay_dynamodb::backup::BackupFault;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
@@ -15,7 +16,7 @@ use futures_util::{StreamExt as _, stream};
 use super::moment::{Moment, reading_progress};
 use super::restore::note_ttl;
 use super::{Server, compat, print};
-use crate::cli::data::Connection;
+use crate::cli::connection::Connection;
 use crate::cli::progress::Progress;
 
 /// Each holds a replay's memory.
@@ -53,8 +54,8 @@ pub(super) async fn run(
         Failure::new(exit, format!("{message}; to restore only the tables, add --skip-keys"))
     })?;
     let what = format!(
-        "{} table(s) of cluster {cluster} at {}",
-        plan.tables.len(),
+        "{} of cluster {cluster} at {}",
+        counted(plan.tables.len(), "table"),
         time(plan.time_micros)
     );
     let verb = if plan.is_resumed { "resuming the restore of" } else { "restoring" };
@@ -174,8 +175,8 @@ async fn lost_cluster(
         let until = latest_micros
             .map(|it| format!(" such as {}, archived until {}", names.join(", "), time(it)));
         message += &format!(
-            "\n  --cluster-id {cluster}  {} table(s){}",
-            tables.len(),
+            "\n  --cluster-id {cluster}  {}{}",
+            counted(tables.len(), "table"),
             until.unwrap_or_default()
         );
     }
@@ -223,7 +224,7 @@ async fn restore(
     let mut failure = None;
     while let Some((name, result)) = results.next().await {
         let outcome = match &result {
-            Ok(Some(items)) => format!("{items} item(s) restored and verified"),
+            Ok(Some(items)) => format!("{} restored and verified", counted(items, "item")),
             Ok(None) => "restored before".to_owned(),
             Err(error) => error.message.clone(),
         };
@@ -237,8 +238,9 @@ async fn restore(
     }
     let Some(mut error) = failure else { return Ok(()) };
     error.message = format!(
-        "only {} of {total} table(s) are restored. Repeat the command to resume; --skip TABLE leaves one out",
-        done.get()
+        "restored only {} of {}. Repeat the command to resume; --skip TABLE leaves one out",
+        done.get(),
+        counted(total, "table")
     );
     Err(error.into())
 }

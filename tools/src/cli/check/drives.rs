@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+use forebay_core::plural::counted;
 use forebay_storage::directory::{DataDirectory, DirectoryError, drive_of_shard};
 
 use super::{Found, bad, good, improve};
@@ -31,9 +32,10 @@ pub(super) fn look(dirs: &[PathBuf], shards: u16) -> Found {
     }
     let (shards, drives) = (shards.max(existing.unwrap_or(0)), dirs.len());
     match usize::from(shards) < drives {
-        true => {
-            improve(format!("{shards} shard(s) cannot use all {drives} drives: raise `shards`"))
-        }
+        true => improve(format!(
+            "{} cannot use all {drives} drives: raise `shards`",
+            counted(shards, "shard")
+        )),
         false => good(format!("{shards} shards on {drives} drives")),
     }
 }

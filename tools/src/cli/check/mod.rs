@@ -12,6 +12,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use forebay_core::calendar::utc;
+use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::node::config::NodeConfig;
@@ -123,7 +124,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     match points.iter().filter(|point| point.verdict == Verdict::Bad).count() {
         0 => Ok(()),
         count => {
-            let message = format!("a {subject} cannot start here: fix the {count} failed check(s)");
+            let message = format!(
+                "a {subject} cannot start here: fix the {}",
+                counted(count, "failed check")
+            );
             Err(Failure::new(Exit::NotFit, message))
         }
     }
@@ -199,7 +203,7 @@ fn look_for_role(role: &Role, unit: &str, root: &Path) -> Vec<Point> {
     let mut found = vec![("io_uring", kernel(root))];
     found.extend(network(&listeners, tls.as_ref()));
     if let Role::Router(RouterConfig { threads, .. }) | Role::Memds(_, threads) = role {
-        found.push(("plan", good(format!("{threads} thread(s)"))));
+        found.push(("plan", good(counted(threads, "thread"))));
     }
     if let Role::Router(config @ RouterConfig { connections_max, threads, .. }) = role {
         found.extend(https(config));

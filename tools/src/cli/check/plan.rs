@@ -1,5 +1,6 @@
 //! The lines of `check` that show the machine, and how the node divides it.
 
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::cores::{self, Unpinned};
@@ -13,12 +14,12 @@ pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, 
     let quota =
         hardware.quota_cpus.map_or_else(String::new, |cpus| format!(" (a quota of {cpus})"));
     let machine = format!(
-        "{} core(s), {} CPU(s){quota}, {} NUMA node(s), {}, {} drive(s)",
-        hardware.cores.len(),
-        hardware.cpus(),
-        hardware.numa_nodes().len(),
+        "{}, {}{quota}, {}, {}, {}",
+        counted(hardware.cores.len(), "core"),
+        counted(hardware.cpus(), "CPU"),
+        counted(hardware.numa_nodes().len(), "NUMA node"),
         ByteSize(hardware.memory_bytes),
-        hardware.drives.len()
+        counted(hardware.drives.len(), "drive")
     );
     let summary = match planned.advice() {
         Some(advice) => improve(format!("{}; {advice}", planned.summary())),
@@ -26,8 +27,9 @@ pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, 
     };
     let [of_shards, of_router] = plan.handshake_threads;
     let services = format!(
-        "allow {} core(s); with TLS, {of_shards} handshake thread(s) for the shards and {of_router} for the router",
-        plan.service_cores
+        "allow {}; with TLS, {} for the shards and {of_router} for the router",
+        counted(plan.service_cores, "core"),
+        counted(of_shards, "handshake thread")
     );
     let pinning = pinning(config, plan.shards.into());
     [

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use forebay_core::plural::counted;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
@@ -134,8 +135,8 @@ impl Rounds<'_> {
                 // Without a stream, only a comparison that finds nothing shows that the writers have stopped.
                 if self.has_compared && self.state.repairs > 0 && self.state.shards.is_none() {
                     console::note(&format!(
-                        "copied {} item(s) again; comparing once more",
-                        self.state.repairs
+                        "copied {} again; comparing once more",
+                        counted(self.state.repairs, "item")
                     ));
                     (self.has_compared, self.may_repair) = (false, false);
                     // A slow writer would not show in a short comparison.
@@ -244,7 +245,7 @@ impl Rounds<'_> {
         let scan = &mut self.state.scans[0];
         let differing = scan.round(self.pair, self.args.segments, &mut self.pace).await?;
         if scan.is_done() {
-            console::note(&format!("{}: done, {} item(s)", scan.pass.label(), scan.items));
+            console::note(&format!("{}: done, {}", scan.pass.label(), counted(scan.items, "item")));
             self.state.scans.pop_front();
         }
         if self.may_repair {
@@ -305,8 +306,8 @@ impl Rounds<'_> {
         let keys = Vec::from_iter(self.state.changed.iter().cloned());
         let differing = differences::of_items(self.pair, &keys).await?;
         console::note(&format!(
-            "rechecked the {} item(s) that changed last: {} differed",
-            keys.len(),
+            "rechecked the {} that changed last: {} differed",
+            counted(keys.len(), "item"),
             differing.len()
         ));
         self.suspect(differing.into_keys().collect());
@@ -332,7 +333,8 @@ impl Rounds<'_> {
     fn announce(&self, directory: &StateDirectory) -> Result<()> {
         if let Some(count @ 1..) = self.state.differences {
             let message = format!(
-                "{count} item(s) differ, so do not switch. Look for a forgotten writer of either table, and then repeat with --verify --repair; or, {}",
+                "the tables differ in {}, so do not switch. Look for a forgotten writer of either table, and then repeat with --verify --repair; or, {}",
+                counted(count, "item"),
                 directory.how_to_restart()
             );
             return Err(Failure::new(Exit::Damage, message));
@@ -341,7 +343,8 @@ impl Rounds<'_> {
             _ if !self.args.verify && !self.has_compared => {}
             0 => console::print("verified: no item differed\n"),
             count => console::print(&format!(
-                "verified: {count} item(s) differed or were changing, and were copied again\n"
+                "verified, after a second copy of {} that differed or changed\n",
+                counted(count, "item")
             )),
         }
         if self.args.follow && !self.args.finish {
@@ -375,7 +378,11 @@ impl Rounds<'_> {
         };
         match self.state.shards {
             Some(_) => {
-                format!("{step}; {} change(s), lag {} s", self.records, self.polled.lag_seconds)
+                format!(
+                    "{step}; {}, lag {} s",
+                    counted(self.records, "change"),
+                    self.polled.lag_seconds
+                )
             }
             None => step,
         }

@@ -10,9 +10,11 @@ use forebay_net::client::{
 };
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
+use serde_json::json;
 
 use super::retry::Retries;
-use super::{Connection, Notation, attribute, failed, finish, of_file, show};
+use super::{Notation, attribute, failed, finish, of_file, show};
+use crate::cli::connection::Connection;
 
 const INDEX_EXAMPLES: &str = "Examples:
   forebay index create users by-city --key city:S --sort age:N
@@ -56,6 +58,9 @@ enum IndexCommand {
     List {
         /// The table
         table: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Drop a global index
     Drop {
@@ -149,9 +154,12 @@ pub(crate) fn index(IndexArgs { connection, command }: &IndexArgs) -> Result<(),
                 let wait = async || table.wait_for_index(name, report).await;
                 Retries::on_throttle_or_outage().run(wait).await
             }
-            IndexCommand::List { table } => {
+            IndexCommand::List { table, json } => {
                 let indexes = open(connection, table).await?.indexes().await.map_err(failed)?;
-                console::print(&indexes.iter().map(index_line).collect::<String>());
+                match json {
+                    true => console::print_json(&indexes.iter().map(index_json).collect()),
+                    false => console::print(&indexes.iter().map(index_line).collect::<String>()),
+                }
                 Ok(())
             }
             IndexCommand::Drop { table, name, yes: true } => {
@@ -165,14 +173,39 @@ pub(crate) fn index(IndexArgs { connection, command }: &IndexArgs) -> Result<(),
     })
 }
 
+fn index_kind(index: &IndexDescription) -> &'static str {
+    match index.is_local {
+        _ if index.is_vector() => "vector",
+        true => "local",
+        false => "global",
+    }
+}
+
+fn index_json(index: &IndexDescription) -> serde_json::Value {
+    let vector = index.key.vector().map(|it| {
+        let search_key = Vec::from_iter(index.key.keys().map(show));
+        json!({
+            "attribute": it.attribute, "dimensions": it.dimensions, "distance": it.distance.name(), "search_key": search_key,
+        })
+    });
+    let [key, sort_key] = [&index.key.partition, &index.key.sort]
+        .map(|part| Vec::from_iter(part.iter().filter(|_| vector.is_none()).map(show)));
+    let included = if let Projected::Include(names) = &index.projected { &names[..] } else { &[] };
+    json!({
+        "name": index.name, "kind": index_kind(index), "key": key, "sort_key": sort_key, "vector": vector,
+        "projection": index.projected.name(), "included": included,
+        "ready": index.is_ready, "backfill_percent": index.backfill_percent,
+    })
+}
+
 fn index_line(index: &IndexDescription) -> String {
-    let kind = if index.is_local { "local" } else { "global" };
+    let kind = index_kind(index);
     let parts = [&index.key.partition, &index.key.sort].into_iter().filter(|it| !it.is_empty());
     let parts = parts.map(|part| part.iter().map(show).collect::<Vec<_>>().join("+"));
     let key = parts.collect::<Vec<_>>().join(",");
-    let (kind, key) = index.key.vector().map_or((kind, key), |it| {
+    let key = index.key.vector().map_or(key, |it| {
         let search: String = index.key.keys().map(|key| format!(",{}", show(key))).collect();
-        ("vector", format!("{}:{}:{}{search}", it.attribute, it.dimensions, it.distance.name()))
+        format!("{}:{}:{}{search}", it.attribute, it.dimensions, it.distance.name())
     });
     let attributes = match &index.projected {
         Projected::KeysOnly => "keys".to_owned(),

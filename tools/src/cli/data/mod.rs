@@ -12,11 +12,11 @@ pub(crate) mod transient;
 
 use std::io::{self, BufReader, BufWriter, IsTerminal as _, Write as _};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KeyBuf, KeyError, KeyPart};
+use forebay_core::plural::counted;
 use forebay_core::routing::Separator;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
 use forebay_net::client::{
@@ -30,25 +30,13 @@ use forebay_services::backup::SystemClient;
 use serde_json::value::RawValue;
 use tokio::runtime::Runtime;
 
-use crate::cli::nodes::default_nodes;
+use crate::cli::connection::Connection;
 use json::Form;
 use retry::Retries;
 
 pub(crate) use features::{IndexArgs, TailArgs, TtlArgs, index, tail, ttl};
 pub(crate) use forebay_server::exit::of_file;
 pub(crate) use tables::{Args as TablesArgs, attribute, run as tables, show};
-
-/// The options for connecting to a cluster.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Connection {
-    /// Any nodes of the cluster [default: $FOREBAY_NODE, or 127.0.0.1:4700]
-    #[arg(long, value_name = "HOST:PORT,…", global = true)]
-    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
-    node: String,
-    /// For TLS: the directory with authority.pem, client.pem and client.key from `forebay certs`
-    #[arg(long, value_name = "DIR", global = true)]
-    pub(crate) certificates: Option<PathBuf>,
-}
 
 /// The option that selects the JSON notation.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -249,15 +237,6 @@ impl Connection {
         let nodes: Vec<&str> = self.nodes().collect();
         identity::connect(nodes, config).await.map_err(failed)
     }
-
-    /// The addresses that were named.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = &str> + Clone {
-        address::list(&self.node)
-    }
-
-    pub(crate) fn certificates(&self) -> Option<&Path> {
-        self.certificates.as_deref()
-    }
 }
 
 impl Metering {
@@ -390,13 +369,17 @@ async fn put_all(args: &PutArgs, table: Table) -> Result<(), Failure> {
     let mut stored = 0u64;
     for json in input.into_iter() {
         put(json).await.map_err(|failure| {
-            let message =
-                format!("item {}: {}; {stored} item(s) were stored", stored + 1, failure.message);
+            let message = format!(
+                "item {}: {}; stored {} before it",
+                stored + 1,
+                failure.message,
+                counted(stored, "item")
+            );
             Failure::new(failure.exit, message)
         })?;
         stored += 1;
     }
-    console::note(&format!("{stored} item(s) stored in {}", args.table));
+    console::note(&format!("{} stored in {}", counted(stored, "item"), args.table));
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use forebay_core::calendar;
 use forebay_core::message::{ErrorCode, ReplicaAction};
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_core::table::TableStatus;
 use forebay_net::client::{ReplicaDescription, Table};
@@ -12,7 +13,8 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
 use super::retry::Retries;
-use super::{Connection, failed, finish};
+use super::{failed, finish};
+use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
   forebay replicas add users us       make the table global, with a replica in the region `us`
@@ -50,6 +52,9 @@ enum Command {
     List {
         /// The table
         table: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Compare the table with its other replicas now; the exit code is 17 if one differs
     Verify {
@@ -95,7 +100,7 @@ enum Command {
 
 pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
     let (Command::Add { table, .. }
-    | Command::List { table }
+    | Command::List { table, .. }
     | Command::Verify { table }
     | Command::Repair { table, .. }
     | Command::ShareSettings { table, .. }
@@ -109,6 +114,10 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                     wait_for(&table, "copying to", |it| it.region == *region && !it.is_ready)
                         .await?;
                 show(&table, &replicas);
+            }
+            Command::List { json: true, .. } => {
+                let replicas = table.replicas().await.map_err(failed)?;
+                console::print_json(&replicas.iter().map(to_json).collect());
             }
             Command::List { .. } => show(&table, &table.replicas().await.map_err(failed)?),
             Command::Verify { .. } => {
@@ -250,13 +259,33 @@ fn show(table: &Table, replicas: &[ReplicaDescription]) {
     }
 }
 
-fn status(replica: &ReplicaDescription) -> String {
-    let state = match replica {
+fn to_json(replica: &ReplicaDescription) -> serde_json::Value {
+    serde_json::json!({
+        "region": replica.region,
+        "local": replica.is_local,
+        "status": state(replica),
+        "problem": replica.problem,
+        "verified_at": replica.verified_at.map(utc),
+        "verified_up_to": replica.verified_up_to.map(utc),
+        "differences": replica.differences,
+        "first_difference": replica.first_difference,
+        "pending_keys": replica.pending_keys,
+        "backlog_bytes": replica.backlog_bytes,
+        "differing_settings": replica.differing_settings,
+    })
+}
+
+fn state(replica: &ReplicaDescription) -> &'static str {
+    match replica {
         ReplicaDescription { is_ready: true, .. } => "ready",
         ReplicaDescription { is_leaving: true, .. } => "deleting",
         ReplicaDescription { is_resynchronizing: true, .. } => "resynchronizing",
         _ => "filling",
-    };
+    }
+}
+
+fn status(replica: &ReplicaDescription) -> String {
+    let state = state(replica);
     // Another region has worded the problem.
     replica.problem.as_ref().map_or(state.to_owned(), |it| format!("{state}; {}", printable(it)))
 }
@@ -267,10 +296,12 @@ fn verification(replica: &ReplicaDescription) -> String {
         _ if replica.is_local => return "this region".to_owned(),
         (None, ..) => return "not verified yet".to_owned(),
         (Some(at), Some(first), _) => {
-            format!("{} difference(s) at {at}, first {first}", replica.differences)
+            format!("{} at {at}, first {first}", counted(replica.differences, "difference"))
         }
         (Some(at), None, 0) => format!("equal at {at}"),
-        (Some(at), None, keys) => format!("{keys} key(s) on their way at {at}; no difference"),
+        (Some(at), None, keys) => {
+            format!("{} in transit at {at}; no difference", counted(keys, "key"))
+        }
     };
     match replica.verified_up_to.map(utc) {
         Some(up_to) => format!(

@@ -1,14 +1,15 @@
 //! `tables`: lists, creates, describes and deletes tables.
 
 use forebay_core::calendar::utc;
-use forebay_core::table::{KeyAttribute, KeySchema, KeyType};
+use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
 use forebay_core::transaction::HOME_TABLE;
-use forebay_server::admin_client::use_operator_certificate;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
+use serde_json::{Value, json};
 
-use super::{Connection, failed, finish};
+use super::{failed, finish};
 use crate::cli::admin::standalone_partitions;
+use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
   forebay tables                                        list the tables
@@ -30,7 +31,11 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// List the names of all tables
-    List,
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Create a table
     #[command(after_help = EXAMPLES)]
     Create {
@@ -50,6 +55,9 @@ enum Command {
     Describe {
         /// The table
         name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Delete a table and all its items
     Delete {
@@ -89,29 +97,25 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     finish(async {
         let client = args.connection.connect().await?;
         match &args.command {
-            None | Some(Command::List) => {
+            None | Some(Command::List { json: false }) => {
                 let names = client.list_tables().await.map_err(failed)?;
                 console::print(&names.into_iter().map(|name| name + "\n").collect::<String>());
+            }
+            Some(Command::List { json: true }) => {
+                let names = client.list_tables().await.map_err(failed)?;
+                console::print_json(&Value::from_iter(
+                    names.iter().map(|it| json!({ "name": it })),
+                ));
             }
             Some(Command::Create { name, key, sort, partitions }) => {
                 let schema = KeySchema { partition: key.clone(), sort: sort.clone() };
                 let create = client.create_table(name, schema).partitions(*partitions);
                 create.send().await.map_err(failed)?;
             }
-            Some(Command::Describe { name }) => {
+            Some(Command::Describe { name, json }) => {
                 let table = client.describe_table(name).await.map_err(failed)?;
-                let sort = table.schema.sort.as_ref().map(show);
-                console::print(&format!(
-                    "key         {}\nsort key    {}\nstatus      {}\npartitions  {}\ncreated     {}\n",
-                    show(&table.schema.partition),
-                    sort.as_deref().unwrap_or("-"),
-                    table.status.name(),
-                    table
-                        .partitions
-                        .len()
-                        .max(split_partitions(&args.connection, name).unwrap_or(0)),
-                    utc(table.created_unix_millis / 1000),
-                ));
+                let split = split_partitions(&args.connection, name).unwrap_or(0);
+                describe(name, &table, table.partitions.len().max(split), *json);
             }
             Some(Command::Delete { name, .. }) => {
                 client.delete_table(name).await.map_err(failed)?;
@@ -127,8 +131,22 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     })
 }
 
+fn describe(name: &str, table: &TableDescription, partitions: usize, json: bool) {
+    let (key, sort) = (show(&table.schema.partition), table.schema.sort.as_ref().map(show));
+    let (status, created) = (table.status.name(), utc(table.created_unix_millis / 1000));
+    if json {
+        return console::print_json(&json!({
+            "name": name, "key": key, "sort_key": sort, "status": status, "partitions": partitions, "created": created,
+        }));
+    }
+    console::print(&format!(
+        "key         {key}\nsort key    {}\nstatus      {status}\npartitions  {partitions}\ncreated     {created}\n",
+        sort.as_deref().unwrap_or("-"),
+    ));
+}
+
 /// See [`standalone_partitions`]. With TLS, this needs the operator's certificate.
 fn split_partitions(connection: &Connection, table: &str) -> Option<usize> {
-    connection.certificates().map(use_operator_certificate).transpose().ok()?;
+    connection.use_operator_certificate().ok()?;
     standalone_partitions(connection.nodes().next()?, table)
 }

@@ -4,6 +4,7 @@
 //!   DIR/HOST/           forebay.toml, authority.pem, NAME.pem, NAME.key, cluster-key: the server's /etc/forebay
 //!   DIR/client/         authority.pem, client.pem, client.key: the certificate client.app; cluster-id
 //!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key, and cluster-key
+//!   DIR/operator.env    FOREBAY_NODE, FOREBAY_CERTIFICATES and FOREBAY_CLUSTER_ID, for the operator's shell
 //! ```
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use crate::common::{ArchiveArgs, certs, new_cluster_id};
 
 pub(super) const OPERATOR: &str = "certificates";
 pub(super) const FILE: &str = "forebay.toml";
+const ENVIRONMENT: &str = "operator.env";
 const CLIENT: &str = "client";
 const KEY_FILE: &str = "/etc/forebay/cluster-key";
 const AWS_CREDENTIALS: &str = "/etc/forebay/aws-credentials";
@@ -130,6 +132,7 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
             server.configuration(&args.size, id) + &archive_section(args)
         })
         .and_then(|()| fs::write(args.out.join(CLIENT).join("cluster-id"), format!("{id}\n")))
+        .and_then(|()| write_environment(&args.out, &servers, id))
         .map_err(failed)
     });
     if let Err(failure) = written {
@@ -148,7 +151,7 @@ pub(super) fn name(index: usize) -> String {
 pub(super) fn check_host(host: &str, others: &[String]) -> Result<(), Failure> {
     let problem = match host {
         _ if others.iter().any(|other| other == host) => "is named twice",
-        OPERATOR | CLIENT => {
+        OPERATOR | CLIENT | ENVIRONMENT => {
             "is the name of another folder: use the server's full name or its IP address"
         }
         "0.0.0.0" | "::" => "is not an address at which others can reach a server",
@@ -321,6 +324,21 @@ fn archive_section(args: &Args) -> String {
     format!("\n[archive]\n{}{role}", texts.into_iter().filter_map(line).collect::<String>())
 }
 
+fn addresses(servers: &[Server<'_>]) -> Vec<String> {
+    servers.iter().map(|server| format!("{}:4700", bracketed(server.host))).collect()
+}
+
+/// Writes the variables that name the cluster in the operator's commands.
+fn write_environment(out: &Path, servers: &[Server<'_>], id: ClusterId) -> std::io::Result<()> {
+    let certificates = std::path::absolute(out.join(OPERATOR))?;
+    let text = format!(
+        "export FOREBAY_NODE={}\nexport FOREBAY_CERTIFICATES={}\nexport FOREBAY_CLUSTER_ID={id}\n",
+        shell_word(&addresses(servers).join(",")),
+        shell_word(&certificates.display().to_string())
+    );
+    fs::write(out.join(ENVIRONMENT), text)
+}
+
 /// A shell script.
 fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
     let out = shell_word(&args.out.display().to_string());
@@ -337,20 +355,18 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
         zone_warning(servers.iter().map(|server| server.az))
     );
     text.extend(servers.iter().map(|server| server.start_commands(&out)));
-    let nodes: Vec<String> =
-        servers.iter().map(|server| format!("{}:4700", bracketed(server.host))).collect();
-    let (admin, first) =
-        (format!("forebay admin --certificates {out}/{OPERATOR}"), bracketed(servers[0].host));
+    let (tls, first) = (format!("--certificates {out}/{OPERATOR}"), bracketed(servers[0].host));
     text + &format!(
-        "{admin} init {}\n\
+        "forebay admin init {} {tls}\n\
          # Applications may use the tables app-*; change the patterns to suit. Only the operator creates tables.\n\
-         {admin} rights restrict client.{APP} --read 'app-*' --write 'app-*' --cluster {first}:4700\n\
-         {admin} keys create {APP} --read 'app-*' --write 'app-*' --cluster {first}:4700 \
+         forebay admin rights restrict client.{APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls}\n\
+         forebay admin keys create {APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls} \
          > {out}/{CLIENT}/aws.env\n\
+         # After `. {out}/{ENVIRONMENT}`, commands need neither --node nor --certificates.\n\
          # DynamoDB clients use the key in aws.env, AWS_ENDPOINT_URL=https://{first}:8000 and \
          AWS_CA_BUNDLE={out}/{CLIENT}/authority.pem\n\
          # Native clients use the certificates and the cluster-id in {out}/{CLIENT}, and port 4700 (nodes) or 4500 (routers).\n",
-        nodes.join(" ")
+        addresses(servers).join(" ")
     )
 }
 
@@ -367,7 +383,7 @@ fn archive_advice(args: &Args) -> String {
 }
 
 pub(super) fn shell_word(text: &str) -> String {
-    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-./".contains(&byte)) {
+    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-./:,".contains(&byte)) {
         true => text.to_owned(),
         false => format!("'{}'", text.replace('\'', "'\\''")),
     }
@@ -431,6 +447,9 @@ mod tests {
         ClientTls::in_directory(&out.join(CLIENT)).unwrap();
         assert_eq!(tls::full_name(&out.join("client/client.pem")).unwrap().unwrap(), "client.app");
         ClientTls::operator_in_directory(&out.join(OPERATOR)).unwrap();
+        let environment = fs::read_to_string(out.join(ENVIRONMENT)).unwrap();
+        let nodes = "FOREBAY_NODE='10.0.0.1:4700,[fd00::2]:4700,db-3.example.com:4700'\n";
+        assert!(environment.contains(nodes), "{environment}");
     }
 
     #[test]

@@ -173,7 +173,7 @@ fn remaining_commands(out: &Path, server: &Server<'_>, like: &str, file: &Table)
     let port = file.get("native").and_then(port).unwrap_or(4700);
     format!(
         "{text}# With the package installed on the server, these commands remain:\n{}\
-         forebay admin --certificates {out}/{OPERATOR} join {}:{port} --cluster {}:{port}\n",
+         forebay admin join {}:{port} --node {}:{port} --certificates {out}/{OPERATOR}\n",
         server.start_commands(&out),
         bracketed(host),
         bracketed(like)

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
+use forebay_core::plural::counted;
 use forebay_storage::block::BLOCK_BYTES;
 use forebay_storage::tree::page::{self, OVERFLOW_BLOCKS_MAX, PageView};
 use forebay_storage::tree::{LEVEL_OVERFLOW, Value};
@@ -32,8 +33,11 @@ pub(super) fn show(shard: &ShardDir, id: u64, out: &mut dyn Write) -> io::Result
     let blocks = usize::from(reference.blocks);
     writeln!(
         out,
-        "page {}, {blocks} block(s), level {}, crc {:08x}",
-        reference.id, reference.level, reference.crc
+        "page {}, {}, level {}, crc {:08x}",
+        reference.id,
+        counted(blocks, "block"),
+        reference.level,
+        reference.crc
     )?;
     if !(1..=OVERFLOW_BLOCKS_MAX).contains(&blocks) {
         writeln!(out, "  CORRUPT: no page has {blocks} blocks")?;

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use forebay_core::ids::GroupId;
 use forebay_core::paxos::MemberRole;
+use forebay_core::plural::counted;
 use forebay_core::routing::Separator;
 use forebay_core::split::Lineage;
 use forebay_storage::store::catalog::{CatalogEntry, catalog_group, dropped_subtree};
@@ -45,7 +46,11 @@ pub(super) fn show(
     })?;
     if !dropped.is_empty() {
         let (count, bytes) = (dropped.len(), ByteSize(dropped.iter().sum()));
-        writeln!(out, "  {count} dropped subtree(s) with {bytes} of items have yet to be freed")?;
+        writeln!(
+            out,
+            "  yet to be freed: {} with {bytes} of items",
+            counted(count, "dropped subtree")
+        )?;
     }
     let mut shown = false;
     for (key_bytes, value) in &entries {
@@ -92,14 +97,14 @@ pub(super) fn show(
 
 /// Describes the group's membership.
 fn members(entry: &CatalogEntry) -> String {
-    let Some(member) = &entry.member else { return format!("{} member(s)", entry.members) };
+    let Some(member) = &entry.member else { return counted(entry.members, "member") };
     let newest = member.configurations.last();
     let count = newest.map_or(0, |known| known.configuration.members().len());
     let keeps = match member.role {
         MemberRole::Storage => "",
         MemberRole::Log => ", a log replica",
     };
-    format!("{count} member(s), this is member {}{keeps}", member.id.0)
+    format!("{}, this is member {}{keeps}", counted(count, "member"), member.id.0)
 }
 
 /// Describes the key range and history of a group that took part in a split.
@@ -135,12 +140,12 @@ fn report(
     let fill = found.used_bytes as f64 * 100.0 / found.page_bytes.max(1) as f64;
     writeln!(
         out,
-        "  {what}: root page {}, {} level(s), {} items, {}, digest {:032x}",
+        "  {what}: root page {}, {}, {} items, {}, digest {:032x}",
         root.page.id,
-        root.page.level + 1,
+        counted(root.page.level + 1, "level"),
         found.totals.items,
         ByteSize(found.totals.bytes),
-        found.totals.digest,
+        found.totals.digest
     )?;
     writeln!(
         out,
@@ -148,7 +153,7 @@ fn report(
         found.leaves, found.interiors, found.extents, found.blocks
     )?;
     if found.version_1_pages > 0 {
-        writeln!(out, "  {} page(s) of version 1", found.version_1_pages)?;
+        writeln!(out, "  {} of version 1", counted(found.version_1_pages, "page"))?;
     }
     for damage in &found.damages {
         writeln!(out, "  CORRUPT: {damage}")?;

@@ -5,7 +5,8 @@ use forebay_dynamodb::transfer::{Direction, TransferAction};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
-use crate::cli::data::{Connection, failed};
+use crate::cli::connection::Connection;
+use crate::cli::data::failed;
 use crate::cli::transfer::on_nodes::Calls;
 
 const EXAMPLES: &str = "Examples:
@@ -25,12 +26,10 @@ pub(super) struct Args {
     /// Confirm the deletion
     #[arg(long)]
     yes: bool,
-    #[command(flatten)]
-    connection: Connection,
 }
 
-pub(super) async fn run(args: &Args) -> Result<(), Failure> {
-    let (calls, table) = (Calls::connect(&args.connection, &args.table).await?, &args.table);
+pub(super) async fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
+    let (calls, table) = (Calls::connect(connection, &args.table).await?, &args.table);
     let advice = match &*args.job {
         "backup" => return cancel_backup(args, &calls).await,
         "export" => return cancel_export(args, &calls).await,

@@ -2,10 +2,8 @@
 
 mod cancel;
 
-use std::path::PathBuf;
-
+use forebay_server::admin_client::resolve;
 use forebay_server::admin_client::survey::take_survey;
-use forebay_server::admin_client::{resolve, use_operator_certificate};
 use forebay_server::archive::block_on;
 use forebay_server::availability::printable;
 use forebay_server::console;
@@ -13,11 +11,11 @@ use forebay_server::exit::Failure;
 use forebay_server::jobs::{Jobs, cells, error_line};
 
 use super::status::block;
-use crate::cli::nodes::AnyNode;
+use crate::cli::connection::{Connection, NodeArgument};
 
 const EXAMPLES: &str = "Examples:
   forebay jobs                      the jobs of the local node's cluster
-  forebay jobs 10.0.0.1:4700 --json | jq '.jobs[] | select(.stalled_seconds > 60)'
+  forebay jobs --node 10.0.0.1:4700 --json | jq '.jobs[] | select(.stalled_seconds > 60)'
   forebay jobs cancel orders export --yes
 
 Jobs are backfills, TTL sweeps, purges, copies, verifications, backups, restores, exports and imports. A job is
@@ -25,18 +23,17 @@ listed until it is complete.";
 
 /// Show the background jobs, with their progress and time left
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    node: AnyNode,
+    at: NodeArgument,
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// For TLS: the directory with authority.pem, operator.pem and operator.key from `forebay certs`
-    #[arg(long, value_name = "DIR")]
-    certificates: Option<PathBuf>,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -46,11 +43,12 @@ enum Command {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    let connection = args.connection.with(&args.at);
     if let Some(Command::Cancel(args)) = &args.command {
-        return block_on(cancel::run(args));
+        return block_on(cancel::run(args, &connection));
     }
-    args.certificates.as_deref().map(use_operator_certificate).transpose()?;
-    let jobs = Jobs::gather(&take_survey(&[resolve(&args.node.choose())?])?);
+    connection.use_operator_certificate()?;
+    let jobs = Jobs::gather(&take_survey(&[resolve(connection.any_node())?])?);
     console::print(&match args.json {
         true => format!("{:#}\n", serde_json::json!(jobs)),
         false => render(&jobs),

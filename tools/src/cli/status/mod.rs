@@ -7,10 +7,13 @@ mod table;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use forebay_net::http_client::Connection;
+use forebay_net::http_client;
 use forebay_net::operator::status::NodeStatus;
+use forebay_server::admin_client::{describe, resolve};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{address, console};
+
+use crate::cli::connection::Connection;
 
 pub(crate) use moves::render_moves;
 pub(crate) use table::block;
@@ -19,26 +22,50 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "Examples:
   forebay status                            the local node
-  forebay status --http 127.0.0.1:5690      a node with another HTTP port
+  forebay status --node 10.0.0.2:4700       another node, which names its HTTP port
   forebay status --http 127.0.0.1:4590      a MemDS server, with the shards that have not reported
-  forebay status --json | jq .shards[0].log";
+  forebay status --json | jq .shards[0].log
+
+The command shows one server, so it does not use FOREBAY_NODE.";
 
 /// Show a running node's shards, partitions, queues, WAL, cache and checkpoints
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
+#[command(mut_arg("node", |it| it.help("The node's client address, instead of --http")))]
 pub(crate) struct Args {
-    /// The server's HTTP address
+    /// The server's HTTP address; this is how to name a router, a MemDS or GAC server, or a canary
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4690", value_parser = address::reachable)]
+    #[arg(conflicts_with = "node")]
     http: SocketAddr,
+    #[command(flatten)]
+    connection: Connection,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
+/// Asks a node where its HTTP port is.
+fn http_address(connection: &Connection) -> Result<SocketAddr, Failure> {
+    connection.use_operator_certificate()?;
+    let node = resolve(connection.any_node())?;
+    let http = describe(node)?.instance.http.ok_or_else(|| {
+        let message = format!("{node} names no HTTP port; if it has one, use --http ADDR");
+        Failure::new(Exit::Unreachable, message)
+    })?;
+    // Another machine's loopback address would be this machine's server.
+    let is_elsewhere = http.ip().is_loopback() && !node.ip().is_loopback();
+    let ip = if http.ip().is_unspecified() || is_elsewhere { node.ip() } else { http.ip() };
+    Ok(SocketAddr::new(ip, http.port()))
+}
+
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let at = args.http;
-    let body = Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/status"));
+    let at = match args.connection.has_node_flag() {
+        true => http_address(&args.connection)?,
+        false => args.http,
+    };
+    let body =
+        http_client::Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/status"));
     let body = body.map_err(|error| {
         let hint = "check that it is running, and that --http names its HTTP address";
         Failure::new(Exit::Unreachable, format!("cannot reach a node at {at}: {error}; {hint}"))
@@ -63,7 +90,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     console::print(&table::render(&status));
     console::print(&role::render_colocated(&json));
     // Earlier releases do not have this page.
-    let quorums = Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/quorums"));
+    let quorums =
+        http_client::Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/quorums"));
     if let Some(lines) = quorums.ok().filter(|it| !it.is_empty()) {
         console::print(&format!("\n{}", String::from_utf8_lossy(&lines)));
     }

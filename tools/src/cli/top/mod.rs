@@ -9,20 +9,19 @@ mod keyboard;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use forebay_core::admission::Capacity;
 use forebay_core::size::ByteSize;
 use forebay_net::replication::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, TableLoad};
-use forebay_server::admin_client::{ask_all, describe, resolve, use_operator_certificate};
+use forebay_server::admin_client::{ask_all, describe, resolve};
 use forebay_server::console;
 use forebay_server::exit::Failure;
 use forebay_server::latencies::{self, Histogram, Loads};
 use forebay_server::signals::listen_for_signals;
 
-use crate::cli::nodes::AnyNode;
+use crate::cli::connection::{Connection, NodeArgument};
 use alarms::AlarmReader;
 use keyboard::Keyboard;
 
@@ -44,8 +43,8 @@ const HOME: &str = "\x1b[H";
 const REST_CLEARED: &str = "\x1b[J";
 
 const EXAMPLES: &str = "Examples:
-  forebay top                       watch the local node's cluster; q quits
-  forebay top 10.0.0.1:4700 --once  print one sample, for scripts
+  forebay top                              watch the local node's cluster; q quits
+  forebay top --node 10.0.0.1:4700 --once  print one sample, for scripts
 
 Requests are reads and writes of items. Their wait is the time that a shard holds them for the disk, other replicas
 or its queue; clients also see the network and the processing. The latency table has the DynamoDB API at the nodes'
@@ -57,14 +56,12 @@ routers, and each stage on the shards for the requests that have waited there. U
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     #[command(flatten)]
-    node: AnyNode,
+    at: NodeArgument,
     /// Print one sample and exit
     #[arg(long)]
     once: bool,
-    /// For TLS: the directory with authority.pem, operator.pem and operator.key from `forebay
-    /// certs`
-    #[arg(long, value_name = "DIR")]
-    certificates: Option<PathBuf>,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 /// One poll of all shards.
@@ -84,10 +81,8 @@ enum Style {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    if let Some(directory) = &args.certificates {
-        use_operator_certificate(directory)?;
-    }
-    let node = resolve(&args.node.choose())?;
+    args.connection.use_operator_certificate()?;
+    let node = resolve(args.connection.with(&args.at).any_node())?;
     let (before, mut alarms) = (sample(node)?, AlarmReader::new(node)?);
     if args.once || !std::io::stdout().is_terminal() {
         std::thread::sleep(PERIOD);

@@ -4,11 +4,10 @@
 //! certificate.
 
 use forebay_core::admission::Capacity;
-use forebay_server::admin_client::use_operator_certificate;
 use forebay_server::exit::Failure;
 
 use crate::cli::admin::capacity;
-use crate::cli::data::Connection;
+use crate::cli::connection::Connection;
 
 /// What the table has, once it has what is wanted.
 pub(super) fn of(
@@ -16,9 +15,7 @@ pub(super) fn of(
     table: &str,
     wanted: Option<Capacity>,
 ) -> Result<Capacity, Failure> {
-    if let Some(directory) = connection.certificates() {
-        use_operator_certificate(directory)?;
-    }
+    connection.use_operator_certificate()?;
     Ok(capacity(connection.nodes(), table, wanted)?.capacity)
 }
 
@@ -32,10 +29,10 @@ pub(super) fn by_hand(connection: &Connection, table: &str, capacity: Capacity) 
         }
     };
     let certificates =
-        connection.certificates().map(|dir| format!("--certificates {} ", dir.display()));
+        connection.certificates().map(|dir| format!(" --certificates {}", dir.display()));
     format!(
-        "forebay admin {}table {} {table} {limit}",
-        certificates.unwrap_or_default(),
-        connection.nodes().next().unwrap_or_default()
+        "forebay admin table {table} {limit} --node {}{}",
+        connection.nodes().next().unwrap_or_default(),
+        certificates.unwrap_or_default()
     )
 }

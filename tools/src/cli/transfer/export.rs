@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use forebay_core::admission::Capacity;
 use forebay_core::calendar::utc;
 use forebay_core::item::{Item, ItemRef};
+use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_dynamodb::transfer::TransferRequest;
 use forebay_net::client::availability::unix_seconds;
@@ -23,9 +24,10 @@ use super::folder::{DataWriter, Folder, Unfinished};
 use super::output::{Conversion, Format};
 use super::{capacity, csv, on_nodes, settings, with_suffix};
 use crate::cli::backup::moment::{Moment, reading_progress};
+use crate::cli::connection::Connection;
 use crate::cli::data::json::{self, Form};
 use crate::cli::data::retry::Retries;
-use crate::cli::data::{Connection, failed, finish, of_file};
+use crate::cli::data::{failed, finish, of_file};
 use crate::cli::progress::Progress;
 
 const EXAMPLES: &str = "Examples:
@@ -105,10 +107,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         ),
     };
     console::note(&format!(
-        "{} item(s) of {} in {}; {when}",
-        summary.item_count,
+        "{} of {} in {}; {when}",
+        counted(summary.item_count, "item"),
         args.table,
-        if is_stdout { "standard output".to_owned() } else { name.to_string() },
+        if is_stdout { "standard output".to_owned() } else { name.to_string() }
     ));
     Ok(())
 }
@@ -269,7 +271,7 @@ impl<'a> Output<'a> {
         folder.remember(&state)?;
         let items = state.files.iter().map(|file| file.item_count).sum();
         if items > 0 {
-            console::note(&format!("resuming after {items} item(s)"));
+            console::note(&format!("resuming after {}", counted(items, "item")));
         }
         Ok(Output { folder, state, file: None, file_bytes, items })
     }

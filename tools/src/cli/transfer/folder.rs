@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use forebay_core::plural::counted;
 use forebay_server::exit::{Exit, Failure, of_file};
 use forebay_services::backup::Source;
 use forebay_services::formats::definition::{Definition, Described};
@@ -169,7 +170,8 @@ impl Folder {
         }
         let listed = files.iter().map(|(_, count)| *count).fold(0, u64::saturating_add);
         if listed != expected {
-            let cause = format!(" lists {listed} item(s), but {SUMMARY} says {expected}");
+            let cause =
+                format!(" lists {}, but {SUMMARY} says {expected}", counted(listed, "item"));
             return Err(corrupt(cause + ": the export is incomplete"));
         }
         Ok(files)

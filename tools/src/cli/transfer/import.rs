@@ -7,6 +7,7 @@ use std::time::Duration;
 use encoding_rs::Encoding;
 use forebay_core::admission::Capacity;
 use forebay_core::message::ErrorCode;
+use forebay_core::plural::counted;
 use forebay_core::table::{KeyAttribute, KeySchema, TableDescription, TableSettings};
 use forebay_net::client::{Client, Table};
 use forebay_server::archive::block_on;
@@ -19,7 +20,8 @@ use super::folder::Folder;
 use super::source::Source;
 use super::store::{Checkpoint, store};
 use super::{capacity, csv, key_attributes, on_nodes, settings, with_suffix};
-use crate::cli::data::{Connection, attribute, failed, runtime, show};
+use crate::cli::connection::Connection;
+use crate::cli::data::{attribute, failed, runtime, show};
 
 const EXAMPLES: &str = "Examples:
   forebay import users users-monday               a folder from `forebay export`, or DynamoDB's export to S3
@@ -117,8 +119,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if own_ttl.is_some() && checked.expired > 0 {
         let (count, table) = (checked.expired, &args.table);
         console::note(&format!(
-            "{count} item(s) have expired, and the TTL of table {table} will delete them; to keep them, run \
-             `forebay ttl {table} --off` and import again"
+            "the TTL of table {table} will delete {}; to keep them, run \
+             `forebay ttl {table} --off` and import again",
+            counted(count, "expired item")
         ));
     }
 
@@ -137,7 +140,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let path = path.map(|path| with_suffix(&path, &format!(".import-{}", args.table)));
     let mut checkpoint = Checkpoint::load(path, &table, fingerprint, !exists);
     if checkpoint.stored_items() > 0 {
-        console::note(&format!("resuming after {} item(s)", checkpoint.stored_items()));
+        console::note(&format!("resuming after {}", counted(checkpoint.stored_items(), "item")));
     }
     if let Err(failure) = store(&runtime, &table, &source, checked.items, &mut checkpoint) {
         let outcome = match created {
@@ -146,8 +149,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                 format!("the new table {} was deleted again", args.table)
             }
             _ => format!(
-                "at least {} item(s) were stored in {}; repeat the command to store the rest",
-                checkpoint.stored_items(),
+                "stored at least {} in {}; repeat the command to store the rest",
+                counted(checkpoint.stored_items(), "item"),
                 args.table
             ),
         };
@@ -156,13 +159,13 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 
     if checked.replaced > 0 {
         console::note(&format!(
-            "{} item(s) replaced by a later one with their key",
-            checked.replaced
+            "{} replaced by a later one with their key",
+            counted(checked.replaced, "item")
         ));
     }
     console::note(&format!(
-        "{} item(s) stored in {}",
-        checked.items - checked.replaced,
+        "{} stored in {}",
+        counted(checked.items - checked.replaced, "item"),
         args.table
     ));
     let mut restored = Ok(());

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use forebay_core::admission::Capacity;
 use forebay_core::digest::Digest;
 use forebay_core::ids::TableId;
+use forebay_core::plural::counted;
 use forebay_core::table::{
     KeySchema, TableRecord, TableSettings, TableStatus, validate_table_name,
 };
@@ -22,7 +23,7 @@ use serde_json::json;
 
 use super::definition::{Definition, Described};
 use super::settings;
-use crate::cli::data::Connection;
+use crate::cli::connection::Connection;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LINE_INTERVAL: Duration = Duration::from_secs(15);
@@ -167,7 +168,7 @@ pub(super) async fn export(
         .run(Direction::Export, request, Vec::new())
         .await?;
     let moment = time(export.outcome.unix_millis.unwrap_or_default() * 1000);
-    console::note(&format!("{} item(s) of {table}, as of {moment}", export.outcome.items));
+    console::note(&format!("{} of {table}, as of {moment}", counted(export.outcome.items, "item")));
     console::print(&format!("s3://{}/{}\n", export.request.bucket, export.folder()));
     Ok(())
 }
@@ -213,11 +214,11 @@ pub(super) async fn import(
     let outcome = calls.run(Direction::Import, request, item).await?.outcome;
     if outcome.read_items > outcome.items {
         console::note(&format!(
-            "{} item(s) replaced by another with their key",
-            outcome.read_items - outcome.items
+            "{} replaced by another with their key",
+            counted(outcome.read_items - outcome.items, "item")
         ));
     }
-    console::note(&format!("{} item(s) stored in {table}", outcome.items));
+    console::note(&format!("{} stored in {table}", counted(outcome.items, "item")));
     settings::note("restored the settings", &settings::names(&definition.settings));
     definition.omissions.iter().for_each(|it| console::note(&format!("not restored: {it}")));
     Ok(())

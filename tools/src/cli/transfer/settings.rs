@@ -6,6 +6,7 @@
 use forebay_core::changes::TTL_AGE_SECONDS_MAX;
 use forebay_core::item::{Item, Number, Value};
 use forebay_core::message::ErrorCode;
+use forebay_core::plural::counted;
 use forebay_core::table::{Features, KeySchema, TableSettings};
 use forebay_net::client::Table;
 use forebay_server::console;
@@ -65,9 +66,10 @@ pub(super) fn fit(
     }
     if let Some(attribute) = features.ttl_attribute.take_if(|_| expired_items > 0) {
         definition.omissions.push(format!(
-                "the TTL, because it would delete {expired_items} expired item(s); `forebay ttl {table} {attribute}` \
-                 turns it on"
-            ));
+            "the TTL, because it would delete {}; `forebay ttl {table} {attribute}` \
+                 turns it on",
+            counted(expired_items, "expired item")
+        ));
     }
     if std::mem::take(&mut definition.settings.deletion_protection) {
         definition.omissions.push("deletion protection; UpdateTable turns it on".to_owned());

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use encoding_rs::Encoding;
 use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;
+use forebay_core::plural::counted;
 use forebay_core::table::KeySchema;
 use forebay_net::client::availability::unix_seconds;
 use forebay_server::exit::{Exit, Failure};
@@ -182,7 +183,10 @@ impl Source {
                 && counts[index] != items - items_before
             {
                 let (name, found, listed) = (&file.name, items - items_before, counts[index]);
-                let message = format!("{name} has {found} item(s), but the manifest says {listed}");
+                let message = format!(
+                    "{name} has {}, but the manifest says {listed}",
+                    counted(found, "item")
+                );
                 return Err(Failure::new(Exit::Damage, message));
             }
         }
@@ -199,8 +203,9 @@ impl Source {
             format!("items {} and {} have the same key", earlier.item, later.item)
         };
         let message = format!(
-            "{cause}, and {count} item(s) in all would replace another: use a key that tells the items apart \
-             (--key and --sort), or add --keep-last"
+            "{cause}, and {} in all would replace another: use a key that tells the items apart \
+             (--key and --sort), or add --keep-last",
+            counted(count, "item")
         );
         file(later).invalid(later.line, message)
     }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use forebay_core::limits::ITEM_BYTES_MAX;
+use forebay_core::plural::counted;
 use forebay_server::console;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -302,7 +303,8 @@ impl Delivery<'_> {
         self.trigger.store.add_failure(&id, row).await?;
         self.trigger.report.stats().failed += 1;
         console::note(&format!(
-            "gave up on {id} after {attempts} attempt(s); it is in table {}",
+            "gave up on {id} after {}; it is in table {}",
+            counted(attempts, "attempt"),
             self.trigger.args.failure_table
         ));
         Ok(())

@@ -12,6 +12,7 @@ use forebay_archive::{ClusterId, Keys, RenewableKey};
 use forebay_core::keyring::Keyring;
 use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_core::message::{FeedCommand, FeedRequest, list_feeds};
+use forebay_core::plural::counted;
 use forebay_net::replication::{
     ArchiveCommand, ArchiveSettings, ArchiveState, ArchiverReport, ClusterArchive, NodeDescription,
 };
@@ -200,7 +201,10 @@ impl Follower {
         let bucket = access.bucket().map_err(|error| error.to_string())?;
         if current.is_none_or(|it| it.archive != archive) {
             let ArchiveSettings { url, retention_days, .. } = &archive.settings;
-            tracing::info!("archiving to {url}, with a retention of {retention_days} day(s)");
+            tracing::info!(
+                "archiving to {url}, with a retention of {}",
+                counted(retention_days, "day")
+            );
         }
         let target = Target {
             archive,
@@ -250,8 +254,9 @@ fn disagreement(own: &ArchiveSettings, stored: &ArchiveSettings) -> Option<Strin
     }
     if own.retention_days < stored.retention_days {
         return Some(format!(
-            "this node's retention of {} day(s) applies only when all nodes run with it; the cluster keeps {} day(s)",
-            own.retention_days, stored.retention_days
+            "this node's retention of {} applies only when all nodes run with it; the cluster keeps {}",
+            counted(own.retention_days, "day"),
+            counted(stored.retention_days, "day")
         ));
     }
     (own != stored).then(|| {

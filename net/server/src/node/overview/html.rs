@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 
 use forebay_core::calendar::utc;
+use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_net::client::availability::Counts;
 
@@ -186,7 +187,13 @@ fn nodes(html: &mut Html, nodes: &[NodeFacts]) {
             let class = if phase.as_deref() == Some("serving") { "good" } else { "bad" };
             let state = phase.as_ref().map_or_else(
                 || "unreachable".to_owned(),
-                |phase| format!("{phase}, {} shard(s), leads {leads} group(s)", node.shards.len()),
+                |phase| {
+                    format!(
+                        "{phase}, {}, leads {}",
+                        counted(node.shards.len(), "shard"),
+                        counted(leads, "group")
+                    )
+                },
             );
             html.markup("<p>").element("i", class, "").element("b", "", &node.label);
             html.element("span", "note", state);

@@ -25,6 +25,7 @@ use std::task::Poll;
 use forebay_archive::{ALL_HASHES, Archive, Definition, Totals};
 use forebay_core::digest::Digest;
 use forebay_core::key::KeyRef;
+use forebay_core::plural::counted;
 use forebay_core::table::{Restore, TableRecord, TableSettings};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::RestoreCommand;
@@ -204,8 +205,10 @@ fn compare((items, digest): (u64, Digest), archived: Totals) -> Result<()> {
         return Ok(());
     }
     let message = format!(
-        "the new table has {items} item(s) with digest {digest}, but the archive has {} with digest {}",
-        archived.items, archived.digest
+        "the new table has {} with digest {digest}, but the archive has {} with digest {}",
+        counted(items, "item"),
+        archived.items,
+        archived.digest
     );
     Err(BackupError::new(BackupFault::Corrupt, message))
 }

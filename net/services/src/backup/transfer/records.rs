@@ -8,6 +8,7 @@ use forebay_archive::{ArchivedTable, ClusterId, Definition, JobRecords, TableKey
 use forebay_core::archive::Holder;
 use forebay_core::digest::Digest;
 use forebay_core::ids::TableId;
+use forebay_core::plural::counted;
 use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer, TransferRequest};
@@ -277,8 +278,8 @@ impl Transfers {
         match &outcome.failure {
             Some((_, why)) => tracing::warn!("{name} {id} of table {table} failed: {why}"),
             None => tracing::info!(
-                "{name} {id} of table {table} is complete: {} item(s)",
-                outcome.items
+                "{name} {id} of table {table} is complete: {}",
+                counted(outcome.items, "item")
             ),
         }
         transfer.ended_unix_millis = Some(self.now_millis());

@@ -11,6 +11,7 @@ use std::time::Duration;
 use forebay_core::changes::check::{Order, Pass};
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::message::{CatalogRequest, ChangeRequest};
+use forebay_core::plural::counted;
 use forebay_core::table::{IndexState, Progress, to_json};
 use futures_util::future::join;
 
@@ -167,7 +168,8 @@ impl Verifications<'_> {
         if let differences @ 1.. = found.differences {
             let Key { table, index, .. } = key;
             tracing::error!(
-                "the index {index} differs from its table {table} in {differences} row(s); run `forebay admin rebuild-index {table} --index {index}`"
+                "the index {index} differs from its table {table} in {}; run `forebay admin rebuild-index {table} --index {index}`",
+                counted(differences, "row")
             );
         }
         (state.progress.verified_micros, state.progress.differences) =

@@ -13,6 +13,7 @@ use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedCreateTableRequest,
     ArchivedDeleteTableRequest, ArchivedReplicaAction, Kind,
 };
+use forebay_core::plural::counted;
 use forebay_core::table::{TableRecord, TableSettings, TableStatus};
 use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::backup::{BackupAction, BackupCall};
@@ -241,9 +242,11 @@ impl Names<'_> {
             AdminCommand::Drain { node_id, cancel: false } => {
                 change("DrainNode", "", &self.node(node_id))
             }
-            AdminCommand::DrainShards { node_id, keeps: Some(keeps) } => {
-                change("DrainNode", "", &format!("{}, to {keeps} shard(s)", self.node(node_id)))
-            }
+            AdminCommand::DrainShards { node_id, keeps: Some(keeps) } => change(
+                "DrainNode",
+                "",
+                &format!("{}, to {}", self.node(node_id), counted(keeps, "shard")),
+            ),
             AdminCommand::Drain { node_id, .. } | AdminCommand::DrainShards { node_id, .. } => {
                 change("CancelDrain", "", &self.node(node_id))
             }
@@ -334,7 +337,7 @@ impl Names<'_> {
             ArchiveCommand::Start { settings, .. } => routine(
                 "StartArchive",
                 "",
-                &format!("{}, for {} day(s)", settings.url, settings.retention_days),
+                &format!("{}, for {}", settings.url, counted(settings.retention_days, "day")),
             ),
             ArchiveCommand::Stop => change("StopArchive", "", ""),
             ArchiveCommand::Table { name, is_archived } => {
@@ -344,7 +347,8 @@ impl Names<'_> {
             ArchiveCommand::Fork { cluster_id } => routine("ForkArchive", "", &hex(cluster_id)),
             // It can shorten the retention, activate a cluster key, or show that the node's files are a copy.
             ArchiveCommand::Report(report) => {
-                let days = report.retention_days.map(|it| format!(", retention {it} day(s)"));
+                let days =
+                    report.retention_days.map(|it| format!(", retention {}", counted(it, "day")));
                 routine("FollowNode", "", &(self.node(report.node_id) + &days.unwrap_or_default()))
             }
             ArchiveCommand::Flushed { table } => {

@@ -1,6 +1,7 @@
 //! Turns the rows of a CSV file into items. Whatever is ambiguous is an error that names the line and the remedy.
 
 use forebay_core::item::{Item, Value};
+use forebay_core::plural::counted;
 use forebay_core::table::KeySchema;
 use forebay_server::exit::Failure;
 
@@ -146,9 +147,9 @@ impl Parser<'_> {
         let expected = self.columns.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
         if row.cells.len() < expected && !self.options.allow_short_rows {
             return Err(format!(
-                "the row has {} cell(s), but the header has {expected}: complete it, or add \
+                "the row has {}, but the header has {expected}: complete it, or add \
                  --allow-short-rows if only its last cells are missing",
-                row.cells.len()
+                counted(row.cells.len(), "cell")
             ));
         }
         let mut item = Item::new();

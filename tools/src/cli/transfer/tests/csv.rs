@@ -85,7 +85,7 @@ fn a_broken_or_ambiguous_row_is_rejected_with_its_line() {
         ("PK\u{3}\u{4}rest", "", "save it as CSV"),
         ("id,n\na,\"x\nb,y\n", "", "line 2: the quote that opens on line 2 is never closed"),
         ("id,n\na,\"x\nb,\"y\"\n", "", "line 2: the quoted cell that begins on line 2 has text"),
-        ("id,n,m\na,1,2\nb,2\nc,3,4\n", "", "line 3: the row has 2 cell(s), but the header has 3"),
+        ("id,n,m\na,1,2\nb,2\nc,3,4\n", "", "line 3: the row has 2 cells, but the header has 3"),
         ("id,n\na,1,2\n", "", "line 2: cell 3 (2) has no name"),
         (",id\nx,a\n", "", "line 2: cell 1 (x) has no name"),
         ("id,n\na,1\nid,n\nb,2\n", "", "line 3: this is another header"),

@@ -24,10 +24,10 @@ fn an_incomplete_or_corrupt_export_is_rejected() {
         |text| text.replace(":2,", ":x,").replace(":1,", ":2,").replace(":x,", ":1,");
     let cases: [(&str, Change, bool, &str); 7] = [
         ("manifest-files.json", first_line, true, "checksum differs"),
-        ("manifest-files.json", first_line, false, "lists 2 item(s), but"),
-        ("manifest-files.json", |_| String::new(), false, "lists 0 item(s), but"),
+        ("manifest-files.json", first_line, false, "lists 2 items, but"),
+        ("manifest-files.json", |_| String::new(), false, "lists 0 items, but"),
         ("manifest-files.json", |text| text[..text.len() - 9].to_owned(), false, "line 2"),
-        ("manifest-files.json", swap_counts, false, "has 2 item(s), but the manifest says 1"),
+        ("manifest-files.json", swap_counts, false, "has 2 items, but the manifest says 1"),
         ("manifest-summary.json", |text| text.replace(": 3", ": 2"), true, "checksum differs"),
         ("data/00001.json.gz", |_| String::new(), false, "checksum differs"),
     ];
@@ -53,7 +53,7 @@ fn a_key_that_would_merge_items_is_rejected() {
     export(dir.path(), &by_id_and_n(), Capacity::Unmetered, &[&orders[..2], &orders[2..]]);
     let message = import_path(dir.path(), &by_id(), "").unwrap_err().message;
     assert!(message.contains("00001.json.gz, line 1: the key is that of"), "{message}");
-    assert!(message.contains("00000.json.gz, line 1, and 1 item(s)"), "{message}");
+    assert!(message.contains("00000.json.gz, line 1, and 1 item"), "{message}");
     assert_eq!(import_path(dir.path(), &by_id(), "--keep-last").unwrap().replaced, 1);
 }
 

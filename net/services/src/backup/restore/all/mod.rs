@@ -11,6 +11,7 @@ use forebay_archive::{
     Archive, ArchivedTable, ClusterId, Definition, Error, TableKey, TableList, Window,
 };
 use forebay_core::planted::{self, Bug};
+use forebay_core::plural::counted;
 use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -194,11 +195,8 @@ impl Selection {
         let mut plan = self.decide_together(others.0, &others.1)?;
         let ahead = self.decide_together(ahead.0, &ahead.1)?;
         plan.caveats.push(format!(
-            "{} table(s) have a time of their own, so a transaction after {} between them and the others has only \
-             their part",
-            ahead.tables.len(),
-            time(plan.time_micros)
-        ));
+            "the restore uses a separate time for {}, so a transaction after {} between those and the others has only \
+             their part", counted(ahead.tables.len(), "table"), time(plan.time_micros)));
         plan.ahead_micros = Some(ahead.time_micros);
         plan.is_resumed |= ahead.is_resumed;
         plan.tables.extend(ahead.tables);

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use forebay_archive::{Archive, Bucket, ObjectError, Recipe, Runtime, Totals};
 use forebay_core::digest::Digest;
+use forebay_core::plural::counted;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer};
 use futures_util::TryStreamExt as _;
@@ -254,7 +255,8 @@ async fn write_here(attempt: &Attempt<'_>, files: Files, source: Source) -> Resu
         let written = files.write(&archive, &own, items, None, progress).await?;
         let (found, total) =
             (written.files.iter().map(|it| it.item_count).sum::<u64>(), replay.totals().items);
-        let message = format!("the files have {found} item(s), but the archive has {total}");
+        let message =
+            format!("the files have {}, but the archive has {total}", counted(found, "item"));
         if found == total {
             Ok(vec![written])
         } else {

@@ -20,6 +20,7 @@ mod tasks;
 use std::pin::pin;
 
 use forebay_archive::{ALL_HASHES, ArchivedTable, Definition, Error, TableKey};
+use forebay_core::plural::counted;
 use forebay_core::table::{TableStatus, split_evenly};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{CANCELLED, Direction, Outcome, Transfer};
@@ -216,8 +217,8 @@ async fn load(
     };
     if let Some(listed) = import.request.exported_items.filter(|it| *it != outcome.read_items) {
         let why = format!(
-            "the files have {} item(s), but the manifest counts {listed}",
-            outcome.read_items
+            "the files have {}, but the manifest counts {listed}",
+            counted(outcome.read_items, "item")
         );
         outcome.failure.get_or_insert(("Corrupt".to_owned(), why));
     }

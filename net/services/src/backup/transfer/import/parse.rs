@@ -8,6 +8,7 @@ use forebay_archive::Definition;
 use forebay_core::derived::index::check_item;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
+use forebay_core::plural::counted;
 use forebay_core::table::TableRecord;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::item_from_json;
@@ -204,8 +205,8 @@ fn csv_item(row: Row, columns: &[(&str, &str)]) -> Parsed {
     row.error.map_or(Ok(()), Err)?;
     if row.cells.len() != columns.len() {
         return Err(format!(
-            "the row has {} cell(s), but the header has {}",
-            row.cells.len(),
+            "the row has {}, but the header has {}",
+            counted(row.cells.len(), "cell"),
             columns.len()
         ));
     }
