@@ -311,7 +311,7 @@ impl World {
 
     /// The router does not run for so long. What is due meanwhile happens afterwards, and its own turn first.
     pub(super) fn pause_router(&mut self, nanos: u64) {
-        self.now += nanos;
+        self.now = self.now + nanos;
         for Reverse((at, number)) in std::mem::take(&mut self.events) {
             self.events.push(Reverse((at + nanos, number)));
         }

@@ -12,6 +12,7 @@ pub(crate) mod transient;
 
 use std::io::{self, BufReader, BufWriter, IsTerminal as _, Write as _};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Once;
 
 use forebay_core::item::{Item, ItemRef, Value};
@@ -25,7 +26,7 @@ use forebay_net::client::{
 use forebay_net::tls::ClientTls;
 use forebay_server::admin_client::transport::{Identity, Nodes};
 use forebay_server::exit::{Exit, Failure};
-use forebay_server::{address, console, identity};
+use forebay_server::{console, identity};
 use forebay_services::backup::SystemClient;
 use serde_json::value::RawValue;
 use tokio::runtime::Runtime;

@@ -33,7 +33,7 @@ pub(super) async fn run(args: &Args, connection: &Connection) -> Result<(), Fail
     let advice = match &*args.job {
         "backup" => return cancel_backup(args, &calls).await,
         "export" => return cancel_export(args, &calls).await,
-        "restore" | "import" => return cancel_load(args, &calls).await,
+        "restore" | "import" => return cancel_load(args, connection, &calls).await,
         "backfill" => "; to end a backfill, delete its index".to_owned(),
         "ttl" => format!("; `forebay ttl {table} --off` ends the sweeps"),
         "copy" => {
@@ -112,8 +112,12 @@ async fn cancel_export(args: &Args, calls: &Calls<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn cancel_load(args: &Args, calls: &Calls<'_>) -> Result<(), Failure> {
-    let client = args.connection.connect().await?;
+async fn cancel_load(
+    args: &Args,
+    connection: &Connection,
+    calls: &Calls<'_>,
+) -> Result<(), Failure> {
+    let client = connection.connect().await?;
     let origin = calls.cluster.definition(&args.table).await?.and_then(|it| it.settings.restore);
     let unfinished =
         origin.filter(|it| it.job.is_some() && it.is_import() == (args.job == "import"));
