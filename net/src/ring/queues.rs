@@ -13,6 +13,11 @@ use io_uring::{CompletionQueue, EnterFlags, SubmissionQueue, Submitter, cqueue, 
 use super::counters::{self, RingCounters};
 use super::error::RingError;
 
+/// From Linux 6.13 on, one system call runs at most 20 deferred completions. With fewer than this, it has run all.
+const DEFERRED_BATCH_MIN: usize = 16;
+/// Further system calls that collect the rest for one turn.
+const DEFERRED_CALLS_MAX: usize = 24;
+
 /// Entries that found the submission queue full even after a submission. Almost always empty.
 pub(super) type Backlog = VecDeque<(squeue::Entry, Option<squeue::Entry>)>;
 
@@ -114,7 +119,21 @@ impl<'a> Queues<'a> {
 
     /// Submits everything queued, runs the kernel's deferred work, and waits until `want`
     /// completions are there or `wait_nanos` have passed.
+    ///
+    /// The kernel hands over deferred completions in small batches, oldest first. Left there, a backlog would be
+    /// invisible to the machine, and the responses on its few important connections would wait behind all of it.
     pub(super) fn enter(&mut self, want: u32, wait_nanos: Option<u64>) -> Result<(), RingError> {
+        self.enter_once(want, wait_nanos)?;
+        for _ in 0..DEFERRED_CALLS_MAX {
+            if self.completions.len() < DEFERRED_BATCH_MIN || !self.submissions.taskrun() {
+                break;
+            }
+            self.enter_once(0, None)?;
+        }
+        Ok(())
+    }
+
+    fn enter_once(&mut self, want: u32, wait_nanos: Option<u64>) -> Result<(), RingError> {
         self.drain_backlog();
         self.submissions.sync();
         counters::add(&self.counters.enters, 1);
@@ -179,6 +198,27 @@ pub(super) fn setup_error(e: io::Error, submissions: u32, completions: u32) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_wait_collects_hundreds_of_deferred_completions() {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+
+        let mut builder = io_uring::IoUring::builder();
+        builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag();
+        let Ok(mut uring) = builder.build(256) else {
+            return forebay_storage::testing::skip("this test needs io_uring");
+        };
+        let (mut backlog, counters) = (Backlog::new(), RingCounters::default());
+        let mut queues = Queues::new(uring.split(), &mut backlog, &counters);
+        let (reader, mut writer) = io::pipe().unwrap();
+        let fd = io_uring::types::Fd(reader.as_raw_fd());
+        (0..200).for_each(|_| queues.push(io_uring::opcode::PollAdd::new(fd, 1).build()));
+        queues.enter(0, None).unwrap();
+        writer.write_all(&[0]).unwrap();
+        queues.enter(1, None).unwrap();
+        assert_eq!(std::iter::from_fn(|| queues.next()).count(), 200);
+    }
 
     #[test]
     fn each_refusal_of_io_uring_names_its_remedy() {
