@@ -63,7 +63,7 @@ pub trait Leader {
     /// The time by which receipts expire. It is earlier after a [jump of the clocks](crate::clock).
     fn expiry_micros(&self) -> u64;
 
-    /// The time of the last record in the partition's feed, or 0.
+    /// The latest time for which the archive may have the partition's keys, or 0.
     fn feed_micros(&self) -> u64;
 
     /// The last slot proposed.

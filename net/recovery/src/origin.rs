@@ -182,18 +182,17 @@ pub(crate) async fn choose(
     Ok(Origin { seal, survivor, recipe, has_records })
 }
 
-/// The time from which the lost members' runs may lack a transaction that the recovery commits. `others` are the open
-/// transactions of the table's other partitions.
+/// The time from which the lost members' runs may disagree with the other partitions about a transaction. `open` are the
+/// open transactions of all tables.
 ///
-/// The survivor may have logged a commit that the lost members never chose. The other partitions still have that
-/// transaction's locks, and will apply it at its commit time. A restore to a later time would then be torn. While the
-/// locks were held, no such time was restorable.
+/// If a transaction's home is lost, the recovery may commit it although the lost members have not, or the reverse. The
+/// partitions that still have its locks follow the recovery. A restore to a later time than those locks could then be
+/// torn, in any lost range.
 pub(crate) fn doubted_micros<'a>(
-    survivor: &ReplicaDetails,
-    others: impl Iterator<Item = &'a OpenTransaction>,
+    open: impl Iterator<Item = &'a OpenTransaction>,
+    has_lost_range: impl Fn(TableId) -> bool,
 ) -> Option<u64> {
-    let is_open_there = |id| survivor.transactions.iter().any(|it| it.id == id);
-    let locked = others.filter(|it| !it.keys.is_empty() && is_open_there(it.id));
+    let locked = open.filter(|it| !it.keys.is_empty() && has_lost_range(TableId(it.home_table)));
     locked.filter(|it| it.prepared_micros > 0).map(|it| it.prepared_micros + 1).min()
 }
 

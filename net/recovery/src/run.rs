@@ -55,6 +55,8 @@ pub struct Recovery {
     resynced: BTreeSet<(TableId, bool)>,
     created: Cell<usize>,
     is_archive_unwritable: Cell<bool>,
+    /// The earliest [`doubted_micros`] of all rounds, because the locks end as soon as their home is released.
+    doubted_micros: Option<u64>,
     report: RefCell<Report>,
 }
 
@@ -108,6 +110,7 @@ impl Recovery {
             resynced,
             created,
             is_archive_unwritable: Cell::default(),
+            doubted_micros: None,
             report,
         })
     }
@@ -197,6 +200,9 @@ impl Recovery {
     }
 
     async fn round(&mut self, view: &View) -> Result<()> {
+        let open = view.groups.values().flat_map(|it| &it.replicas).flat_map(|it| &it.transactions);
+        let doubted = doubted_micros(open, |table| view.lost.contains_key(&table));
+        self.doubted_micros = self.doubted_micros.into_iter().chain(doubted).min();
         if self.force(view).await? {
             return Ok(());
         }
@@ -552,12 +558,8 @@ impl Recovery {
             Some(_) if self.is_archive_unwritable.get() => return Ok(()),
             Some((archive, _)) => {
                 let table = TableKey { cluster: ClusterId(stored.cluster_id), id: loss.table_id.0 };
-                let replicas = view.groups.values().flat_map(|it| &it.replicas);
-                let open =
-                    replicas.filter(|it| it.table == loss.table_id).flat_map(|it| &it.transactions);
-                let doubted = origin.survivor.as_ref().and_then(|it| doubted_micros(&it.1, open));
-                let stored =
-                    archive.put_recovery(table, &loss.range, loss.seal.floor_micros, doubted).await;
+                let (floor_micros, doubted) = (loss.seal.floor_micros, self.doubted_micros);
+                let stored = archive.put_recovery(table, &loss.range, floor_micros, doubted).await;
                 let Err(error) = stored else { return Ok(()) };
                 self.is_archive_unwritable.set(true);
                 error.to_string()

@@ -328,19 +328,18 @@ fn timestamps_continue_above_those_that_a_wrong_clock_has_left() {
 }
 
 #[test]
-fn the_lost_members_runs_are_doubted_from_the_first_lock_that_waits_for_the_survivors_commit() {
-    let open = |id, prepared_micros, keys| OpenTransaction {
+fn the_lost_members_runs_are_doubted_from_the_first_lock_whose_home_is_in_a_table_with_a_loss() {
+    let open = |home_table, prepared_micros, keys| OpenTransaction {
         start_micros: 1,
-        id,
+        id: 1,
         prepared_micros,
+        home_table,
         keys: vec![Bytes(vec![1]); keys],
     };
-    // It has applied the commits of 1 and 2, and still has its own locks of 3.
-    let transactions = vec![open(1, 50, 0), open(2, 20, 0), open(3, 60, 1)];
-    let survivor = ReplicaDetails { transactions, ..ReplicaDetails::default() };
-    let unrelated = [open(2, 20, 0), open(4, 10, 1)];
-    assert_eq!(doubted_micros(&survivor, unrelated.iter()), None);
-    let waiting = [open(1, 45, 1), open(1, 40, 2)];
-    assert_eq!(doubted_micros(&survivor, unrelated.iter().chain(&waiting)), Some(41));
-    assert_eq!(doubted_micros(&survivor, [open(3, 55, 1)].iter()), Some(56));
+    let doubted = |open: &[OpenTransaction]| doubted_micros(open.iter(), |it| it == TABLE);
+    // One has no locks left, and the other's home is intact.
+    let harmless = [open(TABLE.0, 20, 0), open(2, 10, 1)];
+    assert_eq!(doubted(&harmless), None);
+    let waiting = [open(TABLE.0, 45, 1), open(TABLE.0, 40, 2)];
+    assert_eq!(doubted(&[harmless, waiting].concat()), Some(41));
 }

@@ -23,9 +23,11 @@ impl Partition {
     /// The latest time for which the archive may have the partition's keys.
     ///
     /// **Rule (commit time).** The lost members' run may reach a recovery's floor, which may be ahead of this node's
-    /// clock. A commit before that time would be in the other partitions' restores, but not in this one's.
-    pub(crate) fn archived_micros(&self) -> u64 {
-        self.changes.feed.time_micros().max(self.floor_micros)
+    /// clock. A commit before that time would be in the other partitions' restores, but not in this one's. A floor
+    /// that a wrong clock has left far in the future does not count, because commits would pass it on to other tables.
+    pub(crate) fn archived_micros(&self, now_micros: u64) -> u64 {
+        let is_near = self.floor_micros <= now_micros + 2 * SKEW_MICROS_MAX;
+        self.changes.feed.time_micros().max(if is_near { self.floor_micros } else { 0 })
     }
 
     /// The slot and the times of the archive's next record.

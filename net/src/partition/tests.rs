@@ -173,9 +173,11 @@ fn a_new_leader_loads_a_lock_that_admits_only_the_commit() {
 #[test]
 fn a_recovered_partition_counts_as_archived_until_its_floor_although_its_clock_is_behind() {
     with_partition(StreamView::NewImage, |_, log, disk| {
-        let seal = br#"{"source": "archive", "is_estimate": false, "floor_micros": 250000}"#;
+        let seal = br#"{"source": "archive", "is_estimate": false, "floor_micros": 90000000000}"#;
         log.append(Proposal::Write(Write { key: &seal_key(ID), item: Some(seal) })).unwrap();
-        assert_eq!(next_leader(log, disk).archived_micros(), 250_000);
+        let partition = next_leader(log, disk);
+        assert_eq!(partition.archived_micros(89_999_750_000), 90_000_000_000);
+        assert_eq!(partition.archived_micros(1_000), 0, "a day ahead is a wrong clock");
     });
 }
 

@@ -215,6 +215,9 @@ pub struct OpenTransaction {
     /// When it was prepared there; 0 from a node before cluster version 16.
     #[serde(default)]
     pub prepared_micros: u64,
+    /// The id of the table that has its decision; 0 from such a node.
+    #[serde(default)]
+    pub home_table: u64,
     /// The encoded keys that it has locked there.
     pub keys: Vec<Bytes>,
 }

@@ -350,7 +350,7 @@ impl Leader for Leading<'_> {
     }
 
     fn feed_micros(&self) -> u64 {
-        self.led().archived_micros()
+        self.led().archived_micros(self.now_micros())
     }
 
     fn slot(&self) -> u64 {

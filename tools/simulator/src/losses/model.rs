@@ -61,12 +61,12 @@ impl Model {
         let may_be_lost = |request: &Request, key: &[u8]| {
             ledger.may_have_lost(key, (request.sent_micros, request.ended_micros), micros)
         };
-        // A transaction with one visible item has committed, so its other writes must be there too. Only a recovery
-        // can lose its decision.
+        // A transaction with one visible item has committed, so its other writes must be there too. A recovery can
+        // lose the decision only of one that it has interrupted.
         let is_visible = |request: &Request| {
             let mut writes = request.writes.iter();
             writes.clone().any(|(key, item)| item.is_some() && items.get(key) == item.as_ref())
-                && !writes.any(|(key, _)| may_be_lost(request, key))
+                && (request.is_acknowledged || !writes.any(|(key, _)| may_be_lost(request, key)))
         };
         for (key, writes) in &self.by_key {
             let writes = writes.iter().map(|&(number, at)| {
@@ -76,7 +76,7 @@ impl Model {
             let is_certain = |request: &&Request| {
                 let is_past =
                     request.is_acknowledged && request.ended_micros + SKEW_MICROS <= micros;
-                is_past && !may_be_lost(request, key) || is_visible(request)
+                (is_past || is_visible(request)) && !may_be_lost(request, key)
             };
             let last_micros =
                 writes.clone().map(|it| it.0).filter(is_certain).map(|it| it.sent_micros).max();

@@ -116,6 +116,7 @@ fn overdue(locks: &Locks, now_micros: u64) -> Vec<OpenTransaction> {
         start_micros: it.attempt.start_micros,
         id: it.attempt.id,
         prepared_micros: locks.prepared_micros(it.attempt),
+        home_table: it.home.table,
         keys: locks.keys_of(it.attempt).cloned().map(Bytes).collect(),
     });
     open.collect()
