@@ -140,6 +140,9 @@ fn main() -> ExitCode {
 fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
     match (&command, expect_cluster) {
         (Command::Dev(_) | Command::Node(_), None) => {}
+        (Command::Status(args), _) if args.connection.has_node_flag() => {
+            identity::expect(expect_cluster)?
+        }
         (
             Command::Dev(_)
             | Command::Node(_)

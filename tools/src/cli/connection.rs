@@ -84,7 +84,16 @@ impl Connection {
         first_reachable(self.nodes())
     }
 
-    /// The node to contact for a change that cannot be undone. Such a command does not assume the local node.
+    /// The node to contact for a change that cannot be undone, which the command line itself must name.
+    pub(crate) fn flagged_node(&self) -> Result<&str, Failure> {
+        let advice =
+            "this change cannot be undone, so name a node of the cluster with --node HOST:PORT";
+        self.has_node_flag()
+            .then(|| self.any_node())
+            .ok_or_else(|| Failure::new(Exit::Usage, advice))
+    }
+
+    /// The node to contact for a change of the node list. Such a command does not assume the local node.
     pub(crate) fn named_node(&self) -> Result<&str, Failure> {
         let advice = "name a node of the cluster with --node HOST:PORT, or in FOREBAY_NODE";
         self.named().map(|_| self.any_node()).ok_or_else(|| Failure::new(Exit::Usage, advice))

@@ -2,7 +2,8 @@
 //!
 //! Checking the signature and converting the item are most of a throttled write's cost. Clients that retry such writes
 //! could use up the thread, and so delay every table. A thread with a backlog therefore reads only the table's name, and
-//! repeats that table's last throttling response.
+//! repeats that table's last throttling response. It does so only while most of the table's other writes are throttled,
+//! so one hot key does not cost the whole table its writes.
 //!
 //! Such a request is not authenticated. So it gets this response only if its connection has had one for the same table.
 
@@ -20,6 +21,8 @@ use crate::router::Router;
 const BACKLOG_EVENTS: usize = 128;
 /// A response is repeated for so long after the last real throttle.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
+/// The bound of [`Throttle::excess`] in both directions, so that it reflects only recent writes.
+const EXCESS_MAX: i32 = 64;
 
 /// A table's last throttling response to the write of a single item.
 #[derive(Debug)]
@@ -27,6 +30,8 @@ struct Throttle {
     table_name: String,
     response: Response,
     at: Nanos,
+    /// The table's throttled writes minus its accepted ones, among those that were read.
+    excess: i32,
 }
 
 /// The responses that may be repeated, by table id.
@@ -47,16 +52,28 @@ impl Http {
         }
     }
 
+    /// A shard has accepted a request.
+    #[inline]
+    pub(in crate::router) fn note_success(&mut self, table: u64, kind: Kind) {
+        if !self.last_throttles.0.is_empty()
+            && matches!(kind, Kind::Put | Kind::Update | Kind::Delete)
+            && let Some(throttle) = self.last_throttles.0.get_mut(&table)
+        {
+            throttle.excess = (throttle.excess - 1).max(-EXCESS_MAX);
+        }
+    }
+
     /// Keeps the response of the connection's call, if that is a throttled write.
     pub(super) fn keep_throttle(&mut self, conn: ConnId, response: &Response, now: Nanos) {
         let Some(connection) = self.get(conn) else { return };
         let write = connection.begun.filter(|it| it.writes_one_item());
         let Some(table) = write.and_then(|it| it.throttled_table) else { return };
         let Some(name) = connection.call().and_then(|(call, _)| call.table_name()) else { return };
-        let throttle =
-            Throttle { table_name: name.to_owned(), response: response.clone(), at: now };
+        let (table_name, response) = (name.to_owned(), response.clone());
         connection.throttled_table = Some(table);
-        self.last_throttles.0.insert(table, throttle);
+        let excess =
+            self.last_throttles.0.get(&table).map_or(1, |it| EXCESS_MAX.min(it.excess + 1));
+        self.last_throttles.0.insert(table, Throttle { table_name, response, at: now, excess });
     }
 
     pub(in crate::router) fn expire_throttles(&mut self, now: Nanos) {
@@ -74,7 +91,7 @@ impl Router {
         let connection = self.http.get(conn)?;
         let table =
             connection.begun.filter(|it| it.writes_one_item()).and(connection.throttled_table)?;
-        let throttle = self.http.last_throttles.0.get(&table)?;
+        let throttle = self.http.last_throttles.0.get(&table).filter(|it| it.excess > 0)?;
         let named: Named<'_> = serde_json::from_slice(&request.body).ok()?;
         (named.table_name == throttle.table_name).then(|| {
             self.context.metrics.throttled.add(1);

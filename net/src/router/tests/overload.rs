@@ -71,15 +71,20 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
         (other, invalid("PutItem", "others")),
     ];
     requests.extend(writers.iter().map(|it| (*it, invalid("PutItem", "users"))));
-    let mut refused_unread = |requests: &[_], pause_millis| {
+    let refused_unread = |world: &mut World, requests: &[_]| {
         let before = world.router.context.metrics.throttled.get();
         world.send_http_at_once(requests);
-        world.run_for(pause_millis * MILLI);
+        world.run_for(MILLI);
         world.router.context.metrics.throttled.get() - before
     };
-    assert_eq!(refused_unread(&requests[..129], 1), 0);
-    assert_eq!(refused_unread(&requests, 300), 200 - 129);
-    assert_eq!(refused_unread(&requests, 1), 0);
+    assert_eq!(refused_unread(&mut world, &requests[..129]), 0);
+    assert_eq!(refused_unread(&mut world, &requests), 200 - 129);
+
+    // Most of the table's writes succeed again.
+    world.overload = None;
+    (0..64).for_each(|id| world.put(id, "native"));
+    world.run_until_answered(0..64);
+    assert_eq!(refused_unread(&mut world, &requests), 0);
 }
 
 #[test]

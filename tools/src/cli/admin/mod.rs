@@ -357,10 +357,10 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         Command::Nodes { at, json } => nodes::show(connection.with(at).any_node(), *json),
         Command::Encryption { at, json } => encryption::show(connection.with(at).any_node(), *json),
         Command::FinishUpgrade { at } => {
-            cluster_changes::finish_upgrade(connection.with(at).named_node()?)
+            cluster_changes::finish_upgrade(connection.with(at).flagged_node()?)
         }
         Command::EndPlainText { at } => {
-            cluster_changes::end_plain_text(connection.with(at).named_node()?)
+            cluster_changes::end_plain_text(connection.with(at).flagged_node()?)
         }
         Command::Forget { subject } => cluster_changes::forget(subject, connection.named_node()?),
         Command::Drain { subject, keep_shards, cancel } => {

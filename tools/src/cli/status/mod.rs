@@ -38,7 +38,7 @@ pub(crate) struct Args {
     #[arg(conflicts_with = "node")]
     http: SocketAddr,
     #[command(flatten)]
-    connection: Connection,
+    pub(crate) connection: Connection,
     /// Print JSON
     #[arg(long)]
     json: bool,
