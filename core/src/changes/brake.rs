@@ -17,13 +17,25 @@
 const LAG_MICROS_MIN: u64 = 1_000_000;
 /// Each quarter of a write for each record costs this much more lag.
 const MICROS_PER_QUARTER: u64 = 500_000;
-/// The brake is released if no delivery is acknowledged for so long.
-pub const BRAKE_MICROS: u64 = 1_000_000;
+/// Without a further delivery, the brake is released after as long as the lag, and at most this. On an overloaded shard
+/// a round of deliveries can take over a second, and a release in each round would let the lag grow without bound.
+const HOLD_MICROS_MAX: u64 = 3_000_000;
+
+/// What a brake allows until the next delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Allowance {
+    /// The writes that may follow.
+    pub writes: u64,
+    /// The brake is released after this time, unless a delivery renews it.
+    pub hold_micros: u64,
+}
 
 /// One consumer's brake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Brake {
     excused_micros: u64,
+    /// At the last delivery.
+    lag_micros: u64,
     /// The position up to which the log may grow, and the time until which that holds.
     limit: Option<(u64, u64)>,
 }
@@ -41,21 +53,28 @@ impl Brake {
     /// `head` is the position of the log's last record.
     pub(super) fn update(&mut self, delivery: Acknowledged, head: u64, now_micros: u64) {
         let Acknowledged { records, lag_micros, was_impeded } = delivery;
+        // Only the growth is excused. Otherwise each change of leaders in an overload would raise the lag for good.
+        let growth = lag_micros.saturating_sub(std::mem::replace(&mut self.lag_micros, lag_micros));
         self.excused_micros =
-            if was_impeded { lag_micros } else { self.excused_micros.min(lag_micros) };
+            lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
+        let unexcused = if was_impeded { 0 } else { lag_micros - self.excused_micros };
         // Writes that the shard has released may be logged after the limit was reached.
         let overdrawn = self.limit.map_or(0, |(position, _)| head.saturating_sub(position));
-        self.limit = (lag_micros - self.excused_micros).checked_sub(LAG_MICROS_MIN).map(|excess| {
+        self.limit = unexcused.checked_sub(LAG_MICROS_MIN).map(|excess| {
             let quarters_micros = 5 * MICROS_PER_QUARTER - excess.min(3 * MICROS_PER_QUARTER);
             let writes = records * quarters_micros / (4 * MICROS_PER_QUARTER);
-            (head + writes - overdrawn.min(records).min(head), now_micros + BRAKE_MICROS)
+            (
+                head + writes - overdrawn.min(records).min(head),
+                now_micros + unexcused.min(HOLD_MICROS_MAX),
+            )
         });
     }
 
-    /// How many writes may follow `head`; None if the brake is released.
-    pub(super) fn writes_allowed(&self, head: u64, now_micros: u64) -> Option<u64> {
-        let (position, _) = self.limit.filter(|(_, until_micros)| now_micros < *until_micros)?;
-        Some(position.saturating_sub(head))
+    /// What may follow `head`; None if the brake is released.
+    pub(super) fn allowance(&self, head: u64, now_micros: u64) -> Option<Allowance> {
+        let (position, until_micros) = self.limit.filter(|it| now_micros < it.1)?;
+        let hold_micros = HOLD_MICROS_MAX.min(until_micros - now_micros);
+        Some(Allowance { writes: position.saturating_sub(head), hold_micros })
     }
 }
 
@@ -80,7 +99,7 @@ mod tests {
     impl Log {
         /// Returns how many of the offered writes were allowed.
         fn write(&mut self, offered: u64) -> u64 {
-            let allowed = self.brake.writes_allowed(self.head, self.now_micros);
+            let allowed = self.brake.allowance(self.head, self.now_micros).map(|it| it.writes);
             let writes = offered.min(allowed.unwrap_or(offered));
             self.times.extend((0..writes).map(|_| self.now_micros));
             (self.head, self.now_micros) = (self.head + writes, self.now_micros + ROUND_MICROS);
@@ -123,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_throttled_consumer_slows_no_write_and_a_silent_one_only_for_a_second() {
+    fn a_throttled_consumer_slows_no_write_and_a_silent_one_only_for_three_seconds() {
         let mut log = Log::default();
         for _ in 0..300 {
             assert_eq!(log.write(200), 200);
@@ -133,7 +152,19 @@ mod tests {
             log.write(200);
             log.deliver(false);
         }
-        let writes = Vec::from_iter((0..11).map(|_| log.write(200)));
-        assert_eq!(writes[1..], [0, 0, 0, 0, 0, 0, 0, 0, 0, 200]);
+        let writes = Vec::from_iter((0..31).map(|_| log.write(200)));
+        assert_eq!((writes[1..30].iter().sum::<u64>(), writes[30]), (0, 200));
+    }
+
+    #[test]
+    fn the_lag_stays_bounded_if_deliveries_are_over_a_second_apart_and_leaders_change() {
+        for (steps_per_round, offered, impeded_every) in [(16, 20, usize::MAX), (1, 200, 50)] {
+            let mut log = Log::default();
+            for round in 1..=600 {
+                (0..steps_per_round).for_each(|_| _ = log.write(offered));
+                let lag_micros = log.deliver(round % impeded_every == 0);
+                assert!(round < 100 || lag_micros < 6 * SECOND, "{lag_micros} µs in round {round}");
+            }
+        }
     }
 }

@@ -68,7 +68,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use brake::BRAKE_MICROS;
+pub use brake::Allowance;
 pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
 pub use consumer::{Consumer, LAG_THROTTLE, lagging_index};
 pub use cursor::{Cursor, Cursors};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::brake::Acknowledged;
+use super::brake::{Acknowledged, Allowance};
 use super::consumer::{self, Delivery};
 use super::{
     Body, Change, Config, Consumer, ConsumerStatus, Control, Cursors, Lag, Note, Place,
@@ -562,15 +562,15 @@ impl Queue {
         let Some(at) = deliveries.position(|it| it.consumer == consumer) else { return false };
         let lag_micros = self.lag(&self.deliveries[at], now_micros).micros;
         let brake = &mut self.deliveries[at].brake;
-        let was_applied = brake.writes_allowed(head, now_micros).is_some();
+        let was_applied = brake.allowance(head, now_micros).is_some();
         brake.update(Acknowledged { records, lag_micros, was_impeded }, head, now_micros);
-        was_applied || brake.writes_allowed(head, now_micros).is_some()
+        was_applied || brake.allowance(head, now_micros).is_some()
     }
 
-    /// How many writes the consumers' brakes allow until their next deliveries; None if no brake is applied.
+    /// What the consumers' brakes allow until their next deliveries; None if no brake is applied.
     #[must_use]
-    pub fn writes_allowed(&self, now_micros: u64) -> Option<u64> {
-        let allowed = |it: &Delivery| it.brake.writes_allowed(self.head.position, now_micros);
+    pub fn allowance(&self, now_micros: u64) -> Option<Allowance> {
+        let allowed = |it: &Delivery| it.brake.allowance(self.head.position, now_micros);
         self.deliveries.iter().filter_map(allowed).min()
     }
 

@@ -166,8 +166,8 @@ fn update_brake(groups: &mut Groups, group: GroupOrdinal, read: &LogRead, before
     let records = queue_position(groups, group, read.consumer) - before;
     let (now_micros, queue) = (groups.unix_micros(), groups.loaded(group).0.queue());
     if records > 0 && queue.update_brake(read.consumer, records, read.was_impeded, now_micros) {
-        let writes = queue.writes_allowed(now_micros);
-        groups.brakes.set(group, writes, groups.now);
+        let allowance = queue.allowance(now_micros);
+        groups.brakes.set(group, allowance, groups.now);
     }
 }
 

@@ -1,11 +1,11 @@
 //! Holds clients' writes for a partition while its index or stream lags.
 //!
-//! The partition's [change log](forebay_core::changes::Queue::writes_allowed) says how many writes each delivery allows.
+//! The partition's [change log](forebay_core::changes::Queue::allowance) says how many writes each delivery allows.
 //! The others wait in a queue of that partition, so that they block no other.
 
 use std::collections::BTreeMap;
 
-use forebay_core::changes::BRAKE_MICROS;
+use forebay_core::changes::Allowance;
 use forebay_core::message::Kind;
 use forebay_core::message::transact::ArchivedTransactRequest;
 use forebay_core::time::Nanos;
@@ -39,10 +39,16 @@ impl Brakes {
     }
 
     /// Sets how many writes the partition takes until the next delivery; None releases its brake.
-    pub(in crate::shard) fn set(&mut self, group: GroupOrdinal, writes: Option<u64>, now: Nanos) {
-        if writes.is_some() || self.by_group.contains_key(&group) {
-            let until = now + writes.map_or(0, |_| BRAKE_MICROS * Nanos::PER_MICRO);
-            self.by_group.insert(group, Brake { credit: writes.unwrap_or(0) as i64, until });
+    pub(in crate::shard) fn set(
+        &mut self,
+        group: GroupOrdinal,
+        allowance: Option<Allowance>,
+        now: Nanos,
+    ) {
+        if allowance.is_some() || self.by_group.contains_key(&group) {
+            let (writes, hold_micros) = allowance.map_or((0, 0), |it| (it.writes, it.hold_micros));
+            let until = now + hold_micros * Nanos::PER_MICRO;
+            self.by_group.insert(group, Brake { credit: writes as i64, until });
             self.due_at = Some(now);
         }
     }
