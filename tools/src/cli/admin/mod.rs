@@ -79,14 +79,14 @@ const FINISH_EXAMPLES: &str = "Examples:
 
 Until you run this command, you can roll back any node to the previous binary. Afterwards you cannot, and the
 cluster rejects older binaries. The command fails until every listed node, including those that are down, has
-shown that it supports the version. You can safely repeat it.";
+shown that it supports the version. You can safely repeat it. It requires --node, and ignores FOREBAY_NODE.";
 
 const PLAIN_TEXT_EXAMPLES: &str = "Examples:
   forebay admin end-plain-text --node 10.0.0.1:4700 --certificates certificates
 
 This is the last step of enabling TLS in a cluster that was created with `insecure = true`. First give every node
 a [tls] section with `plain_text = true`, and give the clients certificates. The command fails until every node
-has presented a certificate.";
+has presented a certificate. It requires --node, and ignores FOREBAY_NODE.";
 
 const FORGET_EXAMPLES: &str = "Examples:
   forebay admin forget 10.0.0.3:4700 --node 10.0.0.1:4700
