@@ -74,4 +74,4 @@ class Export(Case):
         self.assertIn("1 expired item; `forebay ttl expired ends`", self.transfer("import", "expired"))
         self.assertEqual((self.ttl("expired"), self.client.scan(TableName="expired")["Count"]), (None, 1))
         forebay("ttl", "expired", "ends", "--node", self.dev.node)
-        self.assertIn("the TTL of table expired will delete them", self.transfer("import", "expired"))
+        self.assertIn("the TTL of table expired will delete 1 expired item", self.transfer("import", "expired"))

@@ -229,7 +229,7 @@ fn indexes_ttl_and_tail_work_across_a_split() {
 #[test]
 fn listings_print_json_and_status_finds_the_http_port_of_a_node() {
     let Some(dir) = scratch() else { return };
-    let node = Node::dev(&dir.path().join("data"), &["--nodes", "1", "--http", "127.0.0.1:0"]);
+    let node = Node::dev(&dir.path().join("data"), &["--http", "127.0.0.1:0"]);
     let shell = Shell { address: node.native().to_string(), node };
     let output_of = |line: &str| {
         let output = shell.run(&Vec::from_iter(line.split(' ')));

@@ -54,9 +54,11 @@ impl Bench {
         self.load_items(OTHER, OTHER_ITEMS);
         self.load_items(TABLE, ITEMS);
         self.pass(2);
-        for (name, operation) in [("gets", Operation::Get), ("puts", Operation::Put)] {
+        // With fewer Gets, their p99 would be one of the five slowest.
+        for (name, operation, rate) in [("gets", Operation::Get, 200), ("puts", Operation::Put, 40)]
+        {
             let stream =
-                Stream { table: OTHER, operation, keys: OTHER_ITEMS, pace: Pace::PerSecond(40) };
+                Stream { table: OTHER, operation, keys: OTHER_ITEMS, pace: Pace::PerSecond(rate) };
             self.load.borrow_mut().start(name, stream);
         }
     }
