@@ -76,6 +76,9 @@ pub struct Effects {
     pub wake_at: Option<Nanos>,
     /// Do not sleep before the next turn: work remains. The shell polls and comes back at once.
     pub run_again: bool,
+    /// Deliver hundreds of waiting events in the next turn, because the machine can shed a backlog that it sees. A shard
+    /// does not ask for that: it pauses connections after a turn, and must buffer what has arrived until then.
+    pub wants_backlog: bool,
     /// Stop the loop after carrying out the rest.
     pub stop: bool,
 }

@@ -134,7 +134,7 @@ async fn a_node_for_development_makes_its_own_certificates_and_keeps_them() {
     assert!(error.to_string().contains("this port speaks TLS"), "{error}");
     assert!(error.to_string().contains("forebay+tls://"), "{error}");
     refused(&["tables", "--node", &node.native().to_string()], 1, &["add --certificates DIR"]);
-    let words = ["requires TLS", "end-plain-text --certificates", "operator.pem"];
+    let words = ["requires TLS", "forebay admin --certificates", "operator.pem"];
     for command in ["groups", "init"] {
         refused(&["admin", command, &node.native().to_string()], 1, &words);
     }
@@ -240,7 +240,12 @@ fn the_manuals_way_to_a_cluster_with_certificates_works() {
     let block = manual_block("toml", "[tls]");
     let commands = manual_block("sh", "forebay certs certificates");
     let addresses = free_addresses(8);
+    // The page's `export` line.
+    let node_list = Vec::from_iter(addresses[..3].iter().map(ToString::to_string)).join(",");
+    let variables = [("FOREBAY_NODE", &*node_list), ("FOREBAY_CERTIFICATES", text(&certificates))];
+    assert!(variables.iter().all(|(name, _)| commands.contains(&format!(" {name}="))));
     let run = |line: &str| {
+        let line = line.replace("$FOREBAY_NODE", &node_list);
         let mut words: Vec<String> =
             line.split('#').next().unwrap().split_whitespace().map(str::to_owned).collect();
         assert_eq!(words.remove(0), "forebay");
@@ -252,8 +257,8 @@ fn the_manuals_way_to_a_cluster_with_certificates_works() {
                 *word = word.replace(&format!("10.0.0.{}:4700", place + 1), &address.to_string());
             }
         }
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let output = forebay(&words);
+        let output =
+            crate::support::process::command().args(words).envs(variables).output().unwrap();
         assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
         stdout(&output)
     };
@@ -276,9 +281,9 @@ fn the_manuals_way_to_a_cluster_with_certificates_works() {
         Node::configured(&file)
     };
     let mut nodes: Vec<Node> = (0..3).map(|at| start(at, &certificate_name(at))).collect();
-    assert!(run(line("admin --certificates certificates init")).contains("of 3 nodes"));
+    assert!(run(line("admin init")).contains("of 3 nodes"));
     assert!(run(line("groups")).contains("(system)"));
-    let commands = manual_block("sh", "certificates join");
+    let commands = manual_block("sh", "admin join");
     let lines: Vec<&str> = commands.lines().collect();
     run(lines[0]);
     nodes.push(start(3, "d"));

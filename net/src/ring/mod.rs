@@ -322,6 +322,7 @@ impl Ring {
             shell.deliver(&mut queues, machine, &mut fx, begun)?;
             machine.turn(begun, &mut fx);
             let run_again = std::mem::take(&mut fx.run_again);
+            queues.collects_backlog = std::mem::take(&mut fx.wants_backlog);
             let machine_wake = fx.wake_at.take();
             let stop = std::mem::take(&mut fx.stop);
             shell.carry_out(&mut queues, &mut fx, begun);

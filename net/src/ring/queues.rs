@@ -28,6 +28,8 @@ pub(super) struct Queues<'a> {
     completions: CompletionQueue<'a>,
     backlog: &'a mut Backlog,
     counters: &'a RingCounters,
+    /// See [`Effects::wants_backlog`](crate::machine::Effects::wants_backlog).
+    pub(super) collects_backlog: bool,
 }
 
 impl<'a> Queues<'a> {
@@ -40,7 +42,14 @@ impl<'a> Queues<'a> {
         backlog: &'a mut Backlog,
         counters: &'a RingCounters,
     ) -> Queues<'a> {
-        let mut queues = Queues { submitter, submissions, completions, backlog, counters };
+        let mut queues = Queues {
+            submitter,
+            submissions,
+            completions,
+            backlog,
+            counters,
+            collects_backlog: false,
+        };
         // Saves a file-table lookup per system call. A failure only loses that optimization.
         let _ = queues.submitter.register_ring_fd();
         queues
@@ -124,7 +133,7 @@ impl<'a> Queues<'a> {
     /// invisible to the machine, and the responses on its few important connections would wait behind all of it.
     pub(super) fn enter(&mut self, want: u32, wait_nanos: Option<u64>) -> Result<(), RingError> {
         self.enter_once(want, wait_nanos)?;
-        for _ in 0..DEFERRED_CALLS_MAX {
+        for _ in 0..if self.collects_backlog { DEFERRED_CALLS_MAX } else { 0 } {
             if self.completions.len() < DEFERRED_BATCH_MIN || !self.submissions.taskrun() {
                 break;
             }
@@ -211,6 +220,7 @@ mod tests {
         };
         let (mut backlog, counters) = (Backlog::new(), RingCounters::default());
         let mut queues = Queues::new(uring.split(), &mut backlog, &counters);
+        queues.collects_backlog = true;
         let (reader, mut writer) = io::pipe().unwrap();
         let fd = io_uring::types::Fd(reader.as_raw_fd());
         (0..200).for_each(|_| queues.push(io_uring::opcode::PollAdd::new(fd, 1).build()));

@@ -461,6 +461,7 @@ impl Machine for Router {
             self.look();
         }
         self.serve_http(fx);
+        fx.wants_backlog = true;
         self.is_calm &= self.requests.count() == 0;
         self.ask_for_completeness();
         self.send_questions();
