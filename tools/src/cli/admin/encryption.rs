@@ -79,7 +79,7 @@ pub(super) fn show(node: &str, as_json: bool) -> Result<(), Failure> {
     let (key, drives) = (encryption.key.map(|it| it.to_string()), encryption.drives_encrypted);
     if as_json {
         let all = json!({ "active_key": key, "drives_encrypted": drives, "nodes": entries, "problems": problems });
-        console::print(&format!("{all:#}\n"));
+        console::print_json(&all);
         return Ok(());
     }
     let mut text = format!(
