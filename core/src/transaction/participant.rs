@@ -64,7 +64,7 @@ pub trait Leader {
     fn expiry_micros(&self) -> u64;
 
     /// The latest time for which the archive may have the partition's keys, or 0.
-    fn feed_micros(&self) -> u64;
+    fn archived_micros(&self) -> u64;
 
     /// The last slot proposed.
     fn slot(&self) -> u64;
@@ -194,7 +194,7 @@ impl<L: Leader> Participant<'_, L> {
 
     /// A time after all that the partition has logged.
     fn next_micros(&mut self) -> u64 {
-        let logged_micros = self.0.feed_micros().max(self.0.locks().clock_micros);
+        let logged_micros = self.0.archived_micros().max(self.0.locks().clock_micros);
         self.0.now_micros().max(logged_micros + 1)
     }
 

@@ -47,8 +47,18 @@ pub(crate) struct Origin {
     pub(crate) survivor: Option<(ReplicaReport, ReplicaDetails)>,
     /// It is set if the range is to be filled from the archive.
     pub(crate) recipe: Option<Recipe>,
-    /// The cluster's current folder has records of the table.
+    pub(crate) recorded: Recorded,
+}
+
+/// What the cluster's current folder says about a lost range.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Recorded {
+    /// It has records of the table.
     pub(crate) has_records: bool,
+    /// The range's last recovery, or 0.
+    pub(crate) recovered_micros: u64,
+    /// The [`doubted_micros`] of an earlier round, or of an interrupted run of the command.
+    pub(crate) doubted_micros: Option<u64>,
 }
 
 impl History {
@@ -125,7 +135,11 @@ pub(crate) async fn choose(
     table: TableId,
     range: &KeyRange,
 ) -> Result<Origin> {
-    let has_records = history.0.first().is_some_and(|it| it.0.newest_record_micros().is_some());
+    let recorded = history.0.first().map_or_else(Recorded::default, |(timeline, _)| Recorded {
+        has_records: timeline.newest_record_micros().is_some(),
+        recovered_micros: timeline.recovered_micros(range),
+        doubted_micros: timeline.pending_doubt_micros(range),
+    });
     let mut replicas = view.replicas_in(table, range);
     // A live group's replica is about to apply the split that takes these keys from it.
     replicas.retain(|(it, quorum)| has_state(it) && (*quorum == Quorum::Lost || !takes_part(it)));
@@ -147,7 +161,7 @@ pub(crate) async fn choose(
         }
     }
     if let Some(seal) = survivor.as_ref().filter(|it| is_new(&it.0)).and_then(|it| it.1.seal) {
-        return Ok(Origin { seal, survivor, recipe: None, has_records });
+        return Ok(Origin { seal, survivor, recipe: None, recorded });
     }
     let parent = survivor.as_ref().and_then(|(own, details)| {
         let group = view.groups.get(&own.parent?)?;
@@ -179,7 +193,7 @@ pub(crate) async fn choose(
     }
     let latest = latest.filter(|_| seal.source == Source::Archive);
     let recipe = latest.map(|(timeline, it)| timeline.recipe(it.restorable_micros)).transpose()?;
-    Ok(Origin { seal, survivor, recipe, has_records })
+    Ok(Origin { seal, survivor, recipe, recorded })
 }
 
 /// The time from which the lost members' runs may disagree with the other partitions about a transaction. `open` are the

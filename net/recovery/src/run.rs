@@ -41,6 +41,15 @@ struct Piece {
     leader: Option<Leader>,
 }
 
+/// What the archive learns about a range's recovery.
+#[derive(Clone, Copy)]
+enum Record {
+    /// It has begun, with this [`doubted_micros`].
+    Pending(u64),
+    /// The range is about to serve again.
+    Sealed,
+}
+
 /// One run of `forebay admin recover`.
 pub struct Recovery {
     host: Host,
@@ -221,6 +230,17 @@ impl Recovery {
         self.report.borrow_mut().add_waiting(view);
         if self.resynced.is_empty() {
             (self.host.observe)(Event::Interrupted(&self.report.borrow()));
+        }
+        // The first release can end the locks that show the doubt, and the command may be interrupted after it.
+        if let Some(doubted) = self.doubted_micros {
+            let is_new =
+                |it: &&Piece| it.origin.recorded.doubted_micros.is_none_or(|it| doubted < it);
+            let pieces = tables.iter().flatten().filter(is_new);
+            all(
+                STEPS_AT_ONCE,
+                pieces.map(|it| self.put_record(view, it, Record::Pending(doubted))),
+            )
+            .await?;
         }
         self.resync(view, &tables).await?;
         // A range with a survivor waits for no other range's refill.
@@ -516,7 +536,11 @@ impl Recovery {
                 leader.seal(nodes, &view.catalog.tables[&loss.table_id], own, loss.seal).await?;
             }
         }
-        all(STEPS_AT_ONCE, led.iter().map(|(piece, _)| self.supersede(view, piece))).await?;
+        all(
+            STEPS_AT_ONCE,
+            led.iter().map(|(piece, _)| self.put_record(view, piece, Record::Sealed)),
+        )
+        .await?;
         // From the last key down, so that each record takes its keys from an old partition.
         let records = pieces.iter().rev().filter_map(|it| self.record_of(view, it));
         self.change_catalog(view, records.map(RecoverStep::Record).collect()).await?;
@@ -538,15 +562,16 @@ impl Recovery {
         Ok(())
     }
 
-    /// **Rule (one history).** Tells the archive's readers of a sealed range's recovery, before it takes any write. A
+    /// **Rule (one history).** Tells the archive's readers of a range's recovery, before it takes any write. A
     /// failure does not keep the range from serving, because its next run tells them too.
-    async fn supersede(&self, view: &View, Piece { loss, origin, .. }: &Piece) -> Result<()> {
+    async fn put_record(&self, view: &View, piece: &Piece, record: Record) -> Result<()> {
+        let (loss, recorded) = (&piece.loss, piece.origin.recorded);
         let Some(stored) = view.catalog.archive.as_ref().filter(|_| loss.has_items()) else {
             return Ok(());
         };
         let is_archived =
             stored.is_on && view.catalog.tables[&loss.table_id].settings.is_archived();
-        if !is_archived && !origin.has_records {
+        if !is_archived && !recorded.has_records {
             return Ok(());
         }
         let obstacle = match self.archive(view)? {
@@ -558,8 +583,17 @@ impl Recovery {
             Some(_) if self.is_archive_unwritable.get() => return Ok(()),
             Some((archive, _)) => {
                 let table = TableKey { cluster: ClusterId(stored.cluster_id), id: loss.table_id.0 };
-                let (floor_micros, doubted) = (loss.seal.floor_micros, self.doubted_micros);
-                let stored = archive.put_recovery(table, &loss.range, floor_micros, doubted).await;
+                let (range, floor_micros) = (&loss.range, loss.seal.floor_micros);
+                let stored = match record {
+                    Record::Pending(doubted) => {
+                        let times = (recorded.recovered_micros, floor_micros);
+                        archive.put_pending_recovery(table, range, times, doubted).await
+                    }
+                    Record::Sealed => {
+                        let doubts = self.doubted_micros.into_iter().chain(recorded.doubted_micros);
+                        archive.put_recovery(table, range, floor_micros, doubts.min()).await
+                    }
+                };
                 let Err(error) = stored else { return Ok(()) };
                 self.is_archive_unwritable.set(true);
                 error.to_string()

@@ -14,7 +14,7 @@
 //! | `tables/TABLE/findings/KEY` | a mismatch, lost records, or a corrupt snapshot | verification |
 //! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept | retention |
 //! | `tables/TABLE/skipped/FROM-UNTIL` | a wrong clock made the timestamps skip or repeat these times | maintenance, pump |
-//! | `tables/TABLE/recoveries/NAME` | a key range whose earlier runs do not count from the time in the name on. Since cluster version 16 | `admin recover` |
+//! | `tables/TABLE/recoveries/NAME` | a key range whose earlier runs do not count from the time in the name on, or whose recovery is pending. Since cluster version 16 | `admin recover` |
 //! | `heartbeats/NAME` | a [`Heartbeat`](crate::Heartbeat): idle partitions, none vouched for beyond the time in its name. Since cluster version 14 | pump |
 //! | `tables/TABLE/heartbeats/NAME` | the table's part of a deleted heartbeat, if nothing replaces it | maintenance |
 //! | `claims/NUMBER-TOKEN-TIME` | empty; shows which history writes to the folder. Since cluster version 13 | every writer |

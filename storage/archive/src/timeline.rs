@@ -309,6 +309,12 @@ impl Timeline {
         recoveries.map(|it| it.micros).max().unwrap_or(0)
     }
 
+    /// The doubt that an unfinished `forebay admin recover` has stored for the next recovery of these keys.
+    #[must_use]
+    pub fn pending_doubt_micros(&self, range: &KeyRange) -> Option<u64> {
+        self.index.pending_doubt(range, self.recovered_micros(range))
+    }
+
     fn hiding(&self, time_micros: u64) -> impl Iterator<Item = Exclusion> {
         let runs = self.exclusions.0.keys().filter_map(|id| self.index.run(*id));
         runs.flat_map(move |run| self.exclusions.hiding(run, time_micros))

@@ -359,7 +359,7 @@ impl Leader for Leading<'_> {
         self.partition.now_micros
     }
 
-    fn feed_micros(&self) -> u64 {
+    fn archived_micros(&self) -> u64 {
         0
     }
 

@@ -349,7 +349,7 @@ impl Leader for Leading<'_> {
         self.groups.expiry_micros()
     }
 
-    fn feed_micros(&self) -> u64 {
+    fn archived_micros(&self) -> u64 {
         self.led().archived_micros(self.now_micros())
     }
 

@@ -2,6 +2,8 @@
 //!
 //! The range's new runs name the recovery too, but their first segment may arrive much later than their first write, or
 //! never. Until then, only this object keeps readers from [the lost members' runs](crate::index::histories).
+//!
+//! A *pending* record precedes that, and excludes no run. It only passes a doubt on to the command's next run.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +28,9 @@ struct Body {
     /// See [`Archive::put_recovery`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     doubted_micros: Option<u64>,
+    /// Set in a pending record: the range's previous recovery, or 0. Any later recovery settles the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pending_after_micros: Option<u64>,
 }
 
 /// A recovery, as a record or a run shows it.
@@ -60,12 +65,35 @@ impl Archive {
         doubted_micros: Option<u64>,
     ) -> Result<(), Error> {
         let name = Name { micros: recovered_micros, random: Standing::hash_of(range) };
-        let body = Body { range: range.clone(), doubted_micros };
+        let body = Body { range: range.clone(), doubted_micros, pending_after_micros: None };
         self.put_shared(&table.path(Folder::Recoveries, name), &body).await
+    }
+
+    /// Keeps `doubted_micros` for the recovery of these keys that will follow the one at `previous_micros`, at about
+    /// `planned_micros`.
+    pub async fn put_pending_recovery(
+        &self,
+        table: TableKey,
+        range: &KeyRange,
+        (previous_micros, planned_micros): (u64, u64),
+        doubted_micros: u64,
+    ) -> Result<(), Error> {
+        let random = Standing::hash_of(range) ^ doubted_micros;
+        let path = table.path(Folder::Recoveries, Name { micros: planned_micros, random });
+        let (doubted_micros, pending_after_micros) = (Some(doubted_micros), Some(previous_micros));
+        self.put_shared(&path, &Body { range: range.clone(), doubted_micros, pending_after_micros })
+            .await
     }
 }
 
 impl Index {
+    /// The earliest doubt in the pending records of these keys, whose last recovery was at `recovered_micros`.
+    pub(crate) fn pending_doubt(&self, range: &KeyRange, recovered_micros: u64) -> Option<u64> {
+        let bodies = self.recoveries.iter().filter_map(|it| it.body.as_ref());
+        let pending = bodies.filter(|it| it.pending_after_micros >= Some(recovered_micros));
+        pending.filter(|it| it.range.overlaps(range)).filter_map(|it| it.doubted_micros).min()
+    }
+
     /// Call it after the segments and heartbeats were read, so that no object is missing that precedes any of them.
     pub(crate) async fn refresh_recoveries(
         &mut self,
@@ -104,6 +132,7 @@ impl Index {
         let named_micros = self.runs.iter().map(|it| it.recovered_micros).max().unwrap_or(0);
         let recorded =
             self.recoveries.iter().filter_map(move |Recovery { name, body }| match body {
+                Some(Body { pending_after_micros: Some(_), .. }) => None,
                 Some(body) => Some(found(&body.range, name.micros, body.doubted_micros)),
                 None => (name.micros > named_micros).then(|| found(&ALL_KEYS, name.micros, None)),
             });

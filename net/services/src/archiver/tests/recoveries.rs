@@ -145,6 +145,21 @@ fn times_after_a_doubted_commit_are_refused_and_earlier_ones_stay_restorable() {
 }
 
 #[test]
+fn a_pending_doubt_hides_no_time_and_lasts_until_the_ranges_next_recovery() {
+    let setup = Setup::new(2);
+    let [before, after] = [(); 2].map(|()| setup.prepare());
+    let (archive, range) = (&setup.archive, setup.range());
+    let pending = async || archive.timeline(TABLE).await.unwrap().pending_doubt_micros(&range);
+    setup.run(async |_| {
+        archive.put_pending_recovery(TABLE, &range, (0, after - 1), before).await.unwrap();
+        setup.restore(after).await.unwrap();
+        assert_eq!(pending().await, Some(before));
+    });
+    setup.recover(Kind::Named);
+    assert_eq!(setup.world.block_on(pending()), None);
+}
+
+#[test]
 fn a_snapshot_and_an_index_of_the_lost_members_items_do_not_replace_a_late_run() {
     let setup = Setup::new(3);
     let (_, lost) = (setup.prepare(), setup.recover(Kind::Named));
