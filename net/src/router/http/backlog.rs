@@ -5,7 +5,10 @@
 //! repeats that table's last throttling response. It does so only while most of the table's other writes are throttled,
 //! so one hot key does not cost the whole table its writes.
 //!
-//! Such a request is not authenticated. So it gets this response only if its connection has had one for the same table.
+//! The connections that carry such writes are *deferred*: each turn serves all others first, and then only a few of
+//! these. Turns therefore stay short, and other clients' requests do not wait in the backlog.
+//!
+//! A refused request is not authenticated. So it gets this response only if its connection has had one for the same table.
 
 use forebay_client::availability::Outcome;
 use forebay_core::ids::IdMap;
@@ -13,12 +16,14 @@ use forebay_core::message::Kind;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::http::{Request, Response};
 
-use super::Http;
-use crate::machine::ConnId;
+use super::{Http, TURN_BYTES};
+use crate::machine::{ConnId, Effects};
 use crate::router::Router;
 
-/// The thread has a backlog while more events of connections wait for it.
+/// The thread has a backlog while more events of deferred connections wait for it.
 const BACKLOG_EVENTS: usize = 128;
+/// The events of deferred connections that one turn handles, besides half of those beyond [`BACKLOG_EVENTS`].
+const DEFERRED_EVENTS: usize = 16;
 /// A response is repeated for so long after the last real throttle.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The bound of [`Throttle::excess`] in both directions, so that it reflects only recent writes.
@@ -45,6 +50,13 @@ struct Named<'a> {
 }
 
 impl Http {
+    /// Whether the connection was throttled for a table whose writes still mostly are.
+    #[inline]
+    pub(super) fn is_deferred(&mut self, conn: ConnId) -> bool {
+        let table = self.get(conn).and_then(|it| it.throttled_table);
+        table.and_then(|it| self.last_throttles.0.get(&it)).is_some_and(|it| it.excess > 0)
+    }
+
     /// A shard or a token bucket has throttled a request of the connection's call.
     pub(in crate::router) fn note_throttle(&mut self, conn: ConnId, table: u64) {
         if let Some(begun) = self.get(conn).and_then(|it| it.begun.as_mut()) {
@@ -82,10 +94,24 @@ impl Http {
 }
 
 impl Router {
+    /// Serves this turn's share of the deferred connections.
+    pub(super) fn poll_deferred(&mut self, fx: &mut Effects) {
+        self.http.turn_bytes = 0;
+        let mut events =
+            DEFERRED_EVENTS + self.http.deferred.len().saturating_sub(BACKLOG_EVENTS) / 2;
+        while events > 0
+            && self.http.turn_bytes < TURN_BYTES
+            && let Some(conn) = self.http.deferred.pop_front()
+        {
+            self.poll_connection(conn, fx);
+            events -= 1;
+        }
+    }
+
     /// The response to a request that is refused unread, if it is one.
     #[inline]
     pub(super) fn repeat_throttle(&mut self, conn: ConnId, request: &Request) -> Option<Response> {
-        if self.http.ready.len() <= BACKLOG_EVENTS {
+        if self.http.deferred.len() <= BACKLOG_EVENTS {
             return None;
         }
         let connection = self.http.get(conn)?;

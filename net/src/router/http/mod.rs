@@ -80,6 +80,8 @@ pub(super) struct Http {
     stale_calls: HashSet<ConnId>,
     /// Connections to poll in this turn.
     ready: VecDeque<ConnId>,
+    /// Those that [go last](backlog), because they have been writing to a throttled table.
+    deferred: VecDeque<ConnId>,
     /// Each with its task's index.
     completions: VecDeque<(ConnId, usize, Completion)>,
     /// Large requests to shards that exceed their turn's bytes, each with its caller.
@@ -135,7 +137,10 @@ impl Http {
     }
 
     pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8]) {
-        self.notify(conn, |connection| connection.received(bytes));
+        if self.update(conn, |connection| connection.received(bytes)).is_some() {
+            if self.is_deferred(conn) { &mut self.deferred } else { &mut self.ready }
+                .push_back(conn);
+        }
     }
 
     pub(super) fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
@@ -229,7 +234,8 @@ impl Http {
             .chain(poll_at)
             .chain(self.health.wake_at())
             .min();
-        if self.completions.is_empty() && self.ready.is_empty() && self.unsent.is_empty() {
+        let has_events = !self.ready.is_empty() || !self.deferred.is_empty();
+        if self.completions.is_empty() && !has_events && self.unsent.is_empty() {
             timer
         } else {
             Some(now)
@@ -275,21 +281,9 @@ impl Router {
         while self.http.turn_bytes < TURN_BYTES
             && let Some(conn) = self.http.ready.pop_front()
         {
-            let has_memory = self.http.has_room(0);
-            match self
-                .http
-                .update(conn, |connection| connection.poll(has_memory, now, fx))
-                .flatten()
-            {
-                Some(Ok(request)) if request.compressed_body.is_none() => {
-                    self.http_request(conn, request, fx)
-                }
-                Some(Ok(request)) if has_memory => self.http.decompress_on_worker(conn, request),
-                Some(Ok(request)) => self.respond(conn, out_of_memory(), request.framing, fx),
-                Some(Err(response)) => self.respond(conn, response, Framing::default(), fx),
-                None => {}
-            }
+            self.poll_connection(conn, fx);
         }
+        self.poll_deferred(fx);
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES
             && let Some((conn, index, completion)) = self.http.completions.pop_front()
@@ -309,6 +303,20 @@ impl Router {
         }
         self.answer_health_checks(fx);
         self.log_slow_calls();
+    }
+
+    /// Begins the connection's next request, if it has one.
+    fn poll_connection(&mut self, conn: ConnId, fx: &mut Effects) {
+        let (has_memory, now) = (self.http.has_room(0), self.now);
+        match self.http.update(conn, |connection| connection.poll(has_memory, now, fx)).flatten() {
+            Some(Ok(request)) if request.compressed_body.is_none() => {
+                self.http_request(conn, request, fx)
+            }
+            Some(Ok(request)) if has_memory => self.http.decompress_on_worker(conn, request),
+            Some(Ok(request)) => self.respond(conn, out_of_memory(), request.framing, fx),
+            Some(Err(response)) => self.respond(conn, response, Framing::default(), fx),
+            None => {}
+        }
     }
 
     fn http_request(&mut self, conn: ConnId, mut request: Request, fx: &mut Effects) {
