@@ -36,15 +36,27 @@ pub(super) struct Brake {
     excused_micros: u64,
     /// At the last delivery.
     lag_micros: u64,
-    /// The position up to which the log may grow, and the time until which that holds.
-    limit: Option<(u64, u64)>,
+    applied: Option<Applied>,
+}
+
+/// What the last delivery has allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Applied {
+    /// The log may grow up to this position.
+    position: u64,
+    from_micros: u64,
+    until_micros: u64,
+    /// The recent deliveries, and the time that they took. Both sums decay.
+    records: u64,
+    micros: u64,
 }
 
 /// An acknowledged delivery.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Acknowledged {
     pub(super) records: u64,
-    /// The age of the oldest record that still waits.
+    /// The records that still wait, and the age of the oldest.
+    pub(super) backlog: u64,
     pub(super) lag_micros: u64,
     pub(super) was_impeded: bool,
 }
@@ -52,27 +64,41 @@ pub(super) struct Acknowledged {
 impl Brake {
     /// `head` is the position of the log's last record.
     pub(super) fn update(&mut self, delivery: Acknowledged, head: u64, now_micros: u64) {
-        let Acknowledged { records, lag_micros, was_impeded } = delivery;
+        let Acknowledged { records, backlog, lag_micros, was_impeded } = delivery;
         // Only the growth is excused. Otherwise each change of leaders in an overload would raise the lag for good.
         let growth = lag_micros.saturating_sub(std::mem::replace(&mut self.lag_micros, lag_micros));
         self.excused_micros =
             lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
-        let unexcused = if was_impeded { 0 } else { lag_micros - self.excused_micros };
+        let last = self.applied.take();
+        let is_used_up = backlog > 0 && last.is_some_and(|it| head >= it.position);
+        if was_impeded || lag_micros - self.excused_micros < LAG_MICROS_MIN && !is_used_up {
+            return;
+        }
+        let round_micros = last.map_or(0, |it| now_micros.saturating_sub(it.from_micros));
+        let recent =
+            last.map(|it| (it.records * 3 / 4 + records, it.micros * 3 / 4 + round_micros));
+        let expected_micros =
+            recent.map_or(lag_micros, |(records, micros)| backlog.saturating_mul(micros) / records);
+        let unexcused = lag_micros.min(expected_micros).saturating_sub(self.excused_micros);
+        let quarters_micros = 7 * MICROS_PER_QUARTER - unexcused.min(5 * MICROS_PER_QUARTER);
+        let writes = (records * quarters_micros).div_ceil(4 * MICROS_PER_QUARTER);
         // Writes that the shard has released may be logged after the limit was reached.
-        let overdrawn = self.limit.map_or(0, |(position, _)| head.saturating_sub(position));
-        self.limit = unexcused.checked_sub(LAG_MICROS_MIN).map(|excess| {
-            let quarters_micros = 5 * MICROS_PER_QUARTER - excess.min(3 * MICROS_PER_QUARTER);
-            let writes = records * quarters_micros / (4 * MICROS_PER_QUARTER);
-            (
-                head + writes - overdrawn.min(records).min(head),
-                now_micros + unexcused.min(HOLD_MICROS_MAX),
-            )
+        let overdrawn = last.map_or(0, |it| head.saturating_sub(it.position)).min(records);
+        let hold_micros = unexcused.max(3 * round_micros).clamp(LAG_MICROS_MIN, HOLD_MICROS_MAX);
+        let (records, micros) = recent.unwrap_or_default();
+        self.applied = Some(Applied {
+            position: head + writes - overdrawn,
+            from_micros: now_micros,
+            until_micros: now_micros + hold_micros,
+            records,
+            micros,
         });
     }
 
     /// What may follow `head`; None if the brake is released.
     pub(super) fn allowance(&self, head: u64, now_micros: u64) -> Option<Allowance> {
-        let (position, until_micros) = self.limit.filter(|it| now_micros < it.1)?;
+        let Applied { position, until_micros, .. } =
+            self.applied.filter(|it| now_micros < it.until_micros)?;
         let hold_micros = HOLD_MICROS_MAX.min(until_micros - now_micros);
         Some(Allowance { writes: position.saturating_sub(head), hold_micros })
     }
@@ -110,7 +136,8 @@ mod tests {
         fn deliver(&mut self, was_impeded: bool) -> u64 {
             let records = self.times.drain(..self.times.len().min(100)).count() as u64;
             let lag_micros = self.times.front().map_or(0, |time| self.now_micros - time);
-            let delivery = Acknowledged { records, lag_micros, was_impeded };
+            let backlog = self.times.len() as u64;
+            let delivery = Acknowledged { records, backlog, lag_micros, was_impeded };
             self.brake.update(delivery, self.head, self.now_micros);
             lag_micros
         }

@@ -561,9 +561,10 @@ impl Queue {
         let (head, mut deliveries) = (self.head.position, self.deliveries.iter());
         let Some(at) = deliveries.position(|it| it.consumer == consumer) else { return false };
         let lag_micros = self.lag(&self.deliveries[at], now_micros).micros;
+        let backlog = self.due.saturating_sub(self.deliveries[at].cursor.position);
         let brake = &mut self.deliveries[at].brake;
         let was_applied = brake.allowance(head, now_micros).is_some();
-        brake.update(Acknowledged { records, lag_micros, was_impeded }, head, now_micros);
+        brake.update(Acknowledged { records, backlog, lag_micros, was_impeded }, head, now_micros);
         was_applied || brake.allowance(head, now_micros).is_some()
     }
 
