@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use forebay_core::table::{KeySchema, KeyType, to_json};
 use forebay_launcher::relay::{Relay, Way};
+use forebay_net::admin::{AdminCommand, Pairing, RegionCommand};
 use forebay_net::client::{Client, ClientConfig, ClientError, Item, Table};
-use forebay_net::replication::{AdminCommand, Pairing, RegionCommand};
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::AccessKey;
 
-use crate::replication::KeyList;
+use crate::admin::KeyList;
 
 /// Copies that were confirmed further apart than this are ordered by time, not by revision: a recreated
 /// cluster starts without keys, at revision 0.

@@ -10,7 +10,7 @@ use std::path::Path;
 use forebay_storage::directory::{DEFINITIONS, DataDirectory, DirectoryError};
 use serde::{Deserialize, Serialize};
 
-use crate::replication::ClusterArchive;
+use crate::admin::ClusterArchive;
 
 /// The content of the file `definitions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

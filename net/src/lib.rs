@@ -9,6 +9,7 @@ pub use forebay_client as client;
 pub use forebay_client::frame;
 
 mod access_keys;
+pub mod admin;
 pub mod audit;
 mod clients;
 mod cluster;

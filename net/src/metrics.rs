@@ -34,11 +34,12 @@ pub(crate) use tables::{TableCounter, table_of};
 pub use timings::{ApiLatency, Stage, Timings};
 pub(crate) use timings::{SlowLog, Slowest};
 
+use crate::admin::{MovesStatus, TableHeat};
 use crate::definitions::Definitions;
 use crate::link::handshake::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::rejections::RefusalDetails;
-use crate::replication::{CopyStatus, MovesStatus, TableHeat};
+use crate::replication::CopyStatus;
 
 /// Groups led by a shard that could not outlive the loss of another member, for one reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_launcher::OwnedChild;
+use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
 use forebay_net::client::{Client, ClientError};
-use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription};
 
 use crate::support::nodes::{Nodes, PATIENCE, ask, tls_section, wait_for};
 use crate::support::process::{

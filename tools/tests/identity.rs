@@ -5,8 +5,8 @@ use std::process::Command;
 
 use forebay_core::identity::{ClusterId, ClusterIdentity};
 use forebay_core::item::Item;
+use forebay_net::admin::AdminCommand;
 use forebay_net::client::{Client, ClientConfig, ClientTls};
-use forebay_net::replication::AdminCommand;
 
 use crate::support::nodes::{Layout, Nodes, PATIENCE, ask_on, wait_for};
 use crate::support::process::{code, forebay, refused, stderr, stdout};

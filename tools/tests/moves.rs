@@ -1,7 +1,7 @@
 //! A node that comes back at other addresses or in another zone is found there.
 
 use forebay_core::item::Item;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 
 use crate::support::nodes::{Nodes, ask, wait_for};
 use crate::support::process::stdout;

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
 use std::process::Stdio;
 
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::client::{Client, ClientConfig};
-use forebay_net::replication::{AdminAnswer, AdminCommand};
 
 use crate::support::nodes::{Nodes, ask, wait_for};
 use crate::support::process::{

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 
 use crate::split::{released, try_split};
 use crate::support::nodes::{Layout, Members, Nodes, ask, certificate_name, leads, wait_for};

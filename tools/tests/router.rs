@@ -9,8 +9,8 @@ use forebay_core::expression::{ConditionExpression, UpdateExpression};
 use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{KeySchema, KeyType};
+use forebay_net::admin::{AdminCommand, KeyCommand};
 use forebay_net::client::{BatchWrite, Client, ClientConfig, ClientError, Table};
-use forebay_net::replication::{AdminCommand, KeyCommand};
 use forebay_net::tls::{ClientTls, TlsFiles};
 
 use crate::support;

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use forebay_core::liveness::SHARDS_PER_NODE;
-use forebay_net::replication::{MEMBERS_WANTED, MovesStatus};
+use forebay_net::admin::MovesStatus;
+use forebay_net::replication::MEMBERS_WANTED;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use forebay_launcher::ledger::Verdict;
+use forebay_net::admin::GroupDescription;
 use forebay_net::client::{ClientError, Table};
-use forebay_net::replication::GroupDescription;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 

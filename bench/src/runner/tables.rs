@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use forebay_core::table::{KeySchema, KeyType};
+use forebay_net::admin::RouteDescription;
 use forebay_net::client::{Client, ClientConfig, ClientError, ClientTls, Table};
-use forebay_net::replication::RouteDescription;
 
 use super::observe::until_led;
 use crate::error::BenchError;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use forebay_archive::{Archive, Bucket, Keys, Location, RenewableKey};
 use forebay_core::text;
-use forebay_net::replication::ArchiveSettings;
+use forebay_net::admin::ArchiveSettings;
 use forebay_services::archiver::{MaintenanceOptions, PumpOptions};
 use forebay_services::backup::{Access, location};
 use forebay_services::host::{self, runtime};

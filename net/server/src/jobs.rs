@@ -2,7 +2,7 @@
 
 use forebay_core::message::ErrorCode;
 use forebay_core::size::{ByteSize, duration};
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_services::scheduler::JobStatus;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use forebay_net::admin::ShardLoad;
 use forebay_net::metrics::Stage;
-use forebay_net::replication::ShardLoad;
 
 /// The responses of one poll, by shard.
 pub type Loads = BTreeMap<SocketAddr, ShardLoad>;

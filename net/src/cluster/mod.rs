@@ -96,6 +96,27 @@ pub(crate) use tables::splits::Heard;
 /// The number of partitions that are written or checked in one turn.
 const SLICE: usize = 16;
 
+/// Why an admin command has changed nothing. A plain message converts to a final rejection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rejected {
+    pub(crate) message: String,
+    /// The sender repeats the command by itself, so the audit log does not record a failure.
+    pub(crate) is_temporary: bool,
+}
+
+impl Rejected {
+    /// The response has no error code, so senders retry only if the message has "try again" or "does not lead".
+    pub(crate) fn temporary(message: impl Into<String>) -> Rejected {
+        Rejected { message: message.into(), is_temporary: true }
+    }
+}
+
+impl<T: Into<String>> From<T> for Rejected {
+    fn from(message: T) -> Rejected {
+        Rejected { message: message.into(), is_temporary: false }
+    }
+}
+
 /// An item of the system group that is to be logged.
 #[derive(Debug)]
 pub(crate) struct Write {

@@ -34,7 +34,8 @@ use forebay_core::ids::ShardId;
 use forebay_core::planted::{self, Bug};
 use forebay_core::plural::counted;
 
-use crate::replication::{NodeDescription, Topology, TopologyError, TopologyNode, peer_of};
+use crate::admin::NodeDescription;
+use crate::replication::{Topology, TopologyError, TopologyNode, peer_of};
 
 /// The peers that one step asks. They take turns.
 const ASKED_MAX: usize = 16;

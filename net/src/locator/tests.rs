@@ -6,7 +6,7 @@ use forebay_core::version::ClusterVersion;
 use serde_json::{from_value, json};
 
 use super::*;
-use crate::replication::NodeSeen;
+use crate::admin::NodeSeen;
 
 fn ip(number: u8) -> IpAddr {
     if number == 0 { [0; 4].into() } else { [10, 0, 0, number].into() }

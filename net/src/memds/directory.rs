@@ -15,7 +15,7 @@ use forebay_core::routing::{PartitionRecord, RouteMap};
 use forebay_core::table::TableRecord;
 
 use super::list::{Differs, List};
-use crate::replication::{ROUTES_PAGE, RouteDescription, RoutesPage};
+use crate::admin::{ROUTES_PAGE, RouteDescription, RoutesPage};
 
 /// Records in one answer. What comes behind them is "not yet": the frame would be too long.
 const ANSWER_BYTES_MAX: usize = 8 << 20;

@@ -59,13 +59,11 @@ use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 
 use crate::access_keys::KeyCache;
+use crate::admin::{AdminAnswer, AdminCommand, KeyCommand, KeyList, RoutesPage, SECRETS_DENIED};
 use crate::audit::Sender;
 use crate::clients::{self, Clients, Kept};
 use crate::frame::{self, Frame, PROTOCOL_VERSION, SIGN_OF_LIFE};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
-use crate::replication::{
-    AdminAnswer, AdminCommand, KeyCommand, KeyList, RoutesPage, SECRETS_DENIED,
-};
 use crate::ring;
 pub use crate::role::sources::ShardReport;
 use crate::role::sources::{At, Source, Sources, Trouble};

@@ -41,13 +41,14 @@ use forebay_storage::store::{
 use super::NodeError;
 use super::config::NodeConfig;
 use super::shard_thread::store_config;
+use crate::admin::ClusterArchive;
 use crate::cluster::{
     self, ARCHIVE_KEY, Known, NODES_KEY, archive_item, exact_range, is_partition, items_of,
     read_definition, read_tables, system_key, with_boundaries,
 };
 use crate::definitions::Definitions;
 use crate::operator::boottime_nanos;
-use crate::replication::{ClusterArchive, Lineage, Topology, TopologyNode, peer_of};
+use crate::replication::{Lineage, Topology, TopologyNode, peer_of};
 
 /// The result of inspecting one shard.
 #[derive(Clone, Debug)]

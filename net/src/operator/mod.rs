@@ -13,7 +13,7 @@
 //! | `/ready` | the same, but 503 until a node's replicas are rebuilt and caught up ([`Readiness`]) |
 //! | `/metrics` | OpenMetrics text |
 //! | `/status` | the node as JSON ([`status::NodeStatus`]) |
-//! | `/heat` | its tables' capacity use in the last second, as JSON ([`TableHeat`](crate::replication::TableHeat)) |
+//! | `/heat` | its tables' capacity use in the last second, as JSON ([`TableHeat`](crate::admin::TableHeat)) |
 //! | `/overview` | the cluster as one HTML page ([`Overview`]) |
 //!
 //! Routers, MemDS and GAC servers have the same paths ([`RoleSource`]). Those that run in a node's process appear on

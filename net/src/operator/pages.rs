@@ -15,7 +15,7 @@ use super::outages::Outage;
 use super::server::{ControlCounters, Readiness, json};
 use super::status::{Health, NodeStatus};
 use super::{ControlSource, exposition};
-use crate::replication::TableHeat;
+use crate::admin::TableHeat;
 use crate::tls::NodeTls;
 
 /// A value of a role, with its labels.

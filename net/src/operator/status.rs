@@ -6,10 +6,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::outages::Outage;
+use crate::admin::MovesStatus;
 use crate::link::{hello_refusal_names, link_refusal_names};
 pub use crate::metrics::PartitionStatus;
 use crate::metrics::{Counter, LatencyHistogram, RiskNote, ShardMetrics, ShardPhase};
-use crate::replication::{CopyStatus, MovesStatus};
+use crate::replication::CopyStatus;
 
 /// Can the node serve?
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use forebay_core::ids::ShardId;
 use super::outages::Outage;
 use super::status::{Health, NodeStatus};
 use super::{ControlConfig, ControlError, ControlServer, ControlSource, NodeSource};
+use crate::admin::{PartitionHeat, TableHeat};
 use crate::metrics::{MetricNames, ShardMetrics, ShardPhase};
-use crate::replication::{PartitionHeat, TableHeat};
 
 const NAMES: MetricNames =
     MetricNames { requests: &["put", "get"], replies: &["ok"], refusals: &["checksum"] };

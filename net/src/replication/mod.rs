@@ -61,7 +61,6 @@
 //! `compare`). A member whose log contradicts its leader's stops, and keeps its data
 //! ([`forebay_core::paxos::Effect::Contradicted`]).
 
-mod admin;
 mod arrivals;
 mod broken_links;
 mod compare;
@@ -120,12 +119,7 @@ use member::Members;
 use shutdown::Shutdown;
 use state_transfer::StateTransfers;
 
-pub use crate::cluster::archive::protocol::*;
-pub use crate::cluster::regions::pairings::{
-    Pairing, Pairings, PeerLoad, RegionCommand, RegionTls,
-};
 pub use crate::cluster::security::encryption::NodeEncryption;
-pub use admin::*;
 pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
 pub use identity::ReplicationIdentity;
 pub use ignored::IgnoredMessages;
@@ -140,7 +134,7 @@ pub use splitting::{NotDivided, SplitOrder};
 pub use state_transfer::{CopyStatus, Promotion, SnapshotSettings};
 pub use status::MemberStatus;
 
-// The admin protocol contains these types.
+// The node list, from which replication learns its peers.
 pub use crate::cluster::{
     DEAD_AFTER_NANOS, Joined, Lineage, Location, MEMBERS_WANTED, Resize, Topology, TopologyError,
     TopologyNode, peer_of,

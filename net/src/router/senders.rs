@@ -13,10 +13,10 @@ use forebay_dynamodb::auth::Denial;
 use super::requests::{Caller, Origin};
 use super::upstreams::At;
 use super::{Router, api, batch};
+use crate::admin::{AdminAnswer, AdminCommand};
 use crate::audit::{ANONYMOUS, AuditCommand, Queue, Record, Sender, Verdict};
 use crate::frame::Frame;
 use crate::machine::ConnId;
-use crate::replication::{AdminAnswer, AdminCommand};
 use crate::rights::{self, Limit, Policy, REVOKED, RightsCommand};
 
 /// The correlation id of a poll. No request has it.

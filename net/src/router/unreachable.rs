@@ -12,8 +12,9 @@ use forebay_core::time::Nanos;
 
 use super::Router;
 use super::upstreams::At;
+use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame::Frame;
-use crate::replication::{AdminAnswer, AdminCommand, REPORTED_SHARDS_MAX};
+use crate::replication::REPORTED_SHARDS_MAX;
 
 /// The correlation id of a report. No request has it.
 pub(super) const REPORT: u64 = 2;

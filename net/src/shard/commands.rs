@@ -13,10 +13,11 @@ use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
 use super::groups::Groups;
 use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
+use crate::admin::NodeDescription;
 use crate::machine::ConnId;
 use crate::recover::Drive;
 use crate::replication::state_transfer::CopyBudget;
-use crate::replication::{Joined, NodeDescription, NotDivided, Replication, TopologyNode};
+use crate::replication::{Joined, NotDivided, Replication, TopologyNode};
 use crate::rights::Policy;
 
 impl Shard {
@@ -25,7 +26,7 @@ impl Shard {
     /// # Errors
     /// Why the transfer was not started.
     pub fn hand_over(&mut self, group: GroupId, to: Peer, now: Nanos) -> Result<(), String> {
-        self.groups.hand_over(group, to, now)
+        self.groups.hand_over(group, to, now).map_err(|it| it.message)
     }
 
     /// A message from a shard of this node arrived.
@@ -76,7 +77,9 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn grow(&mut self, node: TopologyNode, replaces: Option<[u8; 16]>) -> Result<(), String> {
-        self.control.grow(&mut self.groups, &mut self.requests, node, replaces)
+        self.control
+            .grow(&mut self.groups, &mut self.requests, node, replaces)
+            .map_err(|it| it.message)
     }
 
     /// Activates the newest cluster version that this release supports, if every node has shown
@@ -85,7 +88,7 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed, with one line for each node that needs attention.
     pub fn finish_upgrade(&mut self) -> Result<(), String> {
-        self.control.finish_upgrade(&mut self.groups, &mut self.requests)
+        self.control.finish_upgrade(&mut self.groups, &mut self.requests).map_err(|it| it.message)
     }
 
     /// Removes a node that is permanently gone and holds no replicas.
@@ -93,7 +96,9 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn strike_out(&mut self, node_id: &[u8; 16]) -> Result<(), String> {
-        self.control.strike_out(&mut self.groups, &mut self.requests, node_id)
+        self.control
+            .strike_out(&mut self.groups, &mut self.requests, node_id)
+            .map_err(|it| it.message)
     }
 
     /// Sets the random number of this process, and the hosts in the node's certificate.
@@ -102,7 +107,7 @@ impl Shard {
         (instance.process, instance.hosts) = (process, hosts);
     }
 
-    /// The response to [`AdminCommand::Describe`](crate::replication::AdminCommand::Describe).
+    /// The response to [`AdminCommand::Describe`](crate::admin::AdminCommand::Describe).
     #[must_use]
     pub fn describe(&self) -> NodeDescription {
         self.control.describe(&self.groups)
@@ -372,7 +377,9 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn drain(&mut self, node_id: &[u8; 16], cancel: bool) -> Result<(), String> {
-        self.control.drain(&mut self.groups, &mut self.requests, node_id, cancel)
+        self.control
+            .drain(&mut self.groups, &mut self.requests, node_id, cancel)
+            .map_err(|it| it.message)
     }
 
     /// Starts the draining of a node's shards from number `keeps` on, or with None cancels it.
@@ -380,7 +387,9 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn drain_shards(&mut self, node_id: &[u8; 16], keeps: Option<u16>) -> Result<(), String> {
-        self.control.drain_shards(&mut self.groups, &mut self.requests, node_id, keeps)
+        self.control
+            .drain_shards(&mut self.groups, &mut self.requests, node_id, keeps)
+            .map_err(|it| it.message)
     }
 
     /// For simulations: divides the delays before rebalancing. Call it before the first turn.
@@ -401,7 +410,7 @@ impl Shard {
     pub fn announce_maintenance(&mut self, node_id: &[u8; 16], nanos: u64) -> Result<(), String> {
         let now = self.groups.now;
         let led = self.control.leads_system(&mut self.groups, &mut self.requests);
-        let (lead, _) = led.map_err(|_| super::control::nodes::NOT_SYSTEM_LEADER)?;
+        let (lead, _) = led.map_err(|_| super::control::nodes::not_system_leader().message)?;
         lead.announce_maintenance(node_id, now + nanos, now)
     }
 

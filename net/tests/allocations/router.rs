@@ -17,9 +17,9 @@ use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights, signed_request};
+use forebay_net::admin::{AdminAnswer, KeyList};
 use forebay_net::frame::{self, Frame};
 use forebay_net::machine::{ConnId, Effects, Machine, SendBuf};
-use forebay_net::replication::{AdminAnswer, KeyList};
 use forebay_net::router::{DynamoDbConfig, Router, RouterContext};
 
 use crate::counting::{allocations, watched};

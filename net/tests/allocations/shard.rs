@@ -14,10 +14,10 @@ use forebay_core::message::{
 };
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
+use forebay_net::admin::AdminCommand;
 use forebay_net::frame;
 use forebay_net::machine::{ConnId, Effects, Machine, SendBuf};
 use forebay_net::metrics::ShardMetrics;
-use forebay_net::replication::AdminCommand;
 use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp};
 use forebay_storage::log::LogConfig;

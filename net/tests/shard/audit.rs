@@ -6,10 +6,10 @@ use forebay_core::message::{
 use forebay_core::table::TableStatus;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::{AccessKey, Rights};
-use forebay_net::audit::{AuditCommand, Log, Record};
-use forebay_net::replication::{
+use forebay_net::admin::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, KeyCommand, RegionCommand,
 };
+use forebay_net::audit::{AuditCommand, Log, Record};
 
 use crate::lists::follow;
 use crate::requests::{bytes, item, key, put, scan};
@@ -92,6 +92,19 @@ fn each_change_has_one_record_without_items_or_secrets() {
     assert_eq!(all[2].sender.router.as_deref(), Some("node.a"));
     let json = serde_json::to_string(&all).unwrap();
     assert!(!json.contains("marker") && !json.contains(access.secret.expose()));
+}
+
+#[test]
+fn a_rejected_admin_command_is_recorded_unless_its_sender_retries_it() {
+    let sim = &mut Sim::new(CONFIG, 6);
+    let operator = sim.connect_as(0, "operator.ada");
+    let retried = AdminCommand::Split { group: 2, epoch: 1, cut: None };
+    for command in [retried, AdminCommand::MoveLeader { group: 2, to: 1 }] {
+        assert!(matches!(admin(sim, operator, &command), AdminAnswer::Refused(_)));
+    }
+    pass_seconds(sim, 2);
+    assert_eq!(lines(sim, Log::Refusals), ["operator.ada Failed MoveLeader group 2 to 1"]);
+    assert!(lines(sim, Log::Changes).is_empty());
 }
 
 #[test]

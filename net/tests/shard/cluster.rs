@@ -14,12 +14,11 @@ use forebay_core::message::{
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription};
 use forebay_net::frame::{self, FrameSerializer, Inbox};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_net::metrics::ShardMetrics;
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, GroupDescription, Topology, TopologyNode,
-};
+use forebay_net::replication::{Topology, TopologyNode};
 use forebay_net::shard::{
     Clock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };

@@ -15,7 +15,7 @@ use forebay_core::message::{
 };
 use forebay_core::routing::Separator;
 use forebay_core::table::TableDescription;
-use forebay_net::replication::{AdminCommand, ArchiveCommand, ArchiveSettings, retired_name};
+use forebay_net::admin::{AdminCommand, ArchiveCommand, ArchiveSettings, retired_name};
 use forebay_net::shard::ShardMessage;
 use forebay_storage::block::ShardFile;
 

@@ -11,8 +11,8 @@ use forebay_core::table::{
     FeatureState, Index, Projected, Stream, StreamView, TableDescription, to_json,
 };
 use forebay_core::version::ClusterVersion;
+use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings};
 use forebay_net::frame::{self, SendBuf};
-use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings};
 use forebay_storage::block::ShardFile;
 
 use super::cluster::Cluster;

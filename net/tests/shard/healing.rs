@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 
 use forebay_core::message::Kind;
 use forebay_core::time::Nanos;
-use forebay_net::replication::{AdminAnswer, AdminCommand, DEAD_AFTER_NANOS, GroupDescription};
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription};
+use forebay_net::replication::DEAD_AFTER_NANOS;
 
 use super::cluster::Cluster;
 use super::requests::{bytes, get, item, key, put};

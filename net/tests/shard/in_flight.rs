@@ -3,7 +3,7 @@
 use forebay_core::expression::{Comparison, ConditionExpression, Operand};
 use forebay_core::message::{AdminRequest, ErrorCode, PutRequest, ReturnValues};
 use forebay_core::table::{from_json, to_json};
-use forebay_net::replication::{AdminAnswer, AdminCommand, RegionCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand, RegionCommand};
 use forebay_storage::block::ShardFile;
 use forebay_storage::sim_disk::{EIO, Fault};
 

@@ -11,8 +11,8 @@ use forebay_core::message::{
     JournalPage, PartitionRequest, list_feeds, list_queues,
 };
 use forebay_core::table::{Stream, StreamView, from_json, to_json};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::frame::{self, SendBuf};
-use forebay_net::replication::{AdminAnswer, AdminCommand};
 
 use crate::replies::decode;
 use crate::requests::{bytes, item, put};

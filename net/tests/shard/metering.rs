@@ -7,11 +7,9 @@ use forebay_core::message::{
     GrantsRequest, Kind, PageBudget, PageContent, PutRequest, ReturnValues,
 };
 use forebay_core::time::Nanos;
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription, SplitNote, TableCapacity};
 use forebay_net::machine::SendBuf;
 use forebay_net::operator::outages;
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, GroupDescription, SplitNote, TableCapacity,
-};
 
 use crate::cluster::Cluster;
 use crate::requests::{batch, bytes, delete, get, item, key, put, query, scan, update};

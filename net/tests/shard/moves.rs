@@ -1,6 +1,6 @@
 //! Members that live move, over production shards in memory.
 
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 
 use super::cluster::Cluster;
 use super::healing::{Members, check_all, dead, on, put_all};

@@ -5,8 +5,8 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::message::{AdminRequest, ArchivedErrorReply, ErrorCode, Kind};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::machine::SendBuf;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
 
 use crate::cluster::Cluster;
 use crate::requests::{bytes, get, item, key, put};

@@ -10,7 +10,7 @@ use forebay_core::message::{
 use forebay_core::table::{Features, Restore, TableDescription, TableRecord, TableSettings};
 use forebay_core::time::Nanos;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupFault, BackupReply};
-use forebay_net::replication::{
+use forebay_net::admin::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, RestoreCommand,
 };
 

@@ -10,11 +10,11 @@ use forebay_core::message::*;
 use forebay_core::table::{Features, StreamView, TableSettings};
 use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::auth::Rights;
-use forebay_net::audit::{AuditCommand, Log, Sender};
-use forebay_net::frame::{self, FrameSerializer, SendBuf};
-use forebay_net::replication::{
+use forebay_net::admin::{
     AdminAnswer, AdminCommand, ArchiveCommand, KeyCommand, RegionCommand, RestoreCommand,
 };
+use forebay_net::audit::{AuditCommand, Log, Sender};
+use forebay_net::frame::{self, FrameSerializer, SendBuf};
 use forebay_net::rights::{self, Limit, RightsCommand, TAGGED};
 
 use crate::requests::{absent, add, batch, bytes, delete, get, key, put, query, scan, update};
@@ -35,7 +35,11 @@ const IDENTITIES: [(char, &str); 9] = [
 
 pub(crate) fn admin(sim: &mut Sim, client: Client, command: &AdminCommand) -> AdminAnswer {
     match sim.call(client, &AdminRequest { command: &command.to_json() }) {
-        Reply::Admin(json) => AdminAnswer::from_json(&json).unwrap(),
+        Reply::Admin(json) => {
+            let answer = AdminAnswer::from_json(&json).unwrap();
+            assert!((command.operation().responds_with)(&answer), "{command:?}: {answer:?}");
+            answer
+        }
         other => panic!("{other:?}"),
     }
 }

@@ -15,8 +15,9 @@ use forebay_core::paxos::{NotProposed, NotSplit};
 use forebay_core::routing::Separator;
 use forebay_core::table::TableDescription;
 use forebay_core::testing::or_soak;
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::machine::SendBuf;
-use forebay_net::replication::{AdminAnswer, AdminCommand, NotDivided};
+use forebay_net::replication::NotDivided;
 use forebay_net::shard::Shard;
 use forebay_storage::block::ShardFile;
 

@@ -628,7 +628,7 @@ fn a_deleted_table_of_homes_decides_nothing_more_and_outlasts_its_unfinished_com
     (0..2).for_each(|_| bank.round(&mut decided, 0));
     let refused = bank.sim.call(bank.client, &DeleteTableRequest { name: HOME_TABLE });
     assert_eq!(refused.code(), Some(ErrorCode::InvalidRequest));
-    let command = &forebay_net::replication::AdminCommand::ReplaceTransactions.to_json();
+    let command = &forebay_net::admin::AdminCommand::ReplaceTransactions.to_json();
     for _ in 0..2 {
         assert_eq!(
             bank.sim.call(bank.client, &forebay_core::message::AdminRequest { command }).code(),

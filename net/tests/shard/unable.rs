@@ -3,8 +3,8 @@
 use forebay_core::message::{ArchivedErrorReply, DeleteTableRequest, ErrorCode, Kind};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
+use forebay_net::admin::AdminCommand;
 use forebay_net::machine::SendBuf;
-use forebay_net::replication::AdminCommand;
 
 use super::cluster::Cluster;
 use super::requests::{bytes, get, item, key, put};

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 
 use super::cluster::Cluster;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use forebay_core::size::ByteSize;
 use forebay_core::version::ClusterVersion;
+use forebay_net::admin::{Pairing, RegionCommand};
 use forebay_net::node::config::HTTP_PORT;
-use forebay_net::replication::{Pairing, RegionCommand};
 use forebay_server::admin_client::{Cluster, resolve};
 use forebay_server::config::HttpAt;
 use forebay_server::config::dynamodb::DYNAMODB_PORT;

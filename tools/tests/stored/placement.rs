@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use forebay_dynamodb::auth::AccessKey;
-use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

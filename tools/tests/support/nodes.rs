@@ -23,10 +23,11 @@ use forebay_core::version::ClusterVersion;
 use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
 pub use forebay_launcher::cluster::{Speaks, tls_section};
 use forebay_launcher::port_run;
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::client::{Client, ClientConfig};
 use forebay_net::frame::Inbox;
 use forebay_net::machine::SendBuf;
-use forebay_net::replication::{AdminAnswer, AdminCommand, Topology, TopologyNode};
+use forebay_net::replication::{Topology, TopologyNode};
 use forebay_net::tls::ClientTls;
 
 use super::process::{Node, code, command, forebay, free_addresses, piped, stderr, stdout};

@@ -18,8 +18,8 @@ use std::time::Duration;
 use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
 use forebay_launcher::relay::Relay;
 use forebay_launcher::{http, port_run};
+use forebay_net::admin::GroupDescription;
 use forebay_net::client::ClientConfig;
-use forebay_net::replication::GroupDescription;
 use rand::Rng;
 
 use super::Place;

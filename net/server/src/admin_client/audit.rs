@@ -1,7 +1,7 @@
 //! Reads a cluster's audit log, for `forebay audit` and for the archiver.
 
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::audit::{AuditCommand, Log, Record};
-use forebay_net::replication::{AdminAnswer, AdminCommand};
 use forebay_services::backup::SystemClient;
 
 use crate::admin_client::transport::ask_leader;

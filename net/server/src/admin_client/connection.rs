@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use forebay_core::identity::{Affiliation, Mismatch};
+use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState};
 use forebay_net::client::guard::{self, SharedGuard};
 use forebay_net::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
 use forebay_net::http_client::{Stream, connect, read_some};
-use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState};
 use forebay_services::{Reply, Request};
 
 use super::{PLAIN_TEXT, Rejection, answer_in, certificates, compat, decode, unexpected};

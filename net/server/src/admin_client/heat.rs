@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use forebay_core::admission::Capacity;
-use forebay_net::replication::{PartitionHeat, SplitNote, TableHeat};
+use forebay_net::admin::{PartitionHeat, SplitNote, TableHeat};
 
 /// A partition's load, summed over the shards that serve it.
 #[derive(Clone, Debug, serde::Serialize)]

@@ -14,9 +14,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, NodeDescription, Topology, TopologyNode,
-};
+use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_net::replication::{Topology, TopologyNode};
 
 use super::{ask, describe, describe_any, node_of, try_ask, unexpected};
 use crate::address::{is_local, is_localhost, listed_by, source_towards};

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{
+use forebay_net::admin::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState, NodeDescription, Pairings,
-    RegionCommand, Topology,
+    RegionCommand,
 };
+use forebay_net::replication::Topology;
 
 use super::{Connection, Rejection, compat, describe, try_ask, unexpected};
 use crate::address::listed_by;

@@ -21,7 +21,8 @@ use std::sync::{Mutex, PoisonError};
 
 use forebay_core::identity::Affiliation;
 use forebay_core::message::{ErrorCode, Kind};
-use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, TopologyNode};
+use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_net::replication::TopologyNode;
 use forebay_net::tls::{ClientTls, TlsFiles};
 use forebay_services::{CallError, Reply};
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use forebay_net::replication::{Pairing, RegionTls};
+use forebay_net::admin::{Pairing, RegionTls};
 use forebay_net::tls::ClientTls;
 
 use crate::admin_client::transport::{Identity, Nodes};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
 
 use super::{ask_all, unexpected};
 use crate::exit::{Exit, Failure};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use forebay_core::size::ByteSize;
-use forebay_net::replication::ArchiveSettings;
+use forebay_net::admin::ArchiveSettings;
 use serde::Deserialize;
 
 use crate::archive::{absolute_url, default_settings};

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
+use forebay_net::admin::ArchiveSettings;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::hardware::Hardware;
 use forebay_net::node::plan::{Auto, Limit, Plan, Settings, plan};
-use forebay_net::replication::ArchiveSettings;
 use forebay_storage::directory::DataDirectory;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};

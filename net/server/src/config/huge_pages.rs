@@ -13,8 +13,8 @@
 //! Nothing is lost where it does not work: with another C library, with huge pages forbidden, or
 //! when the operator has set these tunables, which then stand.
 
+use forebay_net::admin::ArchiveSettings;
 use forebay_net::node::plan::{JobPlan, Plan};
-use forebay_net::replication::ArchiveSettings;
 use forebay_services::backup::location;
 
 /// What glibc reads as it starts.

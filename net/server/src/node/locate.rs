@@ -4,9 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
 use forebay_net::locator::{Locator, Obstacle, Outcome, Setup, Surroundings};
 use forebay_net::node::Node;
-use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, Topology};
+use forebay_net::replication::Topology;
 
 use crate::address;
 use crate::admin_client::{ask_all, describe, join};

@@ -21,8 +21,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_net::admin::{AdminCommand, NodeDescription};
 use forebay_net::locator::may_replace;
-use forebay_net::replication::{AdminCommand, NodeDescription, Topology, TopologyNode};
+use forebay_net::replication::{Topology, TopologyNode};
 
 use super::compat::OwnAddress;
 use crate::address;

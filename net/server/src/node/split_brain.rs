@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 
 use forebay_core::identity::ClusterId;
 use forebay_core::version::ClusterVersion;
+use forebay_net::admin::NodeDescription;
 use forebay_net::node::config::NodeConfig;
-use forebay_net::replication::{NodeDescription, Topology, TopologyNode};
+use forebay_net::replication::{Topology, TopologyNode};
 use forebay_storage::directory::origin_of;
 
 use crate::admin_client::describe_any;

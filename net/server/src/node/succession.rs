@@ -10,9 +10,10 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use forebay_core::identity::{Affiliation, ClusterIdentity};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::client::guard::SharedGuard;
 use forebay_net::client::{ClientConfig, ShardLink};
-use forebay_net::replication::{AdminAnswer, AdminCommand, Topology};
+use forebay_net::replication::Topology;
 use futures_util::future::join_all;
 
 use crate::admin_client::{answer_in, client_certificates, decode};

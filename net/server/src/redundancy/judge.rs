@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::plural::counted;
-use forebay_net::replication::{GroupDescription, MEMBERS_WANTED};
+use forebay_net::admin::GroupDescription;
+use forebay_net::replication::MEMBERS_WANTED;
 
 use super::{Census, leader, place_of};
 

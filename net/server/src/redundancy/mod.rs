@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::version::ClusterVersion;
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription};
 use forebay_net::client::availability::lock;
-use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription, Topology};
+use forebay_net::replication::Topology;
 
 use crate::admin_client::{ask, describe};
 use crate::exit::Exit;

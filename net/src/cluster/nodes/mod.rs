@@ -15,7 +15,7 @@ use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::{DEAD_AFTER_NANOS, Seen, SystemState, Topology, TopologyNode};
+use crate::cluster::{DEAD_AFTER_NANOS, Rejected, Seen, SystemState, Topology, TopologyNode};
 
 /// A node for people, who know it by its host name or address.
 pub(crate) fn name_of(place: usize, node: &TopologyNode) -> String {
@@ -101,23 +101,23 @@ impl SystemState {
         me: Option<usize>,
         grows: bool,
         see: impl Fn(Peer) -> Seen<'a>,
-    ) -> Result<Option<Topology>, String> {
+    ) -> Result<Option<Topology>, Rejected> {
         let place = known.place_of(node_id).ok_or("the cluster has no such node")?;
         let node = &known.nodes[place];
         if node.is_gone() {
             return Ok(None);
         }
         if !grows {
-            return Err("nodes cannot be removed from a cluster of `forebay dev`".to_owned());
+            return Err("nodes cannot be removed from a cluster of `forebay dev`".into());
         }
         let name = name_of(place, node);
-        check_silence(known, place, me, see).map_err(|words| format!("{name} {words}"))?;
-        self.check_members(place).map_err(|words| format!("{name} {words}"))?;
-        known.struck_out(place).map(Some).map_err(|error| error.to_string())
+        let checked = check_silence(known, place, me, see).and_then(|()| self.check_members(place));
+        checked.map_err(|it| Rejected { message: format!("{name} {}", it.message), ..it })?;
+        known.struck_out(place).map(Some).map_err(|error| error.to_string().into())
     }
 
     /// Whether no group has a member on the node.
-    fn check_members(&self, place: usize) -> Result<(), String> {
+    fn check_members(&self, place: usize) -> Result<(), Rejected> {
         let held = self.placement.held_by(place).filter(|(group, _)| !self.is_going(*group));
         let (mut told, mut untold) = (0, 0);
         for (_, is_told) in held {
@@ -125,17 +125,17 @@ impl SystemState {
         }
         match (told, untold) {
             (0, 0) => Ok(()),
-            (0, _) => Err(format!(
+            (0, _) => Err(Rejected::temporary(format!(
                 "may hold members: the leaders of {} have not reported their members yet; try again",
                 counted(untold, "group")
-            )),
+            ))),
             _ => Err(format!(
                 "holds members of {}. They are replaced automatically if another node can take them: \
                  check `forebay admin moves`, add a node with `forebay admin join` if there are fewer than three \
                  others, and repeat this command. `forebay admin drain` replaces them without waiting for \
                  rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`",
                 counted(told, "group")
-            )),
+            ).into()),
         }
     }
 }
@@ -146,11 +146,12 @@ fn check_silence<'a>(
     place: usize,
     me: Option<usize>,
     see: impl Fn(Peer) -> Seen<'a>,
-) -> Result<(), String> {
+) -> Result<(), Rejected> {
     let running = |evidence: &str| {
         Err(format!(
             "is still running: {evidence}; stop it first, and wait a moment if you just have"
-        ))
+        )
+        .into())
     };
     if me == Some(place) {
         return running("it leads the system group");
@@ -171,9 +172,9 @@ fn check_silence<'a>(
     }
     if missed < DEAD_AFTER_NANOS {
         let (seconds, least) = (missed / Nanos::PER_SECOND, DEAD_AFTER_NANOS / Nanos::PER_SECOND);
-        return Err(format!(
+        return Err(Rejected::temporary(format!(
             "was last reached {seconds} s ago, and may be restarting: it must be unreachable for {least} s; try again"
-        ));
+        )));
     }
     Ok(())
 }

@@ -46,9 +46,10 @@ impl SystemState {
     pub(crate) fn change_pairings(&mut self, command: RegionCommand) -> Result<(), NotStored> {
         match &command {
             RegionCommand::Fetch => self.credentials.check_unwrapped(),
-            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => {
-                self.credentials.check_new_secret(&self.context, &self.archiving)
-            }
+            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => self
+                .credentials
+                .check_new_secret(&self.context, &self.archiving)
+                .map_err(|it| it.message),
             _ => Ok(()),
         }
         .map_err(NotStored::Invalid)?;

@@ -14,7 +14,7 @@ use crate::cluster::archive::protocol::{ArchiverReport, EncryptionReport, Encryp
 use crate::cluster::nodes::topology::peer_of;
 use crate::cluster::regions::pairings::Pairings;
 use crate::cluster::security::keys::AccessKeys;
-use crate::cluster::{Archiving, Context, SystemState};
+use crate::cluster::{Archiving, Context, Rejected, SystemState};
 
 const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
                            key file, and restart the node (see `forebay admin encryption`)";
@@ -121,13 +121,13 @@ impl Credentials {
         &self,
         context: &Context,
         archiving: &Archiving,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let has_key = !self.node.keys.is_empty()
             || archiving.reports.values().any(|(_, it)| !it.encryption.keys.is_empty());
         let is_pending = has_key
             && self.access_keys.cluster_key.is_none()
             && context.check_version(ClusterVersion::ENCRYPTION).is_ok();
-        if is_pending { Err(KEY_NOT_ACTIVE.to_owned()) } else { Ok(()) }
+        if is_pending { Err(Rejected::temporary(KEY_NOT_ACTIVE)) } else { Ok(()) }
     }
 
     /// A file without the active key may be there by mistake. Once that is corrected, nobody could read the objects

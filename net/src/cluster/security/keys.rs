@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::items::{ACCESS_KEYS_KEY, Known, access_keys_item};
 use crate::cluster::security::encryption::NodeEncryption;
-use crate::cluster::{Context, Credentials, SystemState};
+use crate::cluster::{Context, Credentials, Rejected, SystemState};
 
 /// The item's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,13 +98,13 @@ impl SystemState {
     ///
     /// # Errors
     /// Nothing was begun, for this reason, for people.
-    pub(crate) fn create_key(&mut self, key: AccessKey, now: Nanos) -> Result<(), String> {
+    pub(crate) fn create_key(&mut self, key: AccessKey, now: Nanos) -> Result<(), Rejected> {
         let (active, required) = (self.context.version, ClusterVersion::ACCESS_KEYS);
         // A standalone node has marked its directory with the newest version.
         if self.context.topology.is_some() && active < required {
             return Err(format!(
                 "access keys require cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
-            ));
+            ).into());
         }
         key.validate()?;
         let mut keys = self.credentials.access_keys.keys.clone();
@@ -114,11 +114,12 @@ impl SystemState {
                 let name = &stored.info.name;
                 return Err(format!(
                     "a key named {name} exists; revoke it, or choose another name"
-                ));
+                )
+                .into());
             }
             None => keys.push(key),
         }
         self.credentials.check_new_secret(&self.context, &self.archiving)?;
-        self.credentials.store_keys(&mut self.context, keys, now)
+        Ok(self.credentials.store_keys(&mut self.context, keys, now)?)
     }
 }

@@ -18,7 +18,7 @@ use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::{Chosen, Order, SLICE, SystemState};
+use crate::cluster::{Chosen, Order, Rejected, SLICE, SystemState};
 
 /// Between two times that shards are told: at first, and at most.
 const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
@@ -91,7 +91,11 @@ impl SystemState {
     ///
     /// # Errors
     /// It stays as it is, for this reason, for people.
-    pub(crate) fn set_capacity(&mut self, id: TableId, capacity: Capacity) -> Result<bool, String> {
+    pub(crate) fn set_capacity(
+        &mut self,
+        id: TableId,
+        capacity: Capacity,
+    ) -> Result<bool, Rejected> {
         // A node that stands alone has marked its directory as of the newest version.
         if self.context.topology.is_some() && self.context.version < ClusterVersion::SPLITS {
             return Err(format!(
@@ -99,21 +103,19 @@ impl SystemState {
                  admin finish-upgrade`",
                 ClusterVersion::SPLITS,
                 self.context.version
-            ));
+            ).into());
         }
         let is_migrating = self.is_migrating();
         let table = self.catalog.get_mut(id).ok_or("there is no such table")?;
         if table.record.status != TableStatus::Active || (table.is_inline && is_migrating) {
-            return Err("the table is changing at this moment; try again".to_owned());
+            return Err(Rejected::temporary("the table is changing at this moment; try again"));
         }
         if table.settings.derived.is_some() {
-            return Err(
-                "an index's capacity is declared with the index; use UpdateTable".to_owned()
-            );
+            return Err("an index's capacity is declared with the index; use UpdateTable".into());
         }
         if table.record.name == forebay_core::transaction::HOME_TABLE {
             return Err(
-                "this table holds the decisions of transactions, and has no capacity".to_owned()
+                "this table holds the decisions of transactions, and has no capacity".into()
             );
         }
         if table.record.capacity.unwrap_or_default() == capacity {

@@ -64,7 +64,8 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
     world.state.create_key(key(1), world.now).unwrap();
     for files in [&["1", "1"][..], &["1", "1", ""], &["", "1", "1"], &["1", "1", "2"]] {
         assert_eq!(world.restart_with(&Vec::from_iter(files.iter().copied().map(node))), None);
-        assert!(world.state.create_key(key(2), world.now).unwrap_err().ends_with("try again"));
+        let rejected = world.state.create_key(key(2), world.now).unwrap_err();
+        assert!(rejected.is_temporary && rejected.message.ends_with("try again"));
     }
     assert!(world.stores_text(key(1).secret.expose()) && world.stores_text("PRIVATE"));
 

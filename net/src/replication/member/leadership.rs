@@ -1,12 +1,12 @@
 //! Leader transfers.
 
 use forebay_core::liveness::Peer;
-use forebay_core::paxos::{At, Configuration, Member as ConfiguredMember, NotBegun};
+use forebay_core::paxos::{At, Configuration, Member as ConfiguredMember, NotBegun, NotProposed};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::{A_MEMBER, Members};
-use crate::cluster::MEMBERS_WANTED;
+use crate::cluster::{MEMBERS_WANTED, Rejected};
 
 impl Members {
     /// Transfers the group's leadership to the member on shard `to`.
@@ -19,7 +19,7 @@ impl Members {
         ordinal: GroupOrdinal,
         to: Peer,
         now: Nanos,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let routers = self.reachability.failing_routers(to);
         if routers > self.reachability.failing_routers(self.liveness.me()) {
             let known = self.get(ordinal).replica.configuration();
@@ -27,11 +27,14 @@ impl Members {
             if known.is_some_and(|it| it.configuration.votes() > MEMBERS_WANTED) {
                 self.hand_over_to(store, ordinal, now, |other| other.peer != to);
             }
-            return Err(format!("{routers} routers cannot connect to shard {}", to.0));
+            return Err(format!("{routers} routers cannot connect to shard {}", to.0).into());
         }
         match self.hand_over_to(store, ordinal, now, |other| other.peer == to) {
-            Some(begun) => begun.map_err(|error| error.to_string()),
-            None => Err(format!("shard {} holds no member of the group", to.0)),
+            Some(begun) => begun.map_err(|error| Rejected {
+                message: error.to_string(),
+                is_temporary: error == NotProposed::NotLeading.into(),
+            }),
+            None => Err(format!("shard {} holds no member of the group", to.0).into()),
         }
     }
 

@@ -7,8 +7,8 @@ use forebay_dynamodb::{Call, Options};
 
 use super::super::Router;
 use crate::access_keys::KeyCache;
+use crate::admin::{AdminCommand, KeyCommand, KeyList};
 use crate::frame::Frame;
-use crate::replication::{AdminCommand, KeyCommand, KeyList};
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The same, until the first list has arrived.

@@ -3,7 +3,7 @@
 use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights};
 
 use super::world::{MILLI, World};
-use crate::replication::KeyList;
+use crate::admin::KeyList;
 use crate::router::http::access::Access;
 use crate::router::http::connection::{IDLE_NANOS, TRANSFER_NANOS};
 use crate::router::http::worker::{Jobs, Worker};

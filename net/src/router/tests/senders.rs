@@ -3,8 +3,8 @@
 use forebay_core::message::{AdminReply, ArchivedAdminRequest, GrantsRequest};
 
 use super::*;
+use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame;
-use crate::replication::{AdminAnswer, AdminCommand};
 use crate::rights::{Limit, Policy, TAGGED, untag};
 use crate::router::refusal::Refusal;
 

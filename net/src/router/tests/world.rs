@@ -28,8 +28,8 @@ use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus, split_evenly};
 
 use super::super::*;
+use crate::admin::{AdminAnswer, KeyList};
 use crate::frame::{self, Frame, FrameSerializer, Inbox, SIGN_OF_LIFE};
-use crate::replication::{AdminAnswer, KeyList};
 
 pub(super) const TABLE: u64 = 7;
 pub(super) const MILLI: u64 = Nanos::PER_MILLI;

@@ -11,8 +11,8 @@ use forebay_core::routing::KeyRange;
 use forebay_storage::store::GroupOrdinal;
 
 use super::metering::Metering;
+use crate::admin::{HEAT_MAX, PartitionHeat, PeerLoad, ShardLoad, TableHeat, TableLoad};
 use crate::metrics::LatencySum;
-use crate::replication::{HEAT_MAX, PartitionHeat, PeerLoad, ShardLoad, TableHeat, TableLoad};
 use crate::shard::groups::Groups;
 use crate::shard::groups::tables::Table;
 use crate::shard::observe::ITEM_REQUEST_KINDS;

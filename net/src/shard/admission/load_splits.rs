@@ -20,7 +20,7 @@ use forebay_storage::store::GroupOrdinal;
 
 use super::metering::Metering;
 use super::sample::{SampleBatch, Sampled};
-use crate::replication::SplitNote;
+use crate::admin::SplitNote;
 use crate::shard::groups::Groups;
 
 /// Verdicts that are kept, the newest ones.

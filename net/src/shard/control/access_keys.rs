@@ -1,16 +1,13 @@
 //! Handlers for access keys, on the shard that leads the system group.
 
-use forebay_core::message::ErrorCode;
-
 use super::Control;
 use super::admin::accepted;
+use crate::admin::{AdminAnswer, KeyCommand, KeyList};
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, KeyCommand, KeyList, SECRETS_DENIED};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 
 impl Control {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
@@ -21,14 +18,7 @@ impl Control {
         caller: Caller,
         command: KeyCommand,
     ) -> Result<Outcome, Refusal> {
-        if matches!(command, KeyCommand::Fetch { .. }) && !requests.connections.is_node(caller.conn)
-        {
-            return Err(Refusal::constant(ErrorCode::AccessDenied, SECRETS_DENIED));
-        }
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         // A standalone node may send no reports. A change's audit record must not bind to this write.
         if matches!(command, KeyCommand::Fetch { .. }) {
             lead.settle_encryption(groups.now);
@@ -40,23 +30,19 @@ impl Control {
                 accepted(lead.credentials.revoke_key(&mut lead.context, &id, groups.now))
             }
             KeyCommand::List => {
-                AdminAnswer::KeyInfos(stored.keys.iter().map(|key| key.info.clone()).collect())
+                Ok(AdminAnswer::KeyInfos(stored.keys.iter().map(|key| key.info.clone()).collect()))
             }
-            KeyCommand::Fetch { revision } => match lead.credentials.check_unwrapped() {
-                Ok(()) => AdminAnswer::Keys(KeyList {
-                    drives_encrypted: stored.drives_encrypted,
-                    ..KeyList::since(revision, stored.revision, &stored.keys)
-                }),
-                Err(_) => AdminAnswer::Keys(KeyList::without_secrets(
-                    revision,
-                    stored.revision,
-                    &stored.keys,
-                )),
-            },
+            KeyCommand::Fetch { revision } => {
+                Ok(AdminAnswer::Keys(match lead.credentials.check_unwrapped() {
+                    Ok(()) => KeyList {
+                        drives_encrypted: stored.drives_encrypted,
+                        ..KeyList::since(revision, stored.revision, &stored.keys)
+                    },
+                    Err(_) => KeyList::without_secrets(revision, stored.revision, &stored.keys),
+                }))
+            }
         };
-        Ok(match self.leads_system(groups, requests)? {
-            (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),
-            (_, None) => requests.answer_admin(caller, &answer),
-        })
+        once_chosen!(self.leads_system(groups, requests));
+        Ok(requests.answer_or_reject(caller, answer))
     }
 }

@@ -1,8 +1,4 @@
-//! Handlers for admin commands.
-//!
-//! [`AdminAnswer::Refused`] has no error code, so commands retry only if its message contains "try
-//! again" or "does not lead". Every temporary refusal must contain one of these phrases, and no
-//! final refusal may.
+//! Checks the right that an admin command [declares](AdminCommand::operation), and runs its handler.
 
 use std::collections::HashMap;
 
@@ -17,19 +13,20 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused};
 
 use super::Control;
-use super::nodes::NOT_SYSTEM_LEADER;
+use super::nodes::not_system_leader;
 use super::splits::NoMidpoint;
-use crate::refusal::Refusal;
-use crate::replication::{
-    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, CopyStatus, GroupDescription, Instance, Joined,
-    MemberState, MemberStatus, NodeDescription, NodeSeen, NotDivided, TableCapacity, Topology,
+use crate::admin::{
+    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, GroupDescription, Instance, NodeDescription,
+    NodeSeen, Operation, Right, TableCapacity,
 };
+use crate::cluster::Rejected;
+use crate::refusal::Refusal;
+use crate::replication::{CopyStatus, Joined, MemberState, MemberStatus, NotDivided, Topology};
 use crate::shard::Caller;
 use crate::shard::admission::metering::Metering;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 
 /// Groups in one page.
 const GROUPS_PAGE: usize = 512;
@@ -42,20 +39,24 @@ fn keeps(role: MemberRole) -> String {
     name.to_owned()
 }
 
-pub(in crate::shard) fn accepted(begun: Result<(), String>) -> AdminAnswer {
-    begun.map_or_else(AdminAnswer::Refused, |()| AdminAnswer::Accepted)
+pub(super) fn accepted(begun: Result<(), impl Into<Rejected>>) -> Result<AdminAnswer, Rejected> {
+    begun.map(|()| AdminAnswer::Accepted).map_err(Into::into)
 }
 
 /// Parses a split point from the hex digits that
-/// [`RouteDescription`](crate::replication::RouteDescription) shows.
+/// [`RouteDescription`](crate::admin::RouteDescription) shows.
 fn separator(digits: &str) -> Option<Separator> {
     let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
     Separator::from_bytes(&bytes?)
 }
 
-fn split_refusal(reason: &NotDivided) -> String {
-    format!("{reason}: {}", advice(reason))
+fn split_refusal(reason: &NotDivided) -> Rejected {
+    let is_temporary = match reason {
+        NotDivided::Refused(refused) => !matches!(refused, Refused::Failed | Refused::Closing),
+        _ => matches!(reason, NotDivided::NotHere | NotDivided::Damaged | NotDivided::NotNow(_)),
+    };
+    Rejected { message: format!("{reason}: {}", advice(reason)), is_temporary }
 }
 
 /// What the operator should do about a refused split.
@@ -110,22 +111,30 @@ impl Control {
                 request.command.len()
             )));
         }
-        let command = serde_json::from_slice(&request.command).map_err(|error| {
+        let command: AdminCommand = serde_json::from_slice(&request.command).map_err(|error| {
             invalid(format!("this release does not support the command: {error}"))
         })?;
+        let Operation { right, since, responds_with, .. } = command.operation();
+        if let Right::Node(denial) = right
+            && !connections.is_node(caller.conn)
+        {
+            // Released nodes reject `Supersede` without an error code.
+            return match command {
+                AdminCommand::Supersede(_) => {
+                    Ok(requests.answer_or_reject(caller, Err(denial.into())))
+                }
+                _ => Err(Refusal::constant(ErrorCode::AccessDenied, denial)),
+            };
+        }
         let answer = match command {
             AdminCommand::Table { name, capacity } => {
                 return self.table_capacity(groups, requests, metering, caller, &name, capacity);
             }
             AdminCommand::Drain { node_id, cancel } => {
-                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-                }
+                once_chosen!(self.leads_system(groups, requests));
                 let begun = self.drain(groups, requests, &node_id, cancel);
                 // Respond only once the change is chosen.
-                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-                }
+                once_chosen!(self.leads_system(groups, requests));
                 accepted(begun)
             }
             AdminCommand::DrainShards { node_id, keeps } => {
@@ -134,14 +143,9 @@ impl Control {
             AdminCommand::Maintenance { node_id, seconds } => {
                 // The request runs again when its item is chosen, and must come to the same end time.
                 let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;
-                let (lead, behind) = self.leads_system(groups, requests)?;
-                if let Some(behind) = behind {
-                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-                }
+                let lead = once_chosen!(self.leads_system(groups, requests));
                 let begun = lead.announce_maintenance(&node_id, until, groups.now);
-                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-                }
+                once_chosen!(self.leads_system(groups, requests));
                 accepted(begun)
             }
             AdminCommand::Keys(command) => {
@@ -154,42 +158,39 @@ impl Control {
                 return self.archive_command(groups, requests, caller, *command);
             }
             AdminCommand::Rights(command) => {
-                return self.rights_command(groups, requests, caller, command);
+                return self.rights_command(groups, requests, caller, command, since);
             }
             AdminCommand::Audit(command) => {
                 return self.audit_command(groups, requests, caller, command);
             }
             AdminCommand::Recover(command) => {
-                return self.recover_command(groups, requests, caller, *command);
+                return self.recover_command(groups, requests, caller, *command, since);
             }
-            AdminCommand::Moves => match self.describe_moves(groups) {
-                Some(moves) => AdminAnswer::Moves(moves),
-                None => AdminAnswer::Refused(NOT_SYSTEM_LEADER.to_owned()),
-            },
+            AdminCommand::Moves => {
+                self.describe_moves(groups).map(AdminAnswer::Moves).ok_or_else(not_system_leader)
+            }
             AdminCommand::Restore(command) => {
                 let caps = metering.admission.caps();
                 return self.restore_command(groups, requests, caps, caller, *command);
             }
-            AdminCommand::Backup(call) => return self.backup_call(groups, requests, caller, *call),
-            AdminCommand::Jobs => {
-                let busy = || {
-                    Refusal::constant(
-                        ErrorCode::Overloaded,
-                        "the jobs are being updated; try again",
-                    )
-                };
-                AdminAnswer::Jobs(groups.context.metrics.published_jobs().ok_or_else(busy)?)
+            AdminCommand::Backup(call) => {
+                return self.backup_call(groups, requests, caller, *call, since);
             }
-            AdminCommand::Load => AdminAnswer::Load(metering.load(groups)),
-            AdminCommand::Heat { table } => AdminAnswer::Heat(metering.table_heat(groups, &table)),
-            AdminCommand::Describe => AdminAnswer::Node(Box::new(self.describe(groups))),
+            AdminCommand::Jobs => {
+                let words = "the jobs are being updated; try again";
+                let busy = || Refusal::constant(ErrorCode::Overloaded, words);
+                Ok(AdminAnswer::Jobs(groups.context.metrics.published_jobs().ok_or_else(busy)?))
+            }
+            AdminCommand::Load => Ok(AdminAnswer::Load(metering.load(groups))),
+            AdminCommand::Heat { table } => {
+                Ok(AdminAnswer::Heat(metering.table_heat(groups, &table)))
+            }
+            AdminCommand::Describe => Ok(AdminAnswer::Node(Box::new(self.describe(groups)))),
             AdminCommand::Init(topology) => self.join(groups, Joined { topology, founded: true }),
             AdminCommand::Joined(topology) => {
                 self.join(groups, Joined { topology, founded: false })
             }
-            AdminCommand::Supersede(by) => {
-                accepted(self.identity.supersede(&by, requests.connections.is_node(caller.conn)))
-            }
+            AdminCommand::Supersede(by) => accepted(self.identity.supersede(&by)),
             AdminCommand::Join { node, replaces } => {
                 accepted(self.grow(groups, requests, node, replaces))
             }
@@ -199,40 +200,34 @@ impl Control {
                 accepted(self.strike_out(groups, requests, &node_id))
             }
             AdminCommand::Groups => {
-                AdminAnswer::Groups(self.describe_groups(groups, 0, usize::MAX).0)
+                Ok(AdminAnswer::Groups(self.describe_groups(groups, 0, usize::MAX).0))
             }
             AdminCommand::GroupsFrom(from) => {
                 let (page, next) = self.describe_groups(groups, from, GROUPS_PAGE);
-                AdminAnswer::GroupsPage(page, next)
+                Ok(AdminAnswer::GroupsPage(page, next))
             }
-            AdminCommand::Routes { table, behind } => AdminAnswer::Routes(self.describe_routes(
-                groups,
-                table.as_deref(),
-                behind.as_deref(),
-            )),
+            AdminCommand::Routes { table, behind } => {
+                let page = self.describe_routes(groups, table.as_deref(), behind.as_deref());
+                Ok(AdminAnswer::Routes(page))
+            }
             AdminCommand::Gone(shards) => {
                 if let Some(replication) = groups.replication.as_deref_mut() {
                     replication.quorum_loss.set_gone(shards.into_iter().map(Peer).collect());
                 }
-                AdminAnswer::Accepted
+                Ok(AdminAnswer::Accepted)
             }
             AdminCommand::Unreachable { router, shards } => {
                 let replication = groups.replication.as_deref_mut();
                 let running =
                     replication.map(|it| it.relay_unreachable(router, &shards, groups.now));
-                AdminAnswer::Running(running.unwrap_or_default())
+                Ok(AdminAnswer::Running(running.unwrap_or_default()))
             }
             AdminCommand::ReplaceTransactions => {
                 let unix_millis = groups.unix_micros() / 1000;
-                let (lead, behind) = self.leads_system(groups, requests)?;
-                if let Some(behind) = behind {
-                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-                }
+                let lead = once_chosen!(self.leads_system(groups, requests));
                 lead.force_home_replacement(unix_millis)?;
-                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-                }
-                AdminAnswer::Accepted
+                once_chosen!(self.leads_system(groups, requests));
+                Ok(AdminAnswer::Accepted)
             }
             AdminCommand::MoveLeader { group, to } => {
                 accepted(groups.hand_over(GroupId(group), Peer(to), groups.now))
@@ -241,7 +236,8 @@ impl Control {
                 accepted(groups.split_on_request(GroupId(group), epoch, cut.as_deref()))
             }
         };
-        Ok(requests.answer_admin(caller, &answer))
+        debug_assert!(answer.iter().all(responds_with), "undeclared response: {answer:?}");
+        Ok(requests.answer_or_reject(caller, answer))
     }
 
     /// Gets or sets a table's capacity.
@@ -255,10 +251,7 @@ impl Control {
         wanted: Option<Capacity>,
     ) -> Result<Outcome, Refusal> {
         let (caps, is_clustered) = (*metering.admission.caps(), groups.is_clustered());
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let table = lead.named(name).map(|table| table.id).ok_or_else(|| {
             Refusal::new(ErrorCode::UnknownTable, format!("there is no table {name}"))
         })?;
@@ -276,7 +269,7 @@ impl Control {
         }
         let set = match (wanted, checked) {
             (None, _) => Ok(false),
-            (Some(_), Err(error)) => Err(error.to_string()),
+            (Some(_), Err(error)) => Err(error.to_string().into()),
             (Some(wanted), Ok(())) => lead.set_capacity(table, wanted),
         };
         let answer = match (set, known) {
@@ -285,7 +278,7 @@ impl Control {
                 self.run_system(groups, requests, groups.now);
                 return self.table_capacity(groups, requests, metering, caller, name, wanted);
             }
-            (Err(words), _) => AdminAnswer::Refused(words),
+            (Err(rejected), _) => return Ok(requests.answer_or_reject(caller, Err(rejected))),
             (Ok(false), known) => {
                 let (capacity, partitions) = known.expect("the table is known");
                 AdminAnswer::Table(TableCapacity { capacity, partitions, needed: None })
@@ -338,8 +331,8 @@ impl Control {
 
     /// Validates a topology from `init` or `join`. The node then persists it, and passes it to
     /// every shard.
-    fn join(&mut self, groups: &Groups, joined: Joined) -> AdminAnswer {
-        let refused = |words: &str| AdminAnswer::Refused(words.to_owned());
+    fn join(&mut self, groups: &Groups, joined: Joined) -> Result<AdminAnswer, Rejected> {
+        let refused = |words: &str| Err(words.into());
         if !groups.is_clustered() {
             return refused(
                 "this node is standalone; to use it in a cluster, add a [cluster] section to its \
@@ -353,11 +346,11 @@ impl Control {
                 if known.has_locations() && groups.grows() {
                     self.adopt_nodes(groups, &joined.topology);
                 }
-                return AdminAnswer::Accepted;
+                return Ok(AdminAnswer::Accepted);
             }
             let [here, there] = [here, there].map(|list| u128::from_be_bytes(list.cluster_id));
             let words = format!("this node is in a cluster already: {here:032x}, not {there:032x}");
-            return AdminAnswer::Refused(words);
+            return refused(&words);
         }
         if self.joins.is_some() {
             return refused("this node is in a cluster already");
@@ -365,7 +358,7 @@ impl Control {
         let belongs = groups.context.cluster.as_ref().and_then(|cluster| cluster.belongs_to);
         if let Some(own) = belongs.filter(|own| *own != joined.topology.cluster_id) {
             let [here, there] = [own, joined.topology.cluster_id].map(u128::from_be_bytes);
-            return AdminAnswer::Refused(format!(
+            return refused(&format!(
                 "this node's data directory belongs to cluster {here:032x}, not {there:032x}; \
                  give the node an empty data directory"
             ));
@@ -394,7 +387,7 @@ impl Control {
             return refused("this node's id is not in the cluster's node list; repeat the command");
         }
         self.joins = Some(joined);
-        AdminAnswer::Accepted
+        Ok(AdminAnswer::Accepted)
     }
 
     /// Up to `count` groups from the ordinal `from` on, and the next ordinal.
@@ -463,6 +456,20 @@ impl Control {
 }
 
 impl Requests {
+    pub(super) fn answer_or_reject(
+        &mut self,
+        caller: Caller,
+        result: Result<AdminAnswer, Rejected>,
+    ) -> Outcome {
+        let rejected = match result {
+            Ok(answer) => return self.answer_admin(caller, &answer),
+            Err(rejected) => rejected,
+        };
+        self.answer_admin(caller, &AdminAnswer::Refused(rejected.message.clone()));
+        self.recorder.failure = Some(rejected);
+        Outcome::Done
+    }
+
     pub(super) fn answer_admin(&mut self, caller: Caller, answer: &AdminAnswer) -> Outcome {
         self.recorder.note_answer(answer);
         let answer = serde_json::to_vec(answer).expect("plain data serializes");
@@ -491,38 +498,40 @@ impl Groups {
         group: GroupId,
         epoch: u64,
         cut: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let leads = |here: &GroupOrdinal| self.leads(*here);
         let here = self.store.groups.ordinal(group).filter(leads);
         let known = here.and_then(|here| Some((here, self.tables.partition_of(here)?)));
         let Some((here, (_, _, own))) = known else {
-            return Err(format!("this shard does not lead group {group}"));
+            return Err(Rejected::temporary(format!("this shard does not lead group {group}")));
         };
         if own != epoch {
             return Err(format!(
                 "the partition has been split in the meantime: its epoch is {own}, not {epoch}; \
                  check `forebay admin routes`, and choose the partition to split"
-            ));
+            )
+            .into());
         }
-        let cut =
-            match cut {
-                Some(digits) => separator(digits)
-                    .ok_or("the split point is not a valid position between keys")?,
-                None => match self.middle(here) {
-                    Ok(cut) => cut,
-                    // Items written since the last checkpoint are not in the tree yet, and there may
-                    // be many.
-                    Err(NoMidpoint::Nowhere(reason @ NotDivided::NoMiddle)) => {
-                        self.middle_hash(here).ok_or_else(|| split_refusal(&reason))?
-                    }
-                    Err(NoMidpoint::Nowhere(reason)) => return Err(split_refusal(&reason)),
-                    Err(NoMidpoint::Wait(page)) => {
-                        self.store.fetch(page);
-                        return Err("the partition's midpoint is being read from disk; try again"
-                            .to_owned());
-                    }
-                },
-            };
+        let cut = match cut {
+            Some(digits) => {
+                separator(digits).ok_or("the split point is not a valid position between keys")?
+            }
+            None => match self.middle(here) {
+                Ok(cut) => cut,
+                // Items written since the last checkpoint are not in the tree yet, and there may
+                // be many.
+                Err(NoMidpoint::Nowhere(reason @ NotDivided::NoMiddle)) => {
+                    self.middle_hash(here).ok_or_else(|| split_refusal(&reason))?
+                }
+                Err(NoMidpoint::Nowhere(reason)) => return Err(split_refusal(&reason)),
+                Err(NoMidpoint::Wait(page)) => {
+                    self.store.fetch(page);
+                    return Err(Rejected::temporary(
+                        "the partition's midpoint is being read from disk; try again",
+                    ));
+                }
+            },
+        };
         self.split(group, cut, self.now).map_err(|reason| split_refusal(&reason))
     }
 
@@ -532,12 +541,12 @@ impl Groups {
         group: GroupId,
         to: Peer,
         now: Nanos,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let Some(ordinal) = self.running(group) else {
-            return Err(format!("group {group} has no member on this shard"));
+            return Err(format!("group {group} has no member on this shard").into());
         };
         let Some(replication) = self.replication.as_deref_mut() else {
-            return Err("this node is in no cluster".to_owned());
+            return Err("this node is in no cluster".into());
         };
         replication.members.hand_over(&mut self.store, ordinal, to, now)
     }
@@ -570,9 +579,9 @@ mod tests {
             (Refused::Failed.into(), false),
             (Refused::Closing.into(), false),
         ] {
-            let message = split_refusal(&reason);
+            let Rejected { message, is_temporary: is_marked } = split_refusal(&reason);
             let is_retried = message.contains("does not lead") || message.contains("try again");
-            assert_eq!(is_retried, is_temporary, "{message}");
+            assert_eq!([is_retried, is_marked], [is_temporary; 2], "{message}");
         }
     }
 }

@@ -8,8 +8,8 @@ use forebay_core::time::Nanos;
 
 use super::system_group::named;
 use super::{Control, Relay, System};
+use crate::admin::{AdminAnswer, ArchiveCommand, ArchiveState};
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, ArchiveCommand, ArchiveState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -48,10 +48,7 @@ impl Control {
         command: ArchiveCommand,
     ) -> Result<Outcome, Refusal> {
         let (now, now_micros, system) = (groups.now, groups.unix_micros(), self.system.group);
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
         let (mut archived, mut holds) = Default::default();
         match command {

@@ -64,10 +64,7 @@ impl Control {
                 lead.rebuild(TableId(*table), index.as_deref(), asked_micros)?;
             }
         }
-        let lead = match self.leads_system(groups, requests)? {
-            (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
-            (lead, None) => lead,
-        };
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let mut reply = ChangeReply {
             now_micros: groups.unix_micros(),
             generation: lead.generation(),

@@ -3,7 +3,7 @@
 //! enforces both.
 
 use super::Control;
-use crate::cluster::name_of;
+use crate::cluster::{Rejected, name_of};
 use crate::replication::{Topology, TopologyNode};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -17,7 +17,7 @@ impl Control {
         requests: &mut Requests,
         known: &Topology,
         node: &TopologyNode,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let place = known.place_of(&node.node_id).expect("the caller found it");
         let Some(name) =
             node.certified.as_deref().filter(|name| known.lacks_name(place, Some(name)))
@@ -29,7 +29,7 @@ impl Control {
             return Err(
                 "node certificates can be recorded only after the upgrade is finished; run \
                  `forebay admin finish-upgrade`"
-                    .to_owned(),
+                    .into(),
             );
         }
         self.write_nodes(groups, requests, list)
@@ -43,13 +43,13 @@ impl Control {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let known = self.nodes_to_change(groups)?;
         if known.secured {
             return Ok(());
         }
         if known.version.is_first() {
-            return Err("finish the upgrade first: `forebay admin finish-upgrade`".to_owned());
+            return Err("finish the upgrade first: `forebay admin finish-upgrade`".into());
         }
         let replication = groups.replication.as_deref().expect("it knows its cluster");
         let me = known.place_of(&groups.context.node_id);
@@ -71,7 +71,8 @@ impl Control {
                 "plain text cannot end yet: restart these nodes with `plain_text = true` in a \
                  [tls] section, or remove those that are permanently gone (`forebay admin \
                  forget`):{lines}"
-            ));
+            )
+            .into());
         }
         self.write_nodes(groups, requests, Topology { secured: true, ..known })
     }

@@ -19,10 +19,7 @@ pub(in crate::shard) struct NodeIdentity {
 
 impl NodeIdentity {
     /// Passes a successor's record to the node, which then stops.
-    pub(super) fn supersede(&self, by: &ClusterIdentity, is_node: bool) -> Result<(), String> {
-        if !is_node {
-            return Err("only a node's certificate may report a recovery".to_owned());
-        }
+    pub(super) fn supersede(&self, by: &ClusterIdentity) -> Result<(), String> {
         match self.guard.with(|it| it.supersede(by)) {
             true => Ok(()),
             false => Err(format!("cluster {} has not replaced this node's cluster", by.id)),

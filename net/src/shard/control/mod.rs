@@ -18,6 +18,18 @@
 //! | [`routes`] | publishes routes to MemDS servers |
 //! | [`admin`], [`access_keys`], [`archive`], [`regions`] | admin commands |
 
+/// Unwraps the result of [`Control::leads_system`] in a request's handler. If the state machine has writes that are
+/// not chosen yet, the handler returns instead, and runs again when they are.
+macro_rules! once_chosen {
+    ($led:expr) => {{
+        use crate::shard::request::waiting::Wait;
+        match $led? {
+            (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
+            (lead, None) => lead,
+        }
+    }};
+}
+
 mod access_keys;
 mod admin;
 mod archive;

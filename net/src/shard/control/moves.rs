@@ -17,9 +17,9 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Control;
-use super::nodes::NOT_SYSTEM_LEADER;
-use crate::cluster::{DEAD_AFTER_NANOS, UnderWay, peer_of};
-use crate::replication::{DrainStatus, MOVES_MAX, MaintenanceStatus, MoveStatus, MovesStatus};
+use super::nodes::not_system_leader;
+use crate::admin::{DrainStatus, MOVES_MAX, MaintenanceStatus, MoveStatus, MovesStatus};
+use crate::cluster::{DEAD_AFTER_NANOS, Rejected, UnderWay, peer_of};
 use crate::shard::admission::metering::Metering;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -85,8 +85,8 @@ impl Control {
         requests: &mut Requests,
         node_id: &[u8; 16],
         cancel: bool,
-    ) -> Result<(), String> {
-        let (lead, _) = self.leads_system(groups, requests).map_err(|_| NOT_SYSTEM_LEADER)?;
+    ) -> Result<(), Rejected> {
+        let (lead, _) = self.leads_system(groups, requests).map_err(|_| not_system_leader())?;
         let (replication, now) =
             (groups.cluster().ok_or("this node is in no cluster")?, groups.now);
         // A node that has just joined may not be connected yet.
@@ -105,9 +105,9 @@ impl Control {
         requests: &mut Requests,
         node_id: &[u8; 16],
         keeps: Option<u16>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         if groups.context.cluster.as_ref().is_some_and(|cluster| !cluster.grows) {
-            return Err("the nodes of `forebay dev` keep their shard count".to_owned());
+            return Err("the nodes of `forebay dev` keep their shard count".into());
         }
         let list = self.nodes_to_change(groups)?.keeping(node_id, keeps)?;
         list.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))

@@ -27,13 +27,15 @@ use forebay_core::space::Claim;
 use super::Control;
 use super::table_changes::Step;
 use crate::cluster::{
-    Joined, NODES_KEY, Topology, TopologyNode, nodes_item, system_key, with_newest_version,
-    with_node,
+    Joined, NODES_KEY, Rejected, Topology, TopologyNode, nodes_item, system_key,
+    with_newest_version, with_node,
 };
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 
-pub(in crate::shard) const NOT_SYSTEM_LEADER: &str = "this shard does not lead the system group";
+pub(in crate::shard) fn not_system_leader() -> Rejected {
+    Rejected::temporary("this shard does not lead the system group")
+}
 
 impl Groups {
     /// Whether this shard gossips the node list. `forebay dev` distributes the list itself.
@@ -149,17 +151,19 @@ impl Control {
     }
 
     /// The list that a change starts from: this shard's, merged with the system group's.
-    pub(super) fn nodes_to_change(&self, groups: &Groups) -> Result<Topology, String> {
+    pub(super) fn nodes_to_change(&self, groups: &Groups) -> Result<Topology, Rejected> {
         let known = groups.replication.as_deref().and_then(|replication| replication.topology());
         let known = known.ok_or("this node is in no cluster")?;
         if self.system.leader().is_none() {
-            return Err(NOT_SYSTEM_LEADER.to_owned());
+            return Err(not_system_leader());
         }
         if self.system.writing_nodes.is_some() {
-            return Err("another change to the node list is in progress; try again".to_owned());
+            return Err(Rejected::temporary(
+                "another change to the node list is in progress; try again",
+            ));
         }
         let written = self.system.nodes.as_ref().unwrap_or(known);
-        known.merged(written).map_err(|error| error.to_string())
+        known.merged(written).map_err(|error| error.to_string().into())
     }
 
     /// Proposes a new list, which takes effect when it is chosen.
@@ -168,13 +172,13 @@ impl Control {
         groups: &mut Groups,
         requests: &mut Requests,
         list: Topology,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let bytes = nodes_item(&list)?;
         let mut key = KeyBuf::default();
         system_key(NODES_KEY, &mut key);
         let stamped = self.system.leader().and_then(|lead| lead.audit.stamp(&key, &bytes));
         let bytes = stamped.unwrap_or(bytes);
-        let group = self.system.group.ok_or(NOT_SYSTEM_LEADER)?;
+        let group = self.system.group.ok_or_else(not_system_leader)?;
         match groups.claiming(Claim::Release, |groups| {
             groups.propose_row(group, key.as_bytes(), Some(&bytes))
         }) {
@@ -187,11 +191,11 @@ impl Control {
                 requests.step_later(mark, Step::NodesWritten);
                 Ok(())
             }
-            Ok(None) => Err("there is no room for the write right now; try again".to_owned()),
-            Err(refusal) if refusal.code == ErrorCode::NotLeader => {
-                Err(NOT_SYSTEM_LEADER.to_owned())
+            Ok(None) => {
+                Err(Rejected::temporary("there is no room for the write right now; try again"))
             }
-            Err(refusal) => Err(refusal.message.into_owned()),
+            Err(refusal) if refusal.code == ErrorCode::NotLeader => Err(not_system_leader()),
+            Err(refusal) => Err(refusal.message.into()),
         }
     }
 
@@ -203,16 +207,6 @@ impl Control {
         }
     }
 
-    /// Proposes the list, unless it is unchanged (`None`).
-    fn change_nodes(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        list: Result<Option<Topology>, String>,
-    ) -> Result<(), String> {
-        list?.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
-    }
-
     /// See [`Shard::grow`](crate::shard::Shard::grow).
     pub(in crate::shard) fn grow(
         &mut self,
@@ -220,7 +214,7 @@ impl Control {
         requests: &mut Requests,
         node: TopologyNode,
         replaces: Option<[u8; 16]>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let known = self.nodes_to_change(groups)?;
         let listed = known.place_of(&node.node_id).map(|place| &known.nodes[place]);
         if listed.is_some_and(|listed| listed.is_where(&node)) && !known.changes_zone(&node) {
@@ -235,12 +229,12 @@ impl Control {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let known = self.nodes_to_change(groups)?;
         let replication = groups.replication.as_deref().expect("it knows its cluster");
         let missed = |peer| replication.missed_nanos(peer, groups.now);
         let list = with_newest_version(&known, |place| replication.mesh.shown(place), missed);
-        self.change_nodes(groups, requests, list)
+        list?.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
     }
 
     /// See [`Shard::strike_out`](crate::shard::Shard::strike_out).
@@ -249,7 +243,7 @@ impl Control {
         groups: &mut Groups,
         requests: &mut Requests,
         node_id: &[u8; 16],
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let known = self.nodes_to_change(groups)?;
         let replication = groups.replication.as_deref().expect("it knows its cluster");
         let lead = self.system.leader().expect("it leads the system group");
@@ -257,6 +251,6 @@ impl Control {
         let see = |peer| replication.see(peer, &reached, groups.now);
         let me = known.place_of(&groups.context.node_id);
         let list = lead.without_node(&known, node_id, me, groups.grows(), see);
-        self.change_nodes(groups, requests, list)
+        list?.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
     }
 }

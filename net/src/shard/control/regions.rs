@@ -1,17 +1,16 @@
 //! Handlers for pairings and for users' changes of replicas, on the shard that leads the system group.
 
 use forebay_core::global::{Missing, ReplicaChange};
-use forebay_core::message::{ArchivedReplicaAction, ErrorCode, ReplicaAction};
+use forebay_core::message::{ArchivedReplicaAction, ReplicaAction};
 
 use super::Control;
+use crate::admin::{AdminAnswer, RegionCommand};
 use crate::cluster::SystemState;
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, RegionCommand, SECRETS_DENIED};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 
 impl Control {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
@@ -23,18 +22,10 @@ impl Control {
         command: RegionCommand,
     ) -> Result<Outcome, Refusal> {
         let wants_keys = command == RegionCommand::Fetch;
-        if wants_keys && !requests.connections.is_node(caller.conn) {
-            return Err(Refusal::constant(ErrorCode::AccessDenied, SECRETS_DENIED));
-        }
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         lead.change_pairings(command)?;
-        let mut pairings = match self.leads_system(groups, requests)? {
-            (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
-            (lead, None) => lead.credentials.pairings().clone(),
-        };
+        let mut pairings =
+            once_chosen!(self.leads_system(groups, requests)).credentials.pairings().clone();
         if !wants_keys {
             pairings.peers.values_mut().flat_map(|it| &mut it.tls).for_each(|tls| tls.key.clear());
         }

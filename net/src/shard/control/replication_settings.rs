@@ -1,7 +1,8 @@
 //! The node's settings for replication, which starts only when the shard knows the topology.
 
+use crate::admin::Instance;
 use crate::replication::state_transfer::CopyBudget;
-use crate::replication::{CompareSettings, Instance, Replication, SnapshotSettings};
+use crate::replication::{CompareSettings, Replication, SnapshotSettings};
 
 /// Settings that are kept until replication starts.
 #[derive(Debug)]

@@ -22,15 +22,14 @@ use forebay_dynamodb::transfer::TransferAction;
 use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
 use super::{Control, System};
+use crate::admin::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::audit::{Record, Verdict};
 use crate::cluster::{NewTable, NotStored, RESTORES_MAX};
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 
 const POLL_NANOS: u64 = Nanos::PER_SECOND;
 /// Less than a router waits for the response.
@@ -131,17 +130,14 @@ impl Control {
         requests: &mut Requests,
         caller: Caller,
         mut call: BackupCall,
+        required: ClusterVersion,
     ) -> Result<Outcome, Refusal> {
-        let mut required = ClusterVersion::TRANSFERS;
         if let BackupAction::Transfer(direction, TransferAction::Gated(action)) = call.action {
-            (call.action, required) =
-                (BackupAction::Transfer(direction, *action), ClusterVersion::TRANSFER_FORMATS);
+            call.action = BackupAction::Transfer(direction, *action);
         }
         let may_start = self.relay.archives_on_demand && call.action.wants_archive();
         let (lead, _) = self.leads_system(groups, requests)?;
-        if let BackupAction::Transfer(..) = call.action
-            && lead.context.check_version(required).is_err()
-        {
+        if lead.context.check_version(required).is_err() {
             let words = format!(
                 "such exports and imports require cluster version {required}; run `forebay admin finish-upgrade`"
             );
@@ -182,10 +178,7 @@ impl Control {
         command: RestoreCommand,
     ) -> Result<Outcome, Refusal> {
         let now_micros = groups.unix_micros();
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let (mut definition, lists_all) = (None, command == RestoreCommand::List);
         let table = match command {
             RestoreCommand::Create { table, bytes } => {
@@ -228,12 +221,10 @@ impl Control {
                 None
             }
         };
-        let jobs = match self.leads_system(groups, requests)? {
-            (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
-            (lead, None) if lists_all => {
-                lead.restoring_tables().filter_map(|id| lead.job(id)).collect()
-            }
-            (lead, None) => table.and_then(|table| lead.job(table)).into_iter().collect(),
+        let lead = once_chosen!(self.leads_system(groups, requests));
+        let jobs = match lists_all {
+            true => lead.restoring_tables().filter_map(|id| lead.job(id)).collect(),
+            false => table.and_then(|table| lead.job(table)).into_iter().collect(),
         };
         let state =
             RestoreState { unix_millis: groups.unix_micros() / 1000, jobs, definition, call: None };

@@ -9,15 +9,14 @@ use forebay_core::version::ClusterVersion;
 
 use super::Control;
 use super::admin::accepted;
+use crate::admin::AdminAnswer;
 use crate::audit::{Record, Verdict};
 use crate::machine::ConnId;
 use crate::refusal::Refusal;
-use crate::replication::AdminAnswer;
 use crate::rights::{Limit, Policy, REVOKED, RightsCommand};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Envelope, ShardMessage};
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
@@ -32,11 +31,10 @@ impl Control {
         requests: &mut Requests,
         caller: Caller,
         command: RightsCommand,
+        required: ClusterVersion,
     ) -> Result<Outcome, Refusal> {
         if !matches!(command, RightsCommand::Poll(_)) {
-            if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-                return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-            }
+            once_chosen!(self.leads_system(groups, requests));
             self.follow_policy(groups, requests, groups.now);
         }
         let answer = match command {
@@ -54,14 +52,12 @@ impl Control {
             }
             RightsCommand::Set { name, limit } => {
                 let (lead, _) = self.leads_system(groups, requests)?;
-                lead.context.check_version(ClusterVersion::AUDIT)?;
+                lead.context.check_version(required)?;
                 // After `forebay recover`, the node's copy may be newer than the system group's.
                 let next = requests.policy.with(&name, limit, groups.unix_millis(caller));
                 let begun = next.and_then(|next| next.map_or(Ok(()), |it| lead.store_policy(it)));
-                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-                }
-                accepted(begun)
+                once_chosen!(self.leads_system(groups, requests));
+                return Ok(requests.answer_or_reject(caller, accepted(begun)));
             }
         };
         Ok(requests.answer_admin(caller, &answer))

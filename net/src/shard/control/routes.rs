@@ -26,10 +26,11 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Control;
+use crate::admin::{ROUTES_PAGE, RouteDescription, RoutesPage};
 use crate::cluster::Chosen;
 use crate::machine::Effects;
 use crate::refusal::Refusal;
-use crate::replication::{MemberState, ROUTES_PAGE, RouteDescription, RoutesPage, peer_of};
+use crate::replication::{MemberState, peer_of};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;

@@ -517,10 +517,7 @@ impl Control {
         request: &ArchivedCreateTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let created_unix_millis = groups.unix_millis(caller);
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let table = match request.name.get() {
             HOME_TABLE => {
                 check_is_absent(lead, HOME_TABLE)?;
@@ -551,10 +548,7 @@ impl Control {
         caller: Caller,
         request: &ArchivedDescribeTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let (table, _) = named(lead, request.name.get())?;
         if let Some(words) = lead.describe_home_drain(table, groups.now) {
             return Err(Refusal::new(ErrorCode::TableNotActive, words));
@@ -589,10 +583,7 @@ impl Control {
         caller: Caller,
         request: &ArchivedListTablesRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let limit = match request.limit.to_native() {
             0 => LIST_TABLES_MAX,
             limit => limit.min(LIST_TABLES_MAX),
@@ -615,10 +606,7 @@ impl Control {
         caller: Caller,
         request: &ArchivedDeleteTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let in_use = |reason| Refusal::new(ErrorCode::TableNotActive, reason);
         // Also before it is retired, which a partition without a quorum prevents.
         let deleted = lead.with_retired_name(request.name.get());

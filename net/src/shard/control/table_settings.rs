@@ -19,7 +19,6 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 
 impl Control {
     pub(in crate::shard) fn describe_settings(
@@ -29,10 +28,7 @@ impl Control {
         caller: Caller,
         request: &ArchivedDescribeSettingsRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let (table, _) = named(lead, request.name.get())?;
         Ok(reply(lead, groups, requests, caller, table))
     }
@@ -46,10 +42,7 @@ impl Control {
         request: &ArchivedConfigureTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let created_unix_millis = groups.unix_millis(caller);
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.leads_system(groups, requests));
         let (table, (settings, enforced)) = match &request.table {
             ArchivedConfigureTarget::Existing(table) => {
                 (TableId(table.to_native()), checked_settings(request, caps, lead)?)
@@ -68,10 +61,8 @@ impl Control {
                 );
                 lead.change_replicas(table, &change, created_unix_millis * 1000)?;
                 // The second run changes nothing.
-                return Ok(match self.leads_system(groups, requests)? {
-                    (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),
-                    (lead, None) => reply(lead, groups, requests, caller, table),
-                });
+                let lead = once_chosen!(self.leads_system(groups, requests));
+                return Ok(reply(lead, groups, requests, caller, table));
             }
         };
         // Partitions that are too wide for the new capacity split when they are used.

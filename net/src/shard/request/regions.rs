@@ -9,8 +9,8 @@ use forebay_core::message::{
 use forebay_storage::store::GroupOrdinal;
 
 use super::dispatch::message;
+use crate::admin::{AdminCommand, Right};
 use crate::refusal::Refusal;
-use crate::replication::AdminCommand;
 use crate::shard::groups::Groups;
 
 fn regions_of(groups: &Groups, group: GroupOrdinal) -> Option<&Regions> {
@@ -33,7 +33,8 @@ pub(super) fn authorize(
         Kind::DescribeNode => true,
         Kind::Admin => {
             let command = &message::<ArchivedAdminRequest<'_>>(payload)?.command;
-            matches!(serde_json::from_slice(command), Ok(AdminCommand::Describe))
+            let command = serde_json::from_slice::<AdminCommand>(command);
+            command.is_ok_and(|it| it.operation().right == Right::Region)
         }
         Kind::Change => match message::<ArchivedChangeRequest>(payload)? {
             ArchivedChangeRequest::Catalog(ArchivedCatalogRequest::Greet { .. })

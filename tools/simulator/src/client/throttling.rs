@@ -14,7 +14,7 @@ use forebay_core::message::{
     PutRequest, ReturnValues,
 };
 use forebay_core::table::{TableDescription, TableStatus};
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 
 use super::super::between;
 use super::super::capacity::{LIMIT, Limit};

@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use forebay_core::identity::{ClusterId, Guard};
 use forebay_core::version::ClusterVersion;
+use forebay_net::admin::AdminCommand;
 use forebay_net::client::guard::SharedGuard;
 use forebay_net::gac::Gac;
 use forebay_net::locator::{Locator, Obstacle, Outcome, Setup, Surroundings};
 use forebay_net::machine::Machine;
 use forebay_net::memds::Memds;
 use forebay_net::node::recover::recover_shard;
-use forebay_net::replication::{AdminCommand, Lineage, Topology, TopologyNode};
+use forebay_net::replication::{Lineage, Topology, TopologyNode};
 use forebay_net::role::AddressList;
 use forebay_net::router::{Router, RouterContext};
 use forebay_net::shard::ShardMessage;

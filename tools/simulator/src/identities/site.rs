@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use forebay_core::time::Nanos;
+use forebay_net::admin::NodeDescription;
 use forebay_net::client::guard::SharedGuard;
 use forebay_net::locator::Surroundings;
-use forebay_net::replication::{NodeDescription, TopologyNode};
+use forebay_net::replication::TopologyNode;
 use forebay_net::shard::{PEER_LISTENER, Shard, ShardMessage};
 
 use crate::network::Dial;

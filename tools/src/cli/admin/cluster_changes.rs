@@ -14,7 +14,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, Topology};
+use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_net::replication::Topology;
 use forebay_server::admin_client::{
     accept_plain_text, describe, has_certificate, join, resolve, try_ask, unexpected,
 };

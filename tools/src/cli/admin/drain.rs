@@ -16,9 +16,8 @@ use std::time::{Duration, Instant};
 use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, DrainStatus, MovesStatus, Topology, TopologyNode,
-};
+use forebay_net::admin::{AdminAnswer, AdminCommand, DrainStatus, MovesStatus};
+use forebay_net::replication::{Topology, TopologyNode};
 use forebay_server::admin_client::compat::{FINISH_UPGRADE, require};
 use forebay_server::admin_client::{Cluster, ask_all, describe, resolve, unexpected};
 use forebay_server::console;

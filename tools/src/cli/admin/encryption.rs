@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{ArchiveCommand, ArchiveState};
+use forebay_net::admin::{ArchiveCommand, ArchiveState};
 use forebay_server::admin_client::{Cluster, describe, describe_any, resolve};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};

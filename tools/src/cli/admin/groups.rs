@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, GroupDescription, NodeDescription, Topology,
-};
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription, NodeDescription};
+use forebay_net::replication::Topology;
 use forebay_server::admin_client::{ask, ask_all, describe, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
@@ -291,7 +290,8 @@ fn await_transfer(
 #[cfg(test)]
 mod tests {
     use forebay_core::version::ClusterVersion;
-    use forebay_net::replication::{NodeSeen, TopologyNode};
+    use forebay_net::admin::NodeSeen;
+    use forebay_net::replication::TopologyNode;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use forebay_core::plural::counted;
-use forebay_net::replication::{AdminAnswer, AdminCommand, PartitionHeat, SplitNote};
+use forebay_net::admin::{AdminAnswer, AdminCommand, PartitionHeat, SplitNote};
 use forebay_server::admin_client::heat::{Heat, Partition, merge_reports};
 use forebay_server::admin_client::{ask_all, describe, resolve, unexpected};
 use forebay_server::console;
@@ -109,7 +109,7 @@ fn render(heat: &Heat) -> String {
 #[cfg(test)]
 mod tests {
     use forebay_core::admission::Capacity;
-    use forebay_net::replication::TableHeat;
+    use forebay_net::admin::TableHeat;
 
     use super::*;
 

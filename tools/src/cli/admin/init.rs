@@ -16,9 +16,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, Lineage, NodeDescription, Topology, TopologyNode,
-};
+use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_net::replication::{Lineage, Topology, TopologyNode};
 use forebay_server::address::{host_name, is_localhost};
 use forebay_server::admin_client::{
     ask, describe, describe_any, join, node_of, resolve, unexpected,

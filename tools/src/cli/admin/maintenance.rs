@@ -3,9 +3,8 @@
 use forebay_core::liveness::Peer;
 use forebay_core::size::duration;
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, MaintenanceStatus, NodeDescription, Topology,
-};
+use forebay_net::admin::{AdminAnswer, AdminCommand, MaintenanceStatus, NodeDescription};
+use forebay_net::replication::Topology;
 use forebay_server::admin_client::compat::{FINISH_UPGRADE, require};
 use forebay_server::admin_client::{ask, unexpected};
 use forebay_server::console;

@@ -7,9 +7,8 @@ use forebay_core::calendar::utc;
 use forebay_core::plural::counted;
 use forebay_core::size::duration;
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, GroupDescription, NodeDescription, NodeSeen, Topology, TopologyNode,
-};
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription, NodeDescription, NodeSeen};
+use forebay_net::replication::{Topology, TopologyNode};
 use forebay_server::admin_client::ask_all;
 use forebay_server::console;
 use forebay_server::exit::Failure;

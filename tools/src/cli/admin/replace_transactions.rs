@@ -1,6 +1,6 @@
 //! `admin replace-transactions`: replaces the table of transactions although its nodes are running.
 
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_server::admin_client::{Cluster, describe, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};

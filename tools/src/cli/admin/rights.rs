@@ -4,7 +4,7 @@ use std::path::Path;
 
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::Rights;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::rights::{Limit, RightsCommand, check_name};
 use forebay_net::tls;
 use forebay_server::admin_client::{Cluster, describe, resolve, unexpected};

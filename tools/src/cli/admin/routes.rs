@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::net::SocketAddr;
 
 use forebay_core::size::ByteSize;
-use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription};
+use forebay_net::admin::{AdminAnswer, AdminCommand, RouteDescription};
 use forebay_recovery::Unserved;
 use forebay_server::admin_client::{ask, describe, quorums, resolve, unexpected};
 use forebay_server::console;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use forebay_core::routing::Separator;
 use forebay_core::table::TableStatus;
-use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription};
+use forebay_net::admin::{AdminAnswer, AdminCommand, RouteDescription};
 use forebay_server::admin_client::{certificates, resolve, try_ask, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};

@@ -10,7 +10,7 @@ use forebay_core::admission::{Capacity, even_cut};
 use forebay_core::message::ErrorCode;
 use forebay_core::plural::counted;
 use forebay_core::routing::Separator;
-use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription, TableCapacity};
+use forebay_net::admin::{AdminAnswer, AdminCommand, RouteDescription, TableCapacity};
 use forebay_server::admin_client::{
     Rejection, describe, resolve, system_leader, try_ask, unexpected,
 };

@@ -14,10 +14,10 @@ use forebay_core::keyring::KeyId;
 use forebay_core::message::{PartitionFeed, list_feeds};
 use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
-use forebay_net::client::availability::is_internal_table;
-use forebay_net::replication::{
+use forebay_net::admin::{
     ArchiveCommand, ArchiveSettings, ArchiveState, ClusterArchive, NodeDescription,
 };
+use forebay_net::client::availability::is_internal_table;
 use forebay_server::admin_client::transport::{all_shards, archived_cluster};
 use forebay_server::admin_client::{Cluster, describe, resolve};
 use forebay_server::archive::{block_on, bucket, open};

@@ -1,7 +1,7 @@
 //! The part of `restore --all` that brings back the access keys and the rights of certificates.
 
 use forebay_dynamodb::auth::{AccessKey, Rights};
-use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::rights::{Limit, Policy, RightsCommand};
 use forebay_net::tls::Role;
 use forebay_server::admin_client::transport::ask_leader;

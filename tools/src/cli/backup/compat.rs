@@ -1,7 +1,7 @@
 //! Checks for restores that an older release has begun.
 
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_server::admin_client::transport::ask_leader;
 use forebay_server::exit::{Exit, Failure};
 use forebay_services::backup::SystemClient;

@@ -17,7 +17,7 @@ use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::{TableRecord, validate_table_name};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupDefect, BackupInfo};
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_server::admin_client::transport::ask_leader;
 use forebay_server::archive::{access, block_on};
 use forebay_server::console;

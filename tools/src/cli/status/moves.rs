@@ -1,7 +1,7 @@
 //! Formats replica moves, leader transfers and drains, as the system group's leader reports them.
 
 use forebay_core::size::{ByteSize, duration};
-use forebay_net::replication::{DrainStatus, MaintenanceStatus, MoveStatus, MovesStatus};
+use forebay_net::admin::{DrainStatus, MaintenanceStatus, MoveStatus, MovesStatus};
 
 use super::table::block;
 

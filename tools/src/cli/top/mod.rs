@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use forebay_core::admission::Capacity;
 use forebay_core::size::ByteSize;
-use forebay_net::replication::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, TableLoad};
+use forebay_net::admin::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, TableLoad};
 use forebay_server::admin_client::{ask_all, describe, resolve};
 use forebay_server::console;
 use forebay_server::exit::Failure;

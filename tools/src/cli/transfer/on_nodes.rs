@@ -12,7 +12,7 @@ use forebay_core::table::{
 };
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupReply};
 use forebay_dynamodb::transfer::{Direction, Place, Transfer, TransferAction, TransferRequest};
-use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_server::admin_client::transport::ask_leader;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use forebay_archive::{Archive, ClusterId};
-use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand, KeyList};
+use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand, KeyList};
 
 use super::report::Report;
 use super::workers::Target;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use forebay_archive::{Archive, ClusterId, Error};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
 use forebay_net::audit::Log;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
 use forebay_net::rights::RightsCommand;
 use forebay_services::backup::SystemClient;
 use futures_util::future::join;

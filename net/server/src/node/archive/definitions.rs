@@ -3,10 +3,10 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use forebay_net::admin::{ArchiveCommand, ArchiveState, Generation};
 use forebay_net::definitions::Definitions;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
-use forebay_net::replication::{ArchiveCommand, ArchiveState, Generation};
 use forebay_storage::directory::DataDirectory;
 
 use crate::admin_client::{Connection, Rejection};

@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use forebay_net::replication::{ArchiveSettings, ClusterArchive};
+use forebay_net::admin::{ArchiveSettings, ClusterArchive};
 use forebay_services::backup::location;
 
 use crate::exit::{Exit, Failure};

@@ -13,7 +13,7 @@ use forebay_core::keyring::Keyring;
 use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_core::message::{FeedCommand, FeedRequest, list_feeds};
 use forebay_core::plural::counted;
-use forebay_net::replication::{
+use forebay_net::admin::{
     ArchiveCommand, ArchiveSettings, ArchiveState, ArchiverReport, ClusterArchive, NodeDescription,
 };
 use forebay_services::backup::Access;

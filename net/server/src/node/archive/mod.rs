@@ -30,9 +30,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use forebay_net::admin::ArchiverReport;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, log_span};
-use forebay_net::replication::ArchiverReport;
 
 use crate::address::local;
 use crate::config::archive::ArchiveConfig;

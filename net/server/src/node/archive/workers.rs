@@ -9,7 +9,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use forebay_archive::{Archive, Bucket, ClusterId};
-use forebay_net::replication::{ClusterArchive, retired_name};
+use forebay_net::admin::{ClusterArchive, retired_name};
 use forebay_services::archiver::{
     Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, VerificationTask, Verifier,
     claiming, flush_deleted,

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use forebay_core::liveness::Peer;
 use forebay_dynamodb::auth::{AccessKey, Rights, Secret};
+use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::client::ClientTls;
 use forebay_net::client::availability::{CANARY_TABLE, Outcome, TableCounts, lock, unix_seconds};
 use forebay_net::client::guard::SharedGuard;
-use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_services::canary::{Environment, Problem, Survey, SurveyedNode, Target, Via};
 use rand::Rng as _;
 

@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription};
 use forebay_net::client::ClientConfig;
 use forebay_net::client::availability::{History, is_internal_table, lock, unix_seconds};
 use forebay_net::node::label;
-use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription, MEMBERS_WANTED};
+use forebay_net::replication::MEMBERS_WANTED;
 
 use crate::admin_client::heat::{Heat, merge_reports};
 use crate::admin_client::survey::{Survey, SurveyedNode, take_survey};

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_net::replication::{AdminAnswer, AdminCommand, Pairings, RegionCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand, Pairings, RegionCommand};
 use tokio::task::spawn_blocking;
 
 use crate::admin_client::region::Region;

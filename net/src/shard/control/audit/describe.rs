@@ -1,5 +1,4 @@
-//! Decides which requests are changes, and what their records say. The matches have no wildcard for commands, so a new
-//! command has to be listed here.
+//! Writes the audit records of table requests, and of the admin commands that [`AdminCommand::operation`] marks.
 //!
 //! Records get only the fields that are named here: commands also hold secrets, and split points hold items' keys.
 
@@ -16,39 +15,32 @@ use forebay_core::message::{
 use forebay_core::plural::counted;
 use forebay_core::table::{TableRecord, TableSettings, TableStatus};
 use forebay_core::transaction::HOME_TABLE;
-use forebay_dynamodb::backup::{BackupAction, BackupCall};
+use forebay_dynamodb::backup::BackupAction;
 use forebay_dynamodb::transfer::TransferAction;
 
+use crate::admin::{
+    ADMIN_BYTES_MAX, AdminCommand, ArchiveCommand, KeyCommand, Operation, Recorded, RegionCommand,
+    RestoreCommand,
+};
 use crate::audit::{Record, Sender};
 use crate::cluster::SystemState;
 use crate::recover::{RecoverCommand, RecoverStep};
-use crate::replication::{
-    ADMIN_BYTES_MAX, AdminCommand, ArchiveCommand, KeyCommand, RegionCommand, RestoreCommand,
-    TopologyNode,
-};
+use crate::replication::TopologyNode;
 use crate::rights::{Limit, RightsCommand, is_revocable};
 use crate::shard::control::Control;
 use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::message;
 
-/// When a request gets a record, apart from denials.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Recorded {
-    /// Nodes repeat it all the time, and it rarely changes an item of the system group.
-    IfWritten,
-    IfWrittenOrFailed,
-    /// It changes something other than such an item.
-    Always,
-}
-
 type Described = Option<(Recorded, Record)>;
+/// Makes an admin command's record from its table and its detail.
+type About<'a> = &'a dyn Fn(&str, &str) -> Described;
 
 fn routine(action: &str, table: &str, detail: &str) -> Described {
-    Some((Recorded::IfWritten, Record::new(action, table, detail)))
+    Some((Recorded::Routine, Record::new(action, table, detail)))
 }
 
 fn change(action: &str, table: &str, detail: &str) -> Described {
-    Some((Recorded::IfWrittenOrFailed, Record::new(action, table, detail)))
+    Some((Recorded::Change, Record::new(action, table, detail)))
 }
 
 fn always(action: &str, table: &str, detail: &str) -> Described {
@@ -139,31 +131,18 @@ fn differences(old: &TableSettings, new: &TableSettings) -> String {
     Vec::from_iter(texts).join("; ")
 }
 
-fn backup(BackupCall { table, action }: BackupCall) -> Described {
+fn backup_detail(action: BackupAction) -> String {
     match action {
-        BackupAction::Create(name) => always("CreateBackup", &table, &name),
-        BackupAction::Delete(name) => always("DeleteBackup", &table, &name),
-        BackupAction::Restore { target, .. } => {
-            always("RestoreTable", &table, &format!("to {target}"))
+        BackupAction::Create(name) | BackupAction::Delete(name) => name,
+        BackupAction::Restore { target, .. } => format!("to {target}"),
+        BackupAction::Transfer(_, TransferAction::Begin { request, .. }) => {
+            format!("s3://{}/{}", request.bucket, request.prefix)
         }
-        BackupAction::Transfer(direction, TransferAction::Begin { request, .. }) => {
-            let place = format!("s3://{}/{}", request.bucket, request.prefix);
-            always(&format!("{direction:?}Table"), &table, &place)
-        }
-        BackupAction::Transfer(_, TransferAction::Cancel(id)) => {
-            always("CancelExport", &table, &id)
-        }
+        BackupAction::Transfer(_, TransferAction::Cancel(id)) => id,
         BackupAction::Transfer(direction, TransferAction::Gated(action)) => {
-            backup(BackupCall { table, action: BackupAction::Transfer(direction, *action) })
+            backup_detail(BackupAction::Transfer(direction, *action))
         }
-        BackupAction::Transfer(
-            _,
-            TransferAction::Describe(_) | TransferAction::Inspect(_) | TransferAction::List { .. },
-        )
-        | BackupAction::Window
-        | BackupAction::Enable
-        | BackupAction::Describe(_)
-        | BackupAction::List { .. } => None,
+        _ => String::new(),
     }
 }
 
@@ -232,167 +211,116 @@ impl Names<'_> {
     }
 
     fn command(&self, command: AdminCommand) -> Described {
+        let Operation { recorded, action, .. } = command.operation();
+        let recorded = match recorded {
+            Recorded::Never => return None,
+            Recorded::Manual if self.is_from_node => return None,
+            Recorded::Manual => Recorded::Always,
+            other => other,
+        };
+        let about =
+            |table: &str, detail: &str| Some((recorded, Record::new(action, table, detail)));
         match command {
             AdminCommand::Init(list) => {
-                always("InitCluster", "", &Vec::from_iter(list.nodes.iter().map(address)).join(","))
+                about("", &Vec::from_iter(list.nodes.iter().map(address)).join(","))
                     .filter(|_| list.place_of(&self.groups.context.node_id) == Some(0))
             }
-            AdminCommand::Join { node, .. } => change("JoinNode", "", &address(&node)),
-            AdminCommand::Forget { node_id } => change("ForgetNode", "", &self.node(node_id)),
-            AdminCommand::Drain { node_id, cancel: false } => {
-                change("DrainNode", "", &self.node(node_id))
+            AdminCommand::Join { node, .. } => about("", &address(&node)),
+            AdminCommand::DrainShards { node_id, keeps: Some(keeps) } => {
+                about("", &format!("{}, to {}", self.node(node_id), counted(keeps, "shard")))
             }
-            AdminCommand::DrainShards { node_id, keeps: Some(keeps) } => change(
-                "DrainNode",
-                "",
-                &format!("{}, to {}", self.node(node_id), counted(keeps, "shard")),
-            ),
-            AdminCommand::Drain { node_id, .. } | AdminCommand::DrainShards { node_id, .. } => {
-                change("CancelDrain", "", &self.node(node_id))
-            }
+            AdminCommand::Forget { node_id }
+            | AdminCommand::Drain { node_id, .. }
+            | AdminCommand::DrainShards { node_id, .. } => about("", &self.node(node_id)),
             AdminCommand::Maintenance { node_id, seconds } => {
-                change("SetMaintenance", "", &format!("{}, for {seconds} s", self.node(node_id)))
+                about("", &format!("{}, for {seconds} s", self.node(node_id)))
             }
-            // Its entry may precede the version that has the audit log.
-            AdminCommand::FinishUpgrade => always("FinishUpgrade", "", ""),
-            AdminCommand::EndPlainText => change("EndPlainText", "", ""),
-            AdminCommand::Table { name, capacity } => {
-                change("SetCapacity", &name, &format!("{:?}", capacity?))
-            }
+            AdminCommand::Table { name, capacity } => about(&name, &format!("{:?}", capacity?)),
             AdminCommand::MoveLeader { group, to } => {
-                let list = self.groups.cluster().and_then(|it| it.topology());
-                let to = list
-                    .and_then(|it| it.native(Peer(to)))
-                    .map_or(to.to_string(), |it| it.to_string());
+                let address = self.groups.cluster().and_then(|it| it.topology()?.native(Peer(to)));
+                let to = address.map_or(to.to_string(), |it| it.to_string());
                 // After every restart, canaries move one leader back to each shard.
-                always("MoveLeader", self.table_of(group), &format!("group {group} to {to}"))
+                about(self.table_of(group), &format!("group {group} to {to}"))
                     .filter(|it| !self.is_from_node || it.1.table != CANARY_TABLE)
             }
             AdminCommand::Split { group, .. } => {
-                always("SplitPartition", self.table_of(group), &format!("group {group}"))
+                about(self.table_of(group), &format!("group {group}"))
             }
-            AdminCommand::Keys(KeyCommand::Create(key)) => change(
-                "CreateKey",
-                "",
-                &format!("{} ({}): {}", key.info.name, key.info.id, key.info.rights),
-            ),
+            AdminCommand::Keys(KeyCommand::Create(key)) => {
+                about("", &format!("{} ({}): {}", key.info.name, key.info.id, key.info.rights))
+            }
             AdminCommand::Keys(KeyCommand::Revoke { id }) => {
-                let mut keys =
-                    self.lead.into_iter().flat_map(|lead| &lead.credentials.access_keys().keys);
+                let mut keys = self.lead.iter().flat_map(|it| &it.credentials.access_keys().keys);
                 let key = keys.find(|key| key.info.id == id);
-                change(
-                    "RevokeKey",
-                    "",
-                    &key.map(|it| format!("{} ({id})", it.info.name)).unwrap_or_default(),
-                )
+                about("", &key.map(|it| format!("{} ({id})", it.info.name)).unwrap_or_default())
             }
             AdminCommand::Rights(RightsCommand::Set { name, limit }) => match limit {
-                Some(Limit::Restricted(rights)) => {
-                    change("RestrictCertificate", "", &format!("{name}: {rights}"))
-                }
-                Some(Limit::Revoked) => change("RevokeCertificate", "", &name),
-                None => change("UnrestrictCertificate", "", &name),
+                Some(Limit::Restricted(rights)) => about("", &format!("{name}: {rights}")),
+                _ => about("", &name),
             },
             AdminCommand::Regions(command) => match *command {
-                RegionCommand::Name(name) => change("NameRegion", "", &name),
+                RegionCommand::Name(name) | RegionCommand::Remove(name) => about("", &name),
                 RegionCommand::Add(name, pairing) => {
-                    change("AddRegion", "", &format!("{name} at {}", pairing.nodes.join(",")))
+                    about("", &format!("{name} at {}", pairing.nodes.join(",")))
                 }
-                RegionCommand::Remove(name) => change("RemoveRegion", "", &name),
-                RegionCommand::DeleteRemoved(deletes) => {
-                    change("SetRemovedReplicas", "", if deletes { "delete" } else { "keep" })
-                }
-                RegionCommand::List | RegionCommand::Fetch => None,
+                RegionCommand::DeleteRemoved(true) => about("", "delete"),
+                RegionCommand::DeleteRemoved(false) => about("", "keep"),
+                _ => about("", ""),
             },
             AdminCommand::Recover(command) => match *command {
                 RecoverCommand::Step(_, RecoverStep::Audit(table, detail)) => {
-                    always("Recover", &table, &detail)
+                    about(&table, &detail)
                 }
-                _ => None,
+                _ => about("", ""),
             },
-            AdminCommand::ReplaceTransactions => change("DeleteTable", HOME_TABLE, "forced"),
-            AdminCommand::Archive(command) => self.archive(*command),
-            AdminCommand::Restore(command) => self.restore(*command),
-            AdminCommand::Backup(call) => backup(*call),
-            AdminCommand::Keys(KeyCommand::List | KeyCommand::Fetch { .. })
-            | AdminCommand::Rights(RightsCommand::List | RightsCommand::Poll(_))
-            | AdminCommand::Audit(_)
-            | AdminCommand::Describe
-            | AdminCommand::Joined(_)
-            | AdminCommand::Supersede(_)
-            | AdminCommand::Gone(_)
-            | AdminCommand::Unreachable { .. }
-            | AdminCommand::Groups
-            | AdminCommand::GroupsFrom(_)
-            | AdminCommand::Routes { .. }
-            | AdminCommand::Moves
-            | AdminCommand::Load
-            | AdminCommand::Jobs
-            | AdminCommand::Heat { .. } => None,
+            AdminCommand::ReplaceTransactions => about(HOME_TABLE, "forced"),
+            AdminCommand::Archive(command) => self.archive(*command, &about),
+            AdminCommand::Restore(command) => self.restore(*command, &about),
+            AdminCommand::Backup(call) => about(&call.table, &backup_detail(call.action)),
+            _ => about("", ""),
         }
     }
 
-    fn archive(&self, command: ArchiveCommand) -> Described {
+    fn archive(&self, command: ArchiveCommand, about: About<'_>) -> Described {
         match command {
-            ArchiveCommand::Start { settings, .. } => routine(
-                "StartArchive",
-                "",
-                &format!("{}, for {}", settings.url, counted(settings.retention_days, "day")),
-            ),
-            ArchiveCommand::Stop => change("StopArchive", "", ""),
-            ArchiveCommand::Table { name, is_archived } => {
-                change("UpdateTable", &name, &format!("archived: {is_archived}"))
+            ArchiveCommand::Start { settings: it, .. } => {
+                about("", &format!("{}, for {}", it.url, counted(it.retention_days, "day")))
             }
-            ArchiveCommand::Adopt { cluster_id } => change("AdoptFolder", "", &hex(cluster_id)),
-            ArchiveCommand::Fork { cluster_id } => routine("ForkArchive", "", &hex(cluster_id)),
-            // It can shorten the retention, activate a cluster key, or show that the node's files are a copy.
+            ArchiveCommand::Table { name, is_archived } => {
+                about(&name, &format!("archived: {is_archived}"))
+            }
+            ArchiveCommand::Adopt { cluster_id } | ArchiveCommand::Fork { cluster_id } => {
+                about("", &hex(cluster_id))
+            }
             ArchiveCommand::Report(report) => {
                 let days =
                     report.retention_days.map(|it| format!(", retention {}", counted(it, "day")));
-                routine("FollowNode", "", &(self.node(report.node_id) + &days.unwrap_or_default()))
-            }
-            ArchiveCommand::Flushed { table } => {
-                always("DiscardUnarchived", self.table(table), "").filter(|_| !self.is_from_node)
+                about("", &(self.node(report.node_id) + &days.unwrap_or_default()))
             }
             ArchiveCommand::Remember { changes, .. } => {
-                let table = self.table(*changes.keys().next()?);
-                always("ForgetArchived", table, "").filter(|_| !self.is_from_node)
+                about(self.table(*changes.keys().next()?), "")
             }
-            ArchiveCommand::Holds(HoldCommand::Add(Hold { table, .. }))
+            ArchiveCommand::Flushed { table }
+            | ArchiveCommand::Holds(HoldCommand::Add(Hold { table, .. }))
             | ArchiveCommand::Holds(HoldCommand::Secure { table, .. }) => {
-                always("ChangeHold", self.table(table), "").filter(|_| !self.is_from_node)
+                about(self.table(table), "")
             }
-            ArchiveCommand::Holds(HoldCommand::Release(id)) => {
-                always("ChangeHold", "", &id).filter(|_| !self.is_from_node)
-            }
-            ArchiveCommand::Describe
-            | ArchiveCommand::Holds(HoldCommand::List(_))
-            | ArchiveCommand::Board(_)
-            | ArchiveCommand::AwaitDeletion { .. }
-            | ArchiveCommand::Claim { .. }
-            | ArchiveCommand::Definitions { .. } => None,
+            ArchiveCommand::Holds(HoldCommand::Release(id)) => about("", &id),
+            _ => about("", ""),
         }
     }
 
-    fn restore(&self, command: RestoreCommand) -> Described {
+    fn restore(&self, command: RestoreCommand, about: About<'_>) -> Described {
         match command {
             RestoreCommand::Create { table, .. } => {
                 let (record, settings) = crate::cluster::read_definition(&table)?;
-                let origin = settings.restore.filter(|it| !it.is_import());
-                let detail = origin.map_or("an import".to_owned(), |it| {
-                    format!("a restore of {}", it.source_table)
-                });
-                change("CreateTable", &record.name, &detail)
+                match settings.restore.filter(|it| !it.is_import()) {
+                    Some(it) => about(&record.name, &format!("a restore of {}", it.source_table)),
+                    None => about(&record.name, "an import"),
+                }
             }
-            RestoreCommand::Store { table, job: None, .. } => {
-                routine("OpenTable", self.table(table), "")
-            }
-            RestoreCommand::Store { .. }
-            | RestoreCommand::Describe { .. }
-            | RestoreCommand::Read { .. }
-            | RestoreCommand::List
-            | RestoreCommand::Poll
-            | RestoreCommand::Respond { .. } => None,
+            RestoreCommand::Store { table, .. } => about(self.table(table), ""),
+            _ => about("", ""),
         }
     }
 }

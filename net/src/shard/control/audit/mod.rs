@@ -15,17 +15,16 @@ use forebay_storage::store::{RangeEnd, Visit};
 
 use super::Control;
 use super::system_group::no_space_for_records;
+use crate::admin::{AdminAnswer, Recorded, Rejected};
 use crate::audit::{AuditCommand, Log, Queue, Record, Sender, Verdict};
 use crate::cluster::{self, Known, audit_key};
 use crate::refusal::Refusal;
-use crate::replication::AdminAnswer;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Progress, message};
-use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Shard};
-use describe::{Recorded, describe};
+use describe::describe;
 
 const REPEAT_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const PAGE_RECORDS: usize = 128;
@@ -42,7 +41,7 @@ pub(in crate::shard) struct Recorder {
     /// The record of the request whose handler is running.
     pub(super) running: Option<Record>,
     /// The error in that handler's response.
-    failure: Option<String>,
+    pub(super) failure: Option<Rejected>,
 }
 
 #[derive(Debug, Default)]
@@ -67,8 +66,8 @@ impl Recorder {
 
     pub(super) fn note_answer(&mut self, answer: &AdminAnswer) {
         self.failure = match answer {
-            AdminAnswer::Refused(words) => Some(words.clone()),
-            AdminAnswer::Backup(Err(error)) => Some(error.message.clone()),
+            AdminAnswer::Refused(words) => Some(words.clone().into()),
+            AdminAnswer::Backup(Err(error)) => Some(error.message.clone().into()),
             _ => None,
         };
     }
@@ -153,14 +152,12 @@ impl Shard {
                 requests.send_refusal(caller, refusal);
                 return Ok(Outcome::Done);
             }
-            _ if recorded == Recorded::IfWritten => {}
+            _ if recorded == Recorded::Routine => {}
             (Err(refusal), _) if !is_repeated(refusal.code) => {
                 requests.record(record.refused(Verdict::Failed, &refusal.message));
             }
-            (_, Some(words))
-                if !words.contains("try again") && !words.contains("does not lead") =>
-            {
-                requests.record(record.refused(Verdict::Failed, &words));
+            (_, Some(Rejected { message, is_temporary: false })) => {
+                requests.record(record.refused(Verdict::Failed, &message));
             }
             (Ok(Outcome::Done), None) if recorded == Recorded::Always => requests.record(record),
             _ => {}
@@ -239,13 +236,7 @@ impl Control {
             AuditCommand::Read { log, after } => {
                 return self.read_records(groups, requests, caller, log, after);
             }
-            AuditCommand::Report(records) if requests.connections.is_node(caller.conn) => records,
-            AuditCommand::Report(_) => {
-                return Err(Refusal::constant(
-                    ErrorCode::AccessDenied,
-                    "only routers report denials",
-                ));
-            }
+            AuditCommand::Report(records) => records,
         };
         for mut record in records {
             record.bound();
@@ -264,9 +255,7 @@ impl Control {
         log: Log,
         after: u64,
     ) -> Result<Outcome, Refusal> {
-        if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        once_chosen!(self.leads_system(groups, requests));
         let (group, mut records) = (self.system.group.expect("this shard leads it"), Vec::new());
         let [newest, known] = [u64::MAX, after].map(|sequence| audit_key(log, sequence));
         let (from, to) = (Bound::Included(newest.as_bytes()), Bound::Excluded(known.as_bytes()));
@@ -284,5 +273,17 @@ impl Control {
             )),
             _ => Ok(requests.answer_admin(caller, &AdminAnswer::Audit(records))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_whose_message_says_try_again_is_still_final() {
+        let mut recorder = Recorder::default();
+        recorder.note_answer(&AdminAnswer::Refused("no host is named try again".to_owned()));
+        assert!(!recorder.failure.unwrap().is_temporary);
     }
 }

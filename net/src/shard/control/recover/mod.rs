@@ -19,6 +19,7 @@ use forebay_storage::store::{GroupOrdinal, Read, Refused};
 
 use self::chosen::ChosenTimes;
 use super::Control;
+use crate::admin::AdminAnswer;
 use crate::cluster::security::encryption::Credentials;
 use crate::cluster::{self, Topology, member_payload};
 use crate::partition::Blocked;
@@ -27,7 +28,7 @@ use crate::recover::{
     Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, Seal, TableImage,
 };
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, MemberState, Proposal};
+use crate::replication::{MemberState, Proposal};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -70,6 +71,7 @@ impl Control {
         requests: &mut Requests,
         caller: Caller,
         command: RecoverCommand,
+        required: ClusterVersion,
     ) -> Result<Outcome, Refusal> {
         let Some(cluster) = groups.cluster() else {
             return Err(Refusal::constant(ErrorCode::Overloaded, "this shard knows no cluster"));
@@ -101,7 +103,7 @@ impl Control {
                 .map_or(Ok(Changed), |it| reports::has_record(groups, it, position, hash)),
             RecoverCommand::Read(id, from) => reports::find(groups, id)
                 .map_or(Ok(Changed), |it| reports::read(groups, it, &from.0)),
-            _ if cluster.version() < ClusterVersion::FORCED_RECOVERY => {
+            _ if cluster.version() < required => {
                 return Err(invalid("a recovery requires cluster version 15"));
             }
             RecoverCommand::Bar { session, topology, bars_drive } => {

@@ -19,7 +19,7 @@ use forebay_core::key::KeyRef;
 use forebay_core::message::{CreateTableRequest, DeleteTableRequest, PutRequest, ReturnValues};
 use forebay_core::table::TableDescription;
 use forebay_dynamodb::backup::RestorePoint;
-use forebay_net::replication::{AdminCommand, RestoreCommand};
+use forebay_net::admin::{AdminCommand, RestoreCommand};
 use forebay_services::archiver::{
     Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, claiming, flush_deleted,
 };

@@ -12,7 +12,7 @@ use forebay_core::message::{
     PutRequest, ReplicaAction, ReturnValues,
 };
 use forebay_core::table::{Features, TableSettings, from_json};
-use forebay_net::replication::{AdminCommand, Pairing, RegionCommand};
+use forebay_net::admin::{AdminCommand, Pairing, RegionCommand};
 use forebay_services::Transport;
 
 use super::model::KEY_PREFIX;

@@ -1,9 +1,12 @@
 //! The admin protocol: operators' commands to a cluster node, and the responses.
 //!
 //! They travel as JSON in frames of the native protocol ([`Kind::Admin`]), between binaries of any version.
-//! Unknown fields are ignored, and unknown commands are rejected.
+//! Unknown fields are ignored, and unknown commands are rejected. [`AdminCommand::operation`] is the table of all
+//! operations. A new one needs a row there, a handler in `shard/control`, and a command in `forebay admin`.
 //!
 //! [`Kind::Admin`]: forebay_core::message::Kind::Admin
+
+mod operations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,24 +21,30 @@ use forebay_dynamodb::auth::{AccessKey, KeyInfo};
 use forebay_dynamodb::backup::{BackupCall, BackupResult};
 use serde::{Deserialize, Serialize};
 
-use super::{ArchiveCommand, ArchiveState, ComparisonStatus, CopyStatus, Topology, TopologyNode};
 use crate::audit::{AuditCommand, Record};
 use crate::frame::{self, Frame, SendBuf};
 use crate::recover::{RecoverAnswer, RecoverCommand};
+use crate::replication::{ComparisonStatus, CopyStatus, Topology, TopologyNode};
 use crate::rights::{Policy, RightsCommand};
+
+pub use crate::cluster::Rejected;
+pub use crate::cluster::archive::protocol::*;
+pub use crate::cluster::regions::pairings::*;
+pub use operations::Operation;
+pub(crate) use operations::{Recorded, Right};
 
 /// Bytes of a command, at most. A recovery's can have the largest item, in Base64.
 pub const ADMIN_BYTES_MAX: usize = 6 << 20;
 
-/// A question or an order.
+/// A request of the admin protocol, which operators' commands send to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminCommand {
-    /// Who are you?
+    /// Describes the node.
     Describe,
-    /// You are one of this new cluster. Only for a node that is in none.
+    /// Makes the node a founder of this new cluster. Only for a node that is in none.
     Init(Topology),
-    /// One more node for your cluster. Only for the shard that leads its system group; it is in the
+    /// Adds a node to the cluster. Only for the shard that leads its system group; it is in the
     /// cluster when a description says so.
     Join {
         /// The node, in no cluster yet.
@@ -43,36 +52,35 @@ pub enum AdminCommand {
         /// The node that it was before it lost its data.
         replaces: Option<[u8; 16]>,
     },
-    /// You are one of this cluster now. Only for a node that is in none, and that this list names.
+    /// Notifies the node that this cluster has added it. Only for a node that is in none, and that this list names.
     Joined(Topology),
     /// This cluster has replaced the node's own, so the node must stop. Only from a node.
     Supersede(ClusterIdentity),
-    /// The groups that have a member on your shard. It fails if they do not fit in a frame.
+    /// Lists the groups that have a member on the shard. It fails if they do not fit in a frame.
     Groups,
     /// One page of them, from this position on. The first page is at 0.
     GroupsFrom(u32),
-    /// Who has which keys: the partitions that your shard leads, or, from a MemDS server, all of them.
+    /// Lists the partitions that the shard leads, or, from a MemDS server, all of them.
     Routes {
         /// Only this table's.
         table: Option<String>,
-        /// Where the answer before ended.
+        /// Where the previous page ended.
         behind: Option<String>,
     },
-    /// Every node knows the newest version: put it in force. Only for the shard that leads the system group.
+    /// Activates the newest cluster version. Only for the shard that leads the system group.
     FinishUpgrade,
-    /// Every node has shown a certificate: end plain text, for good. Only for the shard that leads the system
-    /// group.
+    /// Permanently ends plain text in the cluster. Only for the shard that leads the system group.
     EndPlainText,
-    /// This node is gone for good. Only for the shard that leads the system group.
+    /// Removes a node that is permanently lost. Only for the shard that leads the system group.
     Forget {
-        /// Which.
+        /// The node.
         node_id: [u8; 16],
     },
-    /// This node is to be emptied. Only for the shard that leads the system group.
+    /// Drains a node. Only for the shard that leads the system group.
     Drain {
-        /// Which.
+        /// The node.
         node_id: [u8; 16],
-        /// It is to be so no longer.
+        /// Cancels the drain instead.
         cancel: bool,
     },
     /// Drain some of a node's shards. Only for the shard that leads the system group; it is recorded when a
@@ -85,12 +93,12 @@ pub enum AdminCommand {
     },
     /// This node may be absent for maintenance. Only for the shard that leads the system group.
     Maintenance {
-        /// Which.
+        /// The node.
         node_id: [u8; 16],
         /// For how long from now; 0 ends the maintenance.
         seconds: u32,
     },
-    /// Which members and leads move? Only for the shard that leads the system group.
+    /// Lists the replicas that are moving. Only for the shard that leads the system group.
     Moves,
     /// These shards' data are gone: another node answers at their addresses. Replaces what was said before.
     Gone(Vec<u32>),
@@ -103,40 +111,40 @@ pub enum AdminCommand {
     },
     /// Replace the table of transactions, even if it looks healthy. Only for the shard that leads the system group.
     ReplaceTransactions,
-    /// How much of this table may be used? Or: let it be so much. Only for the shard that leads the system group.
+    /// Reads or sets a table's capacity. Only for the shard that leads the system group.
     Table {
         /// Its name.
         name: String,
-        /// What is to be.
+        /// The new capacity. None only reads it.
         capacity: Option<Capacity>,
     },
-    /// How much is there to do at your shard?
+    /// Reports the shard's load.
     Load,
     /// To shard 0: lists the node's background jobs.
     Jobs,
-    /// What is used of this table at your shard?
+    /// Reports the use of a table's partitions on the shard.
     Heat {
         /// Its name.
         table: String,
     },
     /// Let another shard lead this group.
     MoveLeader {
-        /// Which.
+        /// The group.
         group: u64,
         /// The shard that is to lead.
         to: u32,
     },
-    /// Make two of this partition. Only for the shard that leads its group.
+    /// Splits a partition. Only for the shard that leads its group.
     Split {
         /// Its group.
         group: u64,
-        /// Of the partition as whoever asks knows it: what was divided since is left alone.
+        /// The partition's epoch as the sender knows it. A partition that has split since is not split again.
         epoch: u64,
         /// Where the upper half begins, in hexadecimal digits; None: in the middle.
         cut: Option<String>,
     },
     /// About a table that is being restored.
-    Restore(Box<super::RestoreCommand>),
+    Restore(Box<RestoreCommand>),
     /// A backup operation of the DynamoDB API, from a router. Only for the shard that leads the system group.
     Backup(Box<BackupCall>),
     /// About access keys. Only for the shard that leads the system group.
@@ -144,7 +152,7 @@ pub enum AdminCommand {
     /// About the cluster's archive. Only for the shard that leads the system group.
     Archive(Box<ArchiveCommand>),
     /// About the cluster's name and the regions that it is paired with. Only for the shard that leads the system group.
-    Regions(Box<super::RegionCommand>),
+    Regions(Box<RegionCommand>),
     /// About the rights of certificates.
     Rights(RightsCommand),
     /// About the audit log.
@@ -646,7 +654,7 @@ pub struct PartitionHeat {
 pub struct ShardLoad {
     /// By global table and region, over the partitions that it leads: those with the longest lag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub peers: Vec<super::PeerLoad>,
+    pub peers: Vec<PeerLoad>,
     /// One word.
     pub phase: String,
     /// Groups that it leads.
@@ -688,7 +696,7 @@ pub struct TableLoad {
     pub hottest: Option<(String, u8)>,
 }
 
-/// An answer.
+/// The response to an [`AdminCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminAnswer {
@@ -719,7 +727,7 @@ pub enum AdminAnswer {
     /// To [`AdminCommand::Archive`].
     Archive(Box<ArchiveState>),
     /// To [`AdminCommand::Regions`].
-    Regions(Box<super::Pairings>),
+    Regions(Box<Pairings>),
     /// To [`AdminCommand::Rights`].
     Rights(Policy),
     /// To [`AuditCommand::Read`].
@@ -727,11 +735,11 @@ pub enum AdminAnswer {
     /// It is being done; ask again to see when it has happened.
     Accepted,
     /// To [`AdminCommand::Restore`].
-    Restore(Box<super::RestoreState>),
+    Restore(Box<RestoreState>),
     /// To [`AdminCommand::Backup`].
     Backup(BackupResult),
     /// To [`AdminCommand::Recover`].
     Recover(Box<RecoverAnswer>),
-    /// It is not done, for this reason.
+    /// The command was [`Rejected`], with this message.
     Refused(String),
 }
