@@ -8,13 +8,20 @@ use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::random;
 use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{RANGES_MAX, TableSettings};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
+use super::security::audit::Auditing;
 use super::{Begin, Chosen, NotStored, Order, Topology, TopologyNode, Write, items, system_key};
 
+/// The most partitions that a table can be created with.
+const PARTITIONS_MAX: u32 = 1 << 17;
+/// That limit before cluster version 3, when a table's item contains its partitions.
+const PARTITIONS_MAX_WHOLE: u32 = RANGES_MAX as u32;
+
 /// The node list, the active version, and the writes and orders that wait to be sent.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Context {
     pub(super) random_state: u64,
     /// The number of shards, on a standalone node.
@@ -25,6 +32,8 @@ pub(crate) struct Context {
     pub(super) unix_millis_at_zero: u64,
     pub(super) writes: VecDeque<Write>,
     pub(super) orders: Vec<Order>,
+    /// The audit records that the writes will carry.
+    pub(crate) audit: Auditing,
 }
 
 impl Context {
@@ -32,11 +41,9 @@ impl Context {
         Context {
             random_state: begin.random_seed,
             shards: begin.shards,
-            topology: None,
             version: ClusterVersion::FIRST,
             unix_millis_at_zero: begin.unix_millis_at_zero,
-            writes: VecDeque::new(),
-            orders: Vec::new(),
+            ..Context::default()
         }
     }
 
@@ -54,6 +61,13 @@ impl Context {
         let mut key = KeyBuf::new();
         system_key(name, &mut key);
         self.write(TableId(0), None, item, key);
+    }
+
+    /// Queues the deletion of the item that a table has under this name.
+    pub(super) fn free_name(&mut self, table: TableId, name: &str, then: Chosen) {
+        let mut key = KeyBuf::new();
+        system_key(name, &mut key);
+        self.writes.push_back(Write { key, item: None, table, then: Some(then), shows: true });
     }
 
     /// The next random number. The node got the seed from the operating system.
@@ -111,13 +125,8 @@ impl Context {
     pub(super) fn delete_partition(&mut self, record: &PartitionRecord) {
         let mut key = KeyBuf::new();
         items::partition_key(record, &mut key);
-        self.writes.push_back(Write {
-            key,
-            item: None,
-            table: record.table,
-            then: None,
-            shows: false,
-        });
+        let table = record.table;
+        self.writes.push_back(Write { key, item: None, table, then: None, shows: false });
     }
 
     pub(super) fn is_gone(&self, peer: Peer) -> bool {
@@ -141,11 +150,19 @@ impl Context {
             false => Err(NotStored::TooEarly { active: self.version, required }),
         }
     }
-}
 
-impl super::SystemState {
     /// Takes the wall clock's new zero, after the shard's clock has skipped time.
     pub(crate) fn set_wall_clock(&mut self, unix_millis_at_zero: u64) {
-        self.context.unix_millis_at_zero = unix_millis_at_zero;
+        self.unix_millis_at_zero = unix_millis_at_zero;
+    }
+
+    /// Partitions that a new table can have.
+    pub(crate) fn partitions_max(&self) -> u32 {
+        if self.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
+    }
+
+    /// The partitions with which a new table has its warm throughput.
+    pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
+        settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
     }
 }

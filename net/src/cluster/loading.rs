@@ -4,7 +4,7 @@
 //! partitions come together. Each group's state is filled in as its item arrives. At the end, tables and partitions
 //! are joined, one slice at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
@@ -12,12 +12,11 @@ use forebay_core::key::KeyRef;
 use forebay_core::table::{TableDescription, TableRecord, TableSettings, TableStatus};
 use forebay_core::time::Nanos;
 
-use super::Topology;
-use super::items::{Known, read};
-use super::{SLICE, SystemState};
 use crate::cluster::archive::protocol::retired_name;
+use crate::cluster::items::{Known, read};
 use crate::cluster::tables::catalog::{Partitions, Table};
 use crate::cluster::tables::changes::Change;
+use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, SystemState, Topology};
 
 /// What was read so far.
 #[derive(Debug, Default)]
@@ -38,6 +37,37 @@ pub(crate) struct Malformed {
     pub(crate) item: usize,
 }
 
+impl Leftovers {
+    pub(super) fn add(&mut self, context: &Context, partitions: Partitions, is_inline: bool) {
+        // A table in the old format also has partition items if its migration had begun.
+        let have_items = !is_inline || context.writes_partitions();
+        self.queue.push_back(Remains { partitions, have_items });
+    }
+
+    /// Removes one slice of those partitions.
+    pub(super) fn remove_some(
+        &mut self,
+        context: &mut Context,
+        catalog: &mut Catalog,
+        placement: &mut Placement,
+    ) {
+        for _ in 0..SLICE {
+            let Some(remains) = self.queue.front_mut() else { return };
+            let have_items = remains.have_items;
+            let Some(record) = remains.partitions.pop() else {
+                self.queue.pop_front();
+                continue;
+            };
+            catalog.forget(record.group);
+            placement.forget(record.group);
+            catalog.dirty.remove(&record.group);
+            if have_items {
+                context.delete_partition(&record);
+            }
+        }
+    }
+}
+
 impl SystemState {
     /// Whether the catalog is still incomplete.
     pub(crate) fn is_loading(&self) -> bool {
@@ -56,7 +86,7 @@ impl SystemState {
         let malformed = Malformed { item: loading.items };
         let settings = || TableSettings::from_item(ItemRef::trusted(item)).map_err(|_| malformed);
         let known = read(key, item).ok_or(malformed)?;
-        self.audit.load_carried(ItemRef::trusted(item));
+        self.context.audit.load_carried(ItemRef::trusted(item));
         if let Known::Table(TableRecord { id, .. })
         | Known::InlineTable(TableDescription { id, .. }) = &known
         {
@@ -68,52 +98,29 @@ impl SystemState {
             }
         }
         match known {
-            Known::Nodes(nodes) => Ok((1, nodes)),
-            Known::Drains(nodes) => {
-                self.drains.set(&self.context, &mut self.placement, nodes);
-                Ok((1, None))
-            }
+            Known::Nodes(nodes) => return Ok((1, nodes)),
+            Known::Drains(nodes) => self.drains.set(&self.context, &mut self.placement, nodes),
             Known::Maintenance(nodes) => {
                 self.maintenance.until = nodes.into_iter().collect();
                 self.maintenance.apply(&self.context, &mut self.placement);
-                Ok((1, None))
             }
             Known::AccessKeys(keys) => {
-                self.credentials.access_keys = self.credentials.unwrapped(keys);
-                Ok((1, None))
+                self.credentials.access_keys = self.credentials.unwrapped(keys)
             }
             Known::Pairings(pairings) => {
-                self.credentials.pairings = self.credentials.unwrapped(pairings);
-                Ok((1, None))
+                self.credentials.pairings = self.credentials.unwrapped(pairings)
             }
-            Known::Archive(archive) => {
-                self.archiving.stored = Some(archive);
-                Ok((1, None))
-            }
-            Known::Archived(archived) => {
-                self.archiving.archived = archived;
-                Ok((1, None))
-            }
-            Known::Holds(holds) => {
-                self.archiving.holds.all = holds;
-                Ok((1, None))
-            }
-            Known::Policy(policy) => {
-                self.policy = policy.into();
-                Ok((1, None))
-            }
-            Known::Audit(record) => {
-                self.audit.load_filed(&record);
-                Ok((1, None))
-            }
+            Known::Archive(archive) => self.archiving.stored = Some(archive),
+            Known::Archived(archived) => self.archiving.archived = archived,
+            Known::Holds(holds) => self.archiving.holds.all = holds,
+            Known::Policy(policy) => self.credentials.policy = policy.into(),
+            Known::Audit(record) => self.context.audit.load_filed(&record),
             Known::Table(record) => {
                 loading.tables.insert(record.id, (record, settings()?, malformed.item, false));
-                Ok((1, None))
             }
             Known::Partition(record) => {
                 loading.partitions.entry(record.table).or_default().push(record.clone());
-                self.known(&record);
-                Ok((1, None))
+                self.catalog.register(&mut self.placement, &record);
             }
             Known::InlineTable(description) => {
                 let (table, count) = (description.id, description.partitions.len());
@@ -124,11 +131,12 @@ impl SystemState {
                     let record = partition.to_record(table).ok_or(malformed)?;
                     let loading = self.loading.as_mut().expect("it is loading");
                     loading.partitions.entry(table).or_default().push(record.clone());
-                    self.known(&record);
+                    self.catalog.register(&mut self.placement, &record);
                 }
-                Ok((count, None))
+                return Ok((count, None));
             }
         }
+        Ok((1, None))
     }
 
     /// After the last item, joins one slice of the tables with their partitions. Returns true when all are done.
@@ -139,12 +147,14 @@ impl SystemState {
                 // Partitions without a table are left from an unfinished creation, or from a deletion.
                 let remains = std::mem::take(&mut loading.partitions);
                 let remains = remains.into_values();
-                self.remains.extend(remains.map(|of| Remains { partitions: of, have_items: true }));
+                self.leftovers
+                    .queue
+                    .extend(remains.map(|of| Remains { partitions: of, have_items: true }));
                 for (id, name) in std::mem::take(&mut loading.half_retired) {
-                    self.free_name(id, &name);
+                    self.context.free_name(id, &name, Chosen::Retired(id));
                 }
                 self.loading = None;
-                self.audit.file_carried(&mut self.context);
+                self.context.file_carried();
                 return Ok(true);
             };
             let mut partitions = loading.partitions.remove(&id).unwrap_or_default();
@@ -154,12 +164,12 @@ impl SystemState {
             let stands_alone = partitions.get(0).members.configuration.members()[0].id.0 == 0;
             let (status, founded) = (record.status, record.founded || stands_alone);
             if crate::cluster::tables::capacity::has_notice(&record, &settings) {
-                self.telling.begin(id, now);
+                self.notices.begin(id, now);
             }
             self.deriving.note(id, &settings);
             self.catalog.insert(Table { record, settings, partitions, logged: status, is_inline });
             if is_inline {
-                self.inline.insert(id);
+                self.catalog.inline.insert(id);
             }
             match status {
                 // An initial member may have been down when the table was created.
@@ -186,28 +196,8 @@ pub(super) struct Remains {
     have_items: bool,
 }
 
-impl SystemState {
-    pub(super) fn leave(&mut self, partitions: Partitions, is_inline: bool) {
-        // A table in the old format also has partition items if its migration had begun.
-        let have_items = !is_inline || self.context.writes_partitions();
-        self.remains.push_back(Remains { partitions, have_items });
-    }
-
-    /// Removes one slice of those partitions.
-    pub(super) fn remove_some(&mut self) {
-        for _ in 0..SLICE {
-            let Some(remains) = self.remains.front_mut() else { return };
-            let have_items = remains.have_items;
-            let Some(record) = remains.partitions.pop() else {
-                self.remains.pop_front();
-                continue;
-            };
-            self.catalog.forget(record.group);
-            self.placement.forget(record.group);
-            self.dirty.remove(&record.group);
-            if have_items {
-                self.context.delete_partition(&record);
-            }
-        }
-    }
+/// The partitions whose records have yet to be removed, by table.
+#[derive(Debug, Default)]
+pub(super) struct Leftovers {
+    pub(super) queue: VecDeque<Remains>,
 }

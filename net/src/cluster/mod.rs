@@ -19,7 +19,7 @@
 //! | `regions` | pairings with other regions, and the replicas of global tables |
 //! | `security` | access keys, the cluster key, rights, the audit log |
 //! | `items`, `loading`, `image` | the stored format, and how a new leader and a recovery read it |
-//! | `context` | what all parts share: the nodes, the version, the queued writes and orders |
+//! | `context` | what all parts share: the nodes, the version, the queued writes and orders, and their audit records |
 //!
 //! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So
 //! [`SystemState::work`] handles only a few per call, and [`SystemState::is_busy`] says whether more remain. Items
@@ -46,28 +46,26 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::random;
-use forebay_core::routing::PartitionRecord;
-use forebay_core::table::{TableDescription, TableRecord, TableStatus};
+use forebay_core::table::{TableDescription, TableRecord};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use archive::Archiving;
 pub(crate) use archive::restores::{CLOSED, RESTORES_MAX, mark_closed};
+use archive::retired::Lingering;
 use context::Context;
 pub(crate) use items::{
     ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
     nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
 };
 pub(crate) use loading::Malformed;
-use loading::{Loading, Remains};
+use loading::{Leftovers, Loading};
 use nodes::drains::Drains;
 pub use nodes::lineage::Lineage;
 pub(crate) use nodes::lineage::standalone_identity;
@@ -82,11 +80,11 @@ pub(crate) use placement::{APART_NANOS, Seen, UnderWay, successor};
 pub use placement::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
 use security::encryption::Credentials;
 pub use tables::capacity::CapacityNotice;
-use tables::capacity::Telling;
-use tables::catalog::{Catalog, Table};
-pub(crate) use tables::changes::NewTable;
-use tables::changes::{Changes, Creation};
-use tables::compat::InlineTables;
+use tables::capacity::CapacityNotices;
+use tables::catalog::Catalog;
+use tables::changes::Changes;
+use tables::creations::Creations;
+pub(crate) use tables::creations::NewTable;
 use tables::features::Deriving;
 pub(crate) use tables::homes::HEALTHY_HOME;
 pub(crate) use tables::members::{exact_range, member_payload, with_boundaries};
@@ -154,46 +152,19 @@ pub(crate) enum Chosen {
     Capacity(TableId),
 }
 
-/// An instruction to a shard.
+/// An instruction to the shard `to`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Create the shard's members of these partitions' groups.
-    Found {
-        /// The shard.
-        to: Peer,
-        /// The table, with only those partitions.
-        part: Box<TableDescription>,
-    },
+    /// Create the shard's members of the groups in `part`, which describes only some of a table's partitions.
+    Found { to: Peer, part: Box<TableDescription> },
     /// Drop the shard's members of all the table's groups.
-    Drop {
-        /// The shard.
-        to: Peer,
-        /// The table.
-        table: TableId,
-    },
+    Drop { to: Peer, table: TableId },
     /// Close the table's partitions to clients.
-    Retire {
-        /// The shard.
-        to: Peer,
-        /// The table.
-        table: TableId,
-    },
+    Retire { to: Peer, table: TableId },
     /// Accept clients' writes to the table.
-    Open {
-        /// The shard.
-        to: Peer,
-        /// The table.
-        table: TableId,
-    },
+    Open { to: Peer, table: TableId },
     /// Apply the table's capacity limit.
-    Capacity {
-        /// The shard.
-        to: Peer,
-        /// The table.
-        table: TableId,
-        /// The limit.
-        notice: CapacityNotice,
-    },
+    Capacity { to: Peer, table: TableId, notice: CapacityNotice },
 }
 
 /// A completed table change, for the client that requested it.
@@ -221,7 +192,8 @@ pub(crate) struct Begin {
     pub(crate) unix_millis_at_zero: u64,
 }
 
-/// The state of the system group's leader. Its own methods change tables, or several parts together.
+/// The state of the system group's leader. Each part owns its state, and takes the other parts that it needs as
+/// arguments. The methods of this type drive the parts, and make the changes that rewrite a table's item.
 #[derive(Debug)]
 pub(crate) struct SystemState {
     /// The leader's ballot.
@@ -229,28 +201,18 @@ pub(crate) struct SystemState {
     pub(crate) context: Context,
     balances: bool,
     pub(crate) drains: Drains,
-    maintenance: Maintenance,
+    pub(crate) maintenance: Maintenance,
     pub(crate) credentials: Credentials,
-    /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
-    contacts: BTreeSet<String>,
     pub(crate) archiving: Archiving,
-    pub(crate) audit: security::audit::Auditing,
-    policy: Arc<crate::rights::Policy>,
-    unflushed: BTreeMap<TableId, archive::retired::Unflushed>,
-    home_drain: Option<tables::homes::HomeDrain>,
-    deriving: Deriving,
+    pub(crate) lingering: Lingering,
+    pub(crate) deriving: Deriving,
     loading: Option<Loading>,
-    catalog: Catalog,
+    pub(crate) catalog: Catalog,
     pub(crate) placement: Placement,
-    creations: VecDeque<Creation>,
+    pub(crate) creations: Creations,
     pub(crate) changes: Changes,
-    /// Groups whose membership needs to be recorded.
-    dirty: BTreeSet<GroupId>,
-    inline: InlineTables,
-    telling: Telling,
-    /// Partitions of deleted tables, waiting for removal.
-    remains: VecDeque<Remains>,
-    answers: Vec<Answer>,
+    notices: CapacityNotices,
+    leftovers: Leftovers,
 }
 
 impl SystemState {
@@ -263,23 +225,16 @@ impl SystemState {
             drains: Drains::default(),
             maintenance: Maintenance::default(),
             credentials: Credentials::default(),
-            contacts: Default::default(),
             archiving: Archiving::new(random::next(&mut !begin.random_seed)),
-            audit: security::audit::Auditing::default(),
-            policy: Arc::default(),
-            unflushed: BTreeMap::new(),
-            home_drain: None,
+            lingering: Lingering::default(),
             deriving: Deriving::new(begin.random_seed),
             loading: Some(Loading::default()),
             catalog: Catalog::default(),
             placement: Placement::new(begin.replace_after_nanos),
-            creations: VecDeque::new(),
+            creations: Creations::default(),
             changes: Changes::default(),
-            dirty: BTreeSet::new(),
-            inline: InlineTables::default(),
-            telling: Telling::default(),
-            remains: VecDeque::new(),
-            answers: Vec::new(),
+            notices: CapacityNotices::default(),
+            leftovers: Leftovers::default(),
         };
         if let Some(topology) = begin.topology {
             state.set_nodes(topology);
@@ -302,41 +257,42 @@ impl SystemState {
     /// Does one slice of the pending work.
     pub(crate) fn work(&mut self, now: Nanos) {
         // A request's record must not be bound to a write of this work.
-        if self.is_loading() || !self.context.writes.is_empty() || self.audit.request.is_some() {
+        if self.is_loading()
+            || !self.context.writes.is_empty()
+            || self.context.audit.request.is_some()
+        {
             return;
         }
         self.derive_some(now);
         self.create_some();
         self.migrate_slice();
         self.write_members(now);
-        self.remove_some();
+        self.leftovers.remove_some(&mut self.context, &mut self.catalog, &mut self.placement);
         self.retire_one(now);
         self.drain_home(now);
         self.ask_some(now);
-        self.tell_capacities(now);
+        self.notices.send_due(&mut self.context, &self.catalog, now);
     }
 
     /// Whether there is more to do at once.
     pub(crate) fn is_busy(&self) -> bool {
-        let has_work =
-            !(self.creations.is_empty() && self.dirty.is_empty() && self.remains.is_empty())
-                || self.changes.is_busy()
-                || self.deriving.is_busy()
-                || self.is_migrating();
+        let has_work = !(self.creations.queue.is_empty()
+            && self.catalog.dirty.is_empty()
+            && self.leftovers.queue.is_empty())
+            || self.changes.is_busy()
+            || self.deriving.is_busy()
+            || self.catalog.is_migrating(&self.context);
         has_work && !self.is_loading() && self.context.writes.is_empty()
     }
 
     /// When the next timer is due.
     pub(crate) fn wake_at(&self) -> Option<Nanos> {
         let asks = self.changes.wake_at();
-        let retires = self.unflushed.values().map(|it| it.due_at).min();
-        let drains = self.home_drain.as_ref().map(|it| it.due_at);
-        let timers = [asks, self.inline.write_at(), self.telling.wake_at(), retires, drains];
+        let retires = self.lingering.unflushed.values().map(|it| it.due_at).min();
+        let drains = self.lingering.home_drain.as_ref().map(|it| it.due_at);
+        let timers =
+            [asks, self.catalog.inline.write_at(), self.notices.wake_at(), retires, drains];
         timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
-    }
-
-    pub(crate) fn take_answers(&mut self) -> Vec<Answer> {
-        std::mem::take(&mut self.answers)
     }
 
     /// Logs a table's item as `record` has it; with its partitions, if it has them now.
@@ -359,67 +315,11 @@ impl SystemState {
         self.context.write(record.id, then, bytes, key);
     }
 
-    /// The table of this name.
-    pub(crate) fn named(&self, name: &str) -> Option<&TableRecord> {
-        self.catalog.by_name(name).map(|table| &table.record)
-    }
-
-    /// The table with this number.
-    pub(crate) fn table(&self, id: TableId) -> Option<&TableRecord> {
-        self.catalog.get(id).map(|table| &table.record)
-    }
-
-    /// The table that the group keeps a partition of.
-    pub(crate) fn table_of(&self, group: GroupId) -> Option<&TableRecord> {
-        self.table(self.catalog.table_of(group)?)
-    }
-
-    /// The table with the next higher id.
-    pub(crate) fn table_after(&self, id: TableId) -> Option<TableId> {
-        self.catalog.after(id)
-    }
-
-    /// Whether a table of this name is about to exist.
-    pub(crate) fn is_creating(&self, name: &str) -> bool {
-        self.creations.iter().any(|creation| creation.record.name == name)
-    }
-
-    /// A table's description for clients.
-    pub(crate) fn describe(&self, table: TableId) -> Option<TableDescription> {
-        let mut description = self.catalog.get(table).map(Table::describe)?;
-        // A client fails if none of the nodes that it knows has the number. Larger nodes redirect.
-        let common = self.context.shard_count().max(1) as u16;
-        description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
-        Some(description)
-    }
-
-    /// The table names after this one, in order.
-    pub(crate) fn names_after(&self, name: &str) -> impl Iterator<Item = &String> {
-        let after = (Bound::Excluded(name), Bound::Unbounded);
-        let names = self.catalog.names().range::<str, _>(after);
-        names.filter(|(_, id)| !self.is_retired(**id)).map(|(name, _)| name)
-    }
-
-    /// Whether the group is of a table that is being deleted.
-    pub(crate) fn is_going(&self, group: GroupId) -> bool {
-        let Some(id) = self.catalog.table_of(group) else { return false };
-        match self.catalog.get(id) {
-            Some(table) => table.record.status == TableStatus::Deleting,
-            None => self.creations.iter().all(|creation| creation.record.id != id),
-        }
-    }
-
     /// Frees one slice of the state after leadership has ended. Returns true while more remains.
     pub(crate) fn shed(&mut self) -> bool {
         let has_groups = self.placement.shed(SLICE);
         let has_tables = self.catalog.shed(SLICE);
         let has_changes = self.changes.shed();
         has_groups || has_tables || has_changes
-    }
-
-    fn known(&mut self, record: &PartitionRecord) {
-        self.catalog.know(record);
-        let peers = record.members.configuration.members().iter().map(|member| member.peer);
-        self.placement.know(record.group, record.shard(), peers);
     }
 }

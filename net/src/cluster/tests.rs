@@ -13,13 +13,15 @@ mod maintenance;
 mod restores;
 mod splits;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use forebay_core::ids::{ShardId, Slot};
 use forebay_core::message::peer::{GroupReport, Marks};
 use forebay_core::paxos::{Az, Change as MemberChange, ConfigurationAt, MemberId};
-use forebay_core::table::{KeySchema, KeyType, TableSettings};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{KeySchema, KeyType, TableSettings, TableStatus};
 
 use super::*;
 
@@ -137,7 +139,7 @@ impl World {
         for order in orders {
             self.carry_out(order);
         }
-        self.answers.extend(self.state.take_answers());
+        self.answers.extend(self.state.changes.take_answers());
     }
 
     fn carry_out(&mut self, order: Order) {
@@ -189,7 +191,10 @@ impl World {
     fn create(&mut self, name: &str, partitions: u32) -> TableId {
         let schema = KeySchema::partition_only("id", KeyType::S);
         let name = name.to_owned();
-        self.state.create(NewTable { name, schema, partitions, created_unix_millis: 1 })
+        self.state.creations.create(
+            &mut self.state.context,
+            NewTable { name, schema, partitions, created_unix_millis: 1 },
+        )
     }
 
     /// Every table is whole and active, each of its groups has all members, and nothing else is left.
@@ -363,7 +368,7 @@ fn a_deletion_is_answered_when_one_node_is_left_and_ends_when_it_is_back() {
     world.state.delete(table);
     (0..50).for_each(|_| world.turn());
     assert_eq!(world.answers.len(), 1);
-    assert!(world.state.named("table").is_some(), "the name is not free yet");
+    assert!(world.state.catalog.named("table").is_some(), "the name is not free yet");
     world.away.clear();
     world.settle();
     assert!(world.items.is_empty() && world.groups.is_empty());
@@ -378,7 +383,7 @@ fn a_creation_that_finds_no_room_is_given_up_and_leaves_nothing() {
     let write = world.state.context.next_write().expect("more partitions");
     assert_eq!(world.state.no_room(write), Some(table));
     world.settle();
-    assert!(world.items.is_empty() && world.state.names_after("").next().is_none());
+    assert!(world.items.is_empty() && world.state.catalog.names_after("").next().is_none());
 }
 
 #[test]

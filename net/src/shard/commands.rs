@@ -49,7 +49,7 @@ impl Shard {
                 millis - std::mem::replace(&mut clock.skipped_millis, millis);
             self.requests.recorder.unix_millis_at_zero = context.unix_millis_at_zero;
             if let Some(lead) = self.control.system.lead_mut() {
-                lead.set_wall_clock(context.unix_millis_at_zero);
+                lead.context.set_wall_clock(context.unix_millis_at_zero);
             }
         }
     }
@@ -411,7 +411,7 @@ impl Shard {
         let now = self.groups.now;
         let led = self.control.leads_system(&mut self.groups, &mut self.requests);
         let (lead, _) = led.map_err(|_| super::control::nodes::not_system_leader().message)?;
-        lead.announce_maintenance(node_id, now + nanos, now)
+        lead.maintenance.announce(&mut lead.context, &mut lead.placement, node_id, now + nanos, now)
     }
 
     /// Whether the shard can serve everything it has.

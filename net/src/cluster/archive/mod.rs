@@ -19,7 +19,7 @@ use crate::cluster::archive::protocol::{
     Generation,
 };
 use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
-use crate::cluster::{Context, SystemState, system_key};
+use crate::cluster::{Catalog, Context, SystemState, system_key};
 
 /// A page of definitions ends at this size, in which an unchanged table counts as the next.
 const PAGE_BYTES: usize = 16 << 10;
@@ -147,9 +147,6 @@ impl Archiving {
 
     /// Stores the settings, except for a shorter retention, unless the cluster archives elsewhere. A standalone node's
     /// id serves as its cluster's.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
     pub(crate) fn start(
         &mut self,
         context: &mut Context,
@@ -274,6 +271,28 @@ impl Archiving {
     pub(super) fn is_on(&self) -> bool {
         self.archive().is_some_and(|archive| archive.is_on)
     }
+
+    /// For the copy that every node keeps for `forebay recover`.
+    pub(crate) fn definitions(
+        &self,
+        catalog: &Catalog,
+        known: Generation,
+        after: u64,
+    ) -> DefinitionsPage {
+        let (mut page, mut bytes, mut after) = (Vec::new(), 0, TableId(after));
+        while bytes < PAGE_BYTES
+            && let Some(table) = catalog.after(after).and_then(|id| catalog.get(id))
+        {
+            after = table.record.id;
+            let is_news = known.0 != self.token
+                || self.changed.get(&after).is_some_and(|change| *change > known.1);
+            let item = is_news.then(|| table.settings.add_to(table.record.to_item()));
+            let item = item.map(|item| item.to_bytes().expect("settings are bounded"));
+            bytes += item.as_ref().map_or(UNCHANGED_BYTES, Vec::len);
+            page.push((after.0, item));
+        }
+        page
+    }
 }
 
 impl SystemState {
@@ -283,7 +302,7 @@ impl SystemState {
         let claims = archive.as_mut().map(|archive| std::mem::take(&mut archive.claims));
         ArchiveState {
             archive,
-            deleting: self.unflushed.keys().map(|table| table.0).collect(),
+            deleting: self.lingering.unflushed.keys().map(|table| table.0).collect(),
             reports: self.archiving.reports.values().map(|(_, report)| report.clone()).collect(),
             claims: claims
                 .filter(|_| self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()),
@@ -295,11 +314,6 @@ impl SystemState {
         }
     }
 
-    /// Whether a deletion waits for the archive that is not among the sorted `known` ones.
-    pub(crate) fn has_other_deletion(&self, known: &[u64]) -> bool {
-        self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
-    }
-
     /// **Rule (archive drain).** Shortens the retention once no node's configuration has a longer one.
     pub(crate) fn note_archiver(
         &mut self,
@@ -308,7 +322,7 @@ impl SystemState {
     ) -> Result<(), String> {
         let sender = report.node_id;
         self.archiving.reports.insert(sender, (now, report));
-        self.settle_encryption(now);
+        self.credentials.settle_encryption(&mut self.context, &self.archiving, now);
         let days_of = |node: &[u8; 16]| self.archiving.recent(node, now)?.retention_days;
         let nodes = self.context.nodes();
         let nodes = nodes.map(|node| &node.node_id);
@@ -322,22 +336,5 @@ impl SystemState {
             }
             _ => Ok(()),
         }
-    }
-
-    /// For the copy that every node keeps for `forebay recover`.
-    pub(crate) fn definitions(&self, known: Generation, after: u64) -> DefinitionsPage {
-        let (mut page, mut bytes, mut after) = (Vec::new(), 0, TableId(after));
-        while bytes < PAGE_BYTES
-            && let Some(table) = self.catalog.after(after).and_then(|id| self.catalog.get(id))
-        {
-            after = table.record.id;
-            let is_news = known.0 != self.archiving.token
-                || self.archiving.changed.get(&after).is_some_and(|change| *change > known.1);
-            let item = is_news.then(|| table.settings.add_to(table.record.to_item()));
-            let item = item.map(|item| item.to_bytes().expect("settings are bounded"));
-            bytes += item.as_ref().map_or(UNCHANGED_BYTES, Vec::len);
-            page.push((after.0, item));
-        }
-        page
     }
 }

@@ -2,11 +2,11 @@
 
 use forebay_core::ids::TableId;
 use forebay_core::item::Item;
-use forebay_core::table::{Features, TableRecord, TableSettings, TableStatus};
+use forebay_core::table::{Features, TableSettings, TableStatus};
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::archive::protocol::StoredJob;
-use crate::cluster::{Chosen, NewTable, NotStored, Order, SystemState};
+use crate::cluster::{Catalog, Chosen, Context, Order, SystemState};
 
 /// Closed tables at a time, as in DynamoDB. Every poll of a node lists them.
 pub(crate) const RESTORES_MAX: usize = 50;
@@ -18,54 +18,35 @@ pub(crate) fn mark_closed(description: Item, is_closed: bool) -> Item {
     if is_closed { description.with(CLOSED, true) } else { description }
 }
 
-impl SystemState {
+impl Catalog {
     /// Whether the table's new members are created [`CLOSED`]. An older leader would never open them.
-    pub(crate) fn closes_members(&self, id: TableId) -> bool {
-        self.is_closed(id) && self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
+    pub(crate) fn closes_members(&self, context: &Context, id: TableId) -> bool {
+        self.is_closed(id) && context.check_version(ClusterVersion::COMPLETENESS).is_ok()
     }
 
-    /// The table's opening is chosen.
-    pub(crate) fn open_members(&mut self, id: TableId) {
-        if let Some(table) = self.catalog.get(id).filter(|_| self.closes_members(id)) {
-            self.context
+    /// Orders the table's shards to accept clients' writes, once its opening is chosen.
+    pub(crate) fn open_members(&self, context: &mut Context, id: TableId) {
+        if let Some(table) = self.get(id).filter(|_| self.closes_members(context, id)) {
+            context
                 .orders
                 .extend(table.partitions.holders().map(|to| Order::Open { to, table: id }));
         }
     }
 
-    pub(crate) fn is_closed(&self, id: TableId) -> bool {
-        self.catalog.closed.contains(&id)
-    }
-
-    pub(crate) fn is_restoring(&self, id: TableId) -> bool {
-        self.is_closed(id) && self.settings(id).is_some_and(|it| it.restore.is_some())
-    }
-
     pub(crate) fn restoring_tables(&self) -> impl Iterator<Item = TableId> {
-        self.catalog.closed.iter().copied().filter(|id| self.is_restoring(*id))
-    }
-
-    /// Begins to create a closed table with the hash seed and capacity of `source`.
-    pub(crate) fn create_closed(
-        &mut self,
-        new: NewTable,
-        source: &TableRecord,
-        settings: TableSettings,
-        partitions_min: u32,
-    ) -> Result<TableId, NotStored> {
-        let id = self.create_with_settings(new, settings, source.capacity, partitions_min)?;
-        self.creations.back_mut().expect("it was just queued").record.hash_seed = source.hash_seed;
-        Ok(id)
+        self.closed.iter().copied().filter(|id| self.is_restoring(*id))
     }
 
     /// None unless the table is ACTIVE.
     pub(crate) fn job(&self, id: TableId) -> Option<StoredJob> {
-        let table = self.catalog.get(id).filter(|it| it.record.status == TableStatus::Active)?;
+        let table = self.get(id).filter(|it| it.record.status == TableStatus::Active)?;
         let job = table.settings.restore.as_ref().and_then(|restore| restore.job.clone());
         let (name, revision) = (table.record.name.clone(), table.settings.revision);
         Some(StoredJob { table: id.0, name, revision, job })
     }
+}
 
+impl SystemState {
     /// Replaces the job of a closed table whose settings have this revision. None opens the table.
     pub(crate) fn store_job(
         &mut self,

@@ -9,19 +9,17 @@
 //! the end of archiving drops it without a flush, and so do full disks on the majority of a partition's replicas,
 //! unless a backup or an export still needs it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::ids::TableId;
-use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::planted::{self, Bug};
-use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::homes::HomeDrain;
-use crate::cluster::{Chosen, Order, SystemState, Write, node_of, system_key};
+use crate::cluster::{Archiving, Catalog, Chosen, Context, Order, SystemState, node_of};
 
 /// How long DeleteTable waits for the archive: well below the clients' default timeout of five seconds.
 const FLUSH_WAIT_NANOS: u64 = 3 * Nanos::PER_SECOND;
@@ -30,6 +28,13 @@ const AGAIN_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 
 /// How long the archive may keep the space of a deleted table on full disks.
 const FULL_WAIT_NANOS: u64 = 30 * Nanos::PER_SECOND;
+
+/// The DELETING tables whose partitions the archive or transactions still need.
+#[derive(Debug, Default)]
+pub(crate) struct Lingering {
+    pub(in crate::cluster) unflushed: BTreeMap<TableId, Unflushed>,
+    pub(in crate::cluster) home_drain: Option<HomeDrain>,
+}
 
 /// A DELETING table whose partitions still exist.
 #[derive(Debug)]
@@ -41,47 +46,57 @@ pub(crate) struct Unflushed {
     full: Option<(Nanos, Nanos)>,
 }
 
-impl SystemState {
-    pub(crate) fn is_retired(&self, id: TableId) -> bool {
-        self.catalog.retired.contains(&id)
+impl Archiving {
+    /// Notes the time of a deletion that is about to be stored. The table's feeds go on after it.
+    pub(crate) fn date_deletion(
+        &self,
+        context: &Context,
+        catalog: &mut Catalog,
+        id: TableId,
+        unix_millis: u64,
+    ) {
+        let is_known = self.is_on() && context.check_version(ClusterVersion::COMPLETENESS).is_ok();
+        if let Some(table) = catalog.get_mut(id).filter(|_| is_known) {
+            table.settings.history.deleted_unix_millis = Some(unix_millis);
+        }
     }
+}
 
-    /// The table of any status whose [`retired_name`] this is.
-    pub(crate) fn with_retired_name(&self, name: &str) -> Option<&TableRecord> {
-        let id = u64::from_str_radix(name.rsplit('.').next()?, 16).ok()?;
-        self.table(TableId(id)).filter(|_| retired_name(id) == name)
+impl Lingering {
+    /// Whether a deletion waits for the archive that is not among the sorted `known` ones.
+    pub(crate) fn has_other_deletion(&self, known: &[u64]) -> bool {
+        self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
     }
 
     /// Whether the table's partitions may stay for long, and so need their lost members replaced.
-    pub(crate) fn is_lingering(&self, id: TableId) -> bool {
-        self.is_retired(id) && self.unflushed.contains_key(&id)
+    pub(crate) fn contains(&self, catalog: &Catalog, id: TableId) -> bool {
+        catalog.is_retired(id) && self.unflushed.contains_key(&id)
             || self.home_drain.as_ref().is_some_and(|it| it.table == id)
     }
+}
 
-    fn has_lost_quorum(&self, id: TableId) -> bool {
-        let Some(partitions) = self.catalog.get(id).map(|it| &it.partitions) else { return false };
-        partitions.holders().any(|peer| self.context.is_gone(peer))
-            && partitions.some(0, partitions.len()).any(|it| self.context.is_lost(it))
-    }
-
+impl SystemState {
     /// Drops a DELETING table's partitions, once neither the archive nor transactions need them.
     pub(crate) fn drop_after_flush(&mut self, id: TableId, now: Nanos) {
-        if self.settings(id).is_some_and(|it| it.history.is_drained) {
-            return self.begin_dropping(id, now);
+        if self.catalog.settings(id).is_some_and(|it| it.history.is_drained) {
+            return self.changes.begin_dropping(&mut self.context, &mut self.catalog, id, now);
         }
-        if self.is_replaced_home(id) {
-            self.home_drain = Some(HomeDrain::new(id, now));
-            return self.answer(id);
+        if self.catalog.is_replaced_home(id) {
+            self.lingering.home_drain = Some(HomeDrain::new(id, now));
+            return self.changes.answer(&self.context, &self.catalog, id);
         }
-        if !(self.archiving.is_on() && self.settings(id).is_some_and(|it| it.is_archived())) {
-            return self.begin_dropping(id, now);
+        if !(self.archiving.is_on() && self.catalog.settings(id).is_some_and(|it| it.is_archived()))
+        {
+            return self.changes.begin_dropping(&mut self.context, &mut self.catalog, id, now);
         }
-        let due_at = if self.is_retired(id) { now } else { now + FLUSH_WAIT_NANOS };
-        self.unflushed.insert(id, Unflushed { due_at, closed: BTreeSet::new(), full: None });
+        let due_at = if self.catalog.is_retired(id) { now } else { now + FLUSH_WAIT_NANOS };
+        self.lingering
+            .unflushed
+            .insert(id, Unflushed { due_at, closed: BTreeSet::new(), full: None });
     }
 
     pub(crate) fn table_flushed(&mut self, id: TableId, now: Nanos) {
-        if self.unflushed.remove(&id).is_some() {
+        if self.lingering.unflushed.remove(&id).is_some() {
             self.drop_drained(id, now);
         }
     }
@@ -90,7 +105,7 @@ impl SystemState {
     pub(crate) fn drop_drained(&mut self, id: TableId, now: Nanos) {
         let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
         let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
-            return self.begin_dropping(id, now);
+            return self.changes.begin_dropping(&mut self.context, &mut self.catalog, id, now);
         };
         table.settings.history.is_drained = true;
         let record = table.record.clone();
@@ -99,7 +114,9 @@ impl SystemState {
 
     /// Drops the table without its flush, and logs the loss.
     pub(crate) fn abandon_flush(&mut self, id: TableId, reason: &str, now: Nanos) {
-        if let Some(table) = self.table(id).filter(|_| self.unflushed.contains_key(&id)) {
+        if let Some(table) =
+            self.catalog.table(id).filter(|_| self.lingering.unflushed.contains_key(&id))
+        {
             tracing::warn!(
                 "deleting table {} although the archive has not confirmed its last writes, because {reason}; \
                  `forebay archive status` shows the last time to which it can be restored",
@@ -111,14 +128,14 @@ impl SystemState {
 
     /// A partition's majority has no space. A working store still gets the time to take the last writes.
     pub(crate) fn retired_lacks_space(&mut self, id: TableId, now: Nanos) {
-        let Some(wait) = self.unflushed.get_mut(&id) else { return };
+        let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         let ongoing = wait.full.filter(|(_, last)| now.since(*last) < FULL_WAIT_NANOS);
         let (first, _) = *wait.full.insert((ongoing.map_or(now, |(first, _)| first), now));
         if now.since(first) < FULL_WAIT_NANOS {
             return;
         }
         wait.full = None;
-        match self.check_unneeded(id) {
+        match self.archiving.check_unneeded(&self.catalog, id) {
             Ok(()) => self.abandon_flush(
                 id,
                 "full disks have kept a partition from writing for 30 s",
@@ -130,20 +147,13 @@ impl SystemState {
         }
     }
 
-    /// Notes the time of a deletion that is about to be stored. The table's feeds go on after it.
-    pub(crate) fn date_deletion(&mut self, id: TableId, unix_millis: u64) {
-        let is_known = self.archiving.is_on()
-            && self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
-        if let Some(table) = self.catalog.get_mut(id).filter(|_| is_known) {
-            table.settings.history.deleted_unix_millis = Some(unix_millis);
-        }
-    }
-
     /// Orders the shards of one table that is due to close its partitions.
     pub(crate) fn retire_one(&mut self, now: Nanos) {
         let (is_archiving, version) =
             (self.archiving.is_on(), self.context.check_version(ClusterVersion::COMPLETENESS));
-        let Some((&id, wait)) = self.unflushed.iter_mut().find(|(_, it)| it.due_at <= now) else {
+        let Some((&id, wait)) =
+            self.lingering.unflushed.iter_mut().find(|(_, it)| it.due_at <= now)
+        else {
             return;
         };
         if !is_archiving {
@@ -154,7 +164,7 @@ impl SystemState {
         }
         wait.due_at =
             now + if self.catalog.retired.contains(&id) { AGAIN_NANOS.1 } else { AGAIN_NANOS.0 };
-        if self.has_lost_quorum(id) {
+        if self.catalog.has_lost_quorum(&self.context, id) {
             return self.abandon_flush(id, "the nodes of a partition were removed", now);
         }
         let holders = self.catalog.get(id).into_iter().flat_map(|table| table.partitions.holders());
@@ -163,11 +173,13 @@ impl SystemState {
 
     /// A shard's members have logged that the table is retired. The name is free once no client can write to it.
     pub(crate) fn partitions_retired(&mut self, id: TableId, from: Peer) {
-        let Some(wait) = self.unflushed.get_mut(&id) else { return };
+        let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         wait.closed.insert(from);
-        let Some(table) = self.catalog.get(id).filter(|_| !self.is_retired(id)) else { return };
+        let Some(table) = self.catalog.get(id).filter(|_| !self.catalog.is_retired(id)) else {
+            return;
+        };
         let holders = || table.partitions.holders().filter(|peer| !self.context.is_gone(*peer));
-        let open = holders().filter(|peer| !self.unflushed[&id].closed.contains(peer));
+        let open = holders().filter(|peer| !self.lingering.unflushed[&id].closed.contains(peer));
         let (nodes, open) =
             (BTreeSet::from_iter(holders().map(node_of)), BTreeSet::from_iter(open.map(node_of)));
         // A group has at most one member on a node, so another of its members has seen the row chosen.
@@ -183,19 +195,6 @@ impl SystemState {
         );
         self.catalog.retire(id);
         self.write_table(&record, None);
-        self.free_name(id, &record.name);
-    }
-
-    /// Removes the item that a retired table had under its name.
-    pub(crate) fn free_name(&mut self, table: TableId, name: &str) {
-        let mut key = KeyBuf::new();
-        system_key(name, &mut key);
-        self.context.writes.push_back(Write {
-            key,
-            item: None,
-            table,
-            then: Some(Chosen::Retired(table)),
-            shows: true,
-        });
+        self.context.free_name(id, &record.name, Chosen::Retired(id));
     }
 }

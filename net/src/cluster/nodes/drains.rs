@@ -9,7 +9,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::items::{DRAINS_KEY, drains_item};
-use crate::cluster::{Context, Placement, SystemState, name_of};
+use crate::cluster::{Context, Placement, name_of};
 
 /// The nodes that are being drained.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Drains {
 }
 
 impl Drains {
-    /// These nodes, and no others, are to be emptied.
+    /// Replaces the set of draining nodes.
     pub(crate) fn set(
         &mut self,
         context: &Context,
@@ -29,7 +29,7 @@ impl Drains {
         self.apply(context, placement);
     }
 
-    /// Nodes that are to be emptied, by place.
+    /// The places of the draining nodes in the node list.
     pub(crate) fn places(&self, context: &Context) -> impl Iterator<Item = usize> {
         let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
         let drains =
@@ -37,26 +37,23 @@ impl Drains {
         drains.map(|(place, _)| place)
     }
 
-    /// The list of nodes has changed, or which ones are to be emptied.
+    /// Passes the draining nodes to placement, after they or the node list have changed.
     pub(crate) fn apply(&self, context: &Context, placement: &mut Placement) {
         let places: BTreeSet<usize> = self.places(context).collect();
         placement.set_drains(&places);
     }
-}
 
-impl SystemState {
-    /// Has a node emptied, or no longer. Whether that is news: then it is being written down.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
+    /// Starts or cancels a node's drain. Returns whether that is a change, whose write is then queued.
     pub(crate) fn drain(
         &mut self,
+        context: &mut Context,
+        placement: &mut Placement,
         node_id: &[u8; 16],
         cancel: bool,
         hears: &dyn Fn(Peer) -> bool,
     ) -> Result<bool, String> {
-        let topology = self.context.topology.as_ref().ok_or("this node is in no cluster")?;
-        let (version, needed) = (self.context.version, ClusterVersion::MOVES);
+        let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
+        let (version, needed) = (context.version, ClusterVersion::MOVES);
         if version < needed {
             return Err(format!(
                 "drain requires cluster version {needed} (active: {version}); run `forebay admin finish-upgrade`"
@@ -67,20 +64,20 @@ impl SystemState {
         let is_listed = |id: &[u8; 16]| {
             topology.place_of(id).is_some_and(|place| !topology.nodes[place].is_gone())
         };
-        let mut nodes = self.drains.nodes.clone();
+        let mut nodes = self.nodes.clone();
         nodes.retain(is_listed);
         let is_news = if cancel { nodes.remove(node_id) } else { nodes.insert(*node_id) };
         if !is_news {
             return Ok(false);
         }
         if !cancel {
-            let judged = self.placement.balance.judge(place, hears);
+            let judged = placement.balance.judge(place, hears);
             let name = name_of(place, &topology.nodes[place]);
             judged.map_err(|refusal| format!("{name} cannot be drained: {refusal}"))?;
         }
         // Even an empty list is stored, because a deletion cannot carry an audit record.
-        self.context.store(DRAINS_KEY, drains_item(&nodes));
-        self.drains.set(&self.context, &mut self.placement, nodes);
+        context.store(DRAINS_KEY, drains_item(&nodes));
+        self.set(context, placement, nodes);
         Ok(true)
     }
 }

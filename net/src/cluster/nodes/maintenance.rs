@@ -8,7 +8,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::items::{MAINTENANCE_KEY, maintenance_item};
-use crate::cluster::{Context, Placement, SystemState};
+use crate::cluster::{Context, Placement};
 
 /// The nodes in announced maintenance.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    /// The list of nodes has changed, or which ones are in maintenance.
+    /// Passes the end times to placement, after they or the node list have changed.
     pub(crate) fn apply(&self, context: &Context, placement: &mut Placement) {
         let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
         let until = nodes.filter(|(_, node)| !node.is_gone()).filter_map(|(place, node)| {
@@ -28,22 +28,19 @@ impl Maintenance {
         });
         placement.set_maintenance(until.collect());
     }
-}
 
-impl SystemState {
     /// Lets a node be absent until `until`; a time that has passed ends its maintenance. A change is written to
     /// the log.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
-    pub(crate) fn announce_maintenance(
+    pub(crate) fn announce(
         &mut self,
+        context: &mut Context,
+        placement: &mut Placement,
         node_id: &[u8; 16],
         until: Nanos,
         now: Nanos,
     ) -> Result<(), String> {
-        let topology = self.context.topology.as_ref().ok_or("this node is in no cluster")?;
-        let (active, required) = (self.context.version, ClusterVersion::MAINTENANCE);
+        let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
+        let (active, required) = (context.version, ClusterVersion::MAINTENANCE);
         if active < required {
             return Err(format!(
                 "maintenance requires cluster version {required} (active: {active}); run `forebay admin \
@@ -52,14 +49,14 @@ impl SystemState {
         }
         let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
         place.ok_or("the cluster has no such node")?;
-        let mut nodes = self.maintenance.until.clone();
-        nodes.insert(*node_id, self.context.unix_millis(until));
-        nodes.retain(|_, until| self.context.unix_millis(now) < *until);
-        if nodes != self.maintenance.until {
+        let mut nodes = self.until.clone();
+        nodes.insert(*node_id, context.unix_millis(until));
+        nodes.retain(|_, until| context.unix_millis(now) < *until);
+        if nodes != self.until {
             // Even an empty list is stored, because a deletion cannot carry an audit record.
-            self.context.store(MAINTENANCE_KEY, maintenance_item(&nodes));
-            self.maintenance.until = nodes;
-            self.maintenance.apply(&self.context, &mut self.placement);
+            context.store(MAINTENANCE_KEY, maintenance_item(&nodes));
+            self.until = nodes;
+            self.apply(context, placement);
         }
         Ok(())
     }

@@ -15,9 +15,12 @@ use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::{DEAD_AFTER_NANOS, Rejected, Seen, SystemState, Topology, TopologyNode};
+use crate::cluster::{
+    Catalog, Creations, DEAD_AFTER_NANOS, Placement, Rejected, Seen, SystemState, Topology,
+    TopologyNode,
+};
 
-/// A node for people, who know it by its host name or address.
+/// A node's name in messages for operators.
 pub(crate) fn name_of(place: usize, node: &TopologyNode) -> String {
     let at = if node.is_gone() { "a node".to_owned() } else { node.name() };
     format!("{at} (index {place}, node {:032x})", u128::from_be_bytes(node.node_id))
@@ -49,8 +52,8 @@ pub(crate) fn with_node(
     list.map_err(|error| error.to_string())
 }
 
-/// The list with the newest version in force that this program knows, once every node has `shown` that it
-/// knows it. Says of each other node what is to be done. `missed` says how long a shard was not heard.
+/// The list with this binary's newest version active, once every node has `shown` that it supports that version.
+/// Otherwise the error has advice for each node. `missed` returns how long a shard has been silent.
 pub(crate) fn with_newest_version(
     known: &Topology,
     shown: impl Fn(usize) -> Option<ClusterVersion>,
@@ -91,34 +94,15 @@ pub(crate) fn with_newest_version(
     Ok(Some(Topology { version: newest, ..known.clone() }))
 }
 
-impl SystemState {
-    /// The list without a node that is gone for good, and holds no member of any group. `me` is the place of
-    /// this one.
-    pub(crate) fn without_node<'a>(
-        &self,
-        known: &Topology,
-        node_id: &[u8; 16],
-        me: Option<usize>,
-        grows: bool,
-        see: impl Fn(Peer) -> Seen<'a>,
-    ) -> Result<Option<Topology>, Rejected> {
-        let place = known.place_of(node_id).ok_or("the cluster has no such node")?;
-        let node = &known.nodes[place];
-        if node.is_gone() {
-            return Ok(None);
-        }
-        if !grows {
-            return Err("nodes cannot be removed from a cluster of `forebay dev`".into());
-        }
-        let name = name_of(place, node);
-        let checked = check_silence(known, place, me, see).and_then(|()| self.check_members(place));
-        checked.map_err(|it| Rejected { message: format!("{name} {}", it.message), ..it })?;
-        known.struck_out(place).map(Some).map_err(|error| error.to_string().into())
-    }
-
+impl Placement {
     /// Whether no group has a member on the node.
-    fn check_members(&self, place: usize) -> Result<(), Rejected> {
-        let held = self.placement.held_by(place).filter(|(group, _)| !self.is_going(*group));
+    fn check_members(
+        &self,
+        catalog: &Catalog,
+        creations: &Creations,
+        place: usize,
+    ) -> Result<(), Rejected> {
+        let held = self.held_by(place).filter(|(group, _)| !creations.is_going(catalog, *group));
         let (mut told, mut untold) = (0, 0);
         for (_, is_told) in held {
             *(if is_told { &mut told } else { &mut untold }) += 1;
@@ -140,7 +124,33 @@ impl SystemState {
     }
 }
 
-/// Whether nobody hears the node, and nobody has for long.
+impl SystemState {
+    /// The list without a node that is permanently lost, and holds no member. `me` is the leader's own place.
+    pub(crate) fn without_node<'a>(
+        &self,
+        known: &Topology,
+        node_id: &[u8; 16],
+        me: Option<usize>,
+        grows: bool,
+        see: impl Fn(Peer) -> Seen<'a>,
+    ) -> Result<Option<Topology>, Rejected> {
+        let place = known.place_of(node_id).ok_or("the cluster has no such node")?;
+        let node = &known.nodes[place];
+        if node.is_gone() {
+            return Ok(None);
+        }
+        if !grows {
+            return Err("nodes cannot be removed from a cluster of `forebay dev`".into());
+        }
+        let name = name_of(place, node);
+        let checked = check_silence(known, place, me, see)
+            .and_then(|()| self.placement.check_members(&self.catalog, &self.creations, place));
+        checked.map_err(|it| Rejected { message: format!("{name} {}", it.message), ..it })?;
+        known.struck_out(place).map(Some).map_err(|error| error.to_string().into())
+    }
+}
+
+/// Fails if any node reaches this one, or if the leader has reached it recently.
 fn check_silence<'a>(
     known: &Topology,
     place: usize,

@@ -12,7 +12,10 @@ use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{MEMBERS_WANTED, SystemState, Topology, TopologyError, TopologyNode, name_of};
+use crate::cluster::{
+    Catalog, Context, Creations, MEMBERS_WANTED, Placement, Topology, TopologyError, TopologyNode,
+    name_of,
+};
 
 /// The part of a node's entry that concerns its shard count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -114,22 +117,29 @@ impl Topology {
     }
 }
 
-impl SystemState {
+impl Context {
+    /// The list that records this. None if `known` has changes that placement has not seen.
+    pub(crate) fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
+        let seen = self.topology.as_deref().filter(|seen| *seen == known)?;
+        Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))
+    }
+}
+
+impl Placement {
     /// The place of a node whose draining shards have become empty, which its entry does not say yet.
-    pub(crate) fn newly_drained(&self) -> Option<usize> {
-        let mut nodes = self.context.topology.iter().flat_map(|known| &known.nodes).enumerate();
+    pub(crate) fn newly_drained(
+        &self,
+        context: &Context,
+        catalog: &Catalog,
+        creations: &Creations,
+    ) -> Option<usize> {
+        let mut nodes = context.topology.iter().flat_map(|known| &known.nodes).enumerate();
         nodes.position(|(place, node)| {
             let keeps = node.resize.keeps.filter(|_| !node.resize.is_drained && !node.is_gone());
             keeps.is_some_and(|keeps| {
-                self.placement.is_drained(place, keeps, |it| self.is_going(it))
+                self.is_drained(place, keeps, |it| creations.is_going(catalog, it))
             })
         })
-    }
-
-    /// The list that records this. None if `known` has changes that placement has not seen.
-    pub(crate) fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
-        let seen = self.context.topology.as_deref().filter(|seen| *seen == known)?;
-        Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))
     }
 }
 

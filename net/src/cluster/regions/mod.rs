@@ -9,7 +9,7 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::items::{REGIONS_KEY, pairings_item};
 use crate::cluster::regions::pairings::{Pairings, RegionCommand};
-use crate::cluster::{Context, Credentials, NotStored, SystemState};
+use crate::cluster::{Archiving, Catalog, Context, Credentials, NotStored};
 
 const UNNAMED: &str = "this cluster has no region name; run `forebay admin regions name`";
 
@@ -40,34 +40,39 @@ impl Credentials {
         self.pairings = next;
         Ok(())
     }
-}
 
-impl SystemState {
-    pub(crate) fn change_pairings(&mut self, command: RegionCommand) -> Result<(), NotStored> {
+    pub(crate) fn change_pairings(
+        &mut self,
+        context: &mut Context,
+        archiving: &Archiving,
+        catalog: &Catalog,
+        command: RegionCommand,
+    ) -> Result<(), NotStored> {
         match &command {
-            RegionCommand::Fetch => self.credentials.check_unwrapped(),
-            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => self
-                .credentials
-                .check_new_secret(&self.context, &self.archiving)
-                .map_err(|it| it.message),
+            RegionCommand::Fetch => self.check_unwrapped(),
+            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => {
+                self.check_new_secret(context, archiving).map_err(|it| it.message)
+            }
             _ => Ok(()),
         }
         .map_err(NotStored::Invalid)?;
-        let mut next = self.credentials.pairings.clone();
-        self.edit(&mut next, command).map_err(NotStored::Invalid)?;
-        if next == self.credentials.pairings {
+        let mut next = self.pairings.clone();
+        Self::edit(catalog, &mut next, command).map_err(NotStored::Invalid)?;
+        if next == self.pairings {
             return Ok(());
         }
-        self.context.check_version(match next.deletes_removed {
+        context.check_version(match next.deletes_removed {
             true => ClusterVersion::REPLICA_DELETION,
             false => ClusterVersion::GLOBAL_TABLES,
         })?;
-        self.credentials
-            .store_pairings(&mut self.context, next, self.credentials.access_keys.cluster_key)
-            .map_err(NotStored::Invalid)
+        self.store_pairings(context, next, self.access_keys.cluster_key).map_err(NotStored::Invalid)
     }
 
-    fn edit(&self, pairings: &mut Pairings, command: RegionCommand) -> Result<(), String> {
+    fn edit(
+        catalog: &Catalog,
+        pairings: &mut Pairings,
+        command: RegionCommand,
+    ) -> Result<(), String> {
         match command {
             RegionCommand::Name(name) => {
                 check_region_name(&name)?;
@@ -88,7 +93,7 @@ impl SystemState {
                 pairings.peers.insert(region, pairing);
             }
             RegionCommand::Remove(region) => {
-                if let Some(table) = self.table_shared_with(&region) {
+                if let Some(table) = catalog.table_shared_with(&region) {
                     return Err(format!(
                         "the table {table} has a replica in {region}; remove that first, with `forebay replicas remove`"
                     ));
@@ -100,9 +105,11 @@ impl SystemState {
         }
         Ok(())
     }
+}
 
+impl Catalog {
     fn table_shared_with(&self, region: &str) -> Option<&str> {
-        let mut tables = self.catalog.names().values().filter_map(|id| self.catalog.get(*id));
+        let mut tables = self.names().values().filter_map(|id| self.get(*id));
         let shared = tables.find(|table| {
             let replicas = table.settings.feature_state.replicas.as_ref();
             replicas.is_some_and(|it| it.regions.peers().any(|(peer, _)| peer == region))

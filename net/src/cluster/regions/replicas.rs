@@ -5,7 +5,7 @@ use forebay_core::ids::TableId;
 use forebay_core::table::{ExtendedSettings, FeatureState, TableRecord, TableSettings};
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::{Chosen, NewTable, NotStored, SystemState};
+use crate::cluster::{Chosen, Context, Creations, Credentials, NewTable, NotStored, SystemState};
 
 /// No greeting waits longer for its changes to be chosen. One that seems older shows that the clock has fallen.
 const GREETING_MICROS_MAX: u64 = 30_000_000;
@@ -35,17 +35,67 @@ fn settle_deletion(
     }
 }
 
-impl SystemState {
+impl Credentials {
     /// Notes that this paired region's addresses for the cluster lead here.
     pub(crate) fn note_contact(&mut self, region: &str) {
         self.contacts.insert(region.to_owned());
     }
 
-    /// The paired regions of which that is not known.
+    /// The paired regions that have not contacted this leader.
     pub(crate) fn silent_regions(&self) -> impl Iterator<Item = &String> {
-        self.credentials.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
+        self.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
     }
+}
 
+impl Creations {
+    /// Begins to create this region's replica of another region's table. It is closed until it is filled.
+    pub(crate) fn create_replica(
+        &mut self,
+        context: &mut Context,
+        region: &str,
+        (source, settings): (&TableRecord, TableSettings),
+        greeting: &Greeting,
+        partitions_min: u32,
+        now_micros: u64,
+    ) -> Result<(), NotStored> {
+        context.check_version(ClusterVersion::GLOBAL_TABLES)?;
+        // However slow the clock here is, no write may be older than the other regions' floors.
+        let revision = now_micros.max(settings.feature_state.revision);
+        let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
+            NotStored::Invalid(format!(
+                "{region} {LOST_TABLE} {}; remove the replica, and add it again",
+                source.name
+            ))
+        })?;
+        if context.check_version(ClusterVersion::COMPLETENESS).is_ok() {
+            let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
+            replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
+            replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
+        }
+        let is_extended = context.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
+        let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
+        let settings = TableSettings {
+            declared_capacity,
+            infrequent_access,
+            features,
+            extended: settings
+                .extended
+                .filter(|_| is_extended)
+                .map(|it| ExtendedSettings { recovery_days: None, ..it }),
+            ..TableSettings::default()
+        };
+        let (name, schema) = (source.name.clone(), source.schema.clone());
+        let new = NewTable { name, schema, partitions: 0, created_unix_millis: now_micros / 1000 };
+        let id = self.create_closed(context, new, source, settings, partitions_min)?;
+        replicas.regions.table = id.0;
+        replicas.regions.members.entry(region.to_owned()).and_modify(|it| it.table = Some(id.0));
+        let state = &mut self.queue.back_mut().expect("it was just queued").settings.feature_state;
+        (state.revision, state.replicas) = (revision, Some(replicas));
+        Ok(())
+    }
+}
+
+impl SystemState {
     /// The settings keep their revision, so that no user's update conflicts with the change.
     pub(crate) fn change_replicas(
         &mut self,
@@ -67,7 +117,7 @@ impl SystemState {
         let deletes_removed = self.credentials.pairings.deletes_removed;
         // Before the change, which forgets that the table awaits its deletion.
         if deletes_removed && *change == (ReplicaChange::Dispose { deletes: true }) {
-            self.check_deletable(id).map_err(NotStored::Invalid)?;
+            self.archiving.check_deletable(&self.catalog, id).map_err(NotStored::Invalid)?;
         }
         let table = self.changeable(id)?;
         NotStored::check_not_home(&table.record.name)?;
@@ -89,7 +139,7 @@ impl SystemState {
         if may_delete && is_awaited && *change == (ReplicaChange::Dispose { deletes: true }) {
             let name = table.record.name.clone();
             tracing::info!("deleting table {name}, whose replica was removed");
-            self.date_deletion(id, now_micros / 1000);
+            self.archiving.date_deletion(&self.context, &mut self.catalog, id, now_micros / 1000);
             self.delete(id);
             return Ok(());
         }
@@ -151,52 +201,6 @@ impl SystemState {
             let record = table.record.clone();
             self.write_table(&record, is_adopted.then_some(Chosen::Capacity(id)));
         }
-        Ok(())
-    }
-
-    /// Begins to create this region's replica of another region's table. It is closed until it is filled.
-    pub(crate) fn create_replica(
-        &mut self,
-        region: &str,
-        (source, settings): (&TableRecord, TableSettings),
-        greeting: &Greeting,
-        partitions_min: u32,
-        now_micros: u64,
-    ) -> Result<(), NotStored> {
-        self.context.check_version(ClusterVersion::GLOBAL_TABLES)?;
-        // However slow the clock here is, no write may be older than the other regions' floors.
-        let revision = now_micros.max(settings.feature_state.revision);
-        let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
-            NotStored::Invalid(format!(
-                "{region} {LOST_TABLE} {}; remove the replica, and add it again",
-                source.name
-            ))
-        })?;
-        if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok() {
-            let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
-            replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
-            replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
-        }
-        let is_extended = self.context.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
-        let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
-        let settings = TableSettings {
-            declared_capacity,
-            infrequent_access,
-            features,
-            extended: settings
-                .extended
-                .filter(|_| is_extended)
-                .map(|it| ExtendedSettings { recovery_days: None, ..it }),
-            ..TableSettings::default()
-        };
-        let (name, schema) = (source.name.clone(), source.schema.clone());
-        let new = NewTable { name, schema, partitions: 0, created_unix_millis: now_micros / 1000 };
-        let id = self.create_closed(new, source, settings, partitions_min)?;
-        replicas.regions.table = id.0;
-        replicas.regions.members.entry(region.to_owned()).and_modify(|it| it.table = Some(id.0));
-        let state =
-            &mut self.creations.back_mut().expect("it was just queued").settings.feature_state;
-        (state.revision, state.replicas) = (revision, Some(replicas));
         Ok(())
     }
 }

@@ -75,78 +75,73 @@ impl Auditing {
         let json = serde_json::to_vec(&record).expect("plain data serializes");
         Item::from(ItemRef::trusted(item)).with(ATTRIBUTE, json).to_bytes().ok()
     }
+}
 
+impl Context {
     /// Binds the running request's record to its first write. No write that shows was queued when it began.
-    pub(crate) fn bind_request(&mut self, context: &Context) {
-        if self.request.is_some()
-            && let Some(write) = context.writes.iter().find(|it| it.shows && it.item.is_some())
-            && let Some(record) = self.request.take()
+    pub(crate) fn bind_request(&mut self) {
+        if self.audit.request.is_some()
+            && let Some(write) = self.writes.iter().find(|it| it.shows && it.item.is_some())
+            && let Some(record) = self.audit.request.take()
         {
-            self.bound.push((write.key.clone(), write.table, record));
+            self.audit.bound.push((write.key.clone(), write.table, record));
         }
     }
 
     /// Binds a record to the write that was queued last, which no request has asked for.
-    pub(crate) fn bind_own_change(
-        &mut self,
-        context: &Context,
-        action: &str,
-        detail: &str,
-        now: Nanos,
-    ) {
-        let unix_millis = context.unix_millis(now);
+    pub(crate) fn bind_own_change(&mut self, action: &str, detail: &str, now: Nanos) {
+        let unix_millis = self.unix_millis(now);
         let sender = crate::audit::Sender::new("cluster", None);
         let record = Record { unix_millis, sender, ..Record::new(action, "", detail) };
-        self.bound.extend(context.writes.back().map(|it| (it.key.clone(), it.table, record)));
+        self.audit.bound.extend(self.writes.back().map(|it| (it.key.clone(), it.table, record)));
     }
 
     /// Files the record that the item of this key has just been proposed with, and any other for that write. One that
     /// stayed bound would take the place of the next change's.
-    pub(crate) fn proposed(&mut self, context: &mut Context, key: &KeyBuf) {
-        let bound = self.bound.extract_if(.., |it| it.0 == *key).map(|it| it.2);
-        let records = bound.chain(self.request.take_if(|_| is_node_list(key))).collect();
-        self.file(context, records);
+    pub(crate) fn proposed(&mut self, key: &KeyBuf) {
+        let bound = self.audit.bound.extract_if(.., |it| it.0 == *key).map(|it| it.2);
+        let records = bound.chain(self.audit.request.take_if(|_| is_node_list(key))).collect();
+        self.file(records);
     }
 
     /// Ends loading.
-    pub(crate) fn file_carried(&mut self, context: &mut Context) {
-        let last = self.last[Log::Changes as usize];
-        let unfiled = self.carried.take().filter(|it| it.sequence > last);
-        self.file(context, unfiled.into_iter().collect());
+    pub(crate) fn file_carried(&mut self) {
+        let last = self.audit.last[Log::Changes as usize];
+        let unfiled = self.audit.carried.take().filter(|it| it.sequence > last);
+        self.file(unfiled.into_iter().collect());
     }
 
     /// Files a shard's batch, unless the rate or a full log forbids that. Returns true if an earlier call has.
     pub(crate) fn file_batch(
         &mut self,
-        context: &mut Context,
         from: Peer,
         id: u64,
         records: Vec<Record>,
         now: Nanos,
     ) -> bool {
         let Some(log) = records.first().map(Record::log) else { return true };
-        if self.batches.get(&(from, log)) == Some(&id) {
+        if self.audit.batches.get(&(from, log)) == Some(&id) {
             return true;
         }
-        if context.has_writes() || log == Log::Refusals && now < self.refusals_at {
+        if self.has_writes() || log == Log::Refusals && now < self.audit.refusals_at {
             return false;
         }
         if log == Log::Refusals {
-            self.refusals_at = now + records.len() as u64 * REFUSAL_NANOS;
+            self.audit.refusals_at = now + records.len() as u64 * REFUSAL_NANOS;
         }
-        self.batches.insert((from, log), id);
-        self.file(context, records);
+        self.audit.batches.insert((from, log), id);
+        self.file(records);
         false
     }
 
     /// Queues the records' writes before all others, none of which files a record.
-    fn file(&mut self, context: &mut Context, records: Vec<Record>) {
+    fn file(&mut self, records: Vec<Record>) {
         let write = |key, item| Write { key, item, table: TableId(0), then: None, shows: true };
         let mut writes = Vec::new();
         for mut record in records {
             let log = record.log();
-            self.last[log as usize] += 1;
-            record.sequence = self.last[log as usize];
+            self.audit.last[log as usize] += 1;
+            record.sequence = self.audit.last[log as usize];
             // The deletion comes first, so that a change of leader cannot skip it.
             if record.sequence > RECORDS_MAX {
                 writes.push(write(audit_key(log, record.sequence - RECORDS_MAX), None));
@@ -154,7 +149,7 @@ impl Auditing {
             let item = json_item(AUDIT_KEY, &record).expect("a record's texts are bounded");
             writes.push(write(audit_key(log, record.sequence), Some(item)));
         }
-        writes.into_iter().rev().for_each(|write| context.writes.push_front(write));
+        writes.into_iter().rev().for_each(|write| self.writes.push_front(write));
     }
 }
 

@@ -4,6 +4,9 @@
 //! Secrets are wrapped as their items are written, and unwrapped as they are loaded. A leader that lacks the key keeps
 //! them wrapped: it can list and remove them, but neither send nor add any. It transfers its leadership if it can.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use forebay_core::ids::ShardId;
 use forebay_core::keyring::{KeyId, Keyring, is_wrapped};
 use forebay_core::liveness::Peer;
@@ -14,7 +17,8 @@ use crate::cluster::archive::protocol::{ArchiverReport, EncryptionReport, Encryp
 use crate::cluster::nodes::topology::peer_of;
 use crate::cluster::regions::pairings::Pairings;
 use crate::cluster::security::keys::AccessKeys;
-use crate::cluster::{Archiving, Context, Rejected, SystemState};
+use crate::cluster::{Archiving, Context, Rejected};
+use crate::rights::Policy;
 
 const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
                            key file, and restart the node (see `forebay admin encryption`)";
@@ -67,11 +71,15 @@ impl Secrets for Pairings {
     }
 }
 
-/// The stored items that contain secrets, and the keys that wrap them.
+/// Which clients and regions may use the cluster, and the keys that wrap their secrets.
 #[derive(Debug, Default)]
 pub(crate) struct Credentials {
     pub(crate) access_keys: AccessKeys,
     pub(crate) pairings: Pairings,
+    /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
+    pub(in crate::cluster) contacts: BTreeSet<String>,
+    /// The rights of certificates. They may not be chosen yet.
+    pub(crate) policy: Arc<Policy>,
     /// Set it before the items are loaded.
     pub(crate) node: NodeEncryption,
     /// Why no key could be activated at this revision of the access keys.
@@ -145,19 +153,22 @@ impl Credentials {
         let problem = self.check_unwrapped().err().or(failure.map(|(_, problem)| problem));
         EncryptionState { key: cluster_key, drives_encrypted, problem }
     }
-}
 
-impl SystemState {
     /// Stores what follows from the nodes' reports. A node without a recent report keeps both values as they are.
-    pub(crate) fn settle_encryption(&mut self, now: Nanos) {
-        if self.context.check_version(ClusterVersion::ENCRYPTION).is_err() {
+    pub(crate) fn settle_encryption(
+        &mut self,
+        context: &mut Context,
+        archiving: &Archiving,
+        now: Nanos,
+    ) {
+        if context.check_version(ClusterVersion::ENCRYPTION).is_err() {
             return;
         }
-        let own = self.credentials.node.report();
-        let nodes = self.context.nodes();
-        let reports = nodes.map(|it| Some(&self.archiving.recent(&it.node_id, now)?.encryption));
+        let own = self.node.report();
+        let nodes = context.nodes();
+        let reports = nodes.map(|it| Some(&archiving.recent(&it.node_id, now)?.encryption));
         let reports: Vec<_> = reports.chain([Some(&own)]).collect();
-        let stored = &self.credentials.access_keys;
+        let stored = &self.access_keys;
         let drives_encrypted =
             reports.iter().all(|it| it.map_or(stored.drives_encrypted, |it| it.drives_encrypted));
         let is_agreed =
@@ -166,37 +177,33 @@ impl SystemState {
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());
         // What has failed fails again until the keys change, and wrapping them all takes milliseconds.
-        let revision = self.credentials.access_keys.revision;
-        if let Some(key) = key.filter(|_| self.credentials.may_replace_key(&self.archiving))
-            && self.credentials.failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
+        let revision = self.access_keys.revision;
+        if let Some(key) = key.filter(|_| self.may_replace_key(archiving))
+            && self.failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
         {
-            result = self.activate(key, now);
+            result = self.activate(context, key, now);
         }
         // Second, because the item's first write carries the activation's audit record.
-        if drives_encrypted != self.credentials.access_keys.drives_encrypted {
-            let next = AccessKeys { drives_encrypted, ..self.credentials.access_keys.clone() };
-            result = self.credentials.store_keys_item(&mut self.context, next, now);
+        if drives_encrypted != self.access_keys.drives_encrypted {
+            let next = AccessKeys { drives_encrypted, ..self.access_keys.clone() };
+            result = self.store_keys_item(context, next, now);
         }
         if let Err(problem) = result {
-            self.credentials.failure = Some((revision, problem));
+            self.failure = Some((revision, problem));
         }
     }
 
-    fn activate(&mut self, key: KeyId, now: Nanos) -> Result<(), String> {
+    fn activate(&mut self, context: &mut Context, key: KeyId, now: Nanos) -> Result<(), String> {
         // The access keys come last, so that the next leader repeats an interrupted activation.
-        if self.credentials.pairings.peers.values().any(|it| it.tls.is_some()) {
-            self.credentials.store_pairings(
-                &mut self.context,
-                self.credentials.pairings.clone(),
-                Some(key),
-            )?;
+        if self.pairings.peers.values().any(|it| it.tls.is_some()) {
+            self.store_pairings(context, self.pairings.clone(), Some(key))?;
         }
-        self.credentials.store_keys_item(
-            &mut self.context,
-            AccessKeys { cluster_key: Some(key), ..self.credentials.access_keys.clone() },
+        self.store_keys_item(
+            context,
+            AccessKeys { cluster_key: Some(key), ..self.access_keys.clone() },
             now,
         )?;
-        self.audit.bind_own_change(&self.context, "ActivateClusterKey", &key.to_string(), now);
+        context.bind_own_change("ActivateClusterKey", &key.to_string(), now);
         tracing::info!("the cluster key {key} is active");
         Ok(())
     }

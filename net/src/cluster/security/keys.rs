@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::items::{ACCESS_KEYS_KEY, Known, access_keys_item};
 use crate::cluster::security::encryption::NodeEncryption;
-use crate::cluster::{Context, Credentials, Rejected, SystemState};
+use crate::cluster::{Archiving, Context, Credentials, Rejected};
 
 /// The item's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,9 +53,6 @@ impl Credentials {
     }
 
     /// Removes a key, if it is stored.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
     pub(crate) fn revoke_key(
         &mut self,
         context: &mut Context,
@@ -91,23 +88,24 @@ impl Credentials {
         self.access_keys = next;
         Ok(())
     }
-}
 
-impl SystemState {
     /// Stores a key, unless exactly this one is stored already.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
-    pub(crate) fn create_key(&mut self, key: AccessKey, now: Nanos) -> Result<(), Rejected> {
-        let (active, required) = (self.context.version, ClusterVersion::ACCESS_KEYS);
+    pub(crate) fn create_key(
+        &mut self,
+        context: &mut Context,
+        archiving: &Archiving,
+        key: AccessKey,
+        now: Nanos,
+    ) -> Result<(), Rejected> {
+        let (active, required) = (context.version, ClusterVersion::ACCESS_KEYS);
         // A standalone node has marked its directory with the newest version.
-        if self.context.topology.is_some() && active < required {
+        if context.topology.is_some() && active < required {
             return Err(format!(
                 "access keys require cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
             ).into());
         }
         key.validate()?;
-        let mut keys = self.credentials.access_keys.keys.clone();
+        let mut keys = self.access_keys.keys.clone();
         match keys.iter().find(|it| it.info.id == key.info.id || it.info.name == key.info.name) {
             Some(stored) if *stored == key => return Ok(()),
             Some(stored) => {
@@ -119,7 +117,7 @@ impl SystemState {
             }
             None => keys.push(key),
         }
-        self.credentials.check_new_secret(&self.context, &self.archiving)?;
-        Ok(self.credentials.store_keys(&mut self.context, keys, now)?)
+        self.check_new_secret(context, archiving)?;
+        Ok(self.store_keys(context, keys, now)?)
     }
 }

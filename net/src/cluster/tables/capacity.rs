@@ -18,16 +18,15 @@ use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::{Chosen, Order, Rejected, SLICE, SystemState};
+use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemState};
 
-/// Between two times that shards are told: at first, and at most.
+/// The first and the longest interval between a table's notices.
 const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
 
-/// With more partitions a table's are not weighed: that would hold up the shard, and each shard leads so many that their
-/// number is as good.
+/// Weighing more partitions would stall the shard. Each shard then leads so many that their count is as accurate.
 const WEIGHED_PARTITIONS_MAX: usize = 4096;
 
-/// What shards are told of a table's capacity.
+/// A table's capacity, as the system group's leader sends it to the shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CapacityNotice {
     /// The table's capacity.
@@ -47,16 +46,16 @@ pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool
     record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
 }
 
-/// Tables of which shards are told.
+/// When to send each table's next [`CapacityNotice`].
 #[derive(Debug, Default)]
-pub(crate) struct Telling {
+pub(crate) struct CapacityNotices {
     due: BTreeSet<(Nanos, TableId)>,
     /// When each is due, and the pause after that.
     tables: BTreeMap<TableId, (Nanos, u64)>,
 }
 
-impl Telling {
-    /// There is news of the table, or of who serves it.
+impl CapacityNotices {
+    /// Restarts the table's notices, because its capacity or its shards have changed.
     pub(crate) fn begin(&mut self, table: TableId, now: Nanos) {
         self.set(table, now, AGAIN_NANOS.0);
     }
@@ -77,20 +76,45 @@ impl Telling {
         self.due.remove(&due);
         Some(due.1)
     }
+
+    /// Makes a table's notice due at once, because this group may have a new leader or new members.
+    pub(crate) fn repeat_for(&mut self, catalog: &Catalog, group: GroupId) {
+        let table = catalog.table_of(group).and_then(|table| catalog.get(table));
+        if let Some(table) = table.filter(|it| has_notice(&it.record, &it.settings)) {
+            self.begin(table.record.id, Nanos(0));
+        }
+    }
+
+    /// Queues one slice of the notices that are due.
+    pub(crate) fn send_due(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
+        for _ in 0..SLICE {
+            let Some(id) = self.next(now) else { return };
+            let known = catalog.get(id).filter(|t| t.record.status == TableStatus::Active);
+            // A restore is not charged to the table's capacity.
+            let known = known.filter(|_| !catalog.is_closed(id));
+            let Some(table) = known.filter(|it| has_notice(&it.record, &it.settings)) else {
+                self.tables.remove(&id);
+                continue;
+            };
+            let partitions = table.partitions.len() as u64;
+            let weight = (table.partitions.len() <= WEIGHED_PARTITIONS_MAX).then(|| {
+                let all = table.partitions.some(0, usize::MAX);
+                all.map(|record| partition_weight(record.range.hashes(), partitions)).sum()
+            });
+            let capacity = table.record.capacity.unwrap_or_default();
+            let Throughput { on_demand_max, warm_partitions, .. } = table.settings.throughput(None);
+            let notice =
+                CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions };
+            let tell = |to| Order::Capacity { to, table: id, notice };
+            context.orders.extend(table.partitions.holders().map(tell));
+            let (_, pause) = self.tables[&id];
+            self.set(id, now + pause, (2 * pause).min(AGAIN_NANOS.1));
+        }
+    }
 }
 
 impl SystemState {
-    /// The table's capacity, and how many partitions it has.
-    pub(crate) fn capacity(&self, table: TableId) -> Option<(Capacity, usize)> {
-        let table = self.catalog.get(table)?;
-        Some((table.record.capacity.unwrap_or_default(), table.partitions.len()))
-    }
-
-    /// Writes down how much of a table may be used, which was checked ([`Capacity::check`]). False, if it is so
-    /// already.
-    ///
-    /// # Errors
-    /// It stays as it is, for this reason, for people.
+    /// Stores a capacity that has passed [`Capacity::check`]. Returns false if the table already has it.
     pub(crate) fn set_capacity(
         &mut self,
         id: TableId,
@@ -105,7 +129,7 @@ impl SystemState {
                 self.context.version
             ).into());
         }
-        let is_migrating = self.is_migrating();
+        let is_migrating = self.catalog.is_migrating(&self.context);
         let table = self.catalog.get_mut(id).ok_or("there is no such table")?;
         if table.record.status != TableStatus::Active || (table.is_inline && is_migrating) {
             return Err(Rejected::temporary("the table is changing at this moment; try again"));
@@ -125,41 +149,6 @@ impl SystemState {
         let record = table.record.clone();
         self.write_table(&record, Some(Chosen::Capacity(id)));
         Ok(true)
-    }
-
-    /// Somebody else serves the group's partition, as is heard just now.
-    pub(crate) fn tell_capacity_again(&mut self, group: GroupId) {
-        let table = self.catalog.table_of(group).and_then(|table| self.catalog.get(table));
-        if let Some(table) = table.filter(|it| has_notice(&it.record, &it.settings)) {
-            self.telling.begin(table.record.id, Nanos(0));
-        }
-    }
-
-    /// Tells shards of some tables' capacity.
-    pub(crate) fn tell_capacities(&mut self, now: Nanos) {
-        for _ in 0..SLICE {
-            let Some(id) = self.telling.next(now) else { return };
-            let known = self.catalog.get(id).filter(|t| t.record.status == TableStatus::Active);
-            // A restore is not charged to the table's capacity.
-            let known = known.filter(|_| !self.is_closed(id));
-            let Some(table) = known.filter(|it| has_notice(&it.record, &it.settings)) else {
-                self.telling.tables.remove(&id);
-                continue;
-            };
-            let partitions = table.partitions.len() as u64;
-            let weight = (table.partitions.len() <= WEIGHED_PARTITIONS_MAX).then(|| {
-                let all = table.partitions.some(0, usize::MAX);
-                all.map(|record| partition_weight(record.range.hashes(), partitions)).sum()
-            });
-            let capacity = table.record.capacity.unwrap_or_default();
-            let Throughput { on_demand_max, warm_partitions, .. } = table.settings.throughput(None);
-            let notice =
-                CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions };
-            let tell = |to| Order::Capacity { to, table: id, notice };
-            self.context.orders.extend(table.partitions.holders().map(tell));
-            let (_, pause) = self.telling.tables[&id];
-            self.telling.set(id, now + pause, (2 * pause).min(AGAIN_NANOS.1));
-        }
     }
 }
 

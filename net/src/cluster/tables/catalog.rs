@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use forebay_core::admission::Capacity;
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::ConfigurationAt;
@@ -13,15 +14,16 @@ use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use forebay_core::table::{TableDescription, TableRecord, TableSettings, TableStatus};
 
 use crate::cluster::archive::protocol::retired_name;
+use crate::cluster::tables::compat::InlineTables;
+use crate::cluster::{Context, Placement};
 
-/// A partition, and what is chosen of it.
+/// A partition's record, and which version of it the system group has chosen.
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub(crate) record: PartitionRecord,
-    /// The slot of the members that the system group has written down: nobody founds a group again by what
-    /// it was before.
+    /// The slot of the stored membership. No leader founds the group again with an earlier one.
     pub(crate) written: Slot,
-    /// The epoch of the range that it has written down; 0 before it has any.
+    /// The epoch of the stored key range; 0 until the first record is chosen.
     pub(crate) recorded: u64,
 }
 
@@ -58,7 +60,7 @@ fn follow(before: &PartitionRecord, after: &PartitionRecord) -> bool {
 }
 
 impl Partitions {
-    /// One more, which is the last in key order if all come in order.
+    /// Appends a partition. [`Partitions::settle`] sorts those that arrive out of key order.
     pub(crate) fn push(&mut self, record: PartitionRecord) {
         let last = self.list.last();
         self.breaks += usize::from(last.is_some_and(|last| !follow(&last.record, &record)));
@@ -69,8 +71,8 @@ impl Partitions {
         self.list.push(Box::new(Partition { record, written, recorded }));
     }
 
-    /// The child of a split, whose record is yet to be written: the partition before it ends where it begins now,
-    /// because a split takes the upper part of one. Its place; None if another one begins there.
+    /// Inserts a split's child, whose record is not stored yet, and shortens the partition before it. Returns the
+    /// child's position, or None if another partition begins at its first key.
     pub(crate) fn insert(&mut self, mut record: PartitionRecord) -> Option<usize> {
         let first = record.range.first().clone();
         let at = self.list.partition_point(|other| *other.record.range.first() < first);
@@ -161,7 +163,7 @@ impl Partitions {
         self.holders.keys().copied()
     }
 
-    /// Takes one away, from the end, where all go.
+    /// Removes the last partition of a table that is being discarded.
     pub(crate) fn pop(&mut self) -> Option<PartitionRecord> {
         self.list.pop().map(|partition| partition.record)
     }
@@ -180,14 +182,14 @@ pub(crate) struct Table {
     pub(crate) record: TableRecord,
     pub(crate) settings: TableSettings,
     pub(crate) partitions: Partitions,
-    /// The status that is logged, and in force when that is chosen.
+    /// The status in the table's last write. It takes effect when that write is chosen.
     pub(crate) logged: TableStatus,
     /// Its item holds the partitions too.
     pub(crate) is_inline: bool,
 }
 
 impl Table {
-    /// What clients are told of it.
+    /// The table's description for clients.
     pub(crate) fn describe(&self) -> TableDescription {
         self.record.describe(self.partitions.len(), |index| self.partitions.get(index))
     }
@@ -209,8 +211,11 @@ pub(crate) struct Catalog {
     pub(crate) closed: BTreeSet<TableId>,
     /// Deleted tables that have given up their names.
     pub(crate) retired: BTreeSet<TableId>,
-    /// Also of tables that are not here yet, or no more.
+    /// Includes the groups of tables that are not in `tables` yet, or no longer.
     groups: BTreeMap<GroupId, Place>,
+    /// Groups whose membership needs to be recorded.
+    pub(in crate::cluster) dirty: BTreeSet<GroupId>,
+    pub(in crate::cluster) inline: InlineTables,
 }
 
 impl Catalog {
@@ -218,19 +223,16 @@ impl Catalog {
         &self.names
     }
 
+    /// The number of all groups, including the system group.
     pub(crate) fn group_count(&self) -> usize {
-        self.groups.len()
-    }
-
-    pub(crate) fn by_name(&self, name: &str) -> Option<&Table> {
-        self.tables.get(self.names.get(name)?)
+        self.groups.len() + 1
     }
 
     pub(crate) fn get(&self, table: TableId) -> Option<&Table> {
         self.tables.get(&table)
     }
 
-    /// The number behind this one that a table has.
+    /// The next higher id of a table.
     pub(crate) fn after(&self, table: TableId) -> Option<TableId> {
         self.tables.range((Bound::Excluded(table), Bound::Unbounded)).next().map(|(id, _)| *id)
     }
@@ -271,18 +273,18 @@ impl Catalog {
         Some(table)
     }
 
-    /// The group is this partition's.
+    /// Notes which partition the record's group holds.
     pub(crate) fn know(&mut self, record: &PartitionRecord) {
         let place = Place { table: record.table, hash: record.range.first().hash() };
         self.groups.insert(record.group, place);
     }
 
-    /// The group is nobody's.
+    /// Notes that the group no longer holds a partition.
     pub(crate) fn forget(&mut self, group: GroupId) {
         self.groups.remove(&group);
     }
 
-    /// The table that the group is, or was, or will be of.
+    /// The group's table, even if that is not completely created, or already deleted.
     pub(crate) fn table_of(&self, group: GroupId) -> Option<TableId> {
         self.groups.get(&group).map(|place| place.table)
     }
@@ -294,19 +296,18 @@ impl Catalog {
         Some((table, table.partitions.index_of(group, place.hash)?))
     }
 
-    /// Up to which slot of the group's members it is written down who they are.
+    /// The slot of the group's stored membership.
     pub(crate) fn written(&self, group: GroupId) -> Option<Slot> {
         let (table, index) = self.find(group)?;
         Some(table.partitions.list[index].written)
     }
 
-    /// Which epoch of the group's range is written down; 0 if none is.
+    /// The epoch of the group's stored key range; 0 if none is stored.
     pub(crate) fn recorded(&self, group: GroupId) -> u64 {
         self.find(group).map_or(0, |(table, index)| table.partitions.list[index].recorded)
     }
 
-    /// It is chosen who the members are from that slot on, and what the group holds in that epoch. Whether
-    /// nothing of it was written down before.
+    /// Notes that the group's record with this slot and epoch is chosen. Returns whether it is the group's first.
     pub(crate) fn write(&mut self, group: GroupId, slot: Slot, epoch: u64) -> bool {
         let Some(partition) = self.partition_mut(group) else { return false };
         partition.written = slot.max(partition.written);
@@ -315,7 +316,7 @@ impl Catalog {
         is_first
     }
 
-    /// The group holds fewer keys since that epoch. Whether that is news.
+    /// Raises the group's epoch after a split. Returns whether it has changed.
     pub(crate) fn raise(&mut self, group: GroupId, epoch: u64) -> bool {
         let Some(partition) = self.partition_mut(group) else { return false };
         let is_news = epoch > partition.record.epoch;
@@ -330,24 +331,21 @@ impl Catalog {
         Some(&mut partitions.list[index])
     }
 
-    /// Takes in what the group's leader says of its members, if that is news.
+    /// Applies the membership that the group's leader has reported. Returns whether it is newer.
     pub(crate) fn learn(&mut self, group: GroupId, ballot: Ballot, at: &ConfigurationAt) -> bool {
         let Some(Place { table, hash }) = self.groups.get(&group).copied() else { return false };
         let Some(table) = self.tables.get_mut(&table) else { return false };
-        let Partitions { list, holders, .. } = &mut table.partitions;
-        let from = list.partition_point(|partition| partition.record.range.first().hash() < hash);
-        let found = list[from..].iter_mut().find(|partition| partition.record.group == group);
-        let Some(record) = found.map(|partition| &mut partition.record) else { return false };
+        let Some(index) = table.partitions.index_of(group, hash) else { return false };
+        let record = &mut table.partitions.list[index].record;
         let before = record.members;
         if !record.learn_members(ballot, at) {
             return false;
         }
-        recount(holders, &before, at);
+        recount(&mut table.partitions.holders, &before, at);
         true
     }
 
-    /// Gives up some of what is held; true while there is more. To let go of everything at once would take
-    /// milliseconds.
+    /// Frees one slice, because freeing everything would take milliseconds. Returns true while more remains.
     pub(crate) fn shed(&mut self, count: usize) -> bool {
         for _ in 0..count {
             self.groups.pop_last();
@@ -362,5 +360,81 @@ impl Catalog {
             self.names.pop_last();
         }
         !(self.groups.is_empty() && self.tables.is_empty() && self.names.is_empty())
+    }
+
+    /// The table of this name.
+    pub(crate) fn named(&self, name: &str) -> Option<&TableRecord> {
+        self.table(*self.names.get(name)?)
+    }
+
+    /// The table with this number.
+    pub(crate) fn table(&self, id: TableId) -> Option<&TableRecord> {
+        self.get(id).map(|table| &table.record)
+    }
+
+    /// The table that the group keeps a partition of.
+    pub(crate) fn record_of(&self, group: GroupId) -> Option<&TableRecord> {
+        self.table(self.table_of(group)?)
+    }
+
+    pub(crate) fn settings(&self, id: TableId) -> Option<&TableSettings> {
+        self.get(id).map(|table| &table.settings)
+    }
+
+    /// The table's capacity, and how many partitions it has.
+    pub(crate) fn capacity(&self, table: TableId) -> Option<(Capacity, usize)> {
+        let table = self.get(table)?;
+        Some((table.record.capacity.unwrap_or_default(), table.partitions.len()))
+    }
+
+    /// A table's description for clients.
+    pub(crate) fn describe(&self, context: &Context, table: TableId) -> Option<TableDescription> {
+        let mut description = self.get(table).map(Table::describe)?;
+        // A client fails if none of the nodes that it knows has the number. Larger nodes redirect.
+        let common = context.shard_count().max(1) as u16;
+        description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
+        Some(description)
+    }
+
+    /// The table names after this one, in order.
+    pub(crate) fn names_after(&self, name: &str) -> impl Iterator<Item = &String> {
+        let after = (Bound::Excluded(name), Bound::Unbounded);
+        let names = self.names().range::<str, _>(after);
+        names.filter(|(_, id)| !self.is_retired(**id)).map(|(name, _)| name)
+    }
+
+    pub(crate) fn is_closed(&self, id: TableId) -> bool {
+        self.closed.contains(&id)
+    }
+
+    pub(crate) fn is_restoring(&self, id: TableId) -> bool {
+        self.is_closed(id) && self.settings(id).is_some_and(|it| it.restore.is_some())
+    }
+
+    /// Whether the table is active, and not being restored.
+    pub(crate) fn is_usable(&self, id: TableId) -> bool {
+        self.table(id).is_some_and(|it| it.status == TableStatus::Active) && !self.is_restoring(id)
+    }
+
+    pub(crate) fn is_retired(&self, id: TableId) -> bool {
+        self.retired.contains(&id)
+    }
+
+    /// The table of any status whose [`retired_name`] this is.
+    pub(crate) fn with_retired_name(&self, name: &str) -> Option<&TableRecord> {
+        let id = u64::from_str_radix(name.rsplit('.').next()?, 16).ok()?;
+        self.table(TableId(id)).filter(|_| retired_name(id) == name)
+    }
+
+    pub(crate) fn has_lost_quorum(&self, context: &Context, id: TableId) -> bool {
+        let Some(partitions) = self.get(id).map(|it| &it.partitions) else { return false };
+        partitions.holders().any(|peer| context.is_gone(peer))
+            && partitions.some(0, partitions.len()).any(|it| context.is_lost(it))
+    }
+
+    pub(crate) fn register(&mut self, placement: &mut Placement, record: &PartitionRecord) {
+        self.know(record);
+        let peers = record.members.configuration.members().iter().map(|member| member.peer);
+        placement.know(record.group, record.shard(), peers);
     }
 }

@@ -15,58 +15,27 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
-use forebay_core::key::KeyBuf;
+use forebay_core::ids::{GroupId, Slot, TableId};
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
-use forebay_core::paxos::MemberId;
-use forebay_core::planted::{self, Bug};
-use forebay_core::routing::{KeyRange, PartitionRecord};
-use forebay_core::space::Claim;
-use forebay_core::table::{
-    Founder, KeySchema, RANGES_MAX, TableRecord, TableSettings, TableStatus, even_range,
-    founded_by, partitions_a_range,
-};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::tables::catalog::{Catalog, Partitions, Table};
-use crate::cluster::{Answer, Chosen, Context, Order, SLICE, SystemState, Write, system_key};
+use crate::cluster::tables::catalog::{Catalog, Table};
+use crate::cluster::tables::creations::Creation;
+use crate::cluster::{Answer, Chosen, Context, Order, SLICE, SystemState, Write};
 
-/// Partitions of one table at most, when created.
-const PARTITIONS_MAX: u32 = 1 << 17;
-/// The same while a table's item holds them.
-const PARTITIONS_MAX_WHOLE: u32 = RANGES_MAX as u32;
-/// Partitions that shards are asked for at a time, if they have items of their own.
+/// The partitions in one order to a shard, if they have items of their own.
 const PART: usize = 16;
 /// Parts of a table that shards are working on at a time.
 const PARTS_AT_ONCE: usize = 16;
-/// An order that was not answered is given again after this, and then twice as long each time, if nobody
-/// waits for it.
+/// An unanswered order is repeated after this long. Once its groups have majorities, the interval doubles.
 const AGAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
 /// Without a majority, a founder's response counts for so long, because the founder may lose its data meanwhile.
 const RESPONSE_NANOS: u64 = Nanos::PER_SECOND;
-
-/// A table as it was asked for.
-#[derive(Debug)]
-pub(crate) struct NewTable {
-    pub(crate) name: String,
-    pub(crate) schema: KeySchema,
-    /// 0: one for each shard of a node.
-    pub(crate) partitions: u32,
-    pub(crate) created_unix_millis: u64,
-}
-
-/// A table whose partitions are being made up.
-#[derive(Debug)]
-pub(crate) struct Creation {
-    pub(crate) record: TableRecord,
-    pub(crate) settings: TableSettings,
-    count: usize,
-    partitions: Partitions,
-    is_inline: bool,
-}
 
 /// When to ask again, for which part of which table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,9 +51,9 @@ struct Part {
     /// The place of the first one in the table, and how many they are.
     at: usize,
     len: usize,
-    /// Shards that have not done theirs.
+    /// The shards that have not confirmed the order.
     waits_for: Vec<Peer>,
-    /// Shards that never will.
+    /// The shards that will never create their members.
     declined: Vec<Peer>,
     /// When all founders were last asked.
     asked_at: Nanos,
@@ -94,18 +63,18 @@ struct Part {
     again_at: Nanos,
 }
 
-/// A creation or deletion under way, or a founding that was not seen to the end.
-#[derive(Debug)]
+/// A creation or deletion in progress, or an active table whose groups lack some initial members.
+#[derive(Debug, Default)]
 pub(crate) struct Change {
-    /// Somebody waits for the answer.
+    /// A client waits for the response.
     asked: bool,
     dropping: bool,
     /// The deletion ends a creation.
     is_cancelled: bool,
-    /// The first partition that nobody was asked for yet.
+    /// The first partition for which no order was sent yet.
     next: usize,
     parts: BTreeMap<GroupId, Part>,
-    /// Those without enough members.
+    /// The number of parts with a group that has no majority yet.
     lacking: usize,
     /// The end of the change is being logged, or was.
     finished: bool,
@@ -115,17 +84,7 @@ pub(crate) struct Change {
 
 impl Change {
     pub(crate) fn founding() -> Change {
-        let parts = BTreeMap::new();
-        Change {
-            asked: false,
-            dropping: false,
-            is_cancelled: false,
-            next: 0,
-            parts,
-            lacking: 0,
-            finished: false,
-            first_incarnations: None,
-        }
+        Change::default()
     }
 
     pub(crate) fn dropping() -> Change {
@@ -143,6 +102,7 @@ pub(crate) struct Changes {
     due: BTreeSet<Due>,
     /// Active tables whose groups may still lack some of their initial members.
     pub(crate) unfounded: VecDeque<TableId>,
+    answers: Vec<Answer>,
 }
 
 impl Changes {
@@ -159,7 +119,7 @@ impl Changes {
         (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
     }
 
-    /// Gives the orders of a part to all who have not answered.
+    /// Sends a part's order to the shards that have not confirmed it.
     fn order(&self, context: &mut Context, catalog: &Catalog, id: TableId, first: GroupId) {
         let (Some(change), Some(table)) = (self.by_table.get(&id), catalog.get(id)) else {
             return;
@@ -182,8 +142,7 @@ impl Changes {
         first.map_or(0, |first| *first.entry(to).or_insert(heard))
     }
 
-    /// A split has made one partition more, in this place: what is being founded stands behind it, or has it
-    /// within. It is founded by nobody.
+    /// Shifts the parts' positions after a split has inserted a partition, which needs no founders, at `place`.
     pub(crate) fn make_place(&mut self, id: TableId, place: usize) {
         let Some(change) = self.by_table.get_mut(&id) else { return };
         for part in change.parts.values_mut() {
@@ -194,6 +153,69 @@ impl Changes {
             }
         }
         change.next += usize::from(change.next >= place);
+    }
+
+    pub(crate) fn take_answers(&mut self) -> Vec<Answer> {
+        std::mem::take(&mut self.answers)
+    }
+
+    pub(crate) fn answer(&mut self, context: &Context, catalog: &Catalog, id: TableId) {
+        let Some(change) = self.by_table.get_mut(&id).filter(|change| change.asked) else {
+            return;
+        };
+        change.asked = false;
+        let is_cancelled = change.is_cancelled;
+        if let Some(description) = catalog.describe(context, id) {
+            self.answers.push(Answer { table: id, description, is_cancelled });
+        }
+    }
+
+    /// Has all shards drop their members of a table's groups.
+    pub(crate) fn begin_dropping(
+        &mut self,
+        context: &mut Context,
+        catalog: &mut Catalog,
+        id: TableId,
+        now: Nanos,
+    ) {
+        let Some(table) = catalog.get(id) else { return };
+        // Where a node is gone, its data went with it.
+        let waits_for = table.partitions.holders().filter(|peer| !context.is_gone(*peer)).collect();
+        let Some(change) = self.by_table.get_mut(&id).filter(|change| change.dropping) else {
+            return;
+        };
+        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
+        let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
+        change.parts.insert(GroupId::SYSTEM, part);
+        self.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
+        self.order(context, catalog, id, GroupId::SYSTEM);
+        self.end_dropping(context, catalog, id);
+    }
+
+    fn end_dropping(&mut self, context: &mut Context, catalog: &mut Catalog, id: TableId) {
+        let (Some(change), Some(table)) = (self.by_table.get_mut(&id), catalog.get(id)) else {
+            return;
+        };
+        let Some(part) = change.parts.get(&GroupId::SYSTEM) else { return };
+        let node = |peer: Peer| peer.0 / SHARDS_PER_NODE;
+        if let Some(last) = part.waits_for.first().copied() {
+            // A group has at most one vote on a node: alone it is no quorum.
+            let others = table.partitions.holders().any(|peer| node(peer) != node(last));
+            // The client of a cancelled creation needs the name to be free.
+            if others
+                && !change.is_cancelled
+                && part.waits_for.iter().all(|peer| node(*peer) == node(last))
+            {
+                self.answer(context, catalog, id);
+            }
+            return;
+        }
+        self.due.remove(&Due { at: part.again_at, table: id, part: GroupId::SYSTEM });
+        if !std::mem::replace(&mut change.finished, true) {
+            context.free_name(id, &catalog.name_of(&table.record), Chosen::Deleted(id));
+            // Nothing is written to the item any more.
+            catalog.inline.remove(id);
+        }
     }
 }
 
@@ -224,101 +246,34 @@ fn has_majorities(table: &Table, part: &Part, counts: impl Fn(&Peer) -> bool) ->
 }
 
 impl SystemState {
-    /// Partitions that a new table can have.
-    pub(crate) fn partitions_max(&self) -> u32 {
-        if self.context.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
-    }
-
-    /// Begins to create a table, of a name that no other has.
-    pub(crate) fn create(&mut self, new: NewTable) -> TableId {
-        let id = TableId(self.context.random() | 1);
-        self.audit.bind_creation(id, &new.name);
-        let mut hash_seed = [0; 16];
-        hash_seed[..8].copy_from_slice(&self.context.random().to_le_bytes());
-        hash_seed[8..].copy_from_slice(&self.context.random().to_le_bytes());
-        let record = TableRecord {
-            id,
-            name: new.name,
-            schema: new.schema,
-            hash_seed,
-            status: TableStatus::Creating,
-            created_unix_millis: new.created_unix_millis,
-            founded: false,
-            capacity: None,
-        };
-        let count = match new.partitions {
-            0 => self.context.shard_count(),
-            count => count as usize,
-        };
-        let (partitions, is_inline) = (Partitions::default(), !self.context.writes_partitions());
-        let settings = TableSettings::default();
-        self.creations.push_back(Creation { record, settings, count, partitions, is_inline });
-        id
-    }
-
-    /// Makes up some partitions of a new table; after the last one it is known.
+    /// Places one slice of a new table's partitions. After the last one, adds the table to the catalog.
     pub(crate) fn create_some(&mut self) {
-        let Some(mut creation) = self.creations.pop_front() else { return };
+        let Some(mut creation) = self.creations.queue.pop_front() else { return };
         for _ in 0..SLICE.min(creation.count - creation.partitions.len()) {
-            let record = self.new_partition(&creation);
-            self.known(&record);
+            let record = creation.new_partition(&mut self.context, &mut self.placement);
+            self.catalog.register(&mut self.placement, &record);
             if !creation.is_inline {
                 self.context.write_partition(&record, None);
             }
             creation.partitions.push(record);
         }
         if creation.partitions.len() < creation.count {
-            return self.creations.push_front(creation);
+            return self.creations.queue.push_front(creation);
         }
         let Creation { record, settings, mut partitions, is_inline, .. } = creation;
         assert!(partitions.settle(), "even ranges cover all hashes");
         let id = record.id;
         let logged = record.status;
-        self.catalog.insert(Table {
-            record: record.clone(),
-            settings,
-            partitions,
-            logged,
-            is_inline,
-        });
+        let table = Table { record: record.clone(), settings, partitions, logged, is_inline };
+        self.catalog.insert(table);
         if is_inline {
-            self.inline.insert(id);
+            self.catalog.inline.insert(id);
         }
         let first_incarnations = Some(BTreeMap::new());
         self.changes
             .by_table
             .insert(id, Change { asked: true, first_incarnations, ..Change::founding() });
         self.write_table(&record, Some(Chosen::Creating(id)));
-    }
-
-    fn new_partition(&mut self, creation: &Creation) -> PartitionRecord {
-        let index = creation.partitions.len();
-        let group = GroupId(self.context.random() | 1);
-        let (first, last) = even_range(index as u64, creation.count as u64);
-        // Neighbours that are described as one range begin on the same shards.
-        let place = index / partitions_a_range(creation.count);
-        let mut members = if index.is_multiple_of(partitions_a_range(creation.count)) {
-            self.placement.founders_beside(place, |peer| creation.partitions.members_on(peer))
-        } else {
-            let before = creation.partitions.get(index - 1).members.configuration.members();
-            before.iter().map(|member| (member.peer, member.az)).collect()
-        };
-        let shard = members.first().map(|(peer, _)| peer.shard()).unwrap_or_default();
-        if self.context.topology.is_none() {
-            // A standalone shard names its member itself.
-            members.clear();
-        }
-        let founder = |(peer, az)| Founder { id: MemberId(self.context.random() | 1), peer, az };
-        let founders: Vec<Founder> = members.into_iter().map(founder).collect();
-        PartitionRecord {
-            table: creation.record.id,
-            range: KeyRange::of_hashes(first, last),
-            epoch: 1,
-            group,
-            ballot: Ballot(0),
-            members: founded_by(&founders, shard).expect("members are placed by the same rules"),
-            addresses: Vec::new(),
-        }
     }
 
     /// Begins to delete a table, which is active.
@@ -332,34 +287,22 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
-    /// **Rule (free space).** A full disk rejects only new tables. Writes are logged in order, so any other that waited
-    /// would block the deletion behind it.
-    pub(crate) fn claim_of(&self, write: &Write) -> Claim {
-        let creates = matches!(write.then, Some(Chosen::Creating(_)))
-            || write.then.is_none() && self.begins(write.table);
-        if creates || planted::has(Bug::RejectCatalogWhenFull) {
-            Claim::Growth
-        } else {
-            Claim::Release
-        }
-    }
-
-    /// The disk has no room for the item. If it begins a creation, that is given up, and the table is returned,
-    /// whose caller is to be refused. Otherwise it is logged later.
+    /// Handles a write that a full disk has rejected. If it begins a creation, cancels that and returns the table,
+    /// so that the shard can fail its request. Any other write is queued again.
     pub(crate) fn no_room(&mut self, write: Write) -> Option<TableId> {
         let id = write.table;
         match write.then {
             Some(Chosen::Creating(_)) => {
                 self.changes.by_table.remove(&id);
-                self.inline.remove(id);
+                self.catalog.inline.remove(id);
                 self.remove_table(id);
             }
-            None if write.item.is_some() && self.begins(id) => {
+            None if write.item.is_some() && self.creations.begins(&self.context, id) => {
                 let is_it = |creation: &Creation| creation.record.id == id;
-                if let Some(at) = self.creations.iter().position(is_it)
-                    && let Some(creation) = self.creations.remove(at)
+                if let Some(at) = self.creations.queue.iter().position(is_it)
+                    && let Some(creation) = self.creations.queue.remove(at)
                 {
-                    self.leave(creation.partitions, creation.is_inline);
+                    self.leftovers.add(&self.context, creation.partitions, creation.is_inline);
                 }
                 self.remove_table(id);
                 self.changes.by_table.remove(&id);
@@ -377,18 +320,11 @@ impl SystemState {
         if let Some(table) = self.catalog.remove(id) {
             self.deriving.forget(id, &table.settings);
             self.archiving.note_table(id, false);
-            self.leave(table.partitions, table.is_inline);
+            self.leftovers.add(&self.context, table.partitions, table.is_inline);
         }
     }
 
-    /// Whether nothing of the table is known to be chosen yet.
-    fn begins(&self, id: TableId) -> bool {
-        let begins = |write: &Write| write.table == id && write.then == Some(Chosen::Creating(id));
-        self.creations.iter().any(|creation| creation.record.id == id)
-            || self.context.writes.iter().any(begins)
-    }
-
-    /// What was logged with a [`Write`] is chosen.
+    /// Continues the change whose [`Write`] is now chosen.
     pub(crate) fn chosen(&mut self, chosen: Chosen, now: Nanos) {
         match chosen {
             Chosen::Creating(id) => self.changes.asking.push_back(id),
@@ -398,48 +334,42 @@ impl SystemState {
                     self.deriving.note(id, &table.settings);
                     if crate::cluster::tables::capacity::has_notice(&table.record, &table.settings)
                     {
-                        self.telling.begin(id, now);
+                        self.notices.begin(id, now);
                     }
                 }
-                self.answer(id);
+                self.changes.answer(&self.context, &self.catalog, id);
                 self.end_founding(id);
             }
             Chosen::Deleting(id) => self.drop_after_flush(id, now),
-            Chosen::Retired(id) => self.answer(id),
+            Chosen::Retired(id) => self.changes.answer(&self.context, &self.catalog, id),
             Chosen::Deleted(id) => {
-                let is_replaced = self.is_replaced_home(id);
-                self.answer(id);
+                let is_replaced = self.catalog.is_replaced_home(id);
+                self.changes.answer(&self.context, &self.catalog, id);
                 self.changes.by_table.remove(&id);
-                self.inline.remove(id);
+                self.catalog.inline.remove(id);
                 self.remove_table(id);
                 // Released Rust clients keep the old id until they find a new one.
-                if is_replaced && self.named(HOME_TABLE).is_none() && !self.is_creating(HOME_TABLE)
+                if is_replaced
+                    && self.catalog.named(HOME_TABLE).is_none()
+                    && !self.creations.is_creating(HOME_TABLE)
                 {
-                    let _ = self.create_home(self.context.unix_millis(now));
+                    let unix_millis = self.context.unix_millis(now);
+                    let _ = self.creations.create_home(&mut self.context, unix_millis);
                 }
             }
             Chosen::Opened(id) => {
-                self.open_members(id);
+                self.catalog.open_members(&mut self.context, id);
                 self.catalog.closed.remove(&id);
                 if let Some(table) = self.catalog.get(id) {
                     self.deriving.note(id, &table.settings);
                 }
-                self.telling.begin(id, now);
+                self.notices.begin(id, now);
             }
-            Chosen::Members(group, slot, epoch) => self.written(group, slot, epoch),
-            Chosen::MembersOf(table) => self.inline_written(table),
-            Chosen::Capacity(table) => self.telling.begin(table, now),
-        }
-    }
-
-    pub(crate) fn answer(&mut self, id: TableId) {
-        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| change.asked) else {
-            return;
-        };
-        change.asked = false;
-        let is_cancelled = change.is_cancelled;
-        if let Some(description) = self.describe(id) {
-            self.answers.push(Answer { table: id, description, is_cancelled });
+            Chosen::Members(group, slot, epoch) => {
+                self.catalog.record_chosen(&mut self.placement, group, slot, epoch)
+            }
+            Chosen::MembersOf(table) => self.catalog.inline_written(table),
+            Chosen::Capacity(table) => self.notices.begin(table, now),
         }
     }
 
@@ -496,18 +426,11 @@ impl SystemState {
 
     fn ask_again(&mut self, due: Due, now: Nanos) {
         let Due { at, table, part: first } = due;
-        let gone: Vec<Peer> = self.changes.by_table.get(&table).map_or_else(Vec::new, |change| {
-            let waits_for = change.parts.get(&first).into_iter().flat_map(|part| &part.waits_for);
-            waits_for
-                .copied()
-                .filter(|peer| change.dropping && self.context.is_gone(*peer))
-                .collect()
-        });
         let Some(change) = self.changes.by_table.get_mut(&table) else { return };
         let Some(part) = change.parts.get_mut(&first).filter(|part| part.again_at == at) else {
             return;
         };
-        part.waits_for.retain(|peer| !gone.contains(peer));
+        part.waits_for.retain(|peer| !(change.dropping && self.context.is_gone(*peer)));
         let is_creating = !(change.dropping || change.finished || part.enough);
         if is_creating
             && now.since(part.asked_at) >= RESPONSE_NANOS
@@ -524,7 +447,7 @@ impl SystemState {
         self.look_at(table, first);
     }
 
-    /// A shard has done its part, which is the whole table if none is named.
+    /// Handles a shard's confirmation of an order. Without `part`, the order was for the entire table.
     pub(crate) fn answered(
         &mut self,
         id: TableId,
@@ -578,7 +501,7 @@ impl SystemState {
         Some(())
     }
 
-    /// What has become of a part.
+    /// Advances a table's creation or deletion after one of its parts has changed.
     fn look_at(&mut self, id: TableId, first: GroupId) {
         if self.cancel_if_hopeless(id, first).is_some() {
             return;
@@ -590,7 +513,7 @@ impl SystemState {
         };
         let Some(part) = change.parts.get_mut(&first) else { return };
         if change.dropping {
-            return self.end_dropping(id);
+            return self.changes.end_dropping(&mut self.context, &mut self.catalog, id);
         }
         if !part.enough && has_majorities(table, part, |peer| !part.waits_for.contains(peer)) {
             part.enough = true;
@@ -616,7 +539,7 @@ impl SystemState {
         self.end_founding(id);
     }
 
-    /// All members that the groups of an active table begin with exist, or never will.
+    /// Ends an active table's change once no initial member of its groups is awaited.
     fn end_founding(&mut self, id: TableId) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         let Some(change) = self.changes.by_table.get(&id) else { return };
@@ -632,7 +555,7 @@ impl SystemState {
         }
     }
 
-    /// The members of the group have changed: whoever was to found it, and has not, never will.
+    /// Stops waiting for the founders of a group whose membership has changed, because they will never be created.
     pub(crate) fn founders_replaced(&mut self, group: GroupId) {
         let Some((table, index)) = self.catalog.find(group) else { return };
         let id = table.record.id;
@@ -644,58 +567,7 @@ impl SystemState {
         let found = change.parts.iter_mut().find(|(_, part)| has_it(part));
         let Some((first, part)) = found.map(|(first, part)| (*first, part)) else { return };
         let some = || table.partitions.some(part.at, part.len).flat_map(founders);
-        let left: Vec<Peer> =
-            part.waits_for.iter().copied().filter(|peer| some().any(|it| it == *peer)).collect();
-        part.waits_for = left;
+        part.waits_for.retain(|peer| some().any(|it| it == *peer));
         self.look_at(id, first);
-    }
-
-    /// Has all shards drop their members of a table's groups.
-    pub(crate) fn begin_dropping(&mut self, id: TableId, now: Nanos) {
-        let Some(table) = self.catalog.get(id) else { return };
-        // Where a node is gone, its data went with it.
-        let waits_for =
-            table.partitions.holders().filter(|peer| !self.context.is_gone(*peer)).collect();
-        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| change.dropping)
-        else {
-            return;
-        };
-        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
-        let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
-        change.parts.insert(GroupId::SYSTEM, part);
-        self.changes.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
-        self.changes.order(&mut self.context, &self.catalog, id, GroupId::SYSTEM);
-        self.end_dropping(id);
-    }
-
-    fn end_dropping(&mut self, id: TableId) {
-        let (Some(change), Some(table)) =
-            (self.changes.by_table.get_mut(&id), self.catalog.get(id))
-        else {
-            return;
-        };
-        let Some(part) = change.parts.get(&GroupId::SYSTEM) else { return };
-        let node = |peer: Peer| peer.0 / SHARDS_PER_NODE;
-        if let Some(last) = part.waits_for.first().copied() {
-            // A group has at most one vote on a node: alone it is no quorum.
-            let others = table.partitions.holders().any(|peer| node(peer) != node(last));
-            // The client of a cancelled creation needs the name to be free.
-            if others
-                && !change.is_cancelled
-                && part.waits_for.iter().all(|peer| node(*peer) == node(last))
-            {
-                self.answer(id);
-            }
-            return;
-        }
-        self.changes.due.remove(&Due { at: part.again_at, table: id, part: GroupId::SYSTEM });
-        if !std::mem::replace(&mut change.finished, true) {
-            // Nothing is written to the item any more.
-            self.inline.remove(id);
-            let mut key = KeyBuf::new();
-            system_key(&self.catalog.name_of(&table.record), &mut key);
-            let then = Some(Chosen::Deleted(id));
-            self.context.writes.push_back(Write { key, item: None, table: id, then, shows: true });
-        }
     }
 }

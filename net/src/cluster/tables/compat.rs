@@ -9,7 +9,7 @@ use forebay_core::ids::{GroupId, Slot, TableId};
 use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
 
-use crate::cluster::{Chosen, SLICE, SystemState};
+use crate::cluster::{Catalog, Chosen, Context, SLICE, SystemState};
 
 /// The minimum interval between writes of a table item that contains all its partitions.
 const WRITE_NANOS: u64 = 100 * Nanos::PER_MILLI;
@@ -44,47 +44,56 @@ impl InlineTables {
     }
 }
 
-impl SystemState {
-    /// Records the members of one such table, if that is due.
-    pub(super) fn write_inline(&mut self, now: Nanos) {
-        if self.inline.write_at().is_none_or(|at| now < at) {
-            return;
-        }
-        self.inline.written_at = now;
-        let writing = &self.inline.writing;
-        let next = self.inline.dirty.iter().find(|table| !writing.contains_key(*table)).copied();
-        let Some(id) = next else { return };
-        self.inline.dirty.remove(&id);
-        let Some(table) = self.catalog.get(id) else { return };
-        let all = table.partitions.some(0, table.partitions.len());
-        let slots = all.map(|record| (record.group, record.members.slot, record.epoch)).collect();
-        let record = table.record.clone();
-        self.inline.writing.insert(id, slots);
-        self.write_table(&record, Some(Chosen::MembersOf(id)));
-    }
-
+impl Catalog {
     pub(crate) fn inline_written(&mut self, table: TableId) {
         for (group, slot, epoch) in self.inline.writing.remove(&table).unwrap_or_default() {
-            self.catalog.write(group, slot, epoch);
+            self.write(group, slot, epoch);
         }
     }
 
     /// Whether tables are waiting for migration.
-    pub(crate) fn is_migrating(&self) -> bool {
-        self.context.writes_partitions() && !self.inline.tables.is_empty()
+    pub(crate) fn is_migrating(&self, context: &Context) -> bool {
+        context.writes_partitions() && !self.inline.tables.is_empty()
+    }
+}
+
+impl SystemState {
+    /// Records the members of one such table, if that is due.
+    pub(super) fn write_inline(&mut self, now: Nanos) {
+        if self.catalog.inline.write_at().is_none_or(|at| now < at) {
+            return;
+        }
+        self.catalog.inline.written_at = now;
+        let writing = &self.catalog.inline.writing;
+        let next =
+            self.catalog.inline.dirty.iter().find(|table| !writing.contains_key(*table)).copied();
+        let Some(id) = next else { return };
+        self.catalog.inline.dirty.remove(&id);
+        let Some(table) = self.catalog.get(id) else { return };
+        let all = table.partitions.some(0, table.partitions.len());
+        let slots = all.map(|record| (record.group, record.members.slot, record.epoch)).collect();
+        let record = table.record.clone();
+        self.catalog.inline.writing.insert(id, slots);
+        self.write_table(&record, Some(Chosen::MembersOf(id)));
     }
 
     /// Migrates one slice of partitions to their own items. After a table's last one, rewrites its item without
     /// them.
     pub(crate) fn migrate_slice(&mut self) {
-        if !self.is_migrating() {
+        if !self.catalog.is_migrating(&self.context) {
             return;
         }
-        let taken = self.inline.taken.take().filter(|(id, _)| self.inline.tables.contains(id));
-        let Some((id, from)) = taken.or_else(|| Some((*self.inline.tables.first()?, 0))) else {
+        let taken = self
+            .catalog
+            .inline
+            .taken
+            .take()
+            .filter(|(id, _)| self.catalog.inline.tables.contains(id));
+        let Some((id, from)) = taken.or_else(|| Some((*self.catalog.inline.tables.first()?, 0)))
+        else {
             return;
         };
-        let Some(table) = self.catalog.get(id) else { return self.inline.remove(id) };
+        let Some(table) = self.catalog.get(id) else { return self.catalog.inline.remove(id) };
         let some: Vec<_> = table.partitions.some(from, SLICE).cloned().collect();
         let upto = from + some.len();
         let is_last = upto == table.partitions.len();
@@ -93,10 +102,10 @@ impl SystemState {
             self.context.write_partition(&record, Some(then));
         }
         if !is_last {
-            self.inline.taken = Some((id, upto));
+            self.catalog.inline.taken = Some((id, upto));
             return;
         }
-        self.inline.remove(id);
+        self.catalog.inline.remove(id);
         let table = self.catalog.get_mut(id).expect("just found");
         table.is_inline = false;
         let record = TableRecord { status: table.logged, ..table.record.clone() };

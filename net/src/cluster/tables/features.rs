@@ -22,7 +22,7 @@ use forebay_core::table::{
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::{Chosen, NewTable, NotStored, SystemState};
+use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
 use crate::journal::Journal;
 
 const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
@@ -91,6 +91,31 @@ impl Deriving {
             self.by_base.remove(&(TableId(derived.table), id));
         }
     }
+
+    /// Changes whenever [`Deriving::listed_after`] would give other tables or other definitions.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// The number of derived tables, and of tables that have or had features.
+    pub(crate) fn listed_count(&self) -> usize {
+        self.listed.len()
+    }
+
+    /// The tables of [`Deriving::listed_count`] that are active and not being restored, by ascending id.
+    pub(crate) fn listed_after(
+        &self,
+        catalog: &Catalog,
+        id: TableId,
+    ) -> impl Iterator<Item = TableId> {
+        let listed = self.listed.range((Bound::Excluded(id), Bound::Unbounded)).copied();
+        listed.filter(|id| catalog.is_usable(*id))
+    }
+
+    /// The changes of derived tables, and of tables that have or had features.
+    pub(crate) fn journal(&self) -> &Journal<TableId> {
+        &self.journal
+    }
 }
 
 /// The capacity that is enforced on a derived table. Only a global index has its own.
@@ -100,33 +125,44 @@ fn capacity_of(base: &TableRecord, derived: &Derived) -> Option<Capacity> {
     index.declared_capacity.or(Some(enforced).filter(|it| *it == Capacity::OnDemand))
 }
 
+impl Catalog {
+    /// The throughput settings of the index that a derived table holds.
+    fn throughput_of(&self, derived: &Derived) -> Throughput {
+        let index = self.settings(TableId(derived.table)).zip(derived.index.as_ref());
+        index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
+    }
+}
+
+impl Creations {
+    fn create_derived(
+        &mut self,
+        context: &mut Context,
+        catalog: &Catalog,
+        name: String,
+        capacity: Option<Capacity>,
+        derived: Derived,
+    ) {
+        let base = catalog.get(TableId(derived.table)).expect("it needs the derived table");
+        let hash_seed = base.record.hash_seed;
+        let mut settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
+        settings.set_throughput(None, catalog.throughput_of(&derived));
+        let partitions = base.partitions.len().min(PARTITIONS_MAX) as u32;
+        self.create(
+            context,
+            NewTable {
+                name,
+                schema: derived::schema(),
+                partitions: partitions.max(context.warm_partitions(&settings)),
+                created_unix_millis: base.settings.feature_state.revision / 1000,
+            },
+        );
+        let creation = self.queue.back_mut().expect("it was just queued");
+        (creation.record.hash_seed, creation.record.capacity) = (hash_seed, capacity);
+        creation.settings = TableSettings { derived: Some(derived), ..settings };
+    }
+}
+
 impl SystemState {
-    /// Changes whenever [`SystemState::listed_after`] would give other tables or other definitions.
-    pub(crate) fn generation(&self) -> u64 {
-        self.deriving.generation
-    }
-
-    /// The number of derived tables, and of tables that have or had features.
-    pub(crate) fn listed_count(&self) -> usize {
-        self.deriving.listed.len()
-    }
-
-    /// Those of them that are active and not being restored, by ascending id.
-    pub(crate) fn listed_after(&self, id: TableId) -> impl Iterator<Item = TableId> {
-        let listed = self.deriving.listed.range((Bound::Excluded(id), Bound::Unbounded)).copied();
-        listed.filter(|id| self.is_usable(*id))
-    }
-
-    /// Whether the table is active, and not being restored.
-    pub(crate) fn is_usable(&self, id: TableId) -> bool {
-        self.table(id).is_some_and(|it| it.status == TableStatus::Active) && !self.is_restoring(id)
-    }
-
-    /// The changes of derived tables, and of tables that have or had features.
-    pub(crate) fn journal(&self) -> &Journal<TableId> {
-        &self.deriving.journal
-    }
-
     /// Stores the coordinator's report. The settings keep their revision, so that no user's update conflicts with it.
     pub(crate) fn report_progress(
         &mut self,
@@ -227,8 +263,8 @@ impl SystemState {
         let existing: Vec<TableId> = existing.map(|(_, derived)| *derived).collect();
         let mut is_settled = true;
         for derived_id in existing {
-            let held = self.settings(derived_id).and_then(|it| it.derived.as_ref());
-            let throughput = held.map(|it| self.throughput_of(it)).unwrap_or_default();
+            let held = self.catalog.settings(derived_id).and_then(|it| it.derived.as_ref());
+            let throughput = held.map(|it| self.catalog.throughput_of(it)).unwrap_or_default();
             let Ok(table) = self.changeable(derived_id) else {
                 is_settled = false;
                 continue;
@@ -256,9 +292,15 @@ impl SystemState {
         }
         is_settled &= wanted.is_empty();
         for (name, capacity, derived) in wanted {
-            let Some(holder) = self.named(&name).map(|record| record.id) else {
-                if !self.is_creating(&name) {
-                    self.create_derived(name, capacity, derived);
+            let Some(holder) = self.catalog.named(&name).map(|record| record.id) else {
+                if !self.creations.is_creating(&name) {
+                    self.creations.create_derived(
+                        &mut self.context,
+                        &self.catalog,
+                        name,
+                        capacity,
+                        derived,
+                    );
                 }
                 continue;
             };
@@ -268,28 +310,5 @@ impl SystemState {
             }
         }
         is_settled
-    }
-
-    /// The throughput settings of the index that a derived table holds.
-    fn throughput_of(&self, derived: &Derived) -> Throughput {
-        let index = self.settings(TableId(derived.table)).zip(derived.index.as_ref());
-        index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
-    }
-
-    fn create_derived(&mut self, name: String, capacity: Option<Capacity>, derived: Derived) {
-        let base = self.catalog.get(TableId(derived.table)).expect("it needs the derived table");
-        let hash_seed = base.record.hash_seed;
-        let mut settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
-        settings.set_throughput(None, self.throughput_of(&derived));
-        let partitions = base.partitions.len().min(PARTITIONS_MAX) as u32;
-        self.create(NewTable {
-            name,
-            schema: derived::schema(),
-            partitions: partitions.max(self.warm_partitions(&settings)),
-            created_unix_millis: base.settings.feature_state.revision / 1000,
-        });
-        let creation = self.creations.back_mut().expect("it was just queued");
-        (creation.record.hash_seed, creation.record.capacity) = (hash_seed, capacity);
-        creation.settings = TableSettings { derived: Some(derived), ..settings };
     }
 }

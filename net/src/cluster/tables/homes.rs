@@ -20,7 +20,9 @@ use forebay_core::transaction::{HOME_TABLE, RECEIPT_MICROS};
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::archive::protocol::retired_name;
-use crate::cluster::{NewTable, NotStored, Order, SystemState};
+use crate::cluster::{
+    Catalog, Context, Creations, Lingering, NewTable, NotStored, Order, SystemState,
+};
 
 /// The table begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
 const PARTITIONS_MAX: usize = 64;
@@ -52,25 +54,84 @@ impl HomeDrain {
     }
 }
 
-impl SystemState {
+impl Catalog {
+    /// Whether [`SystemState::replace_home`] has deleted the table. A cancelled creation has nothing to drain.
+    pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
+        self.get(id).is_some_and(|it| {
+            it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()
+        })
+    }
+}
+
+impl Creations {
     /// Begins to create [`HOME_TABLE`].
-    pub(crate) fn create_home(&mut self, created_unix_millis: u64) -> Result<TableId, NotStored> {
-        self.context.check_version(ClusterVersion::TRANSACTIONS)?;
+    pub(crate) fn create_home(
+        &mut self,
+        context: &mut Context,
+        created_unix_millis: u64,
+    ) -> Result<TableId, NotStored> {
+        context.check_version(ClusterVersion::TRANSACTIONS)?;
         let new = NewTable {
             name: HOME_TABLE.to_owned(),
             schema: KeySchema::partition_only("token", KeyType::B),
-            partitions: self.context.shard_count().min(PARTITIONS_MAX) as u32,
+            partitions: context.shard_count().min(PARTITIONS_MAX) as u32,
             created_unix_millis,
         };
         let settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
-        self.create_with_settings(new, settings, None, 0)
+        self.create_with_settings(context, new, settings, None, 0)
+    }
+}
+
+impl Lingering {
+    /// A partition has logged that it decides nothing more, and has no unfinished commit.
+    pub(crate) fn home_drained(&mut self, partition: PartitionRecord) {
+        if let Some(drain) = self.home_drain.as_mut().filter(|it| it.table == partition.table) {
+            drain.drained.insert(partition.group, partition.range);
+        }
     }
 
+    /// What the table's replacement waits for, for the operator.
+    pub(crate) fn describe_home_drain(
+        &self,
+        context: &Context,
+        catalog: &Catalog,
+        id: TableId,
+        now: Nanos,
+    ) -> Option<String> {
+        let table = catalog.get(id).filter(|_| catalog.is_replaced_home(id))?;
+        let (name, drain) =
+            (retired_name(id.0), self.home_drain.as_ref().filter(|it| it.table == id));
+        let awaited = match drain.map(|it| (it, it.tokens_expire_at())) {
+            None => "all its nodes to drop it; start or remove those that are down".to_owned(),
+            Some((_, Some(at))) => format!(
+                "request tokens to expire in {} s; if no client will retry an earlier transaction, delete the table \
+                 {name} to skip the wait",
+                at.since(now).div_ceil(Nanos::PER_SECOND)
+            ),
+            Some((drain, None)) => {
+                let all = table.partitions.some(0, table.partitions.len());
+                let open = all.filter(|it| {
+                    drain.drained.get(&it.group) != Some(&it.range) && !context.is_lost(it)
+                });
+                let groups = Vec::from_iter(open.map(|it| it.group.to_string()));
+                format!(
+                    "{} with no leader or with unfinished commits: {}; delete the other tables without a \
+                     quorum, and remove the lost nodes (the last resort is to delete {name}, which discards their decisions)",
+                    counted(groups.len(), "group"),
+                    groups[..groups.len().min(GROUPS_NAMED_MAX)].join(", ")
+                )
+            }
+        };
+        Some(format!("the table for transactions is being replaced, and waits for {awaited}"))
+    }
+}
+
+impl SystemState {
     /// Begins to replace [`HOME_TABLE`], which has this id.
     pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
         self.context.check_version(ClusterVersion::HOME_DRAINS)?;
         // `forebay recover` may have found an earlier one too.
-        if self.home_drain.is_some() {
+        if self.lingering.home_drain.is_some() {
             return Err(NotStored::Busy);
         }
         self.changeable(id)?.settings.history.deleted_unix_millis = Some(unix_millis);
@@ -83,7 +144,7 @@ impl SystemState {
 
     /// The same by an operator's command, which can be repeated.
     pub(crate) fn force_home_replacement(&mut self, unix_millis: u64) -> Result<(), NotStored> {
-        let table = self.named(HOME_TABLE).ok_or(NotStored::UnknownTable)?;
+        let table = self.catalog.named(HOME_TABLE).ok_or(NotStored::UnknownTable)?;
         match table.status {
             TableStatus::Deleting => Ok(()),
             _ => self.replace_home(table.id, unix_millis),
@@ -103,23 +164,11 @@ impl SystemState {
         self.replace_home(id, unix_millis).map(|()| true)
     }
 
-    /// Whether [`SystemState::replace_home`] has deleted the table. A cancelled creation has nothing to drain.
-    pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
-        self.catalog.get(id).is_some_and(|it| {
-            it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()
-        })
-    }
-
-    /// A partition has logged that it decides nothing more, and has no unfinished commit.
-    pub(crate) fn home_drained(&mut self, partition: PartitionRecord) {
-        if let Some(drain) = self.home_drain.as_mut().filter(|it| it.table == partition.table) {
-            drain.drained.insert(partition.group, partition.range);
-        }
-    }
-
     /// Once a second: asks the shards again, or drops the table.
     pub(crate) fn drain_home(&mut self, now: Nanos) {
-        let Some(drain) = self.home_drain.as_mut().filter(|it| it.due_at <= now) else { return };
+        let Some(drain) = self.lingering.home_drain.as_mut().filter(|it| it.due_at <= now) else {
+            return;
+        };
         drain.due_at = now + Nanos::PER_SECOND;
         let table = drain.table;
         let partitions = &self.catalog.get(table).expect("it is not dropped yet").partitions;
@@ -136,7 +185,7 @@ impl SystemState {
 
     /// Ends the wait, if the table is the one that drains.
     pub(crate) fn drop_home(&mut self, id: TableId, now: Nanos) {
-        let Some(drain) = self.home_drain.take_if(|it| it.table == id) else { return };
+        let Some(drain) = self.lingering.home_drain.take_if(|it| it.table == id) else { return };
         let state = match drain.tokens_expire_at() {
             None => "although it may have unfinished commits",
             Some(at) if now < at => "before its tokens have expired",
@@ -144,34 +193,5 @@ impl SystemState {
         };
         tracing::warn!("dropping table {HOME_TABLE} {state}, and creating it again");
         self.drop_drained(id, now);
-    }
-
-    /// What the table's replacement waits for, for the operator.
-    pub(crate) fn describe_home_drain(&self, id: TableId, now: Nanos) -> Option<String> {
-        let table = self.catalog.get(id).filter(|_| self.is_replaced_home(id))?;
-        let (name, drain) =
-            (retired_name(id.0), self.home_drain.as_ref().filter(|it| it.table == id));
-        let awaited = match drain.map(|it| (it, it.tokens_expire_at())) {
-            None => "all its nodes to drop it; start or remove those that are down".to_owned(),
-            Some((_, Some(at))) => format!(
-                "request tokens to expire in {} s; if no client will retry an earlier transaction, delete the table \
-                 {name} to skip the wait",
-                at.since(now).div_ceil(Nanos::PER_SECOND)
-            ),
-            Some((drain, None)) => {
-                let all = table.partitions.some(0, table.partitions.len());
-                let open = all.filter(|it| {
-                    drain.drained.get(&it.group) != Some(&it.range) && !self.context.is_lost(it)
-                });
-                let groups = Vec::from_iter(open.map(|it| it.group.to_string()));
-                format!(
-                    "{} with no leader or with unfinished commits: {}; delete the other tables without a \
-                     quorum, and remove the lost nodes (the last resort is to delete {name}, which discards their decisions)",
-                    counted(groups.len(), "group"),
-                    groups[..groups.len().min(GROUPS_NAMED_MAX)].join(", ")
-                )
-            }
-        };
-        Some(format!("the table for transactions is being replaced, and waits for {awaited}"))
     }
 }

@@ -9,11 +9,6 @@ use forebay_core::table::TableStatus;
 use crate::cluster::{Chosen, SystemState};
 
 impl SystemState {
-    /// The number of all groups, including the system group.
-    pub(crate) fn group_count(&self) -> usize {
-        self.catalog.group_count() + 1
-    }
-
     /// Makes a new group the partition at its first key. None if the table is not active, or has a newer one there.
     pub(crate) fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
         if self.catalog.find(new.group).is_some() {
@@ -50,7 +45,7 @@ impl SystemState {
         lost: &BTreeSet<(TableId, bool)>,
         now_micros: u64,
     ) {
-        let Some(mut state) = self.settings(base).map(|it| it.feature_state.clone()) else {
+        let Some(mut state) = self.catalog.settings(base).map(|it| it.feature_state.clone()) else {
             return;
         };
         let has_base = lost.iter().any(|it| it.0 == base);
@@ -58,7 +53,8 @@ impl SystemState {
             state.resync(base.0, now_micros);
         }
         for (id, is_emptied) in lost {
-            match self.settings(*id).and_then(|it| it.derived.as_ref()).map(|it| &it.index) {
+            match self.catalog.settings(*id).and_then(|it| it.derived.as_ref()).map(|it| &it.index)
+            {
                 Some(Some(index)) => {
                     state.rebuild(Some(&index.name), now_micros);
                     // It would miss items of any age, so it serves no reads until it is complete.

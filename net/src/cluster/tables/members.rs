@@ -14,7 +14,7 @@ use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
 
-use crate::cluster::{Chosen, SLICE, Seen, SystemState, mark_closed};
+use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, Seen, SystemState, mark_closed};
 
 /// Attributes of a new member's description, which otherwise has only hashes: the partition's boundaries, if they
 /// lie within a partition key. Older releases ignore them.
@@ -52,6 +52,38 @@ pub(crate) fn exact_range(description: ItemRef<'_>, hashes: &KeyRange) -> Option
     )
 }
 
+impl Catalog {
+    /// Adds the table and partition description to a `Create` order. Returns false if the partition no longer
+    /// exists.
+    fn fill_in(&self, context: &Context, order: &mut MemberStep) -> bool {
+        let MemberStep::Create { group, payload, .. } = order else { return true };
+        if *group == GroupId::SYSTEM {
+            return true;
+        }
+        let Some((table, index)) = self.find(*group) else { return false };
+        let is_closed = self.closes_members(context, table.record.id);
+        *payload = member_payload(&table.record, table.partitions.get(index), is_closed);
+        true
+    }
+}
+
+impl Placement {
+    /// The membership orders that are due, and whether more will follow soon.
+    pub(crate) fn heal<'a>(
+        &mut self,
+        context: &mut Context,
+        catalog: &Catalog,
+        now: Nanos,
+        see: impl Fn(Peer) -> Seen<'a>,
+    ) -> (Vec<(Peer, MemberStep)>, bool) {
+        let mut orders = Vec::new();
+        let random_state = &mut context.random_state;
+        let goes_on = self.step(now, see, || random::next(random_state), &mut orders);
+        orders.retain_mut(|(_, order)| catalog.fill_in(context, order));
+        (orders, goes_on)
+    }
+}
+
 impl SystemState {
     /// Handles a leader's report of its group's members. Returns false if it was ignored, as for a table that is
     /// being created or dropped; the leader then reports again.
@@ -63,16 +95,17 @@ impl SystemState {
         }
         let table = self.catalog.table_of(group).and_then(|table| self.catalog.get(table));
         let is_kept = table.is_some_and(|it| {
-            it.record.status == TableStatus::Active || self.is_lingering(it.record.id)
+            it.record.status == TableStatus::Active
+                || self.lingering.contains(&self.catalog, it.record.id)
         });
         // **Rule (unknown groups).** No member of a child changes before its record is chosen.
         if !is_kept || self.catalog.recorded(group) == 0 {
             return false;
         }
         self.placement.reported(from, report);
-        self.tell_capacity_again(group);
+        self.notices.repeat_for(&self.catalog, group);
         if self.catalog.learn(group, report.ballot, &report.at) {
-            self.dirty.insert(group);
+            self.catalog.dirty.insert(group);
             self.founders_replaced(group);
         }
         true
@@ -81,10 +114,10 @@ impl SystemState {
     /// Records one slice of the reported memberships.
     pub(crate) fn write_members(&mut self, now: Nanos) {
         for _ in 0..SLICE {
-            let Some(group) = self.dirty.pop_first() else { break };
+            let Some(group) = self.catalog.dirty.pop_first() else { break };
             let Some((table, index)) = self.catalog.find(group) else { continue };
             if table.is_inline && !self.context.writes_partitions() {
-                self.inline.dirty.insert(table.record.id);
+                self.catalog.inline.dirty.insert(table.record.id);
                 continue;
             }
             let record = table.partitions.get(index).clone();
@@ -92,32 +125,6 @@ impl SystemState {
             self.context.write_partition(&record, Some(then));
         }
         self.write_inline(now);
-    }
-
-    /// The membership orders that are due, and whether more will follow soon.
-    pub(crate) fn heal<'a>(
-        &mut self,
-        now: Nanos,
-        see: impl Fn(Peer) -> Seen<'a>,
-    ) -> (Vec<(Peer, MemberStep)>, bool) {
-        let mut orders = Vec::new();
-        let random_state = &mut self.context.random_state;
-        let goes_on = self.placement.step(now, see, || random::next(random_state), &mut orders);
-        orders.retain_mut(|(_, order)| self.fill_in(order));
-        (orders, goes_on)
-    }
-
-    /// Adds the table and partition description to a `Create` order. Returns false if the partition no longer
-    /// exists.
-    fn fill_in(&self, order: &mut MemberStep) -> bool {
-        let MemberStep::Create { group, payload, .. } = order else { return true };
-        if *group == GroupId::SYSTEM {
-            return true;
-        }
-        let Some((table, index)) = self.catalog.find(*group) else { return false };
-        let is_closed = self.closes_members(table.record.id);
-        *payload = member_payload(&table.record, table.partitions.get(index), is_closed);
-        true
     }
 
     /// Whether a shard may drop the member. `slot` is that of the newest configuration that the shard knows.

@@ -4,6 +4,7 @@ pub(super) mod capacity;
 pub(super) mod catalog;
 pub(super) mod changes;
 pub(super) mod compat;
+pub(super) mod creations;
 pub(super) mod features;
 pub(super) mod homes;
 pub(super) mod losses;

@@ -2,12 +2,12 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::ids::TableId;
-use forebay_core::table::{FeatureState, Features, TableSettings, TableStatus};
+use forebay_core::table::{Features, TableSettings, TableStatus};
 use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::tables::catalog::Table;
-use crate::cluster::{Chosen, NewTable, SystemState};
+use crate::cluster::{Chosen, Context, SystemState};
 
 /// Why settings were not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,70 +45,35 @@ impl NotStored {
     }
 }
 
-impl SystemState {
-    pub(crate) fn settings(&self, id: TableId) -> Option<&TableSettings> {
-        self.catalog.get(id).map(|table| &table.settings)
-    }
-
-    fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
+impl Context {
+    pub(super) fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
         if settings.features.indexes.iter().any(|it| it.is_vector()) {
-            return self.context.check_version(ClusterVersion::VECTORS);
+            return self.check_version(ClusterVersion::VECTORS);
         }
         if settings.recovery_days().is_some() {
-            return self.context.check_version(ClusterVersion::RECOVERY_PERIODS);
+            return self.check_version(ClusterVersion::RECOVERY_PERIODS);
         }
         if settings.extended.as_ref().is_some_and(|it| it.stream_retention_seconds.is_some()) {
-            return self.context.check_version(ClusterVersion::CHANGE_LOG);
+            return self.check_version(ClusterVersion::CHANGE_LOG);
         }
         let mut indexes = settings.features.indexes.iter();
         if settings.extended.is_some() || indexes.any(|it| it.schema.is_multi_attribute()) {
-            return self.context.check_version(ClusterVersion::EXTENDED_SETTINGS);
+            return self.check_version(ClusterVersion::EXTENDED_SETTINGS);
         }
         if settings.features != Features::default() {
-            return self.context.check_version(ClusterVersion::INDEXES);
+            return self.check_version(ClusterVersion::INDEXES);
         }
-        self.context.check_version(match settings.archive_disabled || settings.restore.is_some() {
+        self.check_version(match settings.archive_disabled || settings.restore.is_some() {
             true => ClusterVersion::FEEDS,
             false => ClusterVersion::TABLE_SETTINGS,
         })
     }
+}
 
-    /// Begins to create a table with these settings, an enforced capacity, and at least the partitions for that.
-    pub(crate) fn create_with_settings(
-        &mut self,
-        mut new: NewTable,
-        settings: TableSettings,
-        enforced: Option<Capacity>,
-        partitions_min: u32,
-    ) -> Result<TableId, NotStored> {
-        self.check_stores(&settings)?;
-        settings.features.validate(&new.schema).map_err(NotStored::Invalid)?;
-        let mut feature_state = FeatureState::default();
-        // A restored table's features begin when it opens.
-        if !settings.is_restoring() {
-            let now_micros = new.created_unix_millis * 1000;
-            feature_state.follow(&Features::default(), &settings.features, now_micros);
-        }
-        let mut settings = TableSettings { feature_state, derived: None, ..settings };
-        settings.prune_throughput();
-        if new.partitions == 0 {
-            new.partitions = self.context.shard_count() as u32;
-        }
-        new.partitions = new.partitions.max(partitions_min).max(self.warm_partitions(&settings));
-        let id = self.create(new);
-        let creation = self.creations.back_mut().expect("it was just queued");
-        (creation.settings, creation.record.capacity) = (settings, enforced);
-        Ok(id)
-    }
-
-    /// The partitions with which a new table has its warm throughput.
-    pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
-        settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
-    }
-
+impl SystemState {
     /// The table, if its item may be rewritten now.
     pub(crate) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
-        let is_migrating = self.is_migrating();
+        let is_migrating = self.catalog.is_migrating(&self.context);
         let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;
         let is_changing = table.settings.is_restoring() || (table.is_inline && is_migrating);
         if table.record.status != TableStatus::Active || is_changing {
@@ -126,7 +91,7 @@ impl SystemState {
         enforced: Option<Capacity>,
         now_micros: u64,
     ) -> Result<bool, NotStored> {
-        self.check_stores(&settings)?;
+        self.context.check_stores(&settings)?;
         let table = self.changeable(id)?;
         NotStored::check_not_home(&table.record.name)?;
         if table.settings.derived.is_some() {

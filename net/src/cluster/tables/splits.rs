@@ -20,29 +20,52 @@ use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableStatus;
 
-use crate::cluster::{Chosen, SystemState};
+use crate::cluster::{Catalog, Chosen, Placement, SystemState};
 
-/// What a shard is told that has a member of a partition which was divided.
+/// The response to a shard's report of a split partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// Nothing: it says it again.
+    /// There is no response yet, so the shard repeats its report.
     Later,
-    /// The partition is written down, and its table described so, in this epoch.
+    /// The partition's record is chosen, with this epoch.
     Recorded(u64),
-    /// The table is no more.
+    /// The table was deleted.
     Gone,
 }
 
+impl Catalog {
+    /// Notes that a group's record is chosen. After the first one, placement maintains the group's members.
+    pub(crate) fn record_chosen(
+        &mut self,
+        placement: &mut Placement,
+        group: GroupId,
+        slot: Slot,
+        epoch: u64,
+    ) {
+        if !self.write(group, slot, epoch) {
+            return;
+        }
+        if let Some((table, index)) = self.find(group) {
+            let record = table.partitions.get(index);
+            let peers = record.members.configuration.members().iter().map(|member| member.peer);
+            if placement.know(group, record.shard(), peers) {
+                placement.relieve(group);
+            }
+        }
+    }
+}
+
 impl SystemState {
-    /// A shard says what its member of a divided group knows.
+    /// Handles a shard's report of a partition that has split, or that a split has created.
     pub(crate) fn divided(&mut self, told: PartitionRecord) -> Heard {
         let (group, epoch) = (told.group, told.epoch);
         let is_new = self.catalog.table_of(group).is_none();
         let Some(table) = self.catalog.get_mut(told.table) else {
-            let begins = self.creations.iter().any(|creation| creation.record.id == told.table);
+            let begins =
+                self.creations.queue.iter().any(|creation| creation.record.id == told.table);
             return if begins { Heard::Later } else { Heard::Gone };
         };
-        // One whose item still holds its partitions is taken over first.
+        // A table whose item still contains its partitions is migrated first.
         if table.record.status != TableStatus::Active || table.is_inline || epoch == 0 {
             return Heard::Later;
         }
@@ -68,28 +91,13 @@ impl SystemState {
             return Heard::Later;
         }
         if self.catalog.raise(group, epoch) {
-            self.dirty.insert(group);
+            self.catalog.dirty.insert(group);
         }
         let Some((table, index)) = self.catalog.find(group) else { return Heard::Later };
         let known = table.partitions.get(index);
-        // Whoever is told may answer by it: the other half must be there, too.
+        // The shard may then refer clients to the description, which must also list the other half.
         let is_so = known.epoch > epoch || known.range == told.range;
         let recorded = self.catalog.recorded(group);
         if is_so && recorded >= epoch { Heard::Recorded(recorded) } else { Heard::Later }
-    }
-
-    /// It is chosen who the group's members are, and what it holds.
-    pub(crate) fn written(&mut self, group: GroupId, slot: Slot, epoch: u64) {
-        if !self.catalog.write(group, slot, epoch) {
-            return;
-        }
-        // From here on its members are looked after.
-        if let Some((table, index)) = self.catalog.find(group) {
-            let record = table.partitions.get(index);
-            let peers = record.members.configuration.members().iter().map(|member| member.peer);
-            if self.placement.know(group, record.shard(), peers) {
-                self.placement.relieve(group);
-            }
-        }
     }
 }

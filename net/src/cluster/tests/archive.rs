@@ -31,6 +31,16 @@ pub(super) fn start(
     Ok((stored.settings.url.clone(), stored.settings.retention_days))
 }
 
+impl World {
+    fn hold_command(&mut self, command: HoldCommand) -> Vec<Hold> {
+        self.state.archiving.hold_command(&mut self.state.context, &self.state.catalog, command)
+    }
+
+    fn check_deletable(&self, table: TableId) -> Result<(), String> {
+        self.state.archiving.check_deletable(&self.state.catalog, table)
+    }
+}
+
 #[test]
 fn settings_can_change_at_any_time_but_the_location_only_after_a_stop() {
     let early = start(&mut World::new(ClusterVersion(8)), "/a", 35);
@@ -135,7 +145,7 @@ fn a_deleted_table_waits_for_the_archive_while_its_name_is_free() {
     assert!(world.answers.is_empty(), "two nodes may still take writes");
     world.away.pop_first();
     (0..100).for_each(|_| world.turn());
-    assert_eq!((world.answers.len(), world.state.names_after("").count()), (1, 0));
+    assert_eq!((world.answers.len(), world.state.catalog.names_after("").count()), (1, 0));
 
     world.away.clear();
     let new = world.create("table", 1);
@@ -143,14 +153,14 @@ fn a_deleted_table_waits_for_the_archive_while_its_name_is_free() {
         (0..10_000).for_each(|_| world.turn());
         world.lead_anew();
     }
-    assert_eq!(world.state.named(&retired_name(old.0)).unwrap().name, "table");
+    assert_eq!(world.state.catalog.named(&retired_name(old.0)).unwrap().name, "table");
     assert_eq!(
         (world.state.archive_state(world.now).deleting, world.groups.len()),
         (vec![old.0], 9)
     );
     world.state.table_flushed(old, world.now);
     world.settle();
-    assert_eq!(world.state.named("table").unwrap().id, new);
+    assert_eq!(world.state.catalog.named("table").unwrap().id, new);
     assert_eq!((world.groups.len(), world.items.len()), (3, 3));
 }
 
@@ -163,7 +173,7 @@ fn a_new_leader_completes_a_retirement_and_the_end_of_archiving_drops_the_table(
     // The removal of the item under its name was never chosen.
     world.items.extend(before);
     world.lead_anew();
-    assert!(world.state.is_retired(table) && world.state.named("table").is_none());
+    assert!(world.state.catalog.is_retired(table) && world.state.catalog.named("table").is_none());
     world.state.archiving.stop(&mut world.state.context).unwrap();
     world.settle();
     assert_eq!((world.groups.len(), world.items.len()), (0, 1));
@@ -182,7 +192,7 @@ fn a_deletion_ends_once_a_partitions_majority_is_removed() {
     }
     world.away.clear();
     world.settle();
-    assert!(world.state.table(table).is_none());
+    assert!(world.state.catalog.table(table).is_none());
 }
 
 #[test]
@@ -193,7 +203,7 @@ fn a_retired_tables_members_can_be_replaced() {
     grow(&mut world, group, 5);
     world.turn();
     world.lead_anew();
-    assert!(world.state.is_retired(table));
+    assert!(world.state.catalog.is_retired(table));
     assert_eq!(world.state.catalog.written(group), Some(Slot(5)));
 }
 
@@ -206,7 +216,10 @@ fn definitions_come_in_pages_and_again_only_if_they_have_changed() {
     world.create("new", 1);
     world.settle();
     let sent = |world: &World| {
-        let page = |after| Some(world.state.definitions(known, after)).filter(|it| !it.is_empty());
+        let page = |after| {
+            Some(world.state.archiving.definitions(&world.state.catalog, known, after))
+                .filter(|it| !it.is_empty())
+        };
         let pages = std::iter::successors(page(0), |before| page(before.last()?.0));
         Vec::from_iter(pages.map(|page| page.iter().filter(|(_, item)| item.is_some()).count()))
     };
@@ -233,7 +246,7 @@ fn a_new_leader_does_not_wait_for_the_flush_of_dropped_partitions() {
 fn hold(world: &mut World, table: TableId, id: &str) -> bool {
     let holder = Holder::Backup("last".to_owned());
     let hold = Hold { table: table.0, id: id.to_owned(), holder, secured_micros: None };
-    let is_held = !world.state.hold_command(HoldCommand::Add(hold)).is_empty();
+    let is_held = !world.hold_command(HoldCommand::Add(hold)).is_empty();
     world.turn();
     is_held
 }
@@ -258,15 +271,15 @@ fn an_excluded_table_cannot_be_deleted_under_any_leader_until_its_backups_are_se
     let secure = HoldCommand::Secure { table: table.0, id: Some("1".to_owned()), time_micros: 5 };
     for (id, command) in [("1", secure), ("2", HoldCommand::Release("2".to_owned()))] {
         world.lead_anew();
-        let reason = world.state.check_deletable(table).unwrap_err();
+        let reason = world.check_deletable(table).unwrap_err();
         assert!(reason.starts_with(&format!("backup last ({id})")), "{reason}");
         assert!(reason.ends_with(&format!("`forebay jobs cancel table backup {id} --yes`")));
-        world.state.hold_command(command);
+        world.hold_command(command);
         world.turn();
     }
     world.lead_anew();
-    assert_eq!(world.state.check_deletable(table), Ok(()));
-    assert_eq!(world.state.hold_command(HoldCommand::List(None))[0].secured_micros, Some(5));
+    assert_eq!(world.check_deletable(table), Ok(()));
+    assert_eq!(world.hold_command(HoldCommand::List(None))[0].secured_micros, Some(5));
     world.state.delete(table);
     assert!(!hold(&mut world, table, "3"), "the deletion came first");
 }
@@ -275,13 +288,13 @@ fn an_excluded_table_cannot_be_deleted_under_any_leader_until_its_backups_are_se
 fn before_version_16_a_hold_binds_its_leader_but_is_not_stored() {
     let (mut world, table) = excluded(ClusterVersion::IDENTITY);
     let items = world.items.clone();
-    assert!(hold(&mut world, table, "1") && world.state.check_deletable(table).is_err());
+    assert!(hold(&mut world, table, "1") && world.check_deletable(table).is_err());
     let secure = HoldCommand::Secure { table: table.0, id: Some("1".to_owned()), time_micros: 5 };
-    world.state.hold_command(secure);
-    assert!(world.state.check_deletable(table).is_err(), "the next leader would lack that time");
+    world.hold_command(secure);
+    assert!(world.check_deletable(table).is_err(), "the next leader would lack that time");
     assert_eq!(world.items, items);
     world.state.archiving.stop(&mut world.state.context).unwrap();
-    assert_eq!(world.state.check_deletable(table), Ok(()), "the archive's jobs have ended");
+    assert_eq!(world.check_deletable(table), Ok(()), "the archive's jobs have ended");
 }
 
 #[test]
@@ -291,7 +304,7 @@ fn full_disks_do_not_drop_a_deleted_table_that_a_backup_still_needs() {
     let table = world.create("table", 2);
     world.settle();
     assert!(hold(&mut world, table, "1"));
-    assert_eq!(world.state.check_deletable(table), Ok(()), "the archive will get its items");
+    assert_eq!(world.check_deletable(table), Ok(()), "the archive will get its items");
     world.state.delete(table);
     world.turn();
     for (seconds, deleting) in [(0..70, vec![table.0]), (70..140, Vec::new())] {
@@ -299,7 +312,7 @@ fn full_disks_do_not_drop_a_deleted_table_that_a_backup_still_needs() {
             world.state.retired_lacks_space(table, world.now + second * Nanos::PER_SECOND);
         }
         assert_eq!(world.state.archive_state(world.now).deleting, deleting);
-        world.state.hold_command(HoldCommand::Release("1".to_owned()));
+        world.hold_command(HoldCommand::Release("1".to_owned()));
     }
 }
 

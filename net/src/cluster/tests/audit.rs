@@ -22,13 +22,14 @@ fn the_next_leader_files_a_record_that_only_its_change_has_and_drops_the_oldest(
         world.items.insert(audit_key(Log::Changes, sequence).as_bytes().to_vec(), item);
     }
     world.lead_anew();
-    world.state.audit.request = Some(Record::new("DeleteTable", "shop", ""));
+    world.state.context.audit.request = Some(Record::new("DeleteTable", "shop", ""));
     world.state.delete(table);
-    world.state.audit.bind_request(&world.state.context);
+    world.state.context.bind_request();
     let Write { key, item, .. } = world.state.context.next_write().unwrap();
-    world
-        .items
-        .insert(key.as_bytes().to_vec(), world.state.audit.stamp(&key, &item.unwrap()).unwrap());
+    world.items.insert(
+        key.as_bytes().to_vec(),
+        world.state.context.audit.stamp(&key, &item.unwrap()).unwrap(),
+    );
     for _ in 0..2 {
         world.lead_anew();
         world.turn();
@@ -45,18 +46,20 @@ fn golden_bytes_of_a_records_key() {
 
 #[test]
 fn the_end_of_the_last_drain_or_maintenance_carries_its_record() {
-    let ends: [fn(&mut SystemState); 2] = [
-        |state| assert_eq!(state.drain(&[2; 16], true, &|_| true), Ok(true)),
-        |state| state.announce_maintenance(&[2; 16], Nanos(0), Nanos(0)).unwrap(),
+    let ends: [fn(&mut World); 2] = [
+        |world| assert_eq!(world.drain(&[2; 16], true), Ok(true)),
+        |world| world.maintain(&[2; 16], Nanos(0), Nanos(0)).unwrap(),
     ];
     for end in ends {
-        let state = &mut World::new(ClusterVersion::NEWEST).state;
+        let mut world = World::new(ClusterVersion::NEWEST);
+        let state = &mut world.state;
         state.drains.set(&state.context, &mut state.placement, [[2; 16]].into());
         state.maintenance.until.insert([2; 16], u64::MAX);
-        state.audit.request = Some(Record::new("End", "", ""));
-        end(state);
-        state.audit.bind_request(&state.context);
-        let Write { key, item, .. } = state.context.next_write().unwrap();
-        assert!(state.audit.stamp(&key, &item.unwrap()).is_some());
+        state.context.audit.request = Some(Record::new("End", "", ""));
+        end(&mut world);
+        let context = &mut world.state.context;
+        context.bind_request();
+        let Write { key, item, .. } = context.next_write().unwrap();
+        assert!(context.audit.stamp(&key, &item.unwrap()).is_some());
     }
 }

@@ -2,7 +2,12 @@
 
 use super::*;
 
-const HEARD: &dyn Fn(Peer) -> bool = &|_| true;
+impl World {
+    pub(super) fn drain(&mut self, node: &[u8; 16], cancel: bool) -> Result<bool, String> {
+        let SystemState { drains, context, placement, .. } = &mut self.state;
+        drains.drain(context, placement, node, cancel, &|_| true)
+    }
+}
 
 /// One more node, beside node 2.
 fn four(version: ClusterVersion) -> Arc<Topology> {
@@ -14,7 +19,7 @@ fn four(version: ClusterVersion) -> Arc<Topology> {
 }
 
 fn refused(world: &mut World, place: u8) -> String {
-    let words = world.state.drain(&[place; 16], false, HEARD).unwrap_err();
+    let words = world.drain(&[place; 16], false).unwrap_err();
     assert!(
         world.state.context.writes.is_empty()
             && world.state.drains.places(&world.state.context,).count() == 0
@@ -39,7 +44,7 @@ fn a_node_that_cannot_be_emptied_is_refused_by_name() {
 fn the_order_to_empty_a_node_outlives_whoever_leads_and_can_be_taken_back() {
     let mut world = World::new(ClusterVersion::NEWEST);
     world.state.set_nodes(four(world.version));
-    let order = |world: &mut World, cancel| world.state.drain(&[2; 16], cancel, HEARD).unwrap();
+    let order = |world: &mut World, cancel| world.drain(&[2; 16], cancel).unwrap();
     assert!(order(&mut world, false), "it is to be written down");
     assert!(!order(&mut world, false), "once");
     world.turn();
@@ -61,5 +66,5 @@ fn an_unreported_group_that_has_its_replacement_does_not_prevent_a_drain() {
     let mut world = World::new(ClusterVersion::NEWEST);
     world.state.set_nodes(four(world.version));
     world.state.placement.know(GroupId(5), ShardId(0), (0..4).map(|it| peer_of(it, ShardId(0))));
-    assert_eq!(world.state.drain(&[2; 16], false, HEARD), Ok(true));
+    assert_eq!(world.drain(&[2; 16], false), Ok(true));
 }

@@ -59,12 +59,23 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
     for command in
         [RegionCommand::Name("eu".into()), RegionCommand::Add("us".into(), pairing.clone())]
     {
-        assert!(world.state.change_pairings(command).is_ok());
+        assert!(
+            world
+                .state
+                .credentials
+                .change_pairings(
+                    &mut world.state.context,
+                    &world.state.archiving,
+                    &world.state.catalog,
+                    command
+                )
+                .is_ok()
+        );
     }
-    world.state.create_key(key(1), world.now).unwrap();
+    world.create_key(key(1), world.now).unwrap();
     for files in [&["1", "1"][..], &["1", "1", ""], &["", "1", "1"], &["1", "1", "2"]] {
         assert_eq!(world.restart_with(&Vec::from_iter(files.iter().copied().map(node))), None);
-        let rejected = world.state.create_key(key(2), world.now).unwrap_err();
+        let rejected = world.create_key(key(2), world.now).unwrap_err();
         assert!(rejected.is_temporary && rejected.message.ends_with("try again"));
     }
     assert!(world.stores_text(key(1).secret.expose()) && world.stores_text("PRIVATE"));
@@ -73,7 +84,7 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
         [(["1"; 3], "1"), (["12", "12", "1"], "1"), (["12"; 3], "2"), (["2"; 3], "2")]
     {
         assert_eq!(world.restart_with(&files.map(node)), id(active));
-        world.state.create_key(key(2), world.now).unwrap();
+        world.create_key(key(2), world.now).unwrap();
         assert_eq!(world.state.credentials.access_keys().keys, [key(1), key(2)]);
         assert_eq!(world.state.credentials.pairings().peers["us"], pairing);
         for secret in [key(1).secret.expose(), key(2).secret.expose(), "PRIVATE"] {
@@ -87,7 +98,7 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
 fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
     let mut world = World::new(ClusterVersion::NEWEST);
     world.restart_with(&["1"; 3].map(node));
-    (1..=3).for_each(|seed| world.state.create_key(key(seed), world.now).unwrap());
+    (1..=3).for_each(|seed| world.create_key(key(seed), world.now).unwrap());
     for (file, revoked) in [("", 1), ("2", 2)] {
         assert_eq!(world.restart_with(&[file; 3].map(node)), id("1"));
         assert!(
@@ -99,7 +110,7 @@ fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
                 .unwrap()
                 .contains("lacks the cluster key")
         );
-        assert!(world.state.create_key(key(4), world.now).is_err());
+        assert!(world.create_key(key(4), world.now).is_err());
         world
             .state
             .credentials
@@ -116,7 +127,11 @@ fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
         .credentials
         .revoke_key(&mut world.state.context, &key(3).info.id, world.now)
         .unwrap();
-    world.state.settle_encryption(world.now);
+    world.state.credentials.settle_encryption(
+        &mut world.state.context,
+        &world.state.archiving,
+        world.now,
+    );
     assert_eq!(world.state.credentials.encryption_state().key, id("2"));
 }
 
@@ -135,18 +150,20 @@ fn a_file_without_the_active_key_gets_no_key_activated_until_the_archive_stops()
 fn the_report_that_activates_a_key_displaces_no_later_audit_record() {
     let mut world = World::new(ClusterVersion::NEWEST);
     let carried = |state: &mut SystemState, action: &str| {
-        state.audit.request = Some(crate::audit::Record::new(action, "", ""));
-        state.audit.bind_request(&state.context);
+        state.context.audit.request = Some(crate::audit::Record::new(action, "", ""));
+        state.context.bind_request();
         let mut items = Vec::new();
         while let Some(Write { key, item, .. }) = state.context.next_write() {
-            items.extend(item.and_then(|it| state.audit.stamp(&key, &it)).unwrap_or_default());
-            state.audit.proposed(&mut state.context, &key);
+            items.extend(
+                item.and_then(|it| state.context.audit.stamp(&key, &it)).unwrap_or_default(),
+            );
+            state.context.proposed(&key);
         }
         String::from_utf8_lossy(&items).into_owned()
     };
     world.restart_with(&["1"; 3].map(node));
     assert!(carried(&mut world.state, "FollowNode").contains("ActivateClusterKey"));
-    world.state.create_key(key(1), world.now).unwrap();
+    world.create_key(key(1), world.now).unwrap();
     assert!(carried(&mut world.state, "CreateKey").contains("CreateKey"));
 }
 
@@ -155,7 +172,7 @@ fn nothing_that_an_older_release_cannot_read_is_stored_before_the_upgrade() {
     let mut world = World::new(ClusterVersion::GLOBAL_TABLES);
     let nodes = ["1"; 3].map(|it| NodeEncryption { drives_encrypted: true, ..node(it) });
     assert_eq!(world.restart_with(&nodes), None);
-    world.state.create_key(key(1), world.now).unwrap();
+    world.create_key(key(1), world.now).unwrap();
     assert!(world.stores_text(&format!(r#""secret":"{}"}}]}}"#, key(1).secret.expose())));
 }
 

@@ -27,7 +27,7 @@ impl World {
     fn create_shop(&mut self, settings: TableSettings) -> Result<TableId, NotStored> {
         let schema = KeySchema::partition_only("id", KeyType::S);
         let new = NewTable { name: "shop".into(), schema, partitions: 2, created_unix_millis: 1 };
-        self.state.create_with_settings(new, settings, None, 0)
+        self.state.creations.create_with_settings(&mut self.state.context, new, settings, None, 0)
     }
 
     fn with_index() -> (World, TableId) {
@@ -48,18 +48,18 @@ impl World {
     }
 
     fn declare(&mut self, id: TableId, features: Features, enforced: Option<Capacity>) {
-        let revision = self.state.settings(id).unwrap().revision + 1;
+        let revision = self.state.catalog.settings(id).unwrap().revision + 1;
         let settings = TableSettings { revision, features, ..TableSettings::default() };
         assert_eq!(self.state.store_settings(id, settings, enforced, 1), Ok(true));
     }
 
     fn index(&self) -> (&TableRecord, &Derived) {
-        let record = self.state.named(&index_table_name("shop", "by-key")).unwrap();
-        (record, self.state.settings(record.id).unwrap().derived.as_ref().unwrap())
+        let record = self.state.catalog.named(&index_table_name("shop", "by-key")).unwrap();
+        (record, self.state.catalog.settings(record.id).unwrap().derived.as_ref().unwrap())
     }
 
     fn feature_state(&self, id: TableId) -> FeatureState {
-        self.state.settings(id).unwrap().feature_state.clone()
+        self.state.catalog.settings(id).unwrap().feature_state.clone()
     }
 
     fn report_backfilled(&mut self, id: TableId) {
@@ -109,16 +109,16 @@ fn a_derived_table_follows_its_index_and_users_cannot_change_it() {
     let (mut world, shop) = World::with_index();
     world.check();
     let (record, derived) = world.index();
-    let (index, generation) = (record.id, world.state.generation());
-    assert_eq!(record.hash_seed, world.state.table(shop).unwrap().hash_seed);
+    let (index, generation) = (record.id, world.state.deriving.generation());
+    assert_eq!(record.hash_seed, world.state.catalog.table(shop).unwrap().hash_seed);
     assert_eq!((record.capacity, derived.is_ready), (None, false));
-    assert!(!world.state.settings(index).unwrap().is_archived());
-    assert_eq!(world.state.listed_after(TableId(0)).count(), 3);
+    assert!(!world.state.catalog.settings(index).unwrap().is_archived());
+    assert_eq!(world.state.deriving.listed_after(&world.state.catalog, TableId(0)).count(), 3);
 
     world.report_backfilled(shop);
     assert!(world.index().1.is_ready);
-    assert_ne!(world.state.generation(), generation);
-    assert_eq!(world.state.settings(shop).unwrap().revision, 0);
+    assert_ne!(world.state.deriving.generation(), generation);
+    assert_eq!(world.state.catalog.settings(shop).unwrap().revision, 0);
 
     for (enforced, of_index) in [(Capacity::OnDemand, DECLARED), Default::default()] {
         world.declare(shop, features("price"), Some(enforced));
@@ -148,10 +148,13 @@ fn a_new_leader_replaces_and_deletes_derived_tables_from_any_point() {
         world.declare(shop, Features { stream_view: None, ..features("weight") }, None);
         interrupt(&mut world);
         assert!(world.index().0.id != old && !world.index().1.is_ready);
-        assert!(world.state.named(&streams).is_some(), "a disabled stream can still be read");
+        assert!(
+            world.state.catalog.named(&streams).is_some(),
+            "a disabled stream can still be read"
+        );
         world.state.delete(shop);
         interrupt(&mut world);
-        assert!(world.items.is_empty() && world.state.listed_count() == 0);
+        assert!(world.items.is_empty() && world.state.deriving.listed_count() == 0);
     }
 }
 
@@ -173,10 +176,11 @@ fn a_restored_table_begins_its_features_anew_when_it_opens() {
     let job = Some(String::new());
     let restore = Some(Restore { source_table: "old".into(), backup: None, unix_millis: 1, job });
     let mut world = World::new(ClusterVersion::NEWEST);
-    let settings = TableSettings { restore, ..source.state.settings(shop).unwrap().clone() };
+    let settings =
+        TableSettings { restore, ..source.state.catalog.settings(shop).unwrap().clone() };
     let copy = world.create_shop(settings).unwrap();
     world.settle_derived();
-    assert_eq!((world.state.listed_count(), world.feature_state(copy).revision), (0, 0));
+    assert_eq!((world.state.deriving.listed_count(), world.feature_state(copy).revision), (0, 0));
     world.state.store_job(copy, 0, None, 7000);
     world.settle_derived();
     assert_eq!(world.index().1.created, 7000);
@@ -200,11 +204,11 @@ fn throughput_settings_reach_the_index_and_survive_a_released_clients_update() {
     world.settle_derived();
     world.lead_anew();
     let index = world.index().0.id;
-    assert_eq!(world.state.settings(index).unwrap().throughput(None), throughput);
-    assert_eq!(world.state.capacity(index), Some((Capacity::Unmetered, 5)));
+    assert_eq!(world.state.catalog.settings(index).unwrap().throughput(None), throughput);
+    assert_eq!(world.state.catalog.capacity(index), Some((Capacity::Unmetered, 5)));
     world.declare(shop, Features::default(), None);
     assert_eq!(
-        world.state.settings(shop).unwrap().throughput(Some("by-key")),
+        world.state.catalog.settings(shop).unwrap().throughput(Some("by-key")),
         Throughput::default()
     );
 }
@@ -214,7 +218,7 @@ fn a_follower_of_the_catalog_rereads_only_the_table_that_changed() {
     let (mut world, shop) = World::with_index();
     let mut cursor = Default::default();
     let mut read = |world: &World| {
-        Vec::from_iter(std::iter::from_fn(|| world.state.journal().next(&mut cursor)))
+        Vec::from_iter(std::iter::from_fn(|| world.state.deriving.journal().next(&mut cursor)))
     };
     assert_eq!(read(&world).len(), 3, "the table, its index and its stream");
     assert!(read(&world).is_empty());
@@ -230,7 +234,8 @@ fn a_follower_of_the_catalog_rereads_only_the_table_that_changed() {
 #[test]
 fn only_the_derived_table_of_a_disabled_stream_can_be_deleted() {
     let (mut world, shop) = World::with_index();
-    let streams = |world: &World| world.state.named(&stream_table_name("shop")).map(|it| it.id);
+    let streams =
+        |world: &World| world.state.catalog.named(&stream_table_name("shop")).map(|it| it.id);
     let (old, index) = (streams(&world).unwrap(), world.index().0.id);
     assert!(matches!(world.state.delete_derived(old), Err(NotStored::Invalid(_))));
     world.declare(shop, Features { stream_view: None, ..features("price") }, None);

@@ -15,10 +15,10 @@ fn a_founder_that_declines_is_no_part_of_a_majority() {
     world.away.extend(shards_of(1));
     let table = world.create("table", 40);
     (0..3_000).for_each(|_| world.turn());
-    assert_eq!(world.state.table(table).unwrap().status, TableStatus::Creating);
+    assert_eq!(world.state.catalog.table(table).unwrap().status, TableStatus::Creating);
     world.away.clear();
     world.settle();
-    assert_eq!(world.state.table(table).unwrap().status, TableStatus::Active);
+    assert_eq!(world.state.catalog.table(table).unwrap().status, TableStatus::Active);
 }
 
 #[test]
@@ -26,17 +26,17 @@ fn a_creation_without_a_quorum_is_cancelled_and_can_be_repeated() {
     for turns in 0..12 {
         let mut world = World::new(ClusterVersion::NEWEST);
         world.declining.extend([0, 1].into_iter().flat_map(shards_of));
-        world.state.create_home(1).unwrap();
+        world.state.creations.create_home(&mut world.state.context, 1).unwrap();
         (0..turns).for_each(|_| world.turn());
         world.lead_anew();
         world.settle();
         assert!(world.items.is_empty() && world.groups.is_empty(), "{turns} turns");
         assert!(world.answers.iter().all(|it| it.is_cancelled));
         world.declining.clear();
-        world.state.create_home(2).unwrap();
+        world.state.creations.create_home(&mut world.state.context, 2).unwrap();
         world.settle();
         world.check();
-        assert!(world.state.named(HOME_TABLE).is_some());
+        assert!(world.state.catalog.named(HOME_TABLE).is_some());
     }
 }
 

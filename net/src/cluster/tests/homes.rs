@@ -7,7 +7,7 @@ use super::*;
 
 fn with_home(version: ClusterVersion) -> (World, TableId) {
     let mut world = World::new(version);
-    let id = world.state.create_home(1).unwrap();
+    let id = world.state.creations.create_home(&mut world.state.context, 1).unwrap();
     world.settle();
     (world, id)
 }
@@ -18,7 +18,7 @@ impl World {
             self.now = self.now + Nanos::PER_SECOND;
             self.turn();
         }
-        self.state.table(table).is_some()
+        self.state.catalog.table(table).is_some()
     }
 }
 
@@ -34,13 +34,13 @@ fn the_table_stays_until_all_keys_are_drained_and_tokens_have_expired() {
         range: KeyRange::of_hashes(first, last),
         ..record.clone()
     };
-    world.state.home_drained(part(1, 0, 9));
-    world.state.home_drained(part(2, 20, u64::MAX));
+    world.state.lingering.home_drained(part(1, 0, 9));
+    world.state.lingering.home_drained(part(2, 20, u64::MAX));
     assert!(world.keeps_for(old, 1000), "an unrecorded child has not reported");
-    world.state.home_drained(part(3, 10, 19));
+    world.state.lingering.home_drained(part(3, 10, 19));
     assert!(world.keeps_for(old, 620));
     assert!(!world.keeps_for(old, 30));
-    assert!(world.state.named(HOME_TABLE).is_some());
+    assert!(world.state.catalog.named(HOME_TABLE).is_some());
     world.check();
 }
 
@@ -73,5 +73,5 @@ fn a_new_leader_continues_the_drop_without_asking_dropped_partitions() {
     world.lead_anew();
     world.away.clear();
     assert!(!world.keeps_for(old, 20));
-    assert!(world.state.named(HOME_TABLE).is_some());
+    assert!(world.state.catalog.named(HOME_TABLE).is_some());
 }

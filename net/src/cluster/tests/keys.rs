@@ -6,6 +6,12 @@ use super::*;
 
 const NOW: Nanos = Nanos(5 * Nanos::PER_SECOND);
 
+impl World {
+    pub(super) fn create_key(&mut self, key: AccessKey, now: Nanos) -> Result<(), Rejected> {
+        self.state.credentials.create_key(&mut self.state.context, &self.state.archiving, key, now)
+    }
+}
+
 fn key(name: &str, mut seed: u64) -> AccessKey {
     let rights = Rights { read: vec!["x".repeat(255); 100], ..Rights::default() };
     AccessKey::generate(name.to_owned(), rights, 0, || random::next(&mut seed) as u8)
@@ -23,9 +29,9 @@ fn keys_survive_a_leader_change_and_every_change_has_a_higher_revision() {
         assert!(std::mem::replace(&mut revision, stored.revision) < stored.revision);
         stored.keys.clone()
     };
-    (0..2).for_each(|_| world.state.create_key(key("a", 1), NOW).unwrap());
+    (0..2).for_each(|_| world.create_key(key("a", 1), NOW).unwrap());
     assert_eq!(stored(&mut world), [key("a", 1)]);
-    (0..2).for_each(|_| world.state.create_key(key("b", 2), NOW).unwrap());
+    (0..2).for_each(|_| world.create_key(key("b", 2), NOW).unwrap());
     assert_eq!(stored(&mut world), [key("a", 1), key("b", 2)]);
     (0..2).for_each(|_| {
         world
@@ -40,7 +46,7 @@ fn keys_survive_a_leader_change_and_every_change_has_a_higher_revision() {
 #[test]
 fn a_key_is_rejected_before_the_upgrade_under_a_taken_name_and_beyond_the_items_size() {
     let error = |world: &mut World, key| {
-        world.state.create_key(key, NOW).err().map_or(String::new(), |it| it.message)
+        world.create_key(key, NOW).err().map_or(String::new(), |it| it.message)
     };
     assert!(error(&mut World::new(ClusterVersion(7)), key("a", 1)).contains("finish-upgrade"));
     let mut world = World::new(ClusterVersion::NEWEST);
@@ -58,10 +64,10 @@ fn the_state_machine_requires_the_versions_that_admin_operations_declare() {
     let check = |command: AdminCommand, error: String| {
         assert!(error.contains(&format!("version {} (", command.operation().since)), "{error}");
     };
-    let error = world.state.create_key(key("a", 1), NOW).unwrap_err();
+    let error = world.create_key(key("a", 1), NOW).unwrap_err();
     check(AdminCommand::Keys(KeyCommand::Create(Box::new(key("a", 1)))), error.message);
-    let error = world.state.drain(&node_id, false, &|_| true).unwrap_err();
+    let error = world.drain(&node_id, false).unwrap_err();
     check(AdminCommand::Drain { node_id, cancel: false }, error);
-    let error = world.state.announce_maintenance(&node_id, NOW, NOW).unwrap_err();
+    let error = world.maintain(&node_id, NOW, NOW).unwrap_err();
     check(AdminCommand::Maintenance { node_id, seconds: 0 }, error);
 }

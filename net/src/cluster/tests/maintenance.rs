@@ -5,13 +5,20 @@ use super::*;
 const NOW: Nanos = Nanos(5 * Nanos::PER_SECOND);
 const UNTIL: Nanos = Nanos(65 * Nanos::PER_SECOND);
 
+impl World {
+    pub(super) fn maintain(&mut self, id: &[u8; 16], end: Nanos, now: Nanos) -> Result<(), String> {
+        let SystemState { maintenance, context, placement, .. } = &mut self.state;
+        maintenance.announce(context, placement, id, end, now)
+    }
+}
+
 #[test]
 fn maintenance_is_rejected_for_an_unknown_node_and_before_the_upgrade_is_finished() {
     for (version, node, reason) in
         [(ClusterVersion::NEWEST, 77, "no such node"), (ClusterVersion::MOVES, 1, "finish-upgrade")]
     {
         let mut world = World::new(version);
-        let error = world.state.announce_maintenance(&[node; 16], UNTIL, NOW).unwrap_err();
+        let error = world.maintain(&[node; 16], UNTIL, NOW).unwrap_err();
         assert!(error.contains(reason) && world.state.context.writes.is_empty(), "{error}");
     }
 }
@@ -20,7 +27,7 @@ fn maintenance_is_rejected_for_an_unknown_node_and_before_the_upgrade_is_finishe
 fn maintenance_survives_a_leader_change_and_can_be_ended_early() {
     let mut world = World::new(ClusterVersion::NEWEST);
     let announced = |world: &World| world.state.placement.maintenance(NOW).collect::<Vec<_>>();
-    (0..2).for_each(|_| world.state.announce_maintenance(&[2; 16], UNTIL, NOW).unwrap());
+    (0..2).for_each(|_| world.maintain(&[2; 16], UNTIL, NOW).unwrap());
     assert_eq!(world.state.context.writes.len(), 1, "a repeated request writes nothing");
     world.turn();
     world.lead_anew();
@@ -31,7 +38,7 @@ fn maintenance_survives_a_leader_change_and_can_be_ended_early() {
     world.state.maintenance.apply(&world.state.context, &mut world.state.placement);
     assert_eq!(announced(&world), [(2, Nanos(UNTIL.0 - Nanos::PER_SECOND))]);
 
-    world.state.announce_maintenance(&[2; 16], NOW, NOW).unwrap();
+    world.maintain(&[2; 16], NOW, NOW).unwrap();
     world.turn();
     world.lead_anew();
     assert_eq!(announced(&world), []);

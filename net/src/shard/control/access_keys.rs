@@ -18,16 +18,19 @@ impl Control {
         caller: Caller,
         command: KeyCommand,
     ) -> Result<Outcome, Refusal> {
+        let now = groups.now;
         let lead = once_chosen!(self.leads_system(groups, requests));
         // A standalone node may send no reports. A change's audit record must not bind to this write.
         if matches!(command, KeyCommand::Fetch { .. }) {
-            lead.settle_encryption(groups.now);
+            lead.credentials.settle_encryption(&mut lead.context, &lead.archiving, now);
         }
         let stored = lead.credentials.access_keys();
         let answer = match command {
-            KeyCommand::Create(key) => accepted(lead.create_key(*key, groups.now)),
+            KeyCommand::Create(key) => {
+                accepted(lead.credentials.create_key(&mut lead.context, &lead.archiving, *key, now))
+            }
             KeyCommand::Revoke { id } => {
-                accepted(lead.credentials.revoke_key(&mut lead.context, &id, groups.now))
+                accepted(lead.credentials.revoke_key(&mut lead.context, &id, now))
             }
             KeyCommand::List => {
                 Ok(AdminAnswer::KeyInfos(stored.keys.iter().map(|key| key.info.clone()).collect()))

@@ -19,7 +19,7 @@ use crate::admin::{
     ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, GroupDescription, Instance, NodeDescription,
     NodeSeen, Operation, Right, TableCapacity,
 };
-use crate::cluster::Rejected;
+use crate::cluster::{Rejected, SystemState};
 use crate::refusal::Refusal;
 use crate::replication::{CopyStatus, Joined, MemberState, MemberStatus, NotDivided, Topology};
 use crate::shard::Caller;
@@ -144,7 +144,8 @@ impl Control {
                 // The request runs again when its item is chosen, and must come to the same end time.
                 let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;
                 let lead = once_chosen!(self.leads_system(groups, requests));
-                let begun = lead.announce_maintenance(&node_id, until, groups.now);
+                let SystemState { maintenance, context, placement, .. } = lead;
+                let begun = maintenance.announce(context, placement, &node_id, until, groups.now);
                 once_chosen!(self.leads_system(groups, requests));
                 accepted(begun)
             }
@@ -252,10 +253,10 @@ impl Control {
     ) -> Result<Outcome, Refusal> {
         let (caps, is_clustered) = (*metering.admission.caps(), groups.is_clustered());
         let lead = once_chosen!(self.leads_system(groups, requests));
-        let table = lead.named(name).map(|table| table.id).ok_or_else(|| {
+        let table = lead.catalog.named(name).map(|table| table.id).ok_or_else(|| {
             Refusal::new(ErrorCode::UnknownTable, format!("there is no table {name}"))
         })?;
-        let known = lead.capacity(table);
+        let known = lead.catalog.capacity(table);
         let partitions = known.map_or(0, |(_, partitions)| partitions);
         // A standalone node splits partitions as they are used.
         let enough = if is_clustered { partitions } else { usize::MAX };

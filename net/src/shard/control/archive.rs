@@ -29,7 +29,8 @@ impl Relay {
     ) -> Option<Nanos> {
         let (caller, known) = self.deletion_watch.as_ref()?;
         let due_at = caller.arrived_at + WATCH_NANOS;
-        if now < due_at && system.leader().is_some_and(|it| !it.has_other_deletion(known)) {
+        if now < due_at && system.leader().is_some_and(|it| !it.lingering.has_other_deletion(known))
+        {
             return Some(due_at);
         }
         requests.answer_admin(*caller, &AdminAnswer::Archive(Box::default()));
@@ -52,7 +53,9 @@ impl Control {
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
         let (mut archived, mut holds) = Default::default();
         match command {
-            ArchiveCommand::Describe => lead.settle_encryption(now),
+            ArchiveCommand::Describe => {
+                lead.credentials.settle_encryption(&mut lead.context, &lead.archiving, now)
+            }
             ArchiveCommand::Report(report) => {
                 successor = lead.credentials.successor_with_key(&lead.context, &report);
                 begun = lead
@@ -73,7 +76,9 @@ impl Control {
             ArchiveCommand::Remember { cluster_id, changes } => {
                 archived = lead.archiving.remember(&mut lead.context, cluster_id, changes)
             }
-            ArchiveCommand::Holds(command) => holds = lead.hold_command(command),
+            ArchiveCommand::Holds(command) => {
+                holds = lead.archiving.hold_command(&mut lead.context, &lead.catalog, command)
+            }
             ArchiveCommand::Adopt { cluster_id } => {
                 begun = lead.archiving.adopt_folder(&mut lead.context, cluster_id)
             }
@@ -105,7 +110,7 @@ impl Control {
                 begun = lead.archiving.fork(&mut lead.context, cluster_id, now_micros)
             }
             ArchiveCommand::Definitions { known, after } => {
-                definitions = lead.definitions(known, after)
+                definitions = lead.archiving.definitions(&lead.catalog, known, after)
             }
             ArchiveCommand::Start { settings, node_id } => {
                 begun = lead.archiving.start(&mut lead.context, settings, node_id)
@@ -114,7 +119,7 @@ impl Control {
             ArchiveCommand::Flushed { table } => lead.table_flushed(TableId(table), now),
             ArchiveCommand::Table { name, is_archived } => {
                 let (table, _) = named(lead, &name)?;
-                let stored = lead.settings(table).expect("it was just found");
+                let stored = lead.catalog.settings(table).expect("it was just found");
                 if lead.archiving.archive().is_none() {
                     begun = Err("this cluster has no archive".to_owned());
                 } else if stored.archive_disabled == is_archived {

@@ -67,7 +67,7 @@ impl Control {
         let lead = once_chosen!(self.leads_system(groups, requests));
         let mut reply = ChangeReply {
             now_micros: groups.unix_micros(),
-            generation: lead.generation(),
+            generation: lead.deriving.generation(),
             definitions: greeting.iter().map(|it| to_json(it).into_bytes()).collect(),
             ..ChangeReply::default()
         };
@@ -84,9 +84,10 @@ impl Control {
             reply.records.push(to_json(&page).into_bytes());
         }
         if let CatalogRequest::Exists { table } = request {
-            reply.count = lead.table(TableId(table)).is_some().into();
+            reply.count = lead.catalog.table(TableId(table)).is_some().into();
             if table == 0 {
-                reply.records = lead.silent_regions().map(|it| it.clone().into_bytes()).collect();
+                reply.records =
+                    lead.credentials.silent_regions().map(|it| it.clone().into_bytes()).collect();
             }
         }
         requests.connections.reply(caller.conn, caller.correlation, &reply);
@@ -122,14 +123,16 @@ fn greet(
             format!("the certificate is not for {from}"),
         ));
     }
-    lead.note_contact(from);
-    let (table, status) = match lead.named(&source.name) {
+    lead.credentials.note_contact(from);
+    let (table, status) = match lead.catalog.named(&source.name) {
         Some(table) => (table.id, table.status),
-        None if lead.is_creating(&source.name) => return Ok(None),
+        None if lead.creations.is_creating(&source.name) => return Ok(None),
         None => {
             check_name_is_free(lead, &source.name)?;
-            let partitions_min = partitions_for(source.capacity, caps, lead.partitions_max())?;
-            lead.create_replica(
+            let partitions_min =
+                partitions_for(source.capacity, caps, lead.context.partitions_max())?;
+            lead.creations.create_replica(
+                &mut lead.context,
                 region,
                 (&source, settings),
                 &greeting,
@@ -143,7 +146,8 @@ fn greet(
         return Ok(None);
     }
     let replicas = |lead: &SystemState| {
-        let replicas = lead.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
+        let replicas =
+            lead.catalog.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
         let incarnation = |members: &Members| members.get(region).map(|it| it.incarnation);
         // A replica that was removed must not pass for the one that is added in its place.
         let is_meant = |it: &&Replicas| {
@@ -163,7 +167,7 @@ fn greet(
 
 fn read_page(lead: &SystemState, mut after: TableId, reply: &mut ChangeReply) {
     let mut bytes = 0;
-    for table in lead.listed_after(after) {
+    for table in lead.deriving.listed_after(&lead.catalog, after) {
         if bytes >= PAGE_BYTES || reply.definitions.len() == PAGE_TABLES {
             return reply.last_table = Some(after.0);
         }
@@ -180,9 +184,9 @@ fn read_changes(
 ) -> JournalPage {
     let mut page = JournalPage { cursor, ..JournalPage::default() };
     while !page.has_more
-        && let Some(table) = lead.journal().next(&mut page.cursor)
+        && let Some(table) = lead.deriving.journal().next(&mut page.cursor)
     {
-        if lead.is_usable(table) {
+        if lead.catalog.is_usable(table) {
             definitions.push(definition_of(lead, table));
         } else {
             page.removed.push(table.0);

@@ -90,7 +90,7 @@ impl Control {
         let (replication, now) =
             (groups.cluster().ok_or("this node is in no cluster")?, groups.now);
         // A node that has just joined may not be connected yet.
-        if lead.drain(node_id, cancel, &|peer| {
+        if lead.drains.drain(&mut lead.context, &mut lead.placement, node_id, cancel, &|peer| {
             replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS
         })? {
             self.run_system(groups, requests, now);
@@ -116,9 +116,10 @@ impl Control {
     /// Records in the list of nodes that a node's draining shards are empty.
     pub(super) fn record_drained_shards(&mut self, groups: &mut Groups, requests: &mut Requests) {
         if let Some(lead) = self.system.leader()
-            && let Some(place) = lead.newly_drained()
+            && let Some(place) =
+                lead.placement.newly_drained(&lead.context, &lead.catalog, &lead.creations)
             && let Ok(known) = self.nodes_to_change(groups)
-            && let Some(list) = lead.with_drained(&known, place)
+            && let Some(list) = lead.context.with_drained(&known, place)
         {
             // The next tick tries again.
             let _ = self.write_nodes(groups, requests, list);
@@ -139,7 +140,7 @@ impl Control {
         moves.sort_unstable_by_key(|(group, under_way)| (under_way.since, *group));
         let describe = |(group, under_way): (GroupId, UnderWay)| MoveStatus {
             group: group.0,
-            table: lead.table_of(group).map(|table| table.name.clone()),
+            table: lead.catalog.record_of(group).map(|table| table.name.clone()),
             from: under_way.from.map(name),
             to: name(under_way.to),
             bytes: placement.balance.load(group).bytes,

@@ -176,17 +176,14 @@ impl Control {
         let bytes = nodes_item(&list)?;
         let mut key = KeyBuf::default();
         system_key(NODES_KEY, &mut key);
-        let stamped = self.system.leader().and_then(|lead| lead.audit.stamp(&key, &bytes));
+        let stamped = self.system.leader().and_then(|lead| lead.context.audit.stamp(&key, &bytes));
         let bytes = stamped.unwrap_or(bytes);
         let group = self.system.group.ok_or_else(not_system_leader)?;
         match groups.claiming(Claim::Release, |groups| {
             groups.propose_row(group, key.as_bytes(), Some(&bytes))
         }) {
             Ok(Some(mark)) => {
-                self.system
-                    .leader_mut()
-                    .into_iter()
-                    .for_each(|lead| lead.audit.proposed(&mut lead.context, &key));
+                self.system.leader_mut().into_iter().for_each(|lead| lead.context.proposed(&key));
                 self.system.writing_nodes = Some(list);
                 requests.step_later(mark, Step::NodesWritten);
                 Ok(())

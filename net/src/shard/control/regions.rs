@@ -23,7 +23,8 @@ impl Control {
     ) -> Result<Outcome, Refusal> {
         let wants_keys = command == RegionCommand::Fetch;
         let lead = once_chosen!(self.leads_system(groups, requests));
-        lead.change_pairings(command)?;
+        let SystemState { credentials, context, archiving, catalog, .. } = lead;
+        credentials.change_pairings(context, archiving, catalog, command)?;
         let mut pairings =
             once_chosen!(self.leads_system(groups, requests)).credentials.pairings().clone();
         if !wants_keys {

@@ -130,7 +130,10 @@ impl Control {
         let replication = groups.replication.as_deref().expect("it leads");
         let reached = replication.reached(now);
         lead.placement.set_shares_zones(self.settings.shares_zones);
-        let (orders, goes_on) = lead.heal(now, |peer| replication.see(peer, &reached, now));
+        let (orders, goes_on) =
+            lead.placement.heal(&mut lead.context, &lead.catalog, now, |peer| {
+                replication.see(peer, &reached, now)
+            });
         if goes_on {
             self.replacement.tick_at = now + TICK_NANOS_BUSY;
         }
@@ -221,10 +224,9 @@ impl Control {
         }
         let is_replaced = replication.version() >= ClusterVersion::FORCED_RECOVERY
             && self.system.group.is_some_and(|it| replication.holds_lease(it, now))
-            && self
-                .system
-                .leader()
-                .is_some_and(|it| it.table_of(group).is_some() && it.table_of(child).is_none());
+            && self.system.leader().is_some_and(|it| {
+                it.catalog.record_of(group).is_some() && it.catalog.record_of(child).is_none()
+            });
         if is_replaced {
             return self.send_step(
                 groups,

@@ -83,7 +83,9 @@ impl Relay {
         let mut answer_poll = |poll: Caller, call| {
             // The jobs are only a hint: a worker claims one by storing it.
             let lead = system.leader().into_iter();
-            let jobs = lead.flat_map(|lead| lead.restoring_tables().filter_map(|id| lead.job(id)));
+            let jobs = lead.flat_map(|lead| {
+                lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id))
+            });
             let state = RestoreState {
                 unix_millis: groups.unix_micros() / 1000,
                 jobs: jobs.collect(),
@@ -186,7 +188,10 @@ impl Control {
                 return Ok(self.await_description(groups, requests, caller, id));
             }
             RestoreCommand::Describe { table } => {
-                let description = lead.describe(TableId(table)).ok_or(NotStored::UnknownTable)?;
+                let description = lead
+                    .catalog
+                    .describe(&lead.context, TableId(table))
+                    .ok_or(NotStored::UnknownTable)?;
                 requests.reply_description(groups, caller, &description);
                 return Ok(Outcome::Done);
             }
@@ -196,7 +201,7 @@ impl Control {
                 return Ok(Outcome::Done);
             }
             RestoreCommand::Read { name } => {
-                let table = lead.named(&name).map(|table| table.id);
+                let table = lead.catalog.named(&name).map(|table| table.id);
                 definition = table.map(|table| definition_of(lead, table));
                 table
             }
@@ -223,8 +228,8 @@ impl Control {
         };
         let lead = once_chosen!(self.leads_system(groups, requests));
         let jobs = match lists_all {
-            true => lead.restoring_tables().filter_map(|id| lead.job(id)).collect(),
-            false => table.and_then(|table| lead.job(table)).into_iter().collect(),
+            true => lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id)).collect(),
+            false => table.and_then(|table| lead.catalog.job(table)).into_iter().collect(),
         };
         let state =
             RestoreState { unix_millis: groups.unix_micros() / 1000, jobs, definition, call: None };
@@ -251,10 +256,10 @@ impl Control {
         let created_unix_millis = groups.unix_micros() / 1000;
         let (lead, _) = self.leads_system(groups, requests)?;
         check_name_is_free(lead, &source.name)?;
-        if lead.restoring_tables().count() >= RESTORES_MAX {
+        if lead.catalog.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
         }
-        let max = lead.partitions_max();
+        let max = lead.context.partitions_max();
         let counted = settings.extended.as_mut().map(|it| it.count_partitions(caps, max.into()));
         // A restore must also succeed in a cluster that is too small for its warm throughput.
         if settings.restore.as_ref().is_some_and(|it| it.is_import()) {
@@ -264,7 +269,13 @@ impl Control {
         let partitions_min = partitions_for(source.capacity, caps, max)?.max(for_size);
         let (name, schema) = (source.name.clone(), source.schema.clone());
         let new = NewTable { name, schema, partitions: 0, created_unix_millis };
-        Ok(lead.create_closed(new, &source, settings, partitions_min)?)
+        Ok(lead.creations.create_closed(
+            &mut lead.context,
+            new,
+            &source,
+            settings,
+            partitions_min,
+        )?)
     }
 }
 

@@ -55,7 +55,9 @@ impl Control {
                 lead.context.check_version(required)?;
                 // After `forebay recover`, the node's copy may be newer than the system group's.
                 let next = requests.policy.with(&name, limit, groups.unix_millis(caller));
-                let begun = next.and_then(|next| next.map_or(Ok(()), |it| lead.store_policy(it)));
+                let begun = next.and_then(|next| {
+                    next.map_or(Ok(()), |it| lead.credentials.store_policy(&mut lead.context, it))
+                });
                 once_chosen!(self.leads_system(groups, requests));
                 return Ok(requests.answer_or_reject(caller, accepted(begun)));
             }
@@ -71,7 +73,7 @@ impl Control {
         now: Nanos,
     ) {
         let revision = requests.policy.revision;
-        if let Some(policy) = self.system.leader().map(|lead| lead.policy()) {
+        if let Some(policy) = self.system.leader().map(|lead| &lead.credentials.policy) {
             if policy.revision > revision && self.system.is_chosen(groups) {
                 self.adopt_policy(groups, requests, &Arc::clone(policy));
             }

@@ -304,11 +304,12 @@ impl Control {
     }
 
     fn table_at(&self, place: u64) -> Option<(u64, Vec<u8>)> {
-        let lead = self.system.leader().filter(|lead| !lead.is_closed(TableId(place)))?;
-        let record = lead.table(TableId(place)).filter(|record| !lead.is_retired(record.id))?;
+        let lead = self.system.leader().filter(|lead| !lead.catalog.is_closed(TableId(place)))?;
+        let record =
+            lead.catalog.table(TableId(place)).filter(|it| !lead.catalog.is_retired(it.id))?;
         // `founded` is internal to the shards, so MemDS does not get it.
         let record = TableRecord { founded: false, ..record.clone() };
-        let settings = lead.settings(record.id)?;
+        let settings = lead.catalog.settings(record.id)?;
         let item = match &settings.derived {
             Some(derived) => derived.add_to(record.to_item()),
             None => IndexKey::add_all(&settings.features.indexes, record.to_item()),
@@ -336,7 +337,7 @@ impl Control {
             routes.tables = lead.map(|ballot| (ballot, List::new(groups.name_list())));
         }
         if let (Some((_, tables)), Some(lead)) = (&mut routes.tables, self.system.leader()) {
-            let next = |behind| lead.table_after(TableId(behind)).map(|table| table.0);
+            let next = |behind| lead.catalog.after(TableId(behind)).map(|table| table.0);
             fx.run_again |= tables.look(now, next, |place| self.table_at(place));
         }
         let mut waiting = std::mem::take(&mut routes.waiting);

@@ -199,18 +199,19 @@ impl System {
     /// Proposes the state machine's pending writes while the store has space.
     pub(super) fn propose_writes(&mut self, groups: &mut Groups, requests: &mut Requests) {
         let Some(group) = self.group else { return };
-        self.leader_mut().into_iter().for_each(|lead| lead.audit.bind_request(&lead.context));
+        self.leader_mut().into_iter().for_each(|lead| lead.context.bind_request());
         while let Some(write) = self.leader_mut().and_then(|lead| lead.context.next_write()) {
-            let claim = self.leader().map(|lead| lead.claim_of(&write)).unwrap_or_default();
+            let claim = self.leader().map(|it| it.creations.claim_of(&it.context, &write));
             let item = write.item.as_deref();
-            let stamped = self.leader().and_then(|lead| lead.audit.stamp(&write.key, item?));
-            let begun = groups.claiming(claim, |groups| {
+            let stamped =
+                self.leader().and_then(|lead| lead.context.audit.stamp(&write.key, item?));
+            let begun = groups.claiming(claim.unwrap_or_default(), |groups| {
                 groups.propose_row(group, write.key.as_bytes(), stamped.as_deref().or(item))
             });
             let Some(lead) = self.leader_mut() else { return };
             let refusal = match begun {
                 Ok(Some(mark)) => {
-                    lead.audit.proposed(&mut lead.context, &write.key);
+                    lead.context.proposed(&write.key);
                     if write.shows {
                         self.last_write = Some(mark);
                     }
@@ -225,7 +226,7 @@ impl System {
                 Ok(None) | Err(_) => return lead.context.write_later(write),
             };
             let Some(table) = lead.no_room(write) else { return };
-            if let Some(record) = lead.audit.unbind(table) {
+            if let Some(record) = lead.context.audit.unbind(table) {
                 requests.record(record.refused(Verdict::Failed, &refusal.message));
             }
             requests.fail_queue(Wait::Table(table), &refusal, &refusal);
@@ -447,7 +448,7 @@ impl Control {
         self.system.propose_writes(groups, requests);
         let lead = self.system.leader_mut()?;
         let (orders, answers, wake_at) =
-            (lead.context.take_orders(), lead.take_answers(), lead.wake_at());
+            (lead.context.take_orders(), lead.changes.take_answers(), lead.wake_at());
         let from = groups.me();
         for order in orders {
             match order {
@@ -457,8 +458,9 @@ impl Control {
                 Order::Found { to, part: description } => {
                     let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));
                     let lead = self.system.leader_mut();
-                    let is_closed =
-                        lead.as_ref().is_some_and(|it| it.closes_members(description.id));
+                    let is_closed = lead
+                        .as_ref()
+                        .is_some_and(|it| it.catalog.closes_members(&it.context, description.id));
                     let first_incarnation = lead.map_or(0, |lead| {
                         lead.changes.first_incarnation(description.id, to, heard)
                     });
@@ -521,9 +523,12 @@ impl Control {
         let table = match request.name.get() {
             HOME_TABLE => {
                 check_is_absent(lead, HOME_TABLE)?;
-                lead.create_home(created_unix_millis)?
+                lead.creations.create_home(&mut lead.context, created_unix_millis)?
             }
-            _ => lead.create(new_table(lead, request, created_unix_millis)?),
+            _ => {
+                let new = new_table(lead, request, created_unix_millis)?;
+                lead.creations.create(&mut lead.context, new)
+            }
         };
         Ok(self.await_description(groups, requests, caller, table))
     }
@@ -550,11 +555,13 @@ impl Control {
     ) -> Result<Outcome, Refusal> {
         let lead = once_chosen!(self.leads_system(groups, requests));
         let (table, _) = named(lead, request.name.get())?;
-        if let Some(words) = lead.describe_home_drain(table, groups.now) {
+        if let Some(words) =
+            lead.lingering.describe_home_drain(&lead.context, &lead.catalog, table, groups.now)
+        {
             return Err(Refusal::new(ErrorCode::TableNotActive, words));
         }
-        let restore = lead.settings(table).and_then(|settings| settings.restore.as_ref());
-        if let Some(restore) = restore.filter(|_| lead.is_closed(table)) {
+        let restore = lead.catalog.settings(table).and_then(|settings| settings.restore.as_ref());
+        if let Some(restore) = restore.filter(|_| lead.catalog.is_closed(table)) {
             let (name, source) = (request.name.get(), &restore.source_table);
             if restore.is_import() {
                 let words = format!("table {name} is closed until its import is complete");
@@ -566,12 +573,12 @@ impl Control {
             );
             return Err(Refusal::new(ErrorCode::TableNotActive, words));
         }
-        if lead.is_closed(table) {
+        if lead.catalog.is_closed(table) {
             let words = "the table is closed until it has a copy of the items in the other regions; \
                          if no complete replica is left, delete it";
             return Err(Refusal::constant(ErrorCode::TableNotActive, words));
         }
-        let description = lead.describe(table).expect("it was just found");
+        let description = lead.catalog.describe(&lead.context, table).expect("it was just found");
         requests.reply_description(groups, caller, &description);
         Ok(Outcome::Done)
     }
@@ -588,7 +595,7 @@ impl Control {
             0 => LIST_TABLES_MAX,
             limit => limit.min(LIST_TABLES_MAX),
         } as usize;
-        let names = lead.names_after(request.start_after.get());
+        let names = lead.catalog.names_after(request.start_after.get());
         let names = names.filter(|name| !forebay_client::availability::is_internal_table(name));
         let mut names: Vec<String> = names.take(limit + 1).cloned().collect();
         let more = names.len() > limit;
@@ -609,13 +616,14 @@ impl Control {
         let lead = once_chosen!(self.leads_system(groups, requests));
         let in_use = |reason| Refusal::new(ErrorCode::TableNotActive, reason);
         // Also before it is retired, which a partition without a quorum prevents.
-        let deleted = lead.with_retired_name(request.name.get());
+        let deleted = lead.catalog.with_retired_name(request.name.get());
         if let Some(table) = deleted.filter(|it| it.status == TableStatus::Deleting).map(|it| it.id)
         {
-            lead.check_unneeded(table).map_err(in_use)?;
+            lead.archiving.check_unneeded(&lead.catalog, table).map_err(in_use)?;
             lead.abandon_flush(table, "it was deleted a second time", groups.now);
             lead.drop_home(table, groups.now);
-            let description = lead.describe(table).expect("it was just found");
+            let description =
+                lead.catalog.describe(&lead.context, table).expect("it was just found");
             requests.reply_description(groups, caller, &description);
             return Ok(Outcome::Done);
         }
@@ -627,15 +635,16 @@ impl Control {
             )
             .retry_after(100 * Nanos::PER_MILLI));
         }
-        if lead.settings(table).is_some_and(|settings| settings.deletion_protection)
-            && !lead.is_closed(table)
+        if lead.catalog.settings(table).is_some_and(|settings| settings.deletion_protection)
+            && !lead.catalog.is_closed(table)
         {
             return Err(Refusal::constant(
                 ErrorCode::InvalidRequest,
                 "the table has deletion protection; disable it with the DynamoDB API's UpdateTable",
             ));
         }
-        let replicas = lead.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
+        let replicas =
+            lead.catalog.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
         if replicas.is_some_and(|it| it.has_removal() && !it.is_filling()) {
             let words = "the table has replicas in other regions until their removal is complete";
             return Err(Refusal::constant(ErrorCode::TableNotActive, words));
@@ -645,7 +654,7 @@ impl Control {
             let words = "the table has replicas in other regions; remove this replica first";
             return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
         }
-        lead.check_deletable(table).map_err(in_use)?;
+        lead.archiving.check_deletable(&lead.catalog, table).map_err(in_use)?;
         let unix_millis = groups.unix_micros() / 1000;
         if request.name.get() == HOME_TABLE {
             if !lead.replace_broken_home(table, unix_millis)? {
@@ -654,10 +663,10 @@ impl Control {
                     crate::cluster::HEALTHY_HOME,
                 ));
             }
-        } else if lead.settings(table).is_some_and(|settings| settings.derived.is_some()) {
+        } else if lead.catalog.settings(table).is_some_and(|settings| settings.derived.is_some()) {
             lead.delete_derived(table)?;
         } else {
-            lead.date_deletion(table, unix_millis);
+            lead.archiving.date_deletion(&lead.context, &mut lead.catalog, table, unix_millis);
             lead.delete(table);
         }
         Ok(self.await_description(groups, requests, caller, table))
@@ -719,7 +728,7 @@ pub(super) fn new_table(
     let name = request.name.get();
     check_name_is_free(lead, name)?;
     let schema = schema_of(request)?;
-    let (partitions, max) = (request.partitions.to_native(), lead.partitions_max());
+    let (partitions, max) = (request.partitions.to_native(), lead.context.partitions_max());
     if partitions > max {
         return Err(Refusal::new(
             ErrorCode::InvalidRequest,
@@ -735,7 +744,7 @@ pub(super) fn check_name_is_free(lead: &SystemState, name: &str) -> Result<(), R
         return Err(NotStored::derived(name).into());
     }
     NotStored::check_not_home(name)?;
-    if lead.with_retired_name(name).is_some() {
+    if lead.catalog.with_retired_name(name).is_some() {
         let words = "this name is reserved for the deletion of another table";
         return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
     }
@@ -743,7 +752,7 @@ pub(super) fn check_name_is_free(lead: &SystemState, name: &str) -> Result<(), R
 }
 
 fn check_is_absent(lead: &SystemState, name: &str) -> Result<(), Refusal> {
-    if lead.named(name).is_some() || lead.is_creating(name) {
+    if lead.catalog.named(name).is_some() || lead.creations.is_creating(name) {
         return Err(Refusal::new(ErrorCode::TableExists, format!("table {name} exists already")));
     }
     Ok(())
@@ -755,10 +764,10 @@ pub(in crate::shard) fn named(
     name: &str,
 ) -> Result<(TableId, TableStatus), Refusal> {
     validate_table_name(name)?;
-    if let Some(table) = lead.named(name) {
+    if let Some(table) = lead.catalog.named(name) {
         return Ok((table.id, table.status));
     }
-    if lead.is_creating(name) {
+    if lead.creations.is_creating(name) {
         return Err(Refusal::constant(ErrorCode::Overloaded, "the table is being created")
             .retry_after(50 * Nanos::PER_MILLI));
     }

@@ -83,7 +83,9 @@ impl Control {
             }
             ShardMessage::StillClosed { table, from } => {
                 let lead = self.system.leader();
-                if lead.is_some_and(|it| it.table(table).is_some() && !it.is_closed(table)) {
+                if lead.is_some_and(|it| {
+                    it.catalog.table(table).is_some() && !it.catalog.is_closed(table)
+                }) {
                     self.post(groups, requests, from, ShardMessage::Opened { table }, now);
                 }
             }
@@ -118,7 +120,7 @@ impl Control {
             }
             ShardMessage::HomeDrained(record) => {
                 if let Some(lead) = self.system.leader_mut() {
-                    lead.home_drained(*record);
+                    lead.lingering.home_drained(*record);
                 }
             }
             ShardMessage::PartitionsRetired { table, is_disk_full, from } => {

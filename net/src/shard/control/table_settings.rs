@@ -50,8 +50,10 @@ impl Control {
             ArchivedConfigureTarget::New(create) => {
                 let (settings, enforced) = checked_settings(request, caps, lead)?;
                 let new = new_table(lead, create, created_unix_millis)?;
-                let partitions = partitions_for(enforced, caps, lead.partitions_max())?;
-                let table = lead.create_with_settings(new, settings, enforced, partitions)?;
+                let partitions = partitions_for(enforced, caps, lead.context.partitions_max())?;
+                let SystemState { creations, context, .. } = lead;
+                let table =
+                    creations.create_with_settings(context, new, settings, enforced, partitions)?;
                 return Ok(self.await_description(groups, requests, caller, table));
             }
             ArchivedConfigureTarget::Replica { action, region, table } => {
@@ -66,7 +68,7 @@ impl Control {
             }
         };
         // Partitions that are too wide for the new capacity split when they are used.
-        partitions_for(enforced, caps, lead.partitions_max())?;
+        partitions_for(enforced, caps, lead.context.partitions_max())?;
         if !lead.store_settings(table, settings, enforced, groups.unix_micros())? {
             return Ok(reply(lead, groups, requests, caller, table));
         }
@@ -88,12 +90,12 @@ fn checked_settings(
     let mut settings = TableSettings::from_item(ItemRef::validate_new(&request.settings)?)?;
     if let Some(extended) = &mut settings.extended {
         extended
-            .count_partitions(caps, lead.partitions_max().into())
+            .count_partitions(caps, lead.context.partitions_max().into())
             .map_err(NotStored::Invalid)?;
     }
     let enforced = settings.declared_capacity.filter(|_| request.enforce_capacity);
     for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
-        partitions_for(index.declared_capacity, caps, lead.partitions_max())?;
+        partitions_for(index.declared_capacity, caps, lead.context.partitions_max())?;
     }
     Ok((TableSettings { restore: None, ..settings }, enforced))
 }
@@ -117,7 +119,7 @@ pub(super) fn definition_of(lead: &SystemState, table: TableId) -> Vec<u8> {
 
 fn item_of(lead: &SystemState, table: TableId) -> Item {
     let (record, settings) =
-        lead.table(table).zip(lead.settings(table)).expect("it was just found");
+        lead.catalog.table(table).zip(lead.catalog.settings(table)).expect("it was just found");
     settings.add_to(record.to_item())
 }
 

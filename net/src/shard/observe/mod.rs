@@ -126,7 +126,8 @@ impl Shard {
     pub(super) fn observe(&mut self) {
         let metrics = &self.groups.context.metrics;
         // In every turn, because the node's table services start on it.
-        let feature_tables = self.control.system.leader().map_or(0, |lead| lead.listed_count());
+        let feature_tables =
+            self.control.system.leader().map_or(0, |lead| lead.deriving.listed_count());
         metrics.feature_tables.set(feature_tables as u64);
         let is_ready = metrics.phase() == ShardPhase::Recovering && self.is_ready();
         let has_joined = metrics.clusterless_since_boottime_nanoseconds.get() > 0

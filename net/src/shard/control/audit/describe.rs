@@ -73,7 +73,7 @@ pub(super) fn describe(
         ),
         Kind::DeleteTable => {
             let name = message::<ArchivedDeleteTableRequest<'_>>(payload).ok()?.name.get();
-            let retired = names.lead.and_then(|lead| lead.with_retired_name(name));
+            let retired = names.lead.and_then(|lead| lead.catalog.with_retired_name(name));
             match retired.filter(|it| it.status == TableStatus::Deleting) {
                 Some(table) if table.name == HOME_TABLE => {
                     always("DeleteTable", HOME_TABLE, "without waiting")
@@ -148,7 +148,7 @@ fn backup_detail(action: BackupAction) -> String {
 
 impl Names<'_> {
     fn table(&self, id: u64) -> &str {
-        self.lead.and_then(|lead| lead.table(TableId(id))).map_or("", |it| &it.name)
+        self.lead.and_then(|lead| lead.catalog.table(TableId(id))).map_or("", |it| &it.name)
     }
 
     fn table_of(&self, group: u64) -> &str {
@@ -173,7 +173,8 @@ impl Names<'_> {
                 change("CreateTable", &create.name, &detail.unwrap_or_default())
             }
             ArchivedConfigureTarget::Existing(id) => {
-                let detail = since(self.lead.and_then(|it| it.settings(TableId(id.to_native()))));
+                let detail =
+                    since(self.lead.and_then(|it| it.catalog.settings(TableId(id.to_native()))));
                 change("UpdateTable", self.table(id.to_native()), &detail.unwrap_or_default())
             }
             ArchivedConfigureTarget::Replica { action, region, table } => {

@@ -136,13 +136,13 @@ impl Shard {
             if lead.context.has_writes() {
                 return Err(no_space_for_records());
             }
-            lead.audit.request = Some(record.clone());
+            lead.context.audit.request = Some(record.clone());
         }
         (self.requests.recorder.running, self.requests.recorder.failure) = (Some(record), None);
         let outcome = self.call_handler(caller, payload, None);
         if let Some(lead) = self.control.system.leader_mut() {
-            lead.audit.bind_request(&lead.context);
-            lead.audit.request = None;
+            lead.context.bind_request();
+            lead.context.audit.request = None;
         }
         let requests = &mut self.requests;
         let record = requests.recorder.running.take().expect("handlers only read it");
@@ -221,7 +221,7 @@ impl Control {
         let lead = self.system.leader_mut();
         let lead =
             lead.filter(|it| !must_wait && it.context.check_version(ClusterVersion::AUDIT).is_ok());
-        lead.is_some_and(|it| it.audit.file_batch(&mut it.context, from, id, records, now))
+        lead.is_some_and(|it| it.context.file_batch(from, id, records, now))
             && self.system.is_chosen(groups)
     }
 

@@ -84,7 +84,7 @@ impl Control {
                     .filter(|it| it.serves && cluster.holds_lease(it.ordinal, groups.now));
                 Ok(RecoverAnswer::Count(
                     led.count(),
-                    self.system.leader().map(|it| it.group_count()),
+                    self.system.leader().map(|it| it.catalog.group_count()),
                 ))
             }
             RecoverCommand::Survey(from) => Ok(RecoverAnswer::Survey(reports::survey(
