@@ -204,6 +204,15 @@ fn the_store_leaves_the_work_to_its_parts() {
 }
 
 #[test]
+fn no_type_of_the_control_plane_has_more_than_60_methods() {
+    let net = Vec::from_iter(sources().into_iter().filter(|it| it.path.starts_with("net/src/")));
+    for name in ["SystemState", "Catalog", "Control", "System"] {
+        let methods: usize = net.iter().map(|it| count_methods(it.production(), name)).sum();
+        assert!((1..=60).contains(&methods), "{name} has {methods} methods");
+    }
+}
+
+#[test]
 fn each_rule_has_one_name_and_comments_cite_it() {
     let page = fs::read_to_string(root().join("core/README.md")).unwrap();
     let (mut names, mut findings) = (Vec::new(), Vec::new());

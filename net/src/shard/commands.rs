@@ -77,9 +77,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn grow(&mut self, node: TopologyNode, replaces: Option<[u8; 16]>) -> Result<(), String> {
-        self.control
-            .grow(&mut self.groups, &mut self.requests, node, replaces)
-            .map_err(|it| it.message)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.grow(groups, requests, node, replaces).map_err(|it| it.message)
     }
 
     /// Activates the newest cluster version that this release supports, if every node has shown
@@ -88,7 +87,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed, with one line for each node that needs attention.
     pub fn finish_upgrade(&mut self) -> Result<(), String> {
-        self.control.finish_upgrade(&mut self.groups, &mut self.requests).map_err(|it| it.message)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.finish_upgrade(groups, requests).map_err(|it| it.message)
     }
 
     /// Removes a node that is permanently gone and holds no replicas.
@@ -96,9 +96,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn strike_out(&mut self, node_id: &[u8; 16]) -> Result<(), String> {
-        self.control
-            .strike_out(&mut self.groups, &mut self.requests, node_id)
-            .map_err(|it| it.message)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.strike_out(groups, requests, node_id).map_err(|it| it.message)
     }
 
     /// Sets the random number of this process, and the hosts in the node's certificate.
@@ -131,7 +130,7 @@ impl Shard {
 
     /// Takes a new or changed topology, which the node must persist.
     pub fn take_joined(&mut self) -> Option<Joined> {
-        self.control.joins.take()
+        self.control.node_list.unstored.take()
     }
 
     /// Sets the size above which partitions are split. `None` disables size-based splits.
@@ -377,9 +376,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn drain(&mut self, node_id: &[u8; 16], cancel: bool) -> Result<(), String> {
-        self.control
-            .drain(&mut self.groups, &mut self.requests, node_id, cancel)
-            .map_err(|it| it.message)
+        let Shard { control, groups, requests, .. } = self;
+        control.drain(groups, requests, node_id, cancel).map_err(|it| it.message)
     }
 
     /// Starts the draining of a node's shards from number `keeps` on, or with None cancels it.
@@ -387,9 +385,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn drain_shards(&mut self, node_id: &[u8; 16], keeps: Option<u16>) -> Result<(), String> {
-        self.control
-            .drain_shards(&mut self.groups, &mut self.requests, node_id, keeps)
-            .map_err(|it| it.message)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.drain_shards(groups, requests, node_id, keeps).map_err(|it| it.message)
     }
 
     /// For simulations: divides the delays before rebalancing. Call it before the first turn.
@@ -409,7 +406,7 @@ impl Shard {
     /// Why nothing was changed.
     pub fn announce_maintenance(&mut self, node_id: &[u8; 16], nanos: u64) -> Result<(), String> {
         let now = self.groups.now;
-        let led = self.control.leads_system(&mut self.groups, &mut self.requests);
+        let led = self.control.system.serve(&mut self.groups, &mut self.requests);
         let (lead, _) = led.map_err(|_| super::control::nodes::not_system_leader().message)?;
         lead.maintenance.announce(&mut lead.context, &mut lead.placement, node_id, now + nanos, now)
     }

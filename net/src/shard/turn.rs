@@ -53,7 +53,8 @@ impl Shard {
         self.run_again_if_work_remains(now, fx);
         self.stop_if_drained(now, fx);
         self.end_replicating(now, fx);
-        self.control.publish_routes(&self.groups, &mut self.requests, now, fx);
+        let Shard { control, groups, requests, .. } = self;
+        control.publisher.publish_routes(&control.system, groups, requests, now, fx);
         fx.run_again |= !self.groups.tables.publish();
         self.send_responses(now, fx);
         self.stop_if_writes_were_lost(fx);
@@ -108,7 +109,7 @@ impl Shard {
                     self.groups.partitions.unloaded.push(group);
                     self.groups.watch.touched.insert(group);
                     self.groups.tables.follow(&self.groups.store, group);
-                    self.control.leadership_changed(group);
+                    self.control.publisher.leadership_changed(group);
                     self.items.metering.leadership_changed(&self.groups, group);
                     self.groups.agenda.feed_news.note(group, self.groups.now);
                     self.groups.context.metrics.leads_won.add(1);
@@ -117,7 +118,7 @@ impl Shard {
                     }
                 }
                 Event::StepsDown(group) => {
-                    self.control.leadership_changed(group);
+                    self.control.publisher.leadership_changed(group);
                     self.items.metering.leadership_changed(&self.groups, group);
                     self.groups.context.metrics.leads_lost.add(1);
                     self.on_step_down(group);
@@ -225,7 +226,7 @@ impl Shard {
 
     /// Asks for another turn at once if the control plane or a request can make progress.
     fn run_again_if_work_remains(&mut self, now: Nanos, fx: &mut Effects) {
-        fx.run_again |= self.control.system.has_work(&self.groups, now);
+        fx.run_again |= self.control.has_work(&self.groups, now);
         // Another reader may have loaded an awaited page during this turn.
         self.collect_loaded_pages();
         let is_queued = self.requests.fair.end_turn(self.items.metering.admission.served_halves());

@@ -1,6 +1,6 @@
 //! Handlers for access keys, on the shard that leads the system group.
 
-use super::Control;
+use super::System;
 use super::admin::accepted;
 use crate::admin::{AdminAnswer, KeyCommand, KeyList};
 use crate::refusal::Refusal;
@@ -9,7 +9,7 @@ use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 
-impl Control {
+impl System {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
     pub(super) fn key_command(
         &mut self,
@@ -19,7 +19,7 @@ impl Control {
         command: KeyCommand,
     ) -> Result<Outcome, Refusal> {
         let now = groups.now;
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let lead = once_chosen!(self.serve(groups, requests));
         // A standalone node may send no reports. A change's audit record must not bind to this write.
         if matches!(command, KeyCommand::Fetch { .. }) {
             lead.credentials.settle_encryption(&mut lead.context, &lead.archiving, now);
@@ -45,7 +45,7 @@ impl Control {
                 }))
             }
         };
-        once_chosen!(self.leads_system(groups, requests));
+        once_chosen!(self.serve(groups, requests));
         Ok(requests.answer_or_reject(caller, answer))
     }
 }

@@ -12,9 +12,9 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused};
 
-use super::Control;
 use super::nodes::not_system_leader;
 use super::splits::NoMidpoint;
+use super::{Control, System};
 use crate::admin::{
     ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, GroupDescription, Instance, NodeDescription,
     NodeSeen, Operation, Right, TableCapacity,
@@ -87,310 +87,7 @@ fn advice(reason: &NotDivided) -> &'static str {
     }
 }
 
-impl Control {
-    pub(in crate::shard) fn admin(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        metering: &Metering,
-        caller: Caller,
-        request: &ArchivedAdminRequest<'_>,
-    ) -> Result<Outcome, Refusal> {
-        // A region's commands were checked on arrival.
-        let connections = &requests.connections;
-        if !connections.takes_commands(caller.conn) && connections.region(caller.conn).is_none() {
-            return Err(Refusal::constant(
-                ErrorCode::AccessDenied,
-                "admin commands require an operator's certificate; create one with `forebay certs`",
-            ));
-        }
-        let invalid = |words: String| Refusal::new(ErrorCode::InvalidRequest, words);
-        if request.command.len() > ADMIN_BYTES_MAX {
-            return Err(invalid(format!(
-                "the command is too large: {} bytes",
-                request.command.len()
-            )));
-        }
-        let command: AdminCommand = serde_json::from_slice(&request.command).map_err(|error| {
-            invalid(format!("this release does not support the command: {error}"))
-        })?;
-        let Operation { right, since, responds_with, .. } = command.operation();
-        if let Right::Node(denial) = right
-            && !connections.is_node(caller.conn)
-        {
-            // Released nodes reject `Supersede` without an error code.
-            return match command {
-                AdminCommand::Supersede(_) => {
-                    Ok(requests.answer_or_reject(caller, Err(denial.into())))
-                }
-                _ => Err(Refusal::constant(ErrorCode::AccessDenied, denial)),
-            };
-        }
-        let answer = match command {
-            AdminCommand::Table { name, capacity } => {
-                return self.table_capacity(groups, requests, metering, caller, &name, capacity);
-            }
-            AdminCommand::Drain { node_id, cancel } => {
-                once_chosen!(self.leads_system(groups, requests));
-                let begun = self.drain(groups, requests, &node_id, cancel);
-                // Respond only once the change is chosen.
-                once_chosen!(self.leads_system(groups, requests));
-                accepted(begun)
-            }
-            AdminCommand::DrainShards { node_id, keeps } => {
-                accepted(self.drain_shards(groups, requests, &node_id, keeps))
-            }
-            AdminCommand::Maintenance { node_id, seconds } => {
-                // The request runs again when its item is chosen, and must come to the same end time.
-                let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;
-                let lead = once_chosen!(self.leads_system(groups, requests));
-                let SystemState { maintenance, context, placement, .. } = lead;
-                let begun = maintenance.announce(context, placement, &node_id, until, groups.now);
-                once_chosen!(self.leads_system(groups, requests));
-                accepted(begun)
-            }
-            AdminCommand::Keys(command) => {
-                return self.key_command(groups, requests, caller, command);
-            }
-            AdminCommand::Regions(command) => {
-                return self.region_command(groups, requests, caller, *command);
-            }
-            AdminCommand::Archive(command) => {
-                return self.archive_command(groups, requests, caller, *command);
-            }
-            AdminCommand::Rights(command) => {
-                return self.rights_command(groups, requests, caller, command, since);
-            }
-            AdminCommand::Audit(command) => {
-                return self.audit_command(groups, requests, caller, command);
-            }
-            AdminCommand::Recover(command) => {
-                return self.recover_command(groups, requests, caller, *command, since);
-            }
-            AdminCommand::Moves => {
-                self.describe_moves(groups).map(AdminAnswer::Moves).ok_or_else(not_system_leader)
-            }
-            AdminCommand::Restore(command) => {
-                let caps = metering.admission.caps();
-                return self.restore_command(groups, requests, caps, caller, *command);
-            }
-            AdminCommand::Backup(call) => {
-                return self.backup_call(groups, requests, caller, *call, since);
-            }
-            AdminCommand::Jobs => {
-                let words = "the jobs are being updated; try again";
-                let busy = || Refusal::constant(ErrorCode::Overloaded, words);
-                Ok(AdminAnswer::Jobs(groups.context.metrics.published_jobs().ok_or_else(busy)?))
-            }
-            AdminCommand::Load => Ok(AdminAnswer::Load(metering.load(groups))),
-            AdminCommand::Heat { table } => {
-                Ok(AdminAnswer::Heat(metering.table_heat(groups, &table)))
-            }
-            AdminCommand::Describe => Ok(AdminAnswer::Node(Box::new(self.describe(groups)))),
-            AdminCommand::Init(topology) => self.join(groups, Joined { topology, founded: true }),
-            AdminCommand::Joined(topology) => {
-                self.join(groups, Joined { topology, founded: false })
-            }
-            AdminCommand::Supersede(by) => accepted(self.identity.supersede(&by)),
-            AdminCommand::Join { node, replaces } => {
-                accepted(self.grow(groups, requests, node, replaces))
-            }
-            AdminCommand::FinishUpgrade => accepted(self.finish_upgrade(groups, requests)),
-            AdminCommand::EndPlainText => accepted(self.end_plain_text(groups, requests)),
-            AdminCommand::Forget { node_id } => {
-                accepted(self.strike_out(groups, requests, &node_id))
-            }
-            AdminCommand::Groups => {
-                Ok(AdminAnswer::Groups(self.describe_groups(groups, 0, usize::MAX).0))
-            }
-            AdminCommand::GroupsFrom(from) => {
-                let (page, next) = self.describe_groups(groups, from, GROUPS_PAGE);
-                Ok(AdminAnswer::GroupsPage(page, next))
-            }
-            AdminCommand::Routes { table, behind } => {
-                let page = self.describe_routes(groups, table.as_deref(), behind.as_deref());
-                Ok(AdminAnswer::Routes(page))
-            }
-            AdminCommand::Gone(shards) => {
-                if let Some(replication) = groups.replication.as_deref_mut() {
-                    replication.quorum_loss.set_gone(shards.into_iter().map(Peer).collect());
-                }
-                Ok(AdminAnswer::Accepted)
-            }
-            AdminCommand::Unreachable { router, shards } => {
-                let replication = groups.replication.as_deref_mut();
-                let running =
-                    replication.map(|it| it.relay_unreachable(router, &shards, groups.now));
-                Ok(AdminAnswer::Running(running.unwrap_or_default()))
-            }
-            AdminCommand::ReplaceTransactions => {
-                let unix_millis = groups.unix_micros() / 1000;
-                let lead = once_chosen!(self.leads_system(groups, requests));
-                lead.force_home_replacement(unix_millis)?;
-                once_chosen!(self.leads_system(groups, requests));
-                Ok(AdminAnswer::Accepted)
-            }
-            AdminCommand::MoveLeader { group, to } => {
-                accepted(groups.hand_over(GroupId(group), Peer(to), groups.now))
-            }
-            AdminCommand::Split { group, epoch, cut } => {
-                accepted(groups.split_on_request(GroupId(group), epoch, cut.as_deref()))
-            }
-        };
-        debug_assert!(answer.iter().all(responds_with), "undeclared response: {answer:?}");
-        Ok(requests.answer_or_reject(caller, answer))
-    }
-
-    /// Gets or sets a table's capacity.
-    pub(super) fn table_capacity(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        metering: &Metering,
-        caller: Caller,
-        name: &str,
-        wanted: Option<Capacity>,
-    ) -> Result<Outcome, Refusal> {
-        let (caps, is_clustered) = (*metering.admission.caps(), groups.is_clustered());
-        let lead = once_chosen!(self.leads_system(groups, requests));
-        let table = lead.catalog.named(name).map(|table| table.id).ok_or_else(|| {
-            Refusal::new(ErrorCode::UnknownTable, format!("there is no table {name}"))
-        })?;
-        let known = lead.catalog.capacity(table);
-        let partitions = known.map_or(0, |(_, partitions)| partitions);
-        // A standalone node splits partitions as they are used.
-        let enough = if is_clustered { partitions } else { usize::MAX };
-        let checked = wanted.map_or(Ok(()), |wanted| wanted.check(enough, &caps));
-        if let (Err(CapacityError::Partitions { needed, .. }), Some((capacity, _))) =
-            (checked, known)
-        {
-            let needed = Some(needed);
-            let answer = AdminAnswer::Table(TableCapacity { capacity, partitions, needed });
-            return Ok(requests.answer_admin(caller, &answer));
-        }
-        let set = match (wanted, checked) {
-            (None, _) => Ok(false),
-            (Some(_), Err(error)) => Err(error.to_string().into()),
-            (Some(wanted), Ok(())) => lead.set_capacity(table, wanted),
-        };
-        let answer = match (set, known) {
-            // Respond only once the change is chosen.
-            (Ok(true), _) => {
-                self.run_system(groups, requests, groups.now);
-                return self.table_capacity(groups, requests, metering, caller, name, wanted);
-            }
-            (Err(rejected), _) => return Ok(requests.answer_or_reject(caller, Err(rejected))),
-            (Ok(false), known) => {
-                let (capacity, partitions) = known.expect("the table is known");
-                AdminAnswer::Table(TableCapacity { capacity, partitions, needed: None })
-            }
-        };
-        Ok(requests.answer_admin(caller, &answer))
-    }
-
-    pub(in crate::shard) fn describe(&self, groups: &Groups) -> NodeDescription {
-        let cluster = groups.context.cluster.as_ref();
-        let replication = groups.replication.as_deref();
-        NodeDescription {
-            node_id: groups.context.node_id,
-            clustered: cluster.is_some(),
-            az: cluster.map_or(0, |cluster| cluster.az),
-            certified: self.settings.certified.clone(),
-            native_ports: groups.context.ports.clone(),
-            peer: cluster.map_or_else(Vec::new, |cluster| cluster.peer.clone()),
-            topology: replication
-                .and_then(|replication| replication.topology())
-                .map(|topology| Topology::clone(topology)),
-            system_leader: self.system_leader(groups).map(|peer| peer.0),
-            missed: replication.map_or_else(Vec::new, |replication| {
-                let topology = replication.topology().into_iter();
-                let peers = topology.flat_map(|topology| topology.peers());
-                let peers = peers.map(|(info, _)| Peer(info.expected.peer));
-                let missed = peers.filter(|peer| replication.missed_nanos(*peer, groups.now) > 0);
-                missed.map(|peer| peer.0).collect()
-            }),
-            knows: ClusterVersion::NEWEST,
-            seen: groups.describe_seen(),
-            instance: Instance {
-                is_copy: groups.store.marks.is_copy(),
-                has_joined: cluster.is_some_and(|cluster| cluster.belongs_to.is_some()),
-                http: groups.context.metrics.http_addr.get().copied(),
-                ..self.settings.instance.clone()
-            },
-            began_alone: groups.began_alone(),
-            expects: self.identity.configured,
-            cluster_keys: self.system.encryption.keys.ids(),
-        }
-    }
-
-    /// The shard that leads the system group, as far as this one knows.
-    pub(in crate::shard) fn system_leader(&self, groups: &Groups) -> Option<Peer> {
-        let replication = groups.replication.as_deref()?;
-        let leader = self.system.group.and_then(|group| replication.leader(group, groups.now));
-        leader.or_else(|| replication.mesh.roster.watcher())
-    }
-
-    /// Validates a topology from `init` or `join`. The node then persists it, and passes it to
-    /// every shard.
-    fn join(&mut self, groups: &Groups, joined: Joined) -> Result<AdminAnswer, Rejected> {
-        let refused = |words: &str| Err(words.into());
-        if !groups.is_clustered() {
-            return refused(
-                "this node is standalone; to use it in a cluster, add a [cluster] section to its \
-                 configuration, and restart it",
-            );
-        }
-        let known = groups.replication.as_deref().and_then(|replication| replication.topology());
-        if let Some(known) = known {
-            let [here, there] = [&**known, &joined.topology];
-            if here.cluster_id == there.cluster_id && !joined.founded {
-                if known.has_locations() && groups.grows() {
-                    self.adopt_nodes(groups, &joined.topology);
-                }
-                return Ok(AdminAnswer::Accepted);
-            }
-            let [here, there] = [here, there].map(|list| u128::from_be_bytes(list.cluster_id));
-            let words = format!("this node is in a cluster already: {here:032x}, not {there:032x}");
-            return refused(&words);
-        }
-        if self.joins.is_some() {
-            return refused("this node is in a cluster already");
-        }
-        let belongs = groups.context.cluster.as_ref().and_then(|cluster| cluster.belongs_to);
-        if let Some(own) = belongs.filter(|own| *own != joined.topology.cluster_id) {
-            let [here, there] = [own, joined.topology.cluster_id].map(u128::from_be_bytes);
-            return refused(&format!(
-                "this node's data directory belongs to cluster {here:032x}, not {there:032x}; \
-                 give the node an empty data directory"
-            ));
-        }
-        let is_only = joined.founded && joined.topology.nodes.len() == 1;
-        if groups.began_alone() && !is_only {
-            return refused(
-                "this node's data directory holds standalone data, which the other nodes do not \
-                 have; create a cluster from this node alone (`forebay admin init`), or give it \
-                 an empty data directory",
-            );
-        }
-        let has_groups = groups.store.groups.list().next().is_some() && !groups.began_alone();
-        if joined.founded && (belongs.is_some() || has_groups) {
-            return refused(
-                "this node's data directory holds data of another cluster; give the node an \
-                 empty data directory",
-            );
-        }
-        if joined.topology.version > ClusterVersion::NEWEST {
-            return refused(
-                "this node's release is older than the cluster's active version; upgrade the node",
-            );
-        }
-        if joined.topology.place_of(&groups.context.node_id).is_none() {
-            return refused("this node's id is not in the cluster's node list; repeat the command");
-        }
-        self.joins = Some(joined);
-        Ok(AdminAnswer::Accepted)
-    }
-
+impl System {
     /// Up to `count` groups from the ordinal `from` on, and the next ordinal.
     fn describe_groups(
         &self,
@@ -399,10 +96,9 @@ impl Control {
         count: usize,
     ) -> (Vec<GroupDescription>, Option<u32>) {
         let Some(replication) = groups.replication.as_deref() else { return (Vec::new(), None) };
-        let spares: HashMap<GroupId, u32> =
-            self.system.leader().map_or_else(HashMap::new, |lead| {
-                lead.placement.spares().map(|(group, spare)| (group, spare.peer.0)).collect()
-            });
+        let spares: HashMap<GroupId, u32> = self.leader().map_or_else(HashMap::new, |lead| {
+            lead.placement.spares().map(|(group, spare)| (group, spare.peer.0)).collect()
+        });
         let copy = |status: &MemberStatus| replication.copy_status(status.ordinal);
         let describe = |status: MemberStatus| GroupDescription {
             group: status.group.0,
@@ -453,6 +149,251 @@ impl Control {
             replication.members.statuses().skip_while(|status| status.ordinal.0 < from);
         let page = statuses.by_ref().take(count).map(describe).collect();
         (page, statuses.next().map(|status| status.ordinal.0))
+    }
+}
+
+impl Control {
+    pub(in crate::shard) fn admin(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        metering: &Metering,
+        caller: Caller,
+        request: &ArchivedAdminRequest<'_>,
+    ) -> Result<Outcome, Refusal> {
+        // A region's commands were checked on arrival.
+        let connections = &requests.connections;
+        if !connections.takes_commands(caller.conn) && connections.region(caller.conn).is_none() {
+            return Err(Refusal::constant(
+                ErrorCode::AccessDenied,
+                "admin commands require an operator's certificate; create one with `forebay certs`",
+            ));
+        }
+        let invalid = |words: String| Refusal::new(ErrorCode::InvalidRequest, words);
+        if request.command.len() > ADMIN_BYTES_MAX {
+            return Err(invalid(format!(
+                "the command is too large: {} bytes",
+                request.command.len()
+            )));
+        }
+        let command: AdminCommand = serde_json::from_slice(&request.command).map_err(|error| {
+            invalid(format!("this release does not support the command: {error}"))
+        })?;
+        let Operation { right, since, responds_with, .. } = command.operation();
+        if let Right::Node(denial) = right
+            && !connections.is_node(caller.conn)
+        {
+            // Released nodes reject `Supersede` without an error code.
+            return match command {
+                AdminCommand::Supersede(_) => {
+                    Ok(requests.answer_or_reject(caller, Err(denial.into())))
+                }
+                _ => Err(Refusal::constant(ErrorCode::AccessDenied, denial)),
+            };
+        }
+        let answer = match command {
+            AdminCommand::Table { name, capacity } => {
+                return self.table_capacity(groups, requests, metering, caller, &name, capacity);
+            }
+            AdminCommand::Drain { node_id, cancel } => {
+                once_chosen!(self.system.serve(groups, requests));
+                let begun = self.drain(groups, requests, &node_id, cancel);
+                // Respond only once the change is chosen.
+                once_chosen!(self.system.serve(groups, requests));
+                accepted(begun)
+            }
+            AdminCommand::DrainShards { node_id, keeps } => {
+                accepted(self.system.drain_shards(groups, requests, &node_id, keeps))
+            }
+            AdminCommand::Maintenance { node_id, seconds } => {
+                // The request runs again when its item is chosen, and must come to the same end time.
+                let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;
+                let lead = once_chosen!(self.system.serve(groups, requests));
+                let SystemState { maintenance, context, placement, .. } = lead;
+                let begun = maintenance.announce(context, placement, &node_id, until, groups.now);
+                once_chosen!(self.system.serve(groups, requests));
+                accepted(begun)
+            }
+            AdminCommand::Keys(command) => {
+                return self.system.key_command(groups, requests, caller, command);
+            }
+            AdminCommand::Regions(command) => {
+                return self.system.region_command(groups, requests, caller, *command);
+            }
+            AdminCommand::Archive(command) => {
+                let Control { system, relay, .. } = self;
+                return system.archive_command(relay, groups, requests, caller, *command);
+            }
+            AdminCommand::Rights(command) => {
+                return self.rights_command(groups, requests, caller, command, since);
+            }
+            AdminCommand::Audit(command) => {
+                return self.system.audit_command(groups, requests, caller, command);
+            }
+            AdminCommand::Recover(command) => {
+                return self.recover_command(groups, requests, caller, *command, since);
+            }
+            AdminCommand::Moves => self
+                .system
+                .describe_moves(groups)
+                .map(AdminAnswer::Moves)
+                .ok_or_else(not_system_leader),
+            AdminCommand::Restore(command) => {
+                let caps = metering.admission.caps();
+                return self.restore_command(groups, requests, caps, caller, *command);
+            }
+            AdminCommand::Backup(call) => {
+                let Control { system, relay, .. } = self;
+                return relay.backup_call(system, groups, requests, caller, *call, since);
+            }
+            AdminCommand::Jobs => {
+                let words = "the jobs are being updated; try again";
+                let busy = || Refusal::constant(ErrorCode::Overloaded, words);
+                Ok(AdminAnswer::Jobs(groups.context.metrics.published_jobs().ok_or_else(busy)?))
+            }
+            AdminCommand::Load => Ok(AdminAnswer::Load(metering.load(groups))),
+            AdminCommand::Heat { table } => {
+                Ok(AdminAnswer::Heat(metering.table_heat(groups, &table)))
+            }
+            AdminCommand::Describe => Ok(AdminAnswer::Node(Box::new(self.describe(groups)))),
+            AdminCommand::Init(topology) => {
+                self.node_list.join(groups, Joined { topology, founded: true })
+            }
+            AdminCommand::Joined(topology) => {
+                self.node_list.join(groups, Joined { topology, founded: false })
+            }
+            AdminCommand::Supersede(by) => accepted(self.identity.supersede(&by)),
+            AdminCommand::Join { node, replaces } => {
+                accepted(self.system.grow(groups, requests, node, replaces))
+            }
+            AdminCommand::FinishUpgrade => accepted(self.system.finish_upgrade(groups, requests)),
+            AdminCommand::EndPlainText => {
+                accepted(self.system.end_plain_text(&self.settings, groups, requests))
+            }
+            AdminCommand::Forget { node_id } => {
+                accepted(self.system.strike_out(groups, requests, &node_id))
+            }
+            AdminCommand::Groups => {
+                Ok(AdminAnswer::Groups(self.system.describe_groups(groups, 0, usize::MAX).0))
+            }
+            AdminCommand::GroupsFrom(from) => {
+                let (page, next) = self.system.describe_groups(groups, from, GROUPS_PAGE);
+                Ok(AdminAnswer::GroupsPage(page, next))
+            }
+            AdminCommand::Routes { table, behind } => {
+                let page = self.describe_routes(groups, table.as_deref(), behind.as_deref());
+                Ok(AdminAnswer::Routes(page))
+            }
+            AdminCommand::Gone(shards) => {
+                if let Some(replication) = groups.replication.as_deref_mut() {
+                    replication.quorum_loss.set_gone(shards.into_iter().map(Peer).collect());
+                }
+                Ok(AdminAnswer::Accepted)
+            }
+            AdminCommand::Unreachable { router, shards } => {
+                let replication = groups.replication.as_deref_mut();
+                let running =
+                    replication.map(|it| it.relay_unreachable(router, &shards, groups.now));
+                Ok(AdminAnswer::Running(running.unwrap_or_default()))
+            }
+            AdminCommand::ReplaceTransactions => {
+                let unix_millis = groups.unix_micros() / 1000;
+                let lead = once_chosen!(self.system.serve(groups, requests));
+                lead.force_home_replacement(unix_millis)?;
+                once_chosen!(self.system.serve(groups, requests));
+                Ok(AdminAnswer::Accepted)
+            }
+            AdminCommand::MoveLeader { group, to } => {
+                accepted(groups.hand_over(GroupId(group), Peer(to), groups.now))
+            }
+            AdminCommand::Split { group, epoch, cut } => {
+                accepted(groups.split_on_request(GroupId(group), epoch, cut.as_deref()))
+            }
+        };
+        debug_assert!(answer.iter().all(responds_with), "undeclared response: {answer:?}");
+        Ok(requests.answer_or_reject(caller, answer))
+    }
+
+    /// Gets or sets a table's capacity.
+    pub(super) fn table_capacity(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        metering: &Metering,
+        caller: Caller,
+        name: &str,
+        wanted: Option<Capacity>,
+    ) -> Result<Outcome, Refusal> {
+        let (caps, is_clustered) = (*metering.admission.caps(), groups.is_clustered());
+        let lead = once_chosen!(self.system.serve(groups, requests));
+        let table = lead.catalog.named(name).map(|table| table.id).ok_or_else(|| {
+            Refusal::new(ErrorCode::UnknownTable, format!("there is no table {name}"))
+        })?;
+        let known = lead.catalog.capacity(table);
+        let partitions = known.map_or(0, |(_, partitions)| partitions);
+        // A standalone node splits partitions as they are used.
+        let enough = if is_clustered { partitions } else { usize::MAX };
+        let checked = wanted.map_or(Ok(()), |wanted| wanted.check(enough, &caps));
+        if let (Err(CapacityError::Partitions { needed, .. }), Some((capacity, _))) =
+            (checked, known)
+        {
+            let needed = Some(needed);
+            let answer = AdminAnswer::Table(TableCapacity { capacity, partitions, needed });
+            return Ok(requests.answer_admin(caller, &answer));
+        }
+        let set = match (wanted, checked) {
+            (None, _) => Ok(false),
+            (Some(_), Err(error)) => Err(error.to_string().into()),
+            (Some(wanted), Ok(())) => lead.set_capacity(table, wanted),
+        };
+        let answer = match (set, known) {
+            // Respond only once the change is chosen.
+            (Ok(true), _) => {
+                self.run_system(groups, requests, groups.now);
+                return self.table_capacity(groups, requests, metering, caller, name, wanted);
+            }
+            (Err(rejected), _) => return Ok(requests.answer_or_reject(caller, Err(rejected))),
+            (Ok(false), known) => {
+                let (capacity, partitions) = known.expect("the table is known");
+                AdminAnswer::Table(TableCapacity { capacity, partitions, needed: None })
+            }
+        };
+        Ok(requests.answer_admin(caller, &answer))
+    }
+
+    pub(in crate::shard) fn describe(&self, groups: &Groups) -> NodeDescription {
+        let cluster = groups.context.cluster.as_ref();
+        let replication = groups.replication.as_deref();
+        NodeDescription {
+            node_id: groups.context.node_id,
+            clustered: cluster.is_some(),
+            az: cluster.map_or(0, |cluster| cluster.az),
+            certified: self.settings.certified.clone(),
+            native_ports: groups.context.ports.clone(),
+            peer: cluster.map_or_else(Vec::new, |cluster| cluster.peer.clone()),
+            topology: replication
+                .and_then(|replication| replication.topology())
+                .map(|topology| Topology::clone(topology)),
+            system_leader: self.system.leading_shard(groups).map(|peer| peer.0),
+            missed: replication.map_or_else(Vec::new, |replication| {
+                let topology = replication.topology().into_iter();
+                let peers = topology.flat_map(|topology| topology.peers());
+                let peers = peers.map(|(info, _)| Peer(info.expected.peer));
+                let missed = peers.filter(|peer| replication.missed_nanos(*peer, groups.now) > 0);
+                missed.map(|peer| peer.0).collect()
+            }),
+            knows: ClusterVersion::NEWEST,
+            seen: groups.describe_seen(),
+            instance: Instance {
+                is_copy: groups.store.marks.is_copy(),
+                has_joined: cluster.is_some_and(|cluster| cluster.belongs_to.is_some()),
+                http: groups.context.metrics.http_addr.get().copied(),
+                ..self.settings.instance.clone()
+            },
+            began_alone: groups.began_alone(),
+            expects: self.identity.configured,
+            cluster_keys: self.system.encryption.keys.ids(),
+        }
     }
 }
 

@@ -6,8 +6,8 @@ use forebay_core::space::Claim;
 use forebay_core::table::TableSettings;
 use forebay_core::time::Nanos;
 
-use super::system_group::named;
-use super::{Control, Relay, System};
+use super::tables::named;
+use super::{Relay, System};
 use crate::admin::{AdminAnswer, ArchiveCommand, ArchiveState};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -39,17 +39,18 @@ impl Relay {
     }
 }
 
-impl Control {
+impl System {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
     pub(super) fn archive_command(
         &mut self,
+        relay: &mut Relay,
         groups: &mut Groups,
         requests: &mut Requests,
         caller: Caller,
         command: ArchiveCommand,
     ) -> Result<Outcome, Refusal> {
-        let (now, now_micros, system) = (groups.now, groups.unix_micros(), self.system.group);
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let (now, now_micros, system) = (groups.now, groups.unix_micros(), self.group);
+        let lead = once_chosen!(self.serve(groups, requests));
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
         let (mut archived, mut holds) = Default::default();
         match command {
@@ -63,7 +64,7 @@ impl Control {
                     .and_then(|()| lead.archiving.check_directories(&mut lead.context, now_micros))
             }
             ArchiveCommand::AwaitDeletion { known } => {
-                if let Some((earlier, _)) = self.relay.deletion_watch.replace((caller, known)) {
+                if let Some((earlier, _)) = relay.deletion_watch.replace((caller, known)) {
                     requests.answer_admin(earlier, &AdminAnswer::Archive(Box::default()));
                 }
                 return Ok(Outcome::Done);
@@ -129,7 +130,7 @@ impl Control {
                 }
             }
         }
-        let answer = match (self.leads_system(groups, requests)?, begun) {
+        let answer = match (self.serve(groups, requests)?, begun) {
             ((_, Some(behind)), _) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
             (_, Err(reason)) => AdminAnswer::Refused(reason),
             ((lead, _), Ok(())) => AdminAnswer::Archive(Box::new(ArchiveState {

@@ -9,9 +9,9 @@ use forebay_core::table::{
     SETTINGS_BYTES_MAX, TableRecord, TableSettings, TableStatus, from_json, to_json,
 };
 
-use super::Control;
-use super::system_group::check_name_is_free;
+use super::System;
 use super::table_settings::{definition_of, partitions_for};
+use super::tables::check_name_is_free;
 use crate::cluster::SystemState;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -25,7 +25,7 @@ use crate::shard::request::waiting::Wait;
 const PAGE_BYTES: usize = 512 * 1024;
 const PAGE_TABLES: usize = 64;
 
-impl Control {
+impl System {
     /// Responds only with what is chosen. A request runs again when it is, and then changes nothing.
     pub(in crate::shard) fn change_catalog(
         &mut self,
@@ -37,7 +37,7 @@ impl Control {
     ) -> Result<Outcome, Refusal> {
         let asked_micros = groups.unix_millis(caller) * 1000;
         let certified = requests.connections.region(caller.conn).map(str::to_owned);
-        let (lead, behind) = self.leads_system(groups, requests)?;
+        let (lead, behind) = self.serve(groups, requests)?;
         let mut greeting = None;
         match &request {
             CatalogRequest::ChangeReplicas { table, change } => {
@@ -64,7 +64,7 @@ impl Control {
                 lead.rebuild(TableId(*table), index.as_deref(), asked_micros)?;
             }
         }
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let lead = once_chosen!(self.serve(groups, requests));
         let mut reply = ChangeReply {
             now_micros: groups.unix_micros(),
             generation: lead.deriving.generation(),

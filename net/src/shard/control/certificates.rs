@@ -2,13 +2,13 @@
 //! certificate name in the node list, and finally that plain text has ended. [`crate::replication`]
 //! enforces both.
 
-use super::Control;
+use super::{ReplicationSettings, System};
 use crate::cluster::{Rejected, name_of};
 use crate::replication::{Topology, TopologyNode};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 
-impl Control {
+impl System {
     /// Records the certificate name of a node that is already in the cluster, unless it is
     /// recorded.
     pub(super) fn name_node(
@@ -41,6 +41,7 @@ impl Control {
     /// Nothing was changed. The message has one line for each node that needs attention.
     pub(super) fn end_plain_text(
         &mut self,
+        settings: &ReplicationSettings,
         groups: &mut Groups,
         requests: &mut Requests,
     ) -> Result<(), Rejected> {
@@ -56,7 +57,7 @@ impl Control {
         let mut lines = String::new();
         for (place, node) in known.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone()) {
             let is_plain = match Some(place) == me {
-                true => self.settings.certified.is_none(),
+                true => settings.certified.is_none(),
                 false => replication.mesh.speaks_plain_text(place),
             };
             let words = match node.certified {

@@ -3,7 +3,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`system_group`] | loads and drives the system group's state machine; table requests |
+//! | [`system_group`] | loads and drives the system group's state machine |
+//! | [`tables`] | creates, describes, lists and deletes tables for clients |
 //! | [`table_changes`], [`table_settings`] | creates and drops this shard's partitions; a table's settings |
 //! | [`catalog`] | the table services' reads of the catalog, and their progress reports |
 //! | [`replacement`] | replaces lost replicas, and executes membership changes |
@@ -18,7 +19,7 @@
 //! | [`routes`] | publishes routes to MemDS servers |
 //! | [`admin`], [`access_keys`], [`archive`], [`regions`] | admin commands |
 
-/// Unwraps the result of [`Control::leads_system`] in a request's handler. If the state machine has writes that are
+/// Unwraps the result of [`System::serve`] in a request's handler. If the state machine has writes that are
 /// not chosen yet, the handler returns instead, and runs again when they are.
 macro_rules! once_chosen {
     ($led:expr) => {{
@@ -52,6 +53,7 @@ mod splits;
 mod system_group;
 pub(super) mod table_changes;
 mod table_settings;
+mod tables;
 
 use std::sync::Arc;
 
@@ -65,7 +67,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{CLOSED, CapacityNotice, mark_closed, part_bytes, read_part};
-use crate::replication::{Joined, Replication, ReplicationIdentity, Topology, peer_of};
+use crate::replication::{Replication, ReplicationIdentity, Topology, peer_of};
 use crate::shard::Envelope;
 use crate::shard::Unreadable;
 use crate::shard::groups::Groups;
@@ -73,34 +75,36 @@ use crate::shard::groups::create;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
 use moves::Loads;
+use nodes::NodeList;
 use replacement::ReplacementTimers;
 use replication_settings::ReplicationSettings;
 use restores::Relay;
-use routes::Routes;
+use routes::Publisher;
 use split_reports::SplitReports;
 use splits::SizeSplits;
 use system_group::System;
+use table_changes::TableOrders;
 
 /// An attribute of the description in an order to create partitions. Older binaries ignore it.
 const FIRST_INCARNATION: &str = "first_incarnation";
 
-/// A shard's control-plane state: the system group if it leads that, its timers, and its pending messages.
-#[derive(Debug)]
+/// A shard's control plane. Each part owns its state, and does not see `Control`. The methods of this type are those
+/// that need several parts, or send a message, which this same shard may have to handle at once.
+#[derive(Debug, Default)]
 pub(super) struct Control {
     pub(super) system: System,
     pub(super) replacement: ReplacementTimers,
     pub(super) loads: Loads,
     pub(super) split_reports: SplitReports,
     pub(super) size_splits: SizeSplits,
-    /// The routes published to MemDS servers, while any server polls.
-    pub(super) routes: Option<Box<Routes>>,
+    pub(super) publisher: Publisher,
     pub(super) relay: Relay,
     pub(super) recovering: recover::Recovering,
     identity: identity::NodeIdentity,
     ask_closed_at: Nanos,
     ask_policy_at: Nanos,
-    /// A new or changed topology that the node has yet to persist.
-    pub(super) joins: Option<Joined>,
+    pub(super) node_list: NodeList,
+    orders: TableOrders,
     /// Messages for other shards of the node.
     pub(super) outbox: Vec<Envelope>,
     /// Capacity changes that admission control has yet to apply.
@@ -112,24 +116,7 @@ pub(super) struct Control {
 
 impl Control {
     pub(super) fn new(random_seed: u64) -> Control {
-        Control {
-            system: System::new(random_seed),
-            replacement: ReplacementTimers::default(),
-            loads: Loads::default(),
-            split_reports: SplitReports::default(),
-            size_splits: SizeSplits::default(),
-            routes: None,
-            relay: Relay::default(),
-            recovering: Default::default(),
-            identity: Default::default(),
-            ask_closed_at: Nanos(0),
-            ask_policy_at: Nanos(0),
-            joins: None,
-            outbox: Vec::new(),
-            capacities: Vec::new(),
-            settings: ReplicationSettings::default(),
-            unreadable: None,
-        }
+        Control { system: System::new(random_seed), ..Control::default() }
     }
 
     /// Applies a topology, and starts replication on the first call. With `bootstrap` the cluster
@@ -184,7 +171,7 @@ impl Control {
             replication.begin_wal_check(now);
         }
         if is_news {
-            self.nodes_changed(groups);
+            self.system.nodes_changed(groups);
         }
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let me = replication.me().peer;
@@ -217,7 +204,7 @@ impl Control {
             let to = ShardId(to.0 as u16);
             return self.outbox.push(Envelope { to, message });
         };
-        match message {
+        let (step, table, body) = match message {
             ShardMessage::CreatePartitions {
                 description, first_incarnation, is_closed, ..
             } => {
@@ -225,63 +212,42 @@ impl Control {
                     .with(FIRST_INCARNATION, first_incarnation)
                     .to_bytes();
                 let bytes = bytes.expect("a description has a bounded number of ranges");
-                replication.mesh.send_table(to, StepKind::Create, description.id, &bytes);
+                (StepKind::Create, description.id, bytes)
             }
             ShardMessage::PartitionsCreated { table, part, .. } => {
-                replication.mesh.send_table(to, StepKind::Created, table, &part_bytes(part));
+                (StepKind::Created, table, part_bytes(part))
             }
             ShardMessage::PartitionsDeclined { table, part, .. } => {
                 let is_known = replication.version() >= ClusterVersion::COMPLETENESS;
                 let step = if is_known { StepKind::Declined } else { StepKind::Created };
-                replication.mesh.send_table(to, step, table, &part_bytes(part));
+                (step, table, part_bytes(part))
             }
-            ShardMessage::StillClosed { table, .. } => {
-                replication.mesh.send_table(to, StepKind::StillClosed, table, &[]);
-            }
-            ShardMessage::Opened { table } => {
-                replication.mesh.send_table(to, StepKind::Opened, table, &[])
-            }
-            ShardMessage::DropPartitions { table, .. } => {
-                replication.mesh.send_table(to, StepKind::Drop, table, &[]);
-            }
-            ShardMessage::PartitionsDropped { table, .. } => {
-                replication.mesh.send_table(to, StepKind::Dropped, table, &[]);
-            }
-            ShardMessage::RetirePartitions { table, .. } => {
-                replication.mesh.send_table(to, StepKind::Retire, table, &[]);
-            }
+            ShardMessage::StillClosed { table, .. } => (StepKind::StillClosed, table, Vec::new()),
+            ShardMessage::Opened { table } => (StepKind::Opened, table, Vec::new()),
+            ShardMessage::DropPartitions { table, .. } => (StepKind::Drop, table, Vec::new()),
+            ShardMessage::PartitionsDropped { table, .. } => (StepKind::Dropped, table, Vec::new()),
+            ShardMessage::RetirePartitions { table, .. } => (StepKind::Retire, table, Vec::new()),
             ShardMessage::PartitionsRetired { table, is_disk_full, .. } => {
-                let body: &[u8] = if is_disk_full { &[1] } else { &[] };
-                replication.mesh.send_table(to, StepKind::Retired, table, body);
+                (StepKind::Retired, table, if is_disk_full { vec![1] } else { Vec::new() })
             }
-            ShardMessage::HomeDrained(it) => {
-                replication.mesh.send_table(
-                    to,
-                    StepKind::HomeDrained,
-                    it.table,
-                    &it.to_bare_bytes(),
-                );
-            }
+            ShardMessage::HomeDrained(it) => (StepKind::HomeDrained, it.table, it.to_bare_bytes()),
             ShardMessage::Capacity { table, notice } => {
-                replication.mesh.send_table(to, StepKind::Capacity, table, &notice.to_bytes());
+                (StepKind::Capacity, table, notice.to_bytes())
             }
             ShardMessage::Audit { id, records, .. } => {
                 let json = serde_json::to_vec(&records).expect("plain data serializes");
-                replication.mesh.send_table(to, StepKind::Audit, TableId(id), &json);
+                (StepKind::Audit, TableId(id), json)
             }
-            ShardMessage::Audited(id) => {
-                replication.mesh.send_table(to, StepKind::Audited, TableId(id), &[])
-            }
+            ShardMessage::Audited(id) => (StepKind::Audited, TableId(id), Vec::new()),
             ShardMessage::AskPolicy { revision, .. } => {
-                replication.mesh.send_table(to, StepKind::AskPolicy, TableId(revision), &[]);
+                (StepKind::AskPolicy, TableId(revision), Vec::new())
             }
-            ShardMessage::Policy(policy) => {
-                replication.mesh.send_table(to, StepKind::Policy, TableId(0), &policy.to_json());
-            }
+            ShardMessage::Policy(policy) => (StepKind::Policy, TableId(0), policy.to_json()),
             ShardMessage::Topology { .. } | ShardMessage::Hold(_) | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")
             }
-        }
+        };
+        replication.mesh.send_table(to, step, table, &body);
     }
 
     pub(super) fn table_step(

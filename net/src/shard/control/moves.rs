@@ -16,8 +16,8 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Control;
 use super::nodes::not_system_leader;
+use super::{Control, System};
 use crate::admin::{DrainStatus, MOVES_MAX, MaintenanceStatus, MoveStatus, MovesStatus};
 use crate::cluster::{DEAD_AFTER_NANOS, Rejected, UnderWay, peer_of};
 use crate::shard::admission::metering::Metering;
@@ -41,95 +41,11 @@ pub(in crate::shard) struct Loads {
     pub(in crate::shard) drive: u16,
 }
 
-impl Control {
-    /// Sends the next load report to the system group's leader, and publishes the current moves
-    /// for the status.
-    pub(in crate::shard) fn report_loads(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        metering: &Metering,
-        now: Nanos,
-    ) {
-        let Some(replication) = groups.cluster().filter(|_| now >= self.loads.tell_at) else {
-            return;
-        };
-        self.loads.tell_at = now + TELL_NANOS;
-        let metrics = &groups.context.metrics;
-        metrics.publish_moves(self.describe_moves(groups));
-        let room_bytes = Some(metrics.disk_available_bytes.get()).filter(|bytes| *bytes > 0);
-        let is_of_use = self.system.balances || room_bytes.is_some();
-        let tells = is_of_use && !groups.stopping && replication.version() >= ClusterVersion::MOVES;
-        let Some(watcher) = replication.mesh.roster.watcher().filter(|_| tells) else { return };
-        let places = replication.places();
-        let first = if self.loads.next < places { self.loads.next } else { 0 };
-        let count = places.div_ceil(TURNS).clamp(PLACES_MIN, LOADS_MAX as u32);
-        self.loads.next = first + count;
-        let load = |place: u32| {
-            let (group, _, _) = replication.lead(GroupOrdinal(place))?;
-            let [reads, writes] = metering.admission.in_last_second(place).units;
-            let units = (reads.halves + 3 * writes.halves) / 2;
-            let bytes = groups.store.groups.stats(GroupOrdinal(place)).bytes;
-            Some(GroupLoad { group, bytes, units })
-        };
-        let loads = (first..places.min(first + count)).filter_map(load).collect();
-        let drive_bytes = Some(metrics.disk_size_bytes.get()).filter(|bytes| *bytes > 0);
-        let step = MemberStep::Loads { room_bytes, drive_bytes, drive: self.loads.drive, loads };
-        self.send_step(groups, requests, watcher, step, now);
-    }
-
-    /// Starts or cancels the draining of a node.
-    pub(in crate::shard) fn drain(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        node_id: &[u8; 16],
-        cancel: bool,
-    ) -> Result<(), Rejected> {
-        let (lead, _) = self.leads_system(groups, requests).map_err(|_| not_system_leader())?;
-        let (replication, now) =
-            (groups.cluster().ok_or("this node is in no cluster")?, groups.now);
-        // A node that has just joined may not be connected yet.
-        if lead.drains.drain(&mut lead.context, &mut lead.placement, node_id, cancel, &|peer| {
-            replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS
-        })? {
-            self.run_system(groups, requests, now);
-        }
-        Ok(())
-    }
-
-    /// Starts the draining of a node's shards from number `keeps` on, or with None cancels it.
-    pub(in crate::shard) fn drain_shards(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        node_id: &[u8; 16],
-        keeps: Option<u16>,
-    ) -> Result<(), Rejected> {
-        if groups.context.cluster.as_ref().is_some_and(|cluster| !cluster.grows) {
-            return Err("the nodes of `forebay dev` keep their shard count".into());
-        }
-        let list = self.nodes_to_change(groups)?.keeping(node_id, keeps)?;
-        list.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
-    }
-
-    /// Records in the list of nodes that a node's draining shards are empty.
-    pub(super) fn record_drained_shards(&mut self, groups: &mut Groups, requests: &mut Requests) {
-        if let Some(lead) = self.system.leader()
-            && let Some(place) =
-                lead.placement.newly_drained(&lead.context, &lead.catalog, &lead.creations)
-            && let Ok(known) = self.nodes_to_change(groups)
-            && let Some(list) = lead.context.with_drained(&known, place)
-        {
-            // The next tick tries again.
-            let _ = self.write_nodes(groups, requests, list);
-        }
-    }
-
+impl System {
     /// The current moves. Returns `None` unless this shard leads the system group.
     pub(super) fn describe_moves(&self, groups: &Groups) -> Option<MovesStatus> {
-        let (lead, replication) = (self.system.leader()?, groups.cluster()?);
-        self.system.group.filter(|system| replication.leads(*system))?;
+        let (lead, replication) = (self.leader()?, groups.cluster()?);
+        self.group.filter(|system| replication.leads(*system))?;
         let topology = replication.topology()?;
         let (placement, now) = (&lead.placement, groups.now);
         let name = |peer: Peer| {
@@ -190,5 +106,91 @@ impl Control {
             nodes_to_add: obstacle.map_or(0, |it| it.nodes_to_add() as u64),
             rebuilds_blocked_by: obstacle.map(|it| it.to_string()),
         })
+    }
+
+    /// Starts the draining of a node's shards from number `keeps` on, or with None cancels it.
+    pub(in crate::shard) fn drain_shards(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        node_id: &[u8; 16],
+        keeps: Option<u16>,
+    ) -> Result<(), Rejected> {
+        if groups.context.cluster.as_ref().is_some_and(|cluster| !cluster.grows) {
+            return Err("the nodes of `forebay dev` keep their shard count".into());
+        }
+        let list = self.nodes_to_change(groups)?.keeping(node_id, keeps)?;
+        list.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
+    }
+
+    /// Records in the list of nodes that a node's draining shards are empty.
+    pub(super) fn record_drained_shards(&mut self, groups: &mut Groups, requests: &mut Requests) {
+        if let Some(lead) = self.leader()
+            && let Some(place) =
+                lead.placement.newly_drained(&lead.context, &lead.catalog, &lead.creations)
+            && let Ok(known) = self.nodes_to_change(groups)
+            && let Some(list) = lead.context.with_drained(&known, place)
+        {
+            // The next tick tries again.
+            let _ = self.write_nodes(groups, requests, list);
+        }
+    }
+}
+
+impl Control {
+    /// Sends the next load report to the system group's leader, and publishes the current moves
+    /// for the status.
+    pub(in crate::shard) fn report_loads(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        metering: &Metering,
+        now: Nanos,
+    ) {
+        let Some(replication) = groups.cluster().filter(|_| now >= self.loads.tell_at) else {
+            return;
+        };
+        self.loads.tell_at = now + TELL_NANOS;
+        let metrics = &groups.context.metrics;
+        metrics.publish_moves(self.system.describe_moves(groups));
+        let room_bytes = Some(metrics.disk_available_bytes.get()).filter(|bytes| *bytes > 0);
+        let is_of_use = self.system.balances || room_bytes.is_some();
+        let tells = is_of_use && !groups.stopping && replication.version() >= ClusterVersion::MOVES;
+        let Some(watcher) = replication.mesh.roster.watcher().filter(|_| tells) else { return };
+        let places = replication.places();
+        let first = if self.loads.next < places { self.loads.next } else { 0 };
+        let count = places.div_ceil(TURNS).clamp(PLACES_MIN, LOADS_MAX as u32);
+        self.loads.next = first + count;
+        let load = |place: u32| {
+            let (group, _, _) = replication.lead(GroupOrdinal(place))?;
+            let [reads, writes] = metering.admission.in_last_second(place).units;
+            let units = (reads.halves + 3 * writes.halves) / 2;
+            let bytes = groups.store.groups.stats(GroupOrdinal(place)).bytes;
+            Some(GroupLoad { group, bytes, units })
+        };
+        let loads = (first..places.min(first + count)).filter_map(load).collect();
+        let drive_bytes = Some(metrics.disk_size_bytes.get()).filter(|bytes| *bytes > 0);
+        let step = MemberStep::Loads { room_bytes, drive_bytes, drive: self.loads.drive, loads };
+        self.send_step(groups, requests, watcher, step, now);
+    }
+
+    /// Starts or cancels the draining of a node.
+    pub(in crate::shard) fn drain(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        node_id: &[u8; 16],
+        cancel: bool,
+    ) -> Result<(), Rejected> {
+        let (lead, _) = self.system.serve(groups, requests).map_err(|_| not_system_leader())?;
+        let (replication, now) =
+            (groups.cluster().ok_or("this node is in no cluster")?, groups.now);
+        // A node that has just joined may not be connected yet.
+        if lead.drains.drain(&mut lead.context, &mut lead.placement, node_id, cancel, &|peer| {
+            replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS
+        })? {
+            self.run_system(groups, requests, now);
+        }
+        Ok(())
     }
 }

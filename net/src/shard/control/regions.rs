@@ -3,7 +3,7 @@
 use forebay_core::global::{Missing, ReplicaChange};
 use forebay_core::message::{ArchivedReplicaAction, ReplicaAction};
 
-use super::Control;
+use super::System;
 use crate::admin::{AdminAnswer, RegionCommand};
 use crate::cluster::SystemState;
 use crate::refusal::Refusal;
@@ -12,7 +12,7 @@ use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 
-impl Control {
+impl System {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
     pub(super) fn region_command(
         &mut self,
@@ -22,11 +22,11 @@ impl Control {
         command: RegionCommand,
     ) -> Result<Outcome, Refusal> {
         let wants_keys = command == RegionCommand::Fetch;
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let lead = once_chosen!(self.serve(groups, requests));
         let SystemState { credentials, context, archiving, catalog, .. } = lead;
         credentials.change_pairings(context, archiving, catalog, command)?;
         let mut pairings =
-            once_chosen!(self.leads_system(groups, requests)).credentials.pairings().clone();
+            once_chosen!(self.serve(groups, requests)).credentials.pairings().clone();
         if !wants_keys {
             pairings.peers.values_mut().flat_map(|it| &mut it.tls).for_each(|tls| tls.key.clear());
         }

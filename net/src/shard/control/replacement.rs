@@ -23,8 +23,8 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, LostMember, Refused};
 
-use super::Control;
 use super::table_changes::Step;
+use super::{Control, System};
 use crate::partition::Mark;
 use crate::replication::{MemberState, Promotion};
 use crate::shard::groups::Groups;
@@ -55,6 +55,146 @@ pub(in crate::shard) struct ReplacementTimers {
     lost_at: Nanos,
 }
 
+impl System {
+    /// Whether this shard leads the system group with a lease, and knows all tables.
+    fn heals(&mut self, groups: &Groups, now: Nanos) -> bool {
+        let (Some(group), Some(replication)) = (self.group, groups.replication.as_deref()) else {
+            return false;
+        };
+        let ballot = replication.ballot(group);
+        let Some(lead) = self.leader_mut().filter(|_| replication.leads(group)) else {
+            return false;
+        };
+        if lead.ballot != ballot {
+            self.forget();
+            return false;
+        }
+        if !replication.holds_lease(group, now) {
+            lead.placement.look_anew();
+            return false;
+        }
+        true
+    }
+
+    /// Whether the member's data is no longer needed.
+    fn may_drop(&self, groups: &Groups, group: GroupId, member: MemberId, slot: Slot) -> bool {
+        let (Some(lead), Some(replication)) = (self.leader(), &groups.replication) else {
+            return false;
+        };
+        // Without the lease, another shard may lead the system group by now, and may have added
+        // the member to its group.
+        let leads = |system| replication.holds_lease(system, groups.now);
+        self.group.is_some_and(leads) && lead.may_drop(group, member, slot)
+    }
+
+    /// Drops a member that is no longer needed, or never held any data.
+    pub(super) fn drop_relic(&mut self, groups: &mut Groups, group: GroupId, member: MemberId) {
+        let Some(ordinal) = groups.store.groups.ordinal(group) else {
+            // If the store refuses now, the order will be repeated.
+            let _ = groups.store.drop_lost(group, member);
+            return;
+        };
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
+        let is_it = replication.has_member(ordinal) && replication.member(ordinal).0 == member;
+        if !is_it || replication.leads(ordinal) {
+            return;
+        }
+        if groups.store.drop_group(ordinal).is_ok() {
+            replication.remove(ordinal);
+            self.group_gone(groups, ordinal);
+        } else {
+            // The order will be repeated. The WAL may be full because a checkpoint waits for a
+            // page of this replica that will never arrive, so cancel that wait.
+            replication.stop_unneeded(&mut groups.store, |unneeded| unneeded == group);
+        }
+    }
+
+    /// Stops serving a group on this shard.
+    fn group_gone(&mut self, groups: &mut Groups, ordinal: GroupOrdinal) {
+        groups.tables.remove_group(ordinal);
+        if self.group == Some(ordinal) {
+            self.group = None;
+            self.forget();
+        }
+    }
+}
+
+impl ReplacementTimers {
+    /// Announces this shard to all others as the recipient of reports, and sends the node list's
+    /// digest.
+    fn announce_leader(&mut self, system: &System, groups: &mut Groups, now: Nanos) {
+        if now < self.watch_at {
+            return;
+        }
+        self.watch_at = now + WATCH_NANOS;
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
+        let ballot = replication.ballot(system.group.expect("it is led here"));
+        let me = replication.me().peer;
+        replication.mesh.roster.watched_by(me, ballot);
+        let linked: Vec<Peer> = replication.linked().collect();
+        for peer in linked {
+            replication.mesh.send_member(peer, &MemberStep::Watch { ballot });
+        }
+        groups.send_list_digest(None);
+    }
+
+    /// Reports members that were lost with this shard's WAL, or have stopped permanently, to their
+    /// groups.
+    fn report_lost_members(&mut self, groups: &mut Groups, now: Nanos) {
+        if now < self.lost_at {
+            return;
+        }
+        self.lost_at = now + LOST_NANOS;
+        let (me, Some(replication)) = (groups.me(), groups.replication.as_deref_mut()) else {
+            return;
+        };
+        if groups.store.is_driveless
+            && replication.version() >= ClusterVersion::DRIVES
+            && let Some(watcher) = replication.mesh.roster.watcher()
+        {
+            replication.mesh.send_member(watcher, &MemberStep::NoDrive);
+        }
+        let split = Slot(0);
+        for LostMember { group, member, configuration } in
+            groups.store.groups.lost_members().take(LOST_MAX)
+        {
+            let known = configuration.iter().flat_map(|known| known.configuration.members());
+            for peer in known.map(|other| other.peer).filter(|peer| *peer != me) {
+                replication.mesh.send_member(peer, &MemberStep::Absent { group, member, split });
+            }
+        }
+        let stopped: Vec<_> = replication.members.contradicted().take(LOST_MAX).collect();
+        for (group, member, others) in stopped {
+            for peer in others {
+                replication.mesh.send_member(peer, &MemberStep::Absent { group, member, split });
+            }
+        }
+    }
+
+    fn change(&mut self, groups: &mut Groups, id: GroupId, slot: Slot, change: Change, now: Nanos) {
+        let Some(group) = groups.running(id) else { return };
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
+        if let Change::Promote { id } = change {
+            if replication.members.promotion(group, id) != Promotion::Ready {
+                // Start offering the member a snapshot. If this shard has no lease, the order goes
+                // to another leader later.
+                let _ = replication.begin_promotion(group, id, now);
+                return;
+            }
+            replication.transfers.end_promotion(group, id);
+            if replication.displace_voter(&mut groups.store, group, id, now) {
+                return;
+            }
+        }
+        // If the change cannot start, the system group's leader repeats the order while it is
+        // still needed.
+        let begun = replication.change(&mut groups.store, group, slot, change, now);
+        if begun.is_ok() {
+            self.tick_at = now;
+        }
+    }
+}
+
 impl Control {
     /// Runs the periodic tasks that are due. Returns when to run again.
     pub(in crate::shard) fn heal(
@@ -65,15 +205,15 @@ impl Control {
     ) -> Option<Nanos> {
         groups.cluster()?;
         groups.replication.as_deref_mut()?.exchange_full_disks(&mut groups.store, now);
-        self.handle_new_links(groups);
+        self.node_list.handle_new_links(groups);
         if now < self.replacement.tick_at || groups.stopping {
             return (!groups.stopping).then_some(self.replacement.tick_at);
         }
         self.replacement.tick_at = now + TICK_NANOS;
-        if self.heals(groups, now) {
-            self.announce_leader(groups, now);
+        if self.system.heals(groups, now) {
+            self.replacement.announce_leader(&self.system, groups, now);
             self.place_members(groups, requests, now);
-            self.record_drained_shards(groups, requests);
+            self.system.record_drained_shards(groups, requests);
         }
         if let Some(replication) = groups.replication.as_deref_mut() {
             replication.yield_if_unreachable(&mut groups.store, now);
@@ -82,47 +222,8 @@ impl Control {
         }
         self.report_groups(groups, requests, now);
         self.ask_about_relics(groups, requests, now);
-        self.report_lost_members(groups, now);
+        self.replacement.report_lost_members(groups, now);
         Some(self.replacement.tick_at)
-    }
-
-    /// Whether this shard leads the system group with a lease, and knows all tables.
-    fn heals(&mut self, groups: &Groups, now: Nanos) -> bool {
-        let (Some(group), Some(replication)) = (self.system.group, groups.replication.as_deref())
-        else {
-            return false;
-        };
-        let ballot = replication.ballot(group);
-        let Some(lead) = self.system.leader_mut().filter(|_| replication.leads(group)) else {
-            return false;
-        };
-        if lead.ballot != ballot {
-            self.system.forget();
-            return false;
-        }
-        if !replication.holds_lease(group, now) {
-            lead.placement.look_anew();
-            return false;
-        }
-        true
-    }
-
-    /// Announces this shard to all others as the recipient of reports, and sends the node list's
-    /// digest.
-    fn announce_leader(&mut self, groups: &mut Groups, now: Nanos) {
-        if now < self.replacement.watch_at {
-            return;
-        }
-        self.replacement.watch_at = now + WATCH_NANOS;
-        let Some(replication) = groups.replication.as_deref_mut() else { return };
-        let ballot = replication.ballot(self.system.group.expect("it is led here"));
-        let me = replication.me().peer;
-        replication.mesh.roster.watched_by(me, ballot);
-        let linked: Vec<Peer> = replication.linked().collect();
-        for peer in linked {
-            replication.mesh.send_member(peer, &MemberStep::Watch { ballot });
-        }
-        groups.send_list_digest(None);
     }
 
     fn place_members(&mut self, groups: &mut Groups, requests: &mut Requests, now: Nanos) {
@@ -228,56 +329,13 @@ impl Control {
                 it.catalog.record_of(group).is_some() && it.catalog.record_of(child).is_none()
             });
         if is_replaced {
-            return self.send_step(
-                groups,
-                requests,
-                caller,
-                MemberStep::Settled { group, slot },
-                now,
-            );
+            let step = MemberStep::Settled { group, slot };
+            return self.send_step(groups, requests, caller, step, now);
         }
         let leader = self.system.leader().and_then(|lead| lead.placement.leader(child));
         if let Some(leader) = leader.filter(|leader| *leader != groups.me()) {
-            self.send_step(
-                groups,
-                requests,
-                leader,
-                MemberStep::Unsettled { group, slot, child, caller },
-                now,
-            );
-        }
-    }
-
-    /// Reports members that were lost with this shard's WAL, or have stopped permanently, to their
-    /// groups.
-    fn report_lost_members(&mut self, groups: &mut Groups, now: Nanos) {
-        if now < self.replacement.lost_at {
-            return;
-        }
-        self.replacement.lost_at = now + LOST_NANOS;
-        let (me, Some(replication)) = (groups.me(), groups.replication.as_deref_mut()) else {
-            return;
-        };
-        if groups.store.is_driveless
-            && replication.version() >= ClusterVersion::DRIVES
-            && let Some(watcher) = replication.mesh.roster.watcher()
-        {
-            replication.mesh.send_member(watcher, &MemberStep::NoDrive);
-        }
-        let split = Slot(0);
-        for LostMember { group, member, configuration } in
-            groups.store.groups.lost_members().take(LOST_MAX)
-        {
-            let known = configuration.iter().flat_map(|known| known.configuration.members());
-            for peer in known.map(|other| other.peer).filter(|peer| *peer != me) {
-                replication.mesh.send_member(peer, &MemberStep::Absent { group, member, split });
-            }
-        }
-        let stopped: Vec<_> = replication.members.contradicted().take(LOST_MAX).collect();
-        for (group, member, others) in stopped {
-            for peer in others {
-                replication.mesh.send_member(peer, &MemberStep::Absent { group, member, split });
-            }
+            let step = MemberStep::Unsettled { group, slot, child, caller };
+            self.send_step(groups, requests, leader, step, now);
         }
     }
 
@@ -307,7 +365,13 @@ impl Control {
                     lead.placement.absences.note_driveless(from, now);
                 }
             }
-            MemberStep::Report(report) => self.reported(groups, requests, from, report, now),
+            MemberStep::Report(report) => {
+                let GroupReport { group, ballot, at, marks } = report;
+                if self.system.leader_mut().is_some_and(|lead| lead.reported(from, report)) {
+                    let step = MemberStep::Noted { group, ballot, slot: at.slot, marks };
+                    self.send_step(groups, requests, from, step, now);
+                }
+            }
             MemberStep::Noted { group, ballot, slot, marks } => {
                 replication.members.noted(from, group, ballot, slot, marks);
             }
@@ -326,42 +390,38 @@ impl Control {
                     lead.placement.occupied(group, from, now);
                 }
             }
-            MemberStep::Add { group, slot, member: id, peer, az } => {
-                if let Some(ordinal) = groups.running(group) {
-                    self.change(groups, ordinal, slot, Change::AddLogReplica { id, peer, az }, now);
-                }
-            }
-            MemberStep::Learn { group, slot, member: id, peer, az } => {
-                if let Some(ordinal) = groups.running(group) {
-                    self.change(groups, ordinal, slot, Change::AddLearner { id, peer, az }, now);
-                }
-            }
+            MemberStep::Add { group, slot, member: id, peer, az } => self.replacement.change(
+                groups,
+                group,
+                slot,
+                Change::AddLogReplica { id, peer, az },
+                now,
+            ),
+            MemberStep::Learn { group, slot, member: id, peer, az } => self.replacement.change(
+                groups,
+                group,
+                slot,
+                Change::AddLearner { id, peer, az },
+                now,
+            ),
             MemberStep::Remove { group, slot, member: id } => {
-                if let Some(ordinal) = groups.running(group) {
-                    self.change(groups, ordinal, slot, Change::Remove { id }, now);
-                }
+                self.replacement.change(groups, group, slot, Change::Remove { id }, now)
             }
             MemberStep::Promote { group, slot, member: id } => {
-                if let Some(ordinal) = groups.running(group) {
-                    self.change(groups, ordinal, slot, Change::Promote { id }, now);
-                }
+                self.replacement.change(groups, group, slot, Change::Promote { id }, now)
             }
             MemberStep::Demote { group, slot, member: id } => {
-                if let Some(ordinal) = groups.running(group) {
-                    self.change(groups, ordinal, slot, Change::Demote { id }, now);
-                }
+                self.replacement.change(groups, group, slot, Change::Demote { id }, now)
             }
             MemberStep::SetAz { group, slot, member: id, az } => {
-                if let Some(ordinal) = groups.running(group) {
-                    self.change(groups, ordinal, slot, Change::SetAz { id, az }, now);
-                }
+                self.replacement.change(groups, group, slot, Change::SetAz { id, az }, now)
             }
             MemberStep::Holds { group, member, slot } => {
-                if self.may_drop(groups, group, member, slot) {
+                if self.system.may_drop(groups, group, member, slot) {
                     self.send_step(groups, requests, from, MemberStep::Drop { group, member }, now);
                 }
             }
-            MemberStep::Drop { group, member } => self.drop_relic(groups, group, member),
+            MemberStep::Drop { group, member } => self.system.drop_relic(groups, group, member),
             MemberStep::Absent { group, member, split } => {
                 replication.absent(&groups.store, from, (group, member), split, now);
             }
@@ -382,7 +442,7 @@ impl Control {
                 groups.transfer_leadership(group, slot, to, now)
             }
             MemberStep::Topology { nodes, mark, json } => {
-                self.handle_node_list(groups, from, (nodes, mark), &json);
+                self.node_list.handle_gossip(groups, from, (nodes, mark), &json);
             }
             MemberStep::Partition(record) => {
                 self.handle_split_report(groups, requests, from, *record, now)
@@ -398,66 +458,6 @@ impl Control {
         }
     }
 
-    fn change(
-        &mut self,
-        groups: &mut Groups,
-        group: GroupOrdinal,
-        slot: Slot,
-        change: Change,
-        now: Nanos,
-    ) {
-        let Some(replication) = groups.replication.as_deref_mut() else { return };
-        if let Change::Promote { id } = change {
-            if replication.members.promotion(group, id) != Promotion::Ready {
-                // Start offering the member a snapshot. If this shard has no lease, the order goes
-                // to another leader later.
-                let _ = replication.begin_promotion(group, id, now);
-                return;
-            }
-            replication.transfers.end_promotion(group, id);
-            if replication.displace_voter(&mut groups.store, group, id, now) {
-                return;
-            }
-        }
-        // If the change cannot start, the system group's leader repeats the order while it is
-        // still needed.
-        let begun = replication.change(&mut groups.store, group, slot, change, now);
-        if begun.is_ok() {
-            self.replacement.tick_at = now;
-        }
-    }
-
-    fn reported(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        from: Peer,
-        report: GroupReport,
-        now: Nanos,
-    ) {
-        let GroupReport { group, ballot, at, marks } = report;
-        if self.system.leader_mut().is_some_and(|lead| lead.reported(from, report)) {
-            self.send_step(
-                groups,
-                requests,
-                from,
-                MemberStep::Noted { group, ballot, slot: at.slot, marks },
-                now,
-            );
-        }
-    }
-
-    /// Whether the member's data is no longer needed.
-    fn may_drop(&self, groups: &Groups, group: GroupId, member: MemberId, slot: Slot) -> bool {
-        let (Some(lead), Some(replication)) = (self.system.leader(), &groups.replication) else {
-            return false;
-        };
-        // Without the lease, another shard may lead the system group by now, and may have added
-        // the member to its group.
-        let leads = |system| replication.holds_lease(system, groups.now);
-        self.system.group.is_some_and(leads) && lead.may_drop(group, member, slot)
-    }
-
     /// Creates an empty log replica as a spare, or responds that the shard already has a member of
     /// the group.
     fn create_spare(
@@ -471,13 +471,8 @@ impl Control {
     ) {
         let (group, member) = id;
         if groups.store.is_driveless {
-            return self.send_step(
-                groups,
-                requests,
-                from,
-                MemberStep::Occupied { group, member },
-                now,
-            );
+            let step = MemberStep::Occupied { group, member };
+            return self.send_step(groups, requests, from, step, now);
         }
         let replication = groups.replication.as_deref_mut().expect("the step came to it");
         if let Some(ordinal) = groups.store.groups.ordinal(group) {
@@ -494,7 +489,7 @@ impl Control {
                 // Drop the stray member now. Otherwise, if no other shard is free, there is a
                 // deadlock: relics are dropped only when the group is complete, and the group needs
                 // the new member for that.
-                return self.drop_relic(groups, group, earlier);
+                return self.system.drop_relic(groups, group, earlier);
             }
             // A split creates the child's member even if the child has removed that member in the
             // meantime.
@@ -506,16 +501,11 @@ impl Control {
                 // The same deadlock, but with data worth keeping: the new member takes it over.
                 replication.remove(ordinal);
                 groups.store.abandon_member(ordinal);
-                self.group_gone(groups, ordinal);
+                self.system.group_gone(groups, ordinal);
                 return self.create_spare(groups, requests, from, id, payload, now);
             }
-            return self.send_step(
-                groups,
-                requests,
-                from,
-                MemberStep::Occupied { group, member: earlier },
-                now,
-            );
+            let step = MemberStep::Occupied { group, member: earlier };
+            return self.send_step(groups, requests, from, step, now);
         }
         let created = replication.members.create_joining(&mut groups.store, group, member, payload);
         match created {
@@ -525,7 +515,7 @@ impl Control {
                 } else if self.adopt(groups, ordinal, group, payload).is_none() {
                     // This release cannot read the description, which came from another release.
                     // The sender may order something else.
-                    return self.drop_relic(groups, group, member);
+                    return self.system.drop_relic(groups, group, member);
                 }
                 let mark = Mark::Ticket(ticket);
                 requests.step_later(mark, Step::SpareCreated(group, member, from));
@@ -533,50 +523,6 @@ impl Control {
             // The order will be repeated.
             Err(Refused::Overloaded | Refused::DiskFull { .. } | Refused::TooLarge { .. }) => {}
             Err(Refused::Closing | Refused::Failed) => {}
-        }
-    }
-
-    /// Confirms that a spare is durable.
-    pub(super) fn spare_created(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        group: GroupId,
-        member: MemberId,
-        asked: Peer,
-    ) {
-        let now = groups.now;
-        self.send_step(groups, requests, asked, MemberStep::Created { group, member }, now);
-    }
-
-    /// Drops a member that is no longer needed, or never held any data.
-    pub(super) fn drop_relic(&mut self, groups: &mut Groups, group: GroupId, member: MemberId) {
-        let Some(ordinal) = groups.store.groups.ordinal(group) else {
-            // If the store refuses now, the order will be repeated.
-            let _ = groups.store.drop_lost(group, member);
-            return;
-        };
-        let Some(replication) = groups.replication.as_deref_mut() else { return };
-        let is_it = replication.has_member(ordinal) && replication.member(ordinal).0 == member;
-        if !is_it || replication.leads(ordinal) {
-            return;
-        }
-        if groups.store.drop_group(ordinal).is_ok() {
-            replication.remove(ordinal);
-            self.group_gone(groups, ordinal);
-        } else {
-            // The order will be repeated. The WAL may be full because a checkpoint waits for a
-            // page of this replica that will never arrive, so cancel that wait.
-            replication.stop_unneeded(&mut groups.store, |unneeded| unneeded == group);
-        }
-    }
-
-    /// Stops serving a group on this shard.
-    fn group_gone(&mut self, groups: &mut Groups, ordinal: GroupOrdinal) {
-        groups.tables.remove_group(ordinal);
-        if self.system.group == Some(ordinal) {
-            self.system.group = None;
-            self.system.forget();
         }
     }
 }

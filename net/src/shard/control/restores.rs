@@ -19,8 +19,8 @@ use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
 use forebay_dynamodb::transfer::TransferAction;
 
-use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
+use super::tables::check_name_is_free;
 use super::{Control, System};
 use crate::admin::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::audit::{Record, Verdict};
@@ -123,11 +123,10 @@ impl Relay {
             .chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS))
             .min()
     }
-}
 
-impl Control {
     pub(super) fn backup_call(
         &mut self,
+        system: &mut System,
         groups: &mut Groups,
         requests: &mut Requests,
         caller: Caller,
@@ -137,8 +136,8 @@ impl Control {
         if let BackupAction::Transfer(direction, TransferAction::Gated(action)) = call.action {
             call.action = BackupAction::Transfer(direction, *action);
         }
-        let may_start = self.relay.archives_on_demand && call.action.wants_archive();
-        let (lead, _) = self.leads_system(groups, requests)?;
+        let may_start = self.archives_on_demand && call.action.wants_archive();
+        let (lead, _) = system.serve(groups, requests)?;
         if lead.context.check_version(required).is_err() {
             let words = format!(
                 "such exports and imports require cluster version {required}; run `forebay admin finish-upgrade`"
@@ -150,26 +149,22 @@ impl Control {
         if !starts_archive && !lead.archiving.archive().is_some_and(|archive| archive.is_on) {
             return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(no_archive())));
         }
-        if self.relay.calls.len() >= CALLS_MAX {
+        if self.calls.len() >= CALLS_MAX {
             return Err(Refusal::constant(
                 ErrorCode::Overloaded,
                 "too many backup calls are waiting",
             ));
         }
         // Ids follow the wall clock, so a result for an earlier leader matches no call here.
-        let id = (self.relay.last_id + 1).max(groups.unix_millis(caller) << 16);
-        self.relay.last_id = id;
+        let id = (self.last_id + 1).max(groups.unix_millis(caller) << 16);
+        self.last_id = id;
         let record = requests.recorder.running.clone();
-        self.relay.calls.push_back(Pending {
-            id,
-            caller,
-            call: Some(call),
-            starts_archive,
-            record,
-        });
+        self.calls.push_back(Pending { id, caller, call: Some(call), starts_archive, record });
         Ok(Outcome::Done)
     }
+}
 
+impl Control {
     /// Responds only with what is chosen. A request runs again when it is, and then changes nothing.
     pub(super) fn restore_command(
         &mut self,
@@ -180,7 +175,7 @@ impl Control {
         command: RestoreCommand,
     ) -> Result<Outcome, Refusal> {
         let now_micros = groups.unix_micros();
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let lead = once_chosen!(self.system.serve(groups, requests));
         let (mut definition, lists_all) = (None, command == RestoreCommand::List);
         let table = match command {
             RestoreCommand::Create { table, bytes } => {
@@ -226,7 +221,7 @@ impl Control {
                 None
             }
         };
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let lead = once_chosen!(self.system.serve(groups, requests));
         let jobs = match lists_all {
             true => lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id)).collect(),
             false => table.and_then(|table| lead.catalog.job(table)).into_iter().collect(),
@@ -254,7 +249,7 @@ impl Control {
         // Partitions begin half full, as after a split.
         let for_size = self.size_splits.bytes_max.map_or(0, |max| bytes.div_ceil(max / 2 + 1));
         let created_unix_millis = groups.unix_micros() / 1000;
-        let (lead, _) = self.leads_system(groups, requests)?;
+        let (lead, _) = self.system.serve(groups, requests)?;
         check_name_is_free(lead, &source.name)?;
         if lead.catalog.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");

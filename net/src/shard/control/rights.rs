@@ -34,7 +34,7 @@ impl Control {
         required: ClusterVersion,
     ) -> Result<Outcome, Refusal> {
         if !matches!(command, RightsCommand::Poll(_)) {
-            once_chosen!(self.leads_system(groups, requests));
+            once_chosen!(self.system.serve(groups, requests));
             self.follow_policy(groups, requests, groups.now);
         }
         let answer = match command {
@@ -51,14 +51,14 @@ impl Control {
                 AdminAnswer::Refused(words.to_owned())
             }
             RightsCommand::Set { name, limit } => {
-                let (lead, _) = self.leads_system(groups, requests)?;
+                let (lead, _) = self.system.serve(groups, requests)?;
                 lead.context.check_version(required)?;
                 // After `forebay recover`, the node's copy may be newer than the system group's.
                 let next = requests.policy.with(&name, limit, groups.unix_millis(caller));
                 let begun = next.and_then(|next| {
                     next.map_or(Ok(()), |it| lead.credentials.store_policy(&mut lead.context, it))
                 });
-                once_chosen!(self.leads_system(groups, requests));
+                once_chosen!(self.system.serve(groups, requests));
                 return Ok(requests.answer_or_reject(caller, accepted(begun)));
             }
         };
@@ -79,7 +79,7 @@ impl Control {
             }
         } else if self.settings.certified.is_some()
             && now >= self.ask_policy_at
-            && let Some(leader) = self.auditing_leader(groups)
+            && let Some(leader) = self.system.auditing_leader(groups)
         {
             let is_first = groups.context.shard == ShardId(0);
             self.ask_policy_at = now + if is_first { POLL_NANOS } else { FALLBACK_POLL_NANOS };

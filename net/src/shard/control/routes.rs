@@ -25,7 +25,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Control;
+use super::{Control, System};
 use crate::admin::{ROUTES_PAGE, RouteDescription, RoutesPage};
 use crate::cluster::Chosen;
 use crate::machine::Effects;
@@ -47,7 +47,7 @@ const ANSWER_NANOS: u64 = Nanos::PER_SECOND;
 const KEEP_NANOS: u64 = 10 * Nanos::PER_SECOND;
 /// The most waiting polls. Each MemDS server has two, and every node of a cluster may run one.
 const WAITING_MAX: usize = 1024;
-/// The number of the list of nodes where there is one.
+/// The number of a standalone node's list of nodes.
 const ALONE: u64 = 1;
 
 /// A poll that waits for changes.
@@ -120,9 +120,15 @@ impl List {
     }
 }
 
+/// Publishes the shard's routes while any MemDS server polls them.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Publisher {
+    routes: Option<Box<Routes>>,
+}
+
 /// The routes that a shard has published, and the MemDS servers that poll them.
 #[derive(Debug)]
-pub(in crate::shard) struct Routes {
+struct Routes {
     partitions: List,
     /// The list of tables, and the system group's ballot under which it was built.
     tables: Option<(u64, List)>,
@@ -191,16 +197,49 @@ impl Groups {
     }
 }
 
-impl Control {
+impl System {
+    /// Whether this shard knows all tables.
+    fn lists_tables(&self, groups: &Groups) -> Result<(), Refusal> {
+        if self.leads_tables(groups).is_some() {
+            return Ok(());
+        }
+        let words = "this shard does not lead the system group, or has not loaded the tables yet";
+        Err(Refusal::constant(ErrorCode::NotLeader, words).retry_after(50 * Nanos::PER_MILLI))
+    }
+
+    /// This shard's ballot as the system group's leader, once it has loaded all tables.
+    fn leads_tables(&self, groups: &Groups) -> Option<u64> {
+        let (group, replication) = (self.group?, groups.replication.as_deref()?);
+        let lead = self.leader().filter(|_| replication.leads(group))?;
+        Some(lead.ballot.0)
+    }
+
+    fn table_at(&self, place: u64) -> Option<(u64, Vec<u8>)> {
+        let lead = self.leader().filter(|lead| !lead.catalog.is_closed(TableId(place)))?;
+        let record =
+            lead.catalog.table(TableId(place)).filter(|it| !lead.catalog.is_retired(it.id))?;
+        // `founded` is internal to the shards, so MemDS does not get it.
+        let record = TableRecord { founded: false, ..record.clone() };
+        let settings = lead.catalog.settings(record.id)?;
+        let item = match &settings.derived {
+            Some(derived) => derived.add_to(record.to_item()),
+            None => IndexKey::add_all(&settings.features.indexes, record.to_item()),
+        };
+        Some((place, item.to_bytes().expect("a table's item is far smaller than items may be")))
+    }
+}
+
+impl Publisher {
     /// Queues a MemDS server's poll. The response is sent at the end of a turn.
     pub(in crate::shard) fn handle_routes(
         &mut self,
+        system: &System,
         groups: &Groups,
         caller: Caller,
         request: &ArchivedRoutesRequest,
     ) -> Result<Outcome, Refusal> {
         if request.tables {
-            self.lists_tables(groups)?;
+            system.lists_tables(groups)?;
         }
         let name = groups.name_list();
         let routes = self.routes.get_or_insert_with(|| {
@@ -229,22 +268,6 @@ impl Control {
         Ok(Outcome::Done)
     }
 
-    /// Whether this shard knows all tables.
-    fn lists_tables(&self, groups: &Groups) -> Result<(), Refusal> {
-        if self.leads_tables(groups).is_some() {
-            return Ok(());
-        }
-        let words = "this shard does not lead the system group, or has not loaded the tables yet";
-        Err(Refusal::constant(ErrorCode::NotLeader, words).retry_after(50 * Nanos::PER_MILLI))
-    }
-
-    /// This shard's ballot as the system group's leader, once it has loaded all tables.
-    fn leads_tables(&self, groups: &Groups) -> Option<u64> {
-        let (group, replication) = (self.system.group?, groups.replication.as_deref()?);
-        let lead = self.system.leader().filter(|_| replication.leads(group))?;
-        Some(lead.ballot.0)
-    }
-
     /// Notes that a member on this shard has won or lost leadership.
     pub(in crate::shard) fn leadership_changed(&mut self, group: GroupOrdinal) {
         if let Some(routes) = self.routes.as_deref_mut() {
@@ -268,6 +291,102 @@ impl Control {
         }
     }
 
+    /// Checks the entries that may have changed, and responds to waiting polls.
+    pub(in crate::shard) fn publish_routes(
+        &mut self,
+        system: &System,
+        groups: &Groups,
+        requests: &mut Requests,
+        now: Nanos,
+        fx: &mut Effects,
+    ) {
+        let Some(mut routes) = self.routes.take() else { return };
+        if routes.waiting.is_empty() && now.since(routes.arrived_at) >= KEEP_NANOS {
+            return;
+        }
+        let places = groups.replication.as_deref().map_or(0, |known| u64::from(known.places()));
+        let next = |behind| (behind < places).then_some(behind + 1);
+        fx.run_again |= routes.partitions.look(now, next, |place| groups.partition_at(place));
+        let lead = system.leads_tables(groups);
+        if routes.tables.as_ref().map(|(ballot, _)| *ballot) != lead {
+            routes.tables = lead.map(|ballot| (ballot, List::new(groups.name_list())));
+        }
+        if let (Some((_, tables)), Some(lead)) = (&mut routes.tables, system.leader()) {
+            let next = |behind| lead.catalog.after(TableId(behind)).map(|table| table.0);
+            fx.run_again |= tables.look(now, next, |place| system.table_at(place));
+        }
+        let mut waiting = std::mem::take(&mut routes.waiting);
+        waiting
+            .retain(|poll| !Self::answer_routes(system, groups, requests, &mut routes, poll, now));
+        let due = waiting.iter().map(|poll| poll.caller.arrived_at + ANSWER_NANOS).min();
+        let look_at = routes.partitions.look_at;
+        fx.wake_at = [fx.wake_at, due, Some(look_at)].into_iter().flatten().min();
+        routes.waiting = waiting;
+        self.routes = Some(routes);
+    }
+
+    /// Responds to a poll if there are changes or it has timed out. Returns whether it responded.
+    fn answer_routes(
+        system: &System,
+        groups: &Groups,
+        requests: &mut Requests,
+        routes: &mut Routes,
+        poll: &Poll,
+        now: Nanos,
+    ) -> bool {
+        let caller = poll.caller;
+        let list = match (poll.tables, &mut routes.tables) {
+            (false, _) => &mut routes.partitions,
+            (true, Some((_, tables))) => tables,
+            (true, None) => {
+                let refused = system.lists_tables(groups).expect_err("it has none");
+                requests.refuse(caller, &refused);
+                return true;
+            }
+        };
+        let after = list.journal.resume(poll.list, poll.after);
+        let is_news = poll.list != list.journal.list || after < list.journal.last;
+        if !list.is_whole || !(is_news || now >= caller.arrived_at + ANSWER_NANOS) {
+            return false;
+        }
+        let (mut upto, mut changes) = (after, Vec::new());
+        let slice: Vec<_> = list.journal.after(after).take(SLICE).collect();
+        for (change, place, id, is_there) in slice {
+            upto = change;
+            if !is_there {
+                changes.push((id, Vec::new()));
+                continue;
+            }
+            let entry =
+                if poll.tables { system.table_at(place) } else { groups.partition_at(place) };
+            let last = list.journal.last;
+            list.journal.set(place, entry.as_ref().map(|(id, record)| (*id, &record[..])));
+            // A change that has just happened is sent with the next response.
+            changes.extend(entry.filter(|_| list.journal.last == last));
+        }
+        let is_all = list.journal.after(upto).next().is_none();
+        let (cluster, nodes, shards) = groups.shard_places(poll.nodes);
+        let reply = RoutesReply {
+            list: list.journal.list,
+            after,
+            upto: if is_all { list.journal.last } else { upto },
+            count: list.journal.len() as u64,
+            digest: list.journal.digest,
+            nodes,
+            cluster,
+            peer: groups.me().0,
+            is_all,
+            changes: changes.iter().map(|(id, record)| RouteChange { id: *id, record }).collect(),
+            shards,
+        };
+        requests.connections.reply(caller.conn, caller.correlation, &reply);
+        // A long poll's waiting time is not latency.
+        groups.context.metrics.replies[0].add(1);
+        true
+    }
+}
+
+impl Control {
     /// One page of the routes that this shard leads, for operators.
     pub(super) fn describe_routes(
         &self,
@@ -301,110 +420,5 @@ impl Control {
         };
         let routes = (from + 1..=upto).filter_map(describe).collect();
         RoutesPage { complete: None, routes, next: (upto < places).then(|| upto.to_string()) }
-    }
-
-    fn table_at(&self, place: u64) -> Option<(u64, Vec<u8>)> {
-        let lead = self.system.leader().filter(|lead| !lead.catalog.is_closed(TableId(place)))?;
-        let record =
-            lead.catalog.table(TableId(place)).filter(|it| !lead.catalog.is_retired(it.id))?;
-        // `founded` is internal to the shards, so MemDS does not get it.
-        let record = TableRecord { founded: false, ..record.clone() };
-        let settings = lead.catalog.settings(record.id)?;
-        let item = match &settings.derived {
-            Some(derived) => derived.add_to(record.to_item()),
-            None => IndexKey::add_all(&settings.features.indexes, record.to_item()),
-        };
-        Some((place, item.to_bytes().expect("a table's item is far smaller than items may be")))
-    }
-
-    /// Checks the entries that may have changed, and responds to waiting polls.
-    pub(in crate::shard) fn publish_routes(
-        &mut self,
-        groups: &Groups,
-        requests: &mut Requests,
-        now: Nanos,
-        fx: &mut Effects,
-    ) {
-        let Some(mut routes) = self.routes.take() else { return };
-        if routes.waiting.is_empty() && now.since(routes.arrived_at) >= KEEP_NANOS {
-            return;
-        }
-        let places = groups.replication.as_deref().map_or(0, |known| u64::from(known.places()));
-        let next = |behind| (behind < places).then_some(behind + 1);
-        fx.run_again |= routes.partitions.look(now, next, |place| groups.partition_at(place));
-        let lead = self.leads_tables(groups);
-        if routes.tables.as_ref().map(|(ballot, _)| *ballot) != lead {
-            routes.tables = lead.map(|ballot| (ballot, List::new(groups.name_list())));
-        }
-        if let (Some((_, tables)), Some(lead)) = (&mut routes.tables, self.system.leader()) {
-            let next = |behind| lead.catalog.after(TableId(behind)).map(|table| table.0);
-            fx.run_again |= tables.look(now, next, |place| self.table_at(place));
-        }
-        let mut waiting = std::mem::take(&mut routes.waiting);
-        waiting.retain(|poll| !self.answer_routes(groups, requests, &mut routes, poll, now));
-        let due = waiting.iter().map(|poll| poll.caller.arrived_at + ANSWER_NANOS).min();
-        let look_at = routes.partitions.look_at;
-        fx.wake_at = [fx.wake_at, due, Some(look_at)].into_iter().flatten().min();
-        routes.waiting = waiting;
-        self.routes = Some(routes);
-    }
-
-    /// Responds to a poll if there are changes or it has timed out. Returns whether it responded.
-    fn answer_routes(
-        &mut self,
-        groups: &Groups,
-        requests: &mut Requests,
-        routes: &mut Routes,
-        poll: &Poll,
-        now: Nanos,
-    ) -> bool {
-        let caller = poll.caller;
-        let list = match (poll.tables, &mut routes.tables) {
-            (false, _) => &mut routes.partitions,
-            (true, Some((_, tables))) => tables,
-            (true, None) => {
-                let refused = self.lists_tables(groups).expect_err("it has none");
-                requests.refuse(caller, &refused);
-                return true;
-            }
-        };
-        let after = list.journal.resume(poll.list, poll.after);
-        let is_news = poll.list != list.journal.list || after < list.journal.last;
-        if !list.is_whole || !(is_news || now >= caller.arrived_at + ANSWER_NANOS) {
-            return false;
-        }
-        let (mut upto, mut changes) = (after, Vec::new());
-        let slice: Vec<_> = list.journal.after(after).take(SLICE).collect();
-        for (change, place, id, is_there) in slice {
-            upto = change;
-            if !is_there {
-                changes.push((id, Vec::new()));
-                continue;
-            }
-            let entry = if poll.tables { self.table_at(place) } else { groups.partition_at(place) };
-            let last = list.journal.last;
-            list.journal.set(place, entry.as_ref().map(|(id, record)| (*id, &record[..])));
-            // A change that has just happened is sent with the next response.
-            changes.extend(entry.filter(|_| list.journal.last == last));
-        }
-        let is_all = list.journal.after(upto).next().is_none();
-        let (cluster, nodes, shards) = groups.shard_places(poll.nodes);
-        let reply = RoutesReply {
-            list: list.journal.list,
-            after,
-            upto: if is_all { list.journal.last } else { upto },
-            count: list.journal.len() as u64,
-            digest: list.journal.digest,
-            nodes,
-            cluster,
-            peer: groups.me().0,
-            is_all,
-            changes: changes.iter().map(|(id, record)| RouteChange { id: *id, record }).collect(),
-            shards,
-        };
-        requests.connections.reply(caller.conn, caller.correlation, &reply);
-        // A long poll's waiting time is not latency.
-        groups.context.metrics.replies[0].add(1);
-        true
     }
 }

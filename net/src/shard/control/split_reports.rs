@@ -96,7 +96,7 @@ impl Control {
         if groups.tables.partition_of(parent).is_some() {
             groups.tables.apply_split(&groups.store, parent, child);
             self.split_reports.add(parent);
-            self.leadership_changed(parent);
+            self.publisher.leadership_changed(parent);
         } else if let Some(child) = child {
             // The parent is gone from this shard. If its table was deleted too, the response to
             // the child's report says so.
@@ -153,13 +153,8 @@ impl Control {
         for group in some {
             match groups.partition_record(group) {
                 Some(record) => {
-                    self.send_step(
-                        groups,
-                        requests,
-                        to,
-                        MemberStep::Partition(Box::new(record)),
-                        now,
-                    );
+                    let step = MemberStep::Partition(Box::new(record));
+                    self.send_step(groups, requests, to, step, now);
                 }
                 // The partition was dropped with its table.
                 None => _ = self.split_reports.open.remove(&group),
@@ -192,13 +187,8 @@ impl Control {
                     |system| replication.is_some_and(|known| known.holds_lease(system, now));
                 if self.system.group.is_some_and(holds) {
                     let from_me = groups.me();
-                    self.post(
-                        groups,
-                        requests,
-                        from,
-                        ShardMessage::DropPartitions { table, from: from_me },
-                        now,
-                    );
+                    let message = ShardMessage::DropPartitions { table, from: from_me };
+                    self.post(groups, requests, from, message, now);
                 }
             }
         }

@@ -1,5 +1,4 @@
-//! Drives the system group's [state machine](crate::cluster) on the shard that leads it, and handles
-//! table requests.
+//! Drives the system group's [state machine](crate::cluster) on the shard that leads it.
 //!
 //! ```text
 //!   client ─ CreateTable ─► SystemState ─► partitions, then the table as CREATING: logged, chosen
@@ -16,31 +15,23 @@
 //! has already done its part only confirms again. Each group stores its table's description in its
 //! own shard's catalog, so item requests depend on no other shard.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
-use forebay_core::derived;
-use forebay_core::ids::{GroupId, ShardId, TableId};
-use forebay_core::item::{ItemRef, Value};
-use forebay_core::message::{
-    ArchivedCreateTableRequest, ArchivedDeleteTableRequest, ArchivedDescribeTableRequest,
-    ArchivedListTablesRequest, ErrorCode, ListTablesReply, TableReply,
-};
+use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::item::ItemRef;
+use forebay_core::liveness::Peer;
+use forebay_core::message::ErrorCode;
 use forebay_core::routing::KeyRange;
-use forebay_core::table::{
-    KeyAttribute, KeySchema, KeyType, NODES_ATTRIBUTE, TableDescription, TableStatus,
-    validate_table_name,
-};
+use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
-use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, PageId, RangeEnd, Visit};
 
-use super::Control;
-use super::table_changes::{Dropping, Step};
+use super::table_changes::Step;
+use super::{Control, NodeList};
 use crate::audit::Verdict;
 use crate::cluster::{
-    Answer, Begin, CLOSED, DEAD_AFTER_NANOS, Malformed, NewTable, NotStored, Order, SystemState,
-    Topology, audit_end, exact_range,
+    Answer, Begin, CLOSED, DEAD_AFTER_NANOS, Malformed, Order, SystemState, Topology, audit_end,
+    exact_range,
 };
 use crate::partition::Mark;
 use crate::recover::is_unreleased_in;
@@ -48,19 +39,16 @@ use crate::refusal::{NO_CLUSTER, Refusal};
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
-use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::{Request, Then, Wait};
+use crate::shard::request::waiting::{Request, Wait};
 use crate::shard::{Caller, Unreadable};
 
-/// Names in one ListTables page at most.
-const LIST_TABLES_MAX: u32 = 100;
 /// Partitions whose descriptions are read from the system group in one turn.
 const READ_AT_ONCE: usize = 32;
 /// The interval between attempts to read a corrupt page, which a peer may repair.
 const DAMAGED_NANOS: u64 = Nanos::PER_SECOND;
 
 /// A shard's member of the system group, and the state machine while that member leads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::shard) struct System {
     pub(in crate::shard) group: Option<GroupOrdinal>,
     /// The state machine, while this shard leads the group.
@@ -76,11 +64,6 @@ pub(in crate::shard) struct System {
     read_at: Nanos,
     /// The last write to a table's record. Responses about tables must wait for it.
     last_write: Option<Mark>,
-    /// Orders for which the store had no space. They are retried in every turn.
-    pub(in crate::shard) again: VecDeque<ShardMessage>,
-    /// Tables whose groups are being dropped, and whether that is waiting for space in the store.
-    pub(super) dropping: BTreeMap<TableId, Dropping>,
-    pub(super) dropping_waits: bool,
     /// The node list in the system group, which may be newer than this shard's topology.
     pub(in crate::shard) nodes: Option<Topology>,
     /// A node list that is proposed but not chosen yet.
@@ -99,27 +82,7 @@ pub(in crate::shard) struct System {
 
 impl System {
     pub(in crate::shard) fn new(random_seed: u64) -> System {
-        System {
-            group: None,
-            lead: None,
-            former: Vec::new(),
-            read_upto: Vec::new(),
-            is_read: false,
-            load_waits: None,
-            read_at: Nanos(0),
-            last_write: None,
-            again: VecDeque::new(),
-            dropping: BTreeMap::new(),
-            dropping_waits: false,
-            nodes: None,
-            writing_nodes: None,
-            replace_after_nanos: DEAD_AFTER_NANOS,
-            rebuild_after_nanos: None,
-            balances: false,
-            haste: 1,
-            encryption: Default::default(),
-            random_seed,
-        }
+        System { replace_after_nanos: DEAD_AFTER_NANOS, haste: 1, random_seed, ..System::default() }
     }
 
     /// Discards the state machine when leadership is won or lost, because its tables may be
@@ -155,9 +118,7 @@ impl System {
     fn is_busy(&self, now: Nanos) -> bool {
         let lead = self.lead.as_deref();
         let reads = self.load_waits.is_none() && self.read_at <= now;
-        let drops = !self.dropping.is_empty() && !self.dropping_waits;
         lead.is_some_and(|lead| lead.is_busy() || (reads && lead.is_loading()))
-            || drops
             || !self.former.is_empty()
     }
 
@@ -189,11 +150,6 @@ impl System {
     fn has_lapsed(&self, groups: &Groups, now: Nanos) -> bool {
         let system = groups.cluster().zip(self.group);
         system.is_some_and(|(replication, group)| !replication.holds_lease(group, now))
-    }
-
-    /// Whether there is more to do at once for the system group.
-    pub(in crate::shard) fn has_work(&self, groups: &Groups, now: Nanos) -> bool {
-        !groups.stopping && groups.store.failure().is_none() && self.is_busy(now)
     }
 
     /// Proposes the state machine's pending writes while the store has space.
@@ -232,29 +188,13 @@ impl System {
             requests.fail_queue(Wait::Table(table), &refusal, &refusal);
         }
     }
-}
 
-pub(super) fn no_space_for_records() -> Refusal {
-    Refusal::constant(ErrorCode::Overloaded, "there is no room to store table records right now: the system group is busy, or its disks are full")
-        .retry_after(50 * Nanos::PER_MILLI)
-}
-
-fn key_type(letter: u8) -> Result<KeyType, Refusal> {
-    match letter {
-        b'S' => Ok(KeyType::S),
-        b'N' => Ok(KeyType::N),
-        b'B' => Ok(KeyType::B),
-        _ => Err(Refusal::constant(ErrorCode::InvalidRequest, "the key type must be S, N or B")),
-    }
-}
-
-impl Control {
     /// Returns the state machine if this shard can serve table requests. If the state has writes
     /// that are not chosen yet, also returns the mark that a response must wait for.
     ///
     /// A request that another can undo must also wait for that mark before it changes anything. Otherwise two such
     /// requests would undo each other whenever they run again, and neither would end.
-    pub(in crate::shard) fn leads_system(
+    pub(in crate::shard) fn serve(
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
@@ -265,12 +205,12 @@ impl Control {
                 "table operations go to shard 0 of the node",
             ));
         }
-        let Some(group) = self.system.group else { return Err(groups.no_system_member()) };
+        let Some(group) = self.group else { return Err(groups.no_system_member()) };
         groups.readable(group)?;
         // Propose this turn's decisions before any response reveals them.
-        self.system.propose_writes(groups, requests);
-        let behind = self.system.last_write.filter(|last| groups.is_ahead(*last));
-        let Some(lead) = self.system.leader_mut() else {
+        self.propose_writes(groups, requests);
+        let behind = self.last_write.filter(|last| groups.is_ahead(*last));
+        let Some(lead) = self.leader_mut() else {
             return Err(Refusal::constant(ErrorCode::Overloaded, crate::shard::TABLES_LOADING)
                 .retry_after(50 * Nanos::PER_MILLI));
         };
@@ -278,6 +218,87 @@ impl Control {
             return Err(no_space_for_records());
         }
         Ok((lead, behind))
+    }
+
+    /// The shard that leads the system group, as far as this one knows.
+    pub(in crate::shard) fn leading_shard(&self, groups: &Groups) -> Option<Peer> {
+        let replication = groups.replication.as_deref()?;
+        let leader = self.group.and_then(|group| replication.leader(group, groups.now));
+        leader.or_else(|| replication.mesh.roster.watcher())
+    }
+
+    fn load_some(
+        &mut self,
+        node_list: &mut NodeList,
+        groups: &mut Groups,
+        group: GroupOrdinal,
+        lead: &mut SystemState,
+        now: Nanos,
+    ) -> Result<(), Malformed> {
+        if self.is_read {
+            return lead.put_together(now).map(drop);
+        }
+        let (mut read, mut nodes, mut malformed) = (0, None, None);
+        let mut upto = std::mem::take(&mut self.read_upto);
+        let from = upto.clone();
+        let from = if from.is_empty() { Bound::Unbounded } else { Bound::Excluded(&from[..]) };
+        let ended = groups.store.range(group, from, Bound::Unbounded, false, &mut |key, item| {
+            match lead.load(key, item) {
+                Ok((partitions, list)) => {
+                    read += partitions;
+                    nodes = list.or(nodes.take());
+                }
+                Err(error) => malformed = Some(error),
+            }
+            upto.clear();
+            let skipped = audit_end(key);
+            upto.extend_from_slice(skipped.as_ref().map_or(key, |end| end.as_bytes()));
+            let goes_on = malformed.is_none() && read < READ_AT_ONCE && skipped.is_none();
+            if goes_on { Visit::Continue } else { Visit::Stop }
+        });
+        self.read_upto = upto;
+        if let Some(malformed) = malformed {
+            return Err(malformed);
+        }
+        if let Some(nodes) = nodes {
+            node_list.adopt(groups, &nodes);
+            self.nodes = Some(nodes);
+        }
+        match ended {
+            RangeEnd::Wait(page) => self.load_waits = Some(groups.store.fetch(page)),
+            RangeEnd::Damaged => {
+                if self.read_at == Nanos(0) {
+                    tracing::error!(
+                        "the system group's data is corrupt on this node: tables cannot be \
+                         listed, created or deleted until it is repaired. In a cluster, it is \
+                         repaired from another node automatically. A standalone node has no other \
+                         replica: stop the node, back up its data directory, and see `forebay \
+                         recover --help`"
+                    );
+                }
+                self.read_at = now + DAMAGED_NANOS;
+            }
+            RangeEnd::Stopped => {}
+            RangeEnd::Exhausted => {
+                self.is_read = true;
+                // With few tables, loading finishes in this turn.
+                return lead.put_together(now).map(drop);
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn no_space_for_records() -> Refusal {
+    Refusal::constant(ErrorCode::Overloaded, "there is no room to store table records right now: the system group is busy, or its disks are full")
+        .retry_after(50 * Nanos::PER_MILLI)
+}
+
+impl Control {
+    /// Whether there is more to do at once for the system group or its orders.
+    pub(in crate::shard) fn has_work(&self, groups: &Groups, now: Nanos) -> bool {
+        let is_running = !groups.stopping && groups.store.failure().is_none();
+        is_running && (self.system.is_busy(now) || self.orders.is_busy())
     }
 
     /// Registers the groups that recovery found. On shard 0 of a standalone node, also creates the
@@ -363,71 +384,11 @@ impl Control {
         // Take the state machine out of `self`, so that both can be borrowed while loading.
         let lead = self.system.lead.take();
         let mut lead = lead.unwrap_or_else(|| Box::new(self.system.begin_lead(groups, group)));
-        let loaded = self.load_some(groups, group, &mut lead, now);
+        let loaded = self.system.load_some(&mut self.node_list, groups, group, &mut lead, now);
         self.system.lead = Some(lead);
         if let Err(Malformed { item }) = loaded {
             self.give_up(groups, Unreadable::Table { number: item });
         }
-    }
-
-    fn load_some(
-        &mut self,
-        groups: &mut Groups,
-        group: GroupOrdinal,
-        lead: &mut SystemState,
-        now: Nanos,
-    ) -> Result<(), Malformed> {
-        if self.system.is_read {
-            return lead.put_together(now).map(drop);
-        }
-        let (mut read, mut nodes, mut malformed) = (0, None, None);
-        let mut upto = std::mem::take(&mut self.system.read_upto);
-        let from = upto.clone();
-        let from = if from.is_empty() { Bound::Unbounded } else { Bound::Excluded(&from[..]) };
-        let ended = groups.store.range(group, from, Bound::Unbounded, false, &mut |key, item| {
-            match lead.load(key, item) {
-                Ok((partitions, list)) => {
-                    read += partitions;
-                    nodes = list.or(nodes.take());
-                }
-                Err(error) => malformed = Some(error),
-            }
-            upto.clear();
-            let skipped = audit_end(key);
-            upto.extend_from_slice(skipped.as_ref().map_or(key, |end| end.as_bytes()));
-            let goes_on = malformed.is_none() && read < READ_AT_ONCE && skipped.is_none();
-            if goes_on { Visit::Continue } else { Visit::Stop }
-        });
-        self.system.read_upto = upto;
-        if let Some(malformed) = malformed {
-            return Err(malformed);
-        }
-        if let Some(nodes) = nodes {
-            self.adopt_nodes(groups, &nodes);
-            self.system.nodes = Some(nodes);
-        }
-        match ended {
-            RangeEnd::Wait(page) => self.system.load_waits = Some(groups.store.fetch(page)),
-            RangeEnd::Damaged => {
-                if self.system.read_at == Nanos(0) {
-                    tracing::error!(
-                        "the system group's data is corrupt on this node: tables cannot be \
-                         listed, created or deleted until it is repaired. In a cluster, it is \
-                         repaired from another node automatically. A standalone node has no other \
-                         replica: stop the node, back up its data directory, and see `forebay \
-                         recover --help`"
-                    );
-                }
-                self.system.read_at = now + DAMAGED_NANOS;
-            }
-            RangeEnd::Stopped => {}
-            RangeEnd::Exhausted => {
-                self.system.is_read = true;
-                // With few tables, loading finishes in this turn.
-                return lead.put_together(now).map(drop);
-            }
-        }
-        Ok(())
     }
 
     /// Executes the state machine's decisions. Returns when to run again.
@@ -440,7 +401,7 @@ impl Control {
         if groups.stopping || groups.store.failure().is_some() {
             return None;
         }
-        self.drop_some(groups, requests);
+        self.orders.drop_some(groups, requests);
         if self.system.former.last_mut().is_some_and(|former| !former.shed()) {
             self.system.former.pop();
         }
@@ -451,10 +412,10 @@ impl Control {
             (lead.context.take_orders(), lead.changes.take_answers(), lead.wake_at());
         let from = groups.me();
         for order in orders {
-            match order {
+            let (to, message) = match order {
                 // **Rule (identity).** Without the lease, another leader may have moved the
                 // founders elsewhere. The order will be repeated.
-                Order::Found { .. } if self.system.has_lapsed(groups, now) => {}
+                Order::Found { .. } if self.system.has_lapsed(groups, now) => continue,
                 Order::Found { to, part: description } => {
                     let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));
                     let lead = self.system.leader_mut();
@@ -470,33 +431,16 @@ impl Control {
                         is_closed,
                         from,
                     };
-                    self.post(groups, requests, to, message, now);
+                    (to, message)
                 }
-                Order::Drop { to, table } => {
-                    self.post(
-                        groups,
-                        requests,
-                        to,
-                        ShardMessage::DropPartitions { table, from },
-                        now,
-                    );
-                }
-                Order::Retire { to, table } => {
-                    self.post(
-                        groups,
-                        requests,
-                        to,
-                        ShardMessage::RetirePartitions { table, from },
-                        now,
-                    );
-                }
-                Order::Open { to, table } => {
-                    self.post(groups, requests, to, ShardMessage::Opened { table }, now);
-                }
+                Order::Drop { to, table } => (to, ShardMessage::DropPartitions { table, from }),
+                Order::Retire { to, table } => (to, ShardMessage::RetirePartitions { table, from }),
+                Order::Open { to, table } => (to, ShardMessage::Opened { table }),
                 Order::Capacity { to, table, notice } => {
-                    self.post(groups, requests, to, ShardMessage::Capacity { table, notice }, now);
+                    (to, ShardMessage::Capacity { table, notice })
                 }
-            }
+            };
+            self.post(groups, requests, to, message, now);
         }
         for Answer { table, description, is_cancelled } in answers {
             if is_cancelled {
@@ -509,167 +453,6 @@ impl Control {
             }
         }
         wake_at
-    }
-
-    pub(in crate::shard) fn create_table(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        caller: Caller,
-        request: &ArchivedCreateTableRequest<'_>,
-    ) -> Result<Outcome, Refusal> {
-        let created_unix_millis = groups.unix_millis(caller);
-        let lead = once_chosen!(self.leads_system(groups, requests));
-        let table = match request.name.get() {
-            HOME_TABLE => {
-                check_is_absent(lead, HOME_TABLE)?;
-                lead.creations.create_home(&mut lead.context, created_unix_millis)?
-            }
-            _ => {
-                let new = new_table(lead, request, created_unix_millis)?;
-                lead.creations.create(&mut lead.context, new)
-            }
-        };
-        Ok(self.await_description(groups, requests, caller, table))
-    }
-
-    /// Replies with the table's description when its creation or deletion is complete.
-    pub(super) fn await_description(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        caller: Caller,
-        table: TableId,
-    ) -> Outcome {
-        requests.waiting.push(Wait::Table(table), Request { caller, then: Then::Describe });
-        self.run_system(groups, requests, groups.now);
-        Outcome::Done
-    }
-
-    pub(in crate::shard) fn describe_table(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        caller: Caller,
-        request: &ArchivedDescribeTableRequest<'_>,
-    ) -> Result<Outcome, Refusal> {
-        let lead = once_chosen!(self.leads_system(groups, requests));
-        let (table, _) = named(lead, request.name.get())?;
-        if let Some(words) =
-            lead.lingering.describe_home_drain(&lead.context, &lead.catalog, table, groups.now)
-        {
-            return Err(Refusal::new(ErrorCode::TableNotActive, words));
-        }
-        let restore = lead.catalog.settings(table).and_then(|settings| settings.restore.as_ref());
-        if let Some(restore) = restore.filter(|_| lead.catalog.is_closed(table)) {
-            let (name, source) = (request.name.get(), &restore.source_table);
-            if restore.is_import() {
-                let words = format!("table {name} is closed until its import is complete");
-                return Err(Refusal::new(ErrorCode::TableNotActive, words));
-            }
-            let words = format!(
-                "table {name} is closed until its restore is complete; `forebay restore {source} --to {name}` \
-                 completes it"
-            );
-            return Err(Refusal::new(ErrorCode::TableNotActive, words));
-        }
-        if lead.catalog.is_closed(table) {
-            let words = "the table is closed until it has a copy of the items in the other regions; \
-                         if no complete replica is left, delete it";
-            return Err(Refusal::constant(ErrorCode::TableNotActive, words));
-        }
-        let description = lead.catalog.describe(&lead.context, table).expect("it was just found");
-        requests.reply_description(groups, caller, &description);
-        Ok(Outcome::Done)
-    }
-
-    pub(in crate::shard) fn list_tables(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        caller: Caller,
-        request: &ArchivedListTablesRequest<'_>,
-    ) -> Result<Outcome, Refusal> {
-        let lead = once_chosen!(self.leads_system(groups, requests));
-        let limit = match request.limit.to_native() {
-            0 => LIST_TABLES_MAX,
-            limit => limit.min(LIST_TABLES_MAX),
-        } as usize;
-        let names = lead.catalog.names_after(request.start_after.get());
-        let names = names.filter(|name| !forebay_client::availability::is_internal_table(name));
-        let mut names: Vec<String> = names.take(limit + 1).cloned().collect();
-        let more = names.len() > limit;
-        names.truncate(limit);
-        let reply = ListTablesReply { names, more };
-        requests.connections.reply(caller.conn, caller.correlation, &reply);
-        requests.answered(caller);
-        Ok(Outcome::Done)
-    }
-
-    pub(in crate::shard) fn delete_table(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        caller: Caller,
-        request: &ArchivedDeleteTableRequest<'_>,
-    ) -> Result<Outcome, Refusal> {
-        let lead = once_chosen!(self.leads_system(groups, requests));
-        let in_use = |reason| Refusal::new(ErrorCode::TableNotActive, reason);
-        // Also before it is retired, which a partition without a quorum prevents.
-        let deleted = lead.catalog.with_retired_name(request.name.get());
-        if let Some(table) = deleted.filter(|it| it.status == TableStatus::Deleting).map(|it| it.id)
-        {
-            lead.archiving.check_unneeded(&lead.catalog, table).map_err(in_use)?;
-            lead.abandon_flush(table, "it was deleted a second time", groups.now);
-            lead.drop_home(table, groups.now);
-            let description =
-                lead.catalog.describe(&lead.context, table).expect("it was just found");
-            requests.reply_description(groups, caller, &description);
-            return Ok(Outcome::Done);
-        }
-        let (table, status) = named(lead, request.name.get())?;
-        if status != TableStatus::Active {
-            return Err(Refusal::constant(
-                ErrorCode::TableNotActive,
-                "the table is being created or deleted",
-            )
-            .retry_after(100 * Nanos::PER_MILLI));
-        }
-        if lead.catalog.settings(table).is_some_and(|settings| settings.deletion_protection)
-            && !lead.catalog.is_closed(table)
-        {
-            return Err(Refusal::constant(
-                ErrorCode::InvalidRequest,
-                "the table has deletion protection; disable it with the DynamoDB API's UpdateTable",
-            ));
-        }
-        let replicas =
-            lead.catalog.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
-        if replicas.is_some_and(|it| it.has_removal() && !it.is_filling()) {
-            let words = "the table has replicas in other regions until their removal is complete";
-            return Err(Refusal::constant(ErrorCode::TableNotActive, words));
-        }
-        // No client has written to a replica that is filling.
-        if replicas.is_some_and(|it| it.regions.has_peers() && !it.is_filling()) {
-            let words = "the table has replicas in other regions; remove this replica first";
-            return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
-        }
-        lead.archiving.check_deletable(&lead.catalog, table).map_err(in_use)?;
-        let unix_millis = groups.unix_micros() / 1000;
-        if request.name.get() == HOME_TABLE {
-            if !lead.replace_broken_home(table, unix_millis)? {
-                return Err(Refusal::constant(
-                    ErrorCode::InvalidRequest,
-                    crate::cluster::HEALTHY_HOME,
-                ));
-            }
-        } else if lead.catalog.settings(table).is_some_and(|settings| settings.derived.is_some()) {
-            lead.delete_derived(table)?;
-        } else {
-            lead.archiving.date_deletion(&lead.context, &mut lead.catalog, table, unix_millis);
-            lead.delete(table);
-        }
-        Ok(self.await_description(groups, requests, caller, table))
     }
 }
 
@@ -696,101 +479,7 @@ impl Groups {
     }
 }
 
-impl Requests {
-    pub(super) fn reply_description(
-        &mut self,
-        groups: &Groups,
-        caller: Caller,
-        description: &TableDescription,
-    ) {
-        let mut item = description.to_item();
-        let topology = groups.replication.as_deref().and_then(|replication| replication.topology());
-        if let Some(topology) = topology {
-            let nodes = topology.nodes.iter().filter_map(|node| node.native.first());
-            let nodes = nodes.map(|address| Value::S(address.to_string()));
-            item = item.with(NODES_ATTRIBUTE, nodes.collect::<Vec<Value>>());
-        }
-        // A table of so many partitions that the addresses do not fit is described without them.
-        let bytes = item.to_bytes().or_else(|_| description.to_item().to_bytes());
-        let bytes = bytes.expect("a description has a bounded number of ranges");
-        let reply = TableReply { description: &bytes };
-        self.connections.reply(caller.conn, caller.correlation, &reply);
-        self.answered(caller);
-    }
-}
-
-/// Validates a request to create a table.
-pub(super) fn new_table(
-    lead: &SystemState,
-    request: &ArchivedCreateTableRequest<'_>,
-    created_unix_millis: u64,
-) -> Result<NewTable, Refusal> {
-    let name = request.name.get();
-    check_name_is_free(lead, name)?;
-    let schema = schema_of(request)?;
-    let (partitions, max) = (request.partitions.to_native(), lead.context.partitions_max());
-    if partitions > max {
-        return Err(Refusal::new(
-            ErrorCode::InvalidRequest,
-            format!("{partitions} partitions were requested; a table can have at most {max}"),
-        ));
-    }
-    Ok(NewTable { name: name.to_owned(), schema, partitions, created_unix_millis })
-}
-
-pub(super) fn check_name_is_free(lead: &SystemState, name: &str) -> Result<(), Refusal> {
-    validate_table_name(name)?;
-    if derived::kind_of(name).is_some() {
-        return Err(NotStored::derived(name).into());
-    }
-    NotStored::check_not_home(name)?;
-    if lead.catalog.with_retired_name(name).is_some() {
-        let words = "this name is reserved for the deletion of another table";
-        return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
-    }
-    check_is_absent(lead, name)
-}
-
-fn check_is_absent(lead: &SystemState, name: &str) -> Result<(), Refusal> {
-    if lead.catalog.named(name).is_some() || lead.creations.is_creating(name) {
-        return Err(Refusal::new(ErrorCode::TableExists, format!("table {name} exists already")));
-    }
-    Ok(())
-}
-
-/// The id and status of the table with this name.
-pub(in crate::shard) fn named(
-    lead: &SystemState,
-    name: &str,
-) -> Result<(TableId, TableStatus), Refusal> {
-    validate_table_name(name)?;
-    if let Some(table) = lead.catalog.named(name) {
-        return Ok((table.id, table.status));
-    }
-    if lead.creations.is_creating(name) {
-        return Err(Refusal::constant(ErrorCode::Overloaded, "the table is being created")
-            .retry_after(50 * Nanos::PER_MILLI));
-    }
-    Err(Refusal::new(ErrorCode::UnknownTable, format!("there is no table {name}")))
-}
-
 /// Decodes the table description in a message or a group's payload.
 fn read_description(bytes: &[u8]) -> Option<TableDescription> {
     TableDescription::from_item(ItemRef::validate(bytes).ok()?).ok()
-}
-
-fn schema_of(request: &ArchivedCreateTableRequest<'_>) -> Result<KeySchema, Refusal> {
-    let partition = KeyAttribute {
-        name: request.partition_key.get().to_owned(),
-        key_type: key_type(request.partition_key_type)?,
-    };
-    let sort = match request.sort_key.get() {
-        "" => None,
-        name => {
-            Some(KeyAttribute { name: name.to_owned(), key_type: key_type(request.sort_key_type)? })
-        }
-    };
-    let schema = KeySchema { partition, sort };
-    schema.validate()?;
-    Ok(schema)
 }

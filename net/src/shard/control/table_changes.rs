@@ -4,8 +4,11 @@
 //! The orders come from the system group's leader ([`crate::cluster`]), which repeats them because
 //! messages can be lost.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::liveness::Peer;
+use forebay_core::message::peer::MemberStep;
 use forebay_core::paxos::MemberId;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
@@ -40,9 +43,19 @@ pub(in crate::shard) enum Step {
     NodesWritten,
 }
 
+/// The orders to create or drop groups that this shard has not completed yet.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct TableOrders {
+    /// Orders for which the store had no space. They are retried in every turn.
+    again: VecDeque<ShardMessage>,
+    /// Tables whose groups are being dropped, and whether that is waiting for space in the store.
+    dropping: BTreeMap<TableId, Dropping>,
+    dropping_waits: bool,
+}
+
 /// A table whose groups here are being dropped.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Dropping {
+struct Dropping {
     groups: Vec<GroupId>,
     /// The shards to notify.
     asked_by: Vec<Peer>,
@@ -91,7 +104,7 @@ impl Control {
             }
             ShardMessage::Opened { table } => groups.open_table(table),
             ShardMessage::DropPartitions { table, from } => {
-                self.drop_partitions(groups, requests, table, from)
+                self.orders.drop_partitions(groups, requests, table, from)
             }
             ShardMessage::PartitionsCreated { table, part, from } => {
                 if let Some(lead) = self.system.leader_mut() {
@@ -133,7 +146,7 @@ impl Control {
             }
             ShardMessage::Capacity { table, notice } => self.capacities.push((table, notice)),
             ShardMessage::Audit { id, records, from } => {
-                if self.take_records(groups, (from, id), records, now) {
+                if self.system.take_records(groups, (from, id), records, now) {
                     self.post(groups, requests, from, ShardMessage::Audited(id), now);
                 }
             }
@@ -174,9 +187,9 @@ impl Control {
         requests: &mut Requests,
         now: Nanos,
     ) {
-        self.system.dropping_waits = false;
-        for _ in 0..self.system.again.len() {
-            let mail = self.system.again.pop_front().expect("counted");
+        self.orders.dropping_waits = false;
+        for _ in 0..self.orders.again.len() {
+            let mail = self.orders.again.pop_front().expect("counted");
             self.deliver(groups, requests, mail, now);
         }
     }
@@ -215,7 +228,7 @@ impl Control {
                         is_closed,
                         from,
                     };
-                    return self.system.again.push_back(mail);
+                    return self.orders.again.push_back(mail);
                 }
                 // The disk is full, or the shard is stopping. The system group's leader will repeat the order.
                 Err(_) => return,
@@ -233,64 +246,6 @@ impl Control {
             .step_later(Mark::Ticket(ticket), Step::PartitionsCreated(description.id, part, from));
     }
 
-    fn drop_partitions(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        table: TableId,
-        from: Peer,
-    ) {
-        // A stalled order must not create members after their drop.
-        self.system.again.retain(|order| {
-            !matches!(order, ShardMessage::CreatePartitions { description, .. } if description.id == table)
-        });
-        let held = groups.tables.remove(table);
-        // Groups are popped from the end. A parent must be dropped before its children, or its
-        // member could create them again.
-        held.iter().for_each(|group| groups.store.groups.expect_drop(*group));
-        let ids: Vec<GroupId> =
-            held.into_iter().rev().map(|group| groups.store.groups.id(group)).collect();
-        let dropping = self.system.dropping.entry(table).or_default();
-        dropping.groups.extend(ids);
-        if !dropping.asked_by.contains(&from) {
-            dropping.asked_by.push(from);
-        }
-        self.drop_some(groups, requests);
-    }
-
-    /// Drops some groups of tables that are deleted.
-    pub(super) fn drop_some(&mut self, groups: &mut Groups, requests: &mut Requests) {
-        let Some(mut entry) = self.system.dropping.first_entry() else { return };
-        let dropping = entry.get_mut();
-        for _ in 0..DROPPED_AT_ONCE {
-            let Some(id) = dropping.groups.last().copied() else { break };
-            if let Some(group) = groups.store.groups.ordinal(id) {
-                if groups.store.drop_group(group).is_err() {
-                    // The store has no space right now, or the shard is stopping. A checkpoint may
-                    // also be blocking the drop while it waits for pages of this table that will
-                    // never arrive, so cancel that wait.
-                    if let Some(replication) = groups.replication.as_deref_mut() {
-                        let ids = &dropping.groups;
-                        replication.stop_unneeded(&mut groups.store, |group| ids.contains(&group));
-                    }
-                    self.system.dropping_waits = true;
-                    return;
-                }
-                if let Some(replication) = groups.replication.as_deref_mut() {
-                    replication.remove(group);
-                }
-            }
-            dropping.groups.pop();
-        }
-        if dropping.groups.is_empty() {
-            let (table, dropping) = entry.remove_entry();
-            let mark = Mark::Ticket(groups.store.wal.last_ticket());
-            for from in dropping.asked_by {
-                requests.step_later(mark, Step::PartitionsDropped(table, from));
-            }
-        }
-    }
-
     /// Takes a step whose entries are chosen.
     pub(in crate::shard) fn system_chosen(
         &mut self,
@@ -305,30 +260,85 @@ impl Control {
                 if let Some(lead) = self.system.leader_mut() {
                     lead.chosen(chosen, now);
                 }
-                self.table_changed(chosen);
+                self.publisher.table_changed(chosen);
             }
             Step::PartitionsCreated(table, part, asked) => {
-                self.post(
-                    groups,
-                    requests,
-                    asked,
-                    ShardMessage::PartitionsCreated { table, part, from },
-                    now,
-                );
+                let message = ShardMessage::PartitionsCreated { table, part, from };
+                self.post(groups, requests, asked, message, now);
             }
             Step::PartitionsDropped(table, asked) => {
-                self.post(
-                    groups,
-                    requests,
-                    asked,
-                    ShardMessage::PartitionsDropped { table, from },
-                    now,
-                );
+                let message = ShardMessage::PartitionsDropped { table, from };
+                self.post(groups, requests, asked, message, now);
             }
             Step::SpareCreated(group, member, asked) => {
-                self.spare_created(groups, requests, group, member, asked)
+                let step = MemberStep::Created { group, member };
+                self.send_step(groups, requests, asked, step, groups.now);
             }
-            Step::NodesWritten => self.nodes_written(groups),
+            Step::NodesWritten => self.system.nodes_written(&mut self.node_list, groups),
+        }
+    }
+}
+
+impl TableOrders {
+    pub(super) fn is_busy(&self) -> bool {
+        !self.dropping.is_empty() && !self.dropping_waits
+    }
+
+    fn drop_partitions(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        table: TableId,
+        from: Peer,
+    ) {
+        // A stalled order must not create members after their drop.
+        self.again.retain(|order| {
+            !matches!(order, ShardMessage::CreatePartitions { description, .. } if description.id == table)
+        });
+        let held = groups.tables.remove(table);
+        // Groups are popped from the end. A parent must be dropped before its children, or its
+        // member could create them again.
+        held.iter().for_each(|group| groups.store.groups.expect_drop(*group));
+        let ids: Vec<GroupId> =
+            held.into_iter().rev().map(|group| groups.store.groups.id(group)).collect();
+        let dropping = self.dropping.entry(table).or_default();
+        dropping.groups.extend(ids);
+        if !dropping.asked_by.contains(&from) {
+            dropping.asked_by.push(from);
+        }
+        self.drop_some(groups, requests);
+    }
+
+    /// Drops some groups of tables that are deleted.
+    pub(super) fn drop_some(&mut self, groups: &mut Groups, requests: &mut Requests) {
+        let Some(mut entry) = self.dropping.first_entry() else { return };
+        let dropping = entry.get_mut();
+        for _ in 0..DROPPED_AT_ONCE {
+            let Some(id) = dropping.groups.last().copied() else { break };
+            if let Some(group) = groups.store.groups.ordinal(id) {
+                if groups.store.drop_group(group).is_err() {
+                    // The store has no space right now, or the shard is stopping. A checkpoint may
+                    // also be blocking the drop while it waits for pages of this table that will
+                    // never arrive, so cancel that wait.
+                    if let Some(replication) = groups.replication.as_deref_mut() {
+                        let ids = &dropping.groups;
+                        replication.stop_unneeded(&mut groups.store, |group| ids.contains(&group));
+                    }
+                    self.dropping_waits = true;
+                    return;
+                }
+                if let Some(replication) = groups.replication.as_deref_mut() {
+                    replication.remove(group);
+                }
+            }
+            dropping.groups.pop();
+        }
+        if dropping.groups.is_empty() {
+            let (table, dropping) = entry.remove_entry();
+            let mark = Mark::Ticket(groups.store.wal.last_ticket());
+            for from in dropping.asked_by {
+                requests.step_later(mark, Step::PartitionsDropped(table, from));
+            }
         }
     }
 }

@@ -10,9 +10,9 @@ use forebay_core::message::{
 use forebay_core::table::{SETTINGS_BYTES_MAX, TableSettings};
 use forebay_core::time::Nanos;
 
-use super::Control;
 use super::regions::replica_change;
-use super::system_group::{named, new_table};
+use super::tables::{named, new_table};
+use super::{Control, System};
 use crate::cluster::{NotStored, SystemState};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -20,7 +20,7 @@ use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 
-impl Control {
+impl System {
     pub(in crate::shard) fn describe_settings(
         &mut self,
         groups: &mut Groups,
@@ -28,11 +28,13 @@ impl Control {
         caller: Caller,
         request: &ArchivedDescribeSettingsRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let lead = once_chosen!(self.serve(groups, requests));
         let (table, _) = named(lead, request.name.get())?;
         Ok(reply(lead, groups, requests, caller, table))
     }
+}
 
+impl Control {
     pub(in crate::shard) fn configure_table(
         &mut self,
         groups: &mut Groups,
@@ -42,7 +44,7 @@ impl Control {
         request: &ArchivedConfigureTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let created_unix_millis = groups.unix_millis(caller);
-        let lead = once_chosen!(self.leads_system(groups, requests));
+        let lead = once_chosen!(self.system.serve(groups, requests));
         let (table, (settings, enforced)) = match &request.table {
             ArchivedConfigureTarget::Existing(table) => {
                 (TableId(table.to_native()), checked_settings(request, caps, lead)?)
@@ -63,7 +65,7 @@ impl Control {
                 );
                 lead.change_replicas(table, &change, created_unix_millis * 1000)?;
                 // The second run changes nothing.
-                let lead = once_chosen!(self.leads_system(groups, requests));
+                let lead = once_chosen!(self.system.serve(groups, requests));
                 return Ok(reply(lead, groups, requests, caller, table));
             }
         };

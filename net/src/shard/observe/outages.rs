@@ -85,7 +85,7 @@ impl Observer {
         // group's leader.
         let is_lost = metrics.members.get() == 0
             && replication
-                .is_some_and(|known| is_silent(known, control.system_leader(groups), now));
+                .is_some_and(|known| is_silent(known, control.system.leading_shard(groups), now));
         let takes_writes = !groups.is_clustered() || metrics.groups_led.get() > 0;
         let is_full = takes_writes && groups.store.rejected_claim().is_some();
         let is_clusterless = groups.is_clustered() && replication.is_none();

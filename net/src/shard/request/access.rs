@@ -151,7 +151,7 @@ impl Shard {
             Kind::DeleteTable => {
                 let name = message::<ArchivedDeleteTableRequest<'_>>(payload)?.name.get();
                 require(rights, Right::Admin, name)?;
-                let (lead, _) = self.control.leads_system(&mut self.groups, &mut self.requests)?;
+                let (lead, _) = self.control.system.serve(&mut self.groups, &mut self.requests)?;
                 return match lead.catalog.with_retired_name(name).map_or(name, |it| &it.name) {
                     HOME_TABLE => {
                         denied("a certificate with limited rights may not replace this table")
@@ -165,7 +165,7 @@ impl Shard {
                     ArchivedConfigureTarget::Existing(table)
                     | ArchivedConfigureTarget::Replica { table, .. } => {
                         let (lead, _) =
-                            self.control.leads_system(&mut self.groups, &mut self.requests)?;
+                            self.control.system.serve(&mut self.groups, &mut self.requests)?;
                         let table = lead.catalog.table(TableId(table.to_native()));
                         let table = table.ok_or_else(|| Refusal::from(NotStored::UnknownTable))?;
                         (Right::Admin, table.name.as_str())

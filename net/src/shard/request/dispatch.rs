@@ -12,17 +12,12 @@
 use forebay_client::guard;
 use forebay_core::expression::work::Evaluation;
 use forebay_core::ids::{GroupId, TableId};
-use forebay_core::message::transact::ArchivedTransactRequest;
 use forebay_core::message::{
-    ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
-    ArchivedChangeRequest, ArchivedConfigureTableRequest, ArchivedCreateTableRequest,
-    ArchivedDeleteRequest, ArchivedDeleteTableRequest, ArchivedDescribeNodeRequest,
-    ArchivedDescribeSettingsRequest, ArchivedDescribeTableRequest, ArchivedEventual,
-    ArchivedFeedRequest, ArchivedGetRequest, ArchivedGrantsRequest, ArchivedListTablesRequest,
-    ArchivedPutRequest, ArchivedQueryRequest, ArchivedRestoreRequest, ArchivedRoutesRequest,
-    ArchivedScanRequest, ArchivedUpdateRequest, BatchGetRequest, ChangeRequest, EVENTUAL_VERSION,
-    ErrorCode, GetRequest, INDEX_UNITS_VERSION, Kind, QueryRequest, ScanRequest, has_budget,
-    layout_of, versions_of,
+    ArchivedBatchGetRequest, ArchivedChangeRequest, ArchivedDescribeNodeRequest, ArchivedEventual,
+    ArchivedFeedRequest, ArchivedGetRequest, ArchivedGrantsRequest, ArchivedQueryRequest,
+    ArchivedRestoreRequest, ArchivedRoutesRequest, ArchivedScanRequest, BatchGetRequest,
+    ChangeRequest, EVENTUAL_VERSION, ErrorCode, GetRequest, INDEX_UNITS_VERSION, Kind,
+    QueryRequest, ScanRequest, has_budget, layout_of, versions_of,
 };
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Slices;
@@ -421,40 +416,20 @@ impl Shard {
         if caller.is_eventual() {
             return self.dispatch_eventual(caller, payload, progress);
         }
+        let Shard { items, control, groups, requests, .. } = self;
         match caller.kind {
-            Kind::Put => self.items.put(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedPutRequest<'_>>(payload)?,
-            ),
+            Kind::Put => items.put(groups, requests, caller, message(payload)?),
             Kind::Get => {
                 let request = message::<ArchivedGetRequest<'_>>(payload)?;
-                self.items.get(
-                    &mut self.groups,
-                    &mut self.requests,
-                    caller,
-                    request,
-                    Consistency::asked(request.consistent),
-                )
+                items.get(groups, requests, caller, request, Consistency::asked(request.consistent))
             }
-            Kind::Delete => self.items.delete(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedDeleteRequest<'_>>(payload)?,
-            ),
-            Kind::Update => self.items.update(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedUpdateRequest<'_>>(payload)?,
-            ),
+            Kind::Delete => items.delete(groups, requests, caller, message(payload)?),
+            Kind::Update => items.update(groups, requests, caller, message(payload)?),
             Kind::Query => {
                 let request = message::<ArchivedQueryRequest<'_>>(payload)?;
-                self.items.query(
-                    &mut self.groups,
-                    &mut self.requests,
+                items.query(
+                    groups,
+                    requests,
                     caller,
                     request,
                     Consistency::asked(request.consistent),
@@ -463,87 +438,38 @@ impl Shard {
             }
             Kind::Scan => {
                 let request = message::<ArchivedScanRequest<'_>>(payload)?;
-                self.items.scan(
-                    &mut self.groups,
-                    &mut self.requests,
-                    caller,
-                    request,
-                    Consistency::Strong,
-                    progress,
-                )
+                items.scan(groups, requests, caller, request, Consistency::Strong, progress)
             }
             Kind::BatchGet => {
                 let request = message::<ArchivedBatchGetRequest<'_>>(payload)?;
-                self.items.batch_get(
-                    &mut self.groups,
-                    &mut self.requests,
-                    caller,
-                    request,
-                    Consistency::Strong,
-                    progress,
-                )
+                items.batch_get(groups, requests, caller, request, Consistency::Strong, progress)
             }
-            Kind::BatchWrite => self.items.batch_write(
-                &mut self.groups,
+            Kind::BatchWrite => items.batch_write(groups, caller, message(payload)?, progress),
+            Kind::Restore => items.restore(groups, requests, caller, message(payload)?, progress),
+            Kind::CreateTable => control.create_table(groups, requests, caller, message(payload)?),
+            Kind::DescribeTable => {
+                control.system.describe_table(groups, requests, caller, message(payload)?)
+            }
+            Kind::ListTables => {
+                control.system.list_tables(groups, requests, caller, message(payload)?)
+            }
+            Kind::DeleteTable => control.delete_table(groups, requests, caller, message(payload)?),
+            Kind::DescribeSettings => {
+                control.system.describe_settings(groups, requests, caller, message(payload)?)
+            }
+            Kind::ConfigureTable => control.configure_table(
+                groups,
+                requests,
+                items.metering.admission.caps(),
                 caller,
-                message::<ArchivedBatchWriteRequest<'_>>(payload)?,
-                progress,
-            ),
-            Kind::Restore => self.items.restore(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedRestoreRequest<'_>>(payload)?,
-                progress,
-            ),
-            Kind::CreateTable => self.control.create_table(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedCreateTableRequest<'_>>(payload)?,
-            ),
-            Kind::DescribeTable => self.control.describe_table(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedDescribeTableRequest<'_>>(payload)?,
-            ),
-            Kind::ListTables => self.control.list_tables(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedListTablesRequest<'_>>(payload)?,
-            ),
-            Kind::DeleteTable => self.control.delete_table(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedDeleteTableRequest<'_>>(payload)?,
-            ),
-            Kind::DescribeSettings => self.control.describe_settings(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedDescribeSettingsRequest<'_>>(payload)?,
-            ),
-            Kind::ConfigureTable => self.control.configure_table(
-                &mut self.groups,
-                &mut self.requests,
-                self.items.metering.admission.caps(),
-                caller,
-                message::<ArchivedConfigureTableRequest<'_>>(payload)?,
+                message(payload)?,
             ),
             Kind::Admin => {
                 // The command may be a split, and Gets that arrived before it must be served
                 // first.
                 self.read_coalesced();
-                self.control.admin(
-                    &mut self.groups,
-                    &mut self.requests,
-                    &self.items.metering,
-                    caller,
-                    message::<ArchivedAdminRequest<'_>>(payload)?,
-                )
+                let Shard { items, control, groups, requests, .. } = self;
+                control.admin(groups, requests, &items.metering, caller, message(payload)?)
             }
             Kind::DescribeNode => {
                 message::<ArchivedDescribeNodeRequest>(payload)?;
@@ -552,23 +478,22 @@ impl Shard {
             }
             Kind::Routes => {
                 let request = message::<ArchivedRoutesRequest>(payload)?;
-                self.control.handle_routes(&self.groups, caller, request)
+                control.publisher.handle_routes(&control.system, groups, caller, request)
             }
             Kind::Grants => {
                 let request = message::<ArchivedGrantsRequest>(payload)?;
-                self.items.metering.handle_grants(&self.groups, &mut self.requests, caller, request)
+                items.metering.handle_grants(groups, requests, caller, request)
             }
             Kind::Feed => {
                 let request =
                     rkyv::deserialize::<_, Failure>(message::<ArchivedFeedRequest>(payload)?);
                 let request = request.map_err(|_| Refusal::malformed())?;
-                feed::handle(&mut self.groups, &mut self.requests, caller, request)
+                feed::handle(groups, requests, caller, request)
             }
             Kind::Change => {
-                if self.requests.connections.region(caller.conn).is_none() {
-                    feed::check_certificate(&self.requests, caller)?;
+                if requests.connections.region(caller.conn).is_none() {
+                    feed::check_certificate(requests, caller)?;
                 }
-                let Shard { items, control, groups, requests, .. } = self;
                 let request = message::<ArchivedChangeRequest>(payload)?;
                 // Read in place, because a batch of rows may run many times.
                 if let ArchivedChangeRequest::Partition(group, request) = request {
@@ -576,7 +501,7 @@ impl Shard {
                     return items.change_partition(groups, requests, caller, request, progress);
                 }
                 match rkyv::deserialize::<_, Failure>(request).map_err(|_| Refusal::malformed())? {
-                    ChangeRequest::Catalog(request) => control.change_catalog(
+                    ChangeRequest::Catalog(request) => control.system.change_catalog(
                         groups,
                         requests,
                         items.metering.admission.caps(),
@@ -586,13 +511,7 @@ impl Shard {
                     request => items.change(groups, requests, caller, request),
                 }
             }
-            Kind::Transact => self.items.transact(
-                &mut self.groups,
-                &mut self.requests,
-                caller,
-                message::<ArchivedTransactRequest>(payload)?,
-                progress,
-            ),
+            Kind::Transact => items.transact(groups, requests, caller, message(payload)?, progress),
             Kind::Lookup => Err(Refusal::constant(
                 ErrorCode::UnknownKind,
                 "this is a storage node; send route lookups to a MemDS server",

@@ -13,8 +13,8 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{RangeEnd, Visit};
 
-use super::Control;
 use super::system_group::no_space_for_records;
+use super::{Control, System};
 use crate::admin::{AdminAnswer, Recorded, Rejected};
 use crate::audit::{AuditCommand, Log, Queue, Record, Sender, Verdict};
 use crate::cluster::{self, Known, audit_key};
@@ -166,43 +166,13 @@ impl Shard {
     }
 }
 
-impl Control {
-    /// Sends the batches that are due. Returns when to run again.
-    pub(in crate::shard) fn send_records(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        now: Nanos,
-    ) -> Option<Nanos> {
-        let mut wake_at = None;
-        for log in Log::ALL {
-            let Recorder { outboxes, last_id, .. } = &mut requests.recorder;
-            let outbox = &mut outboxes[log as usize];
-            if outbox.sent.is_none() && outbox.queue.is_empty() {
-                continue;
-            }
-            let leader = self.auditing_leader(groups)?;
-            wake_at = Some(now + REPEAT_NANOS);
-            if outbox.sent.is_some() && now < outbox.repeat_at {
-                continue;
-            }
-            // Ids follow the wall clock, so that they differ from those before a restart.
-            *last_id = groups.unix_micros().max(*last_id + 1);
-            let (id, records) =
-                outbox.sent.get_or_insert_with(|| (*last_id, outbox.queue.take())).clone();
-            outbox.repeat_at = now + REPEAT_NANOS;
-            let message = ShardMessage::Audit { id, records, from: groups.me() };
-            self.post(groups, requests, leader, message, now);
-        }
-        wake_at
-    }
-
+impl System {
     /// The system group's leader, if the cluster's version has the audit log and the policy.
     pub(super) fn auditing_leader(&self, groups: &Groups) -> Option<Peer> {
         match groups.cluster() {
             _ if groups.stopping || groups.store.failure().is_some() => None,
             Some(cluster) if cluster.version() < ClusterVersion::AUDIT => None,
-            Some(_) => self.system_leader(groups),
+            Some(_) => self.leading_shard(groups),
             None => (!groups.is_clustered()).then_some(Peer(0)),
         }
     }
@@ -217,12 +187,12 @@ impl Control {
     ) -> bool {
         // Anyone can cause denials, so they must not use the space that is reserved for deletions.
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
-            && self.system.group.is_some_and(|group| groups.replica(group).lacks_space(0));
-        let lead = self.system.leader_mut();
+            && self.group.is_some_and(|group| groups.replica(group).lacks_space(0));
+        let lead = self.leader_mut();
         let lead =
             lead.filter(|it| !must_wait && it.context.check_version(ClusterVersion::AUDIT).is_ok());
         lead.is_some_and(|it| it.context.file_batch(from, id, records, now))
-            && self.system.is_chosen(groups)
+            && self.is_chosen(groups)
     }
 
     pub(super) fn audit_command(
@@ -255,8 +225,8 @@ impl Control {
         log: Log,
         after: u64,
     ) -> Result<Outcome, Refusal> {
-        once_chosen!(self.leads_system(groups, requests));
-        let (group, mut records) = (self.system.group.expect("this shard leads it"), Vec::new());
+        once_chosen!(self.serve(groups, requests));
+        let (group, mut records) = (self.group.expect("this shard leads it"), Vec::new());
         let [newest, known] = [u64::MAX, after].map(|sequence| audit_key(log, sequence));
         let (from, to) = (Bound::Included(newest.as_bytes()), Bound::Excluded(known.as_bytes()));
         let end = groups.store.range(group, from, to, true, &mut |key, item| {
@@ -273,6 +243,38 @@ impl Control {
             )),
             _ => Ok(requests.answer_admin(caller, &AdminAnswer::Audit(records))),
         }
+    }
+}
+
+impl Control {
+    /// Sends the batches that are due. Returns when to run again.
+    pub(in crate::shard) fn send_records(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        let mut wake_at = None;
+        for log in Log::ALL {
+            let Recorder { outboxes, last_id, .. } = &mut requests.recorder;
+            let outbox = &mut outboxes[log as usize];
+            if outbox.sent.is_none() && outbox.queue.is_empty() {
+                continue;
+            }
+            let leader = self.system.auditing_leader(groups)?;
+            wake_at = Some(now + REPEAT_NANOS);
+            if outbox.sent.is_some() && now < outbox.repeat_at {
+                continue;
+            }
+            // Ids follow the wall clock, so that they differ from those before a restart.
+            *last_id = groups.unix_micros().max(*last_id + 1);
+            let (id, records) =
+                outbox.sent.get_or_insert_with(|| (*last_id, outbox.queue.take())).clone();
+            outbox.repeat_at = now + REPEAT_NANOS;
+            let message = ShardMessage::Audit { id, records, from: groups.me() };
+            self.post(groups, requests, leader, message, now);
+        }
+        wake_at
     }
 }
 

@@ -18,7 +18,7 @@ use forebay_dynamodb::auth::AccessKey;
 use forebay_storage::store::{GroupOrdinal, Read, Refused};
 
 use self::chosen::ChosenTimes;
-use super::Control;
+use super::{Control, NodeList, System};
 use crate::admin::AdminAnswer;
 use crate::cluster::security::encryption::Credentials;
 use crate::cluster::{self, Topology, member_payload};
@@ -64,6 +64,110 @@ fn forced(groups: &Groups, id: ReplicaId, ballot: Ballot) -> Option<GroupOrdinal
     (replica.leads_by_force() && replica.figures().promised == ballot).then_some(group)
 }
 
+impl System {
+    fn create_unreleased(
+        &mut self,
+        groups: &mut Groups,
+        record: &PartitionRecord,
+        definition: &[u8],
+    ) -> Result<Option<RecoverAnswer>, Refusal> {
+        let (group, own) = (record.group, record.members.configuration.members()[0]);
+        if running(groups, ReplicaId { group, member: own.id, peer: own.peer }).is_some() {
+            return Ok(Some(Done));
+        }
+        let stored = &groups.store.groups;
+        let is_taken =
+            stored.ordinal(group).is_some() || stored.lost_members().any(|it| it.group == group);
+        if is_taken || groups.store.is_driveless || own.peer != groups.me() {
+            return Ok(None);
+        }
+        let payload = match TableImage::from_bytes(definition) {
+            _ if group == GroupId::SYSTEM => Vec::new(),
+            Some(table) => member_payload(&table.record, record, table.settings.is_closed()),
+            None => return Err(Refusal::malformed()),
+        };
+        let members = Configuration::bootstrap(&[(own.id, own.peer, own.az), PHANTOM], 1);
+        let members = members.map_err(|_| Refusal::malformed())?;
+        let replication = groups.replication.as_deref_mut().expect("it is in a cluster");
+        match replication.create(&mut groups.store, group, own.id, members, &payload) {
+            Ok((ordinal, _)) if group == GroupId::SYSTEM => self.group = Some(ordinal),
+            Ok(_) => {}
+            Err(Refused::Overloaded) => return Ok(Some(later("a checkpoint"))),
+            Err(refused) => return Err(refused.into()),
+        }
+        Ok(Some(Done))
+    }
+
+    fn restore_keys(
+        &self,
+        groups: &mut Groups,
+        group: GroupOrdinal,
+        revision: u64,
+        keys: Vec<AccessKey>,
+    ) -> Result<RecoverAnswer, Refusal> {
+        let key = CatalogImage::access_keys_key().as_bytes().to_vec();
+        let stored = match groups.store.get(group, &key) {
+            Read::Item(item) => cluster::read(&key, item),
+            Read::Absent | Read::Damaged => None,
+            Read::Wait(page) => {
+                groups.store.fetch(page);
+                return Ok(later("its disk"));
+            }
+        };
+        let item = Credentials::restored_item(&self.encryption, stored, revision, keys);
+        let item = item.map_err(|words| Refusal::new(ErrorCode::InvalidRequest, words))?;
+        item.map_or(Ok(Done), |item| write(groups, group, &[(Bytes(key), Bytes(item))]))
+    }
+
+    fn record_loss(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        step: &RecoverStep,
+    ) -> Option<RecoverAnswer> {
+        self.group.filter(|it| groups.leads(*it))?;
+        let now_micros = groups.unix_micros();
+        let Ok((lead, None)) = self.serve(groups, requests) else {
+            return Some(later("the system group"));
+        };
+        match step {
+            RecoverStep::Record(record) => lead.replace_partition(record)?,
+            RecoverStep::Resync(base, lost) => lead.resync(*base, lost, now_micros),
+            _ => {}
+        }
+        Some(RecoverAnswer::Ballot(lead.ballot))
+    }
+}
+
+impl Recovering {
+    fn bar(
+        &mut self,
+        node_list: &mut NodeList,
+        groups: &Groups,
+        session: u64,
+        list: &Topology,
+        bars_drive: bool,
+    ) -> Result<RecoverAnswer, Refusal> {
+        if !groups.grows() {
+            return Err(invalid("a cluster of `forebay dev` cannot be recovered online"));
+        }
+        if bars_drive && !groups.store.is_driveless {
+            return Err(invalid("the shard's drive is back"));
+        }
+        self.session = Some(session);
+        self.must_bar_drive = bars_drive && !self.drive.is_barred;
+        // A shard gets a list only after its node has stored it.
+        let known = groups.cluster().and_then(|it| it.topology()).expect("it is in a cluster");
+        if known.merged(list).is_ok_and(|all| all == **known) {
+            return Ok(if self.must_bar_drive { later("its list of drives") } else { Done });
+        }
+        if groups.me().is_first_shard() {
+            node_list.adopt(groups, list);
+        }
+        Ok(later("its node list"))
+    }
+}
+
 impl Control {
     pub(super) fn recover_command(
         &mut self,
@@ -106,9 +210,13 @@ impl Control {
             _ if cluster.version() < required => {
                 return Err(invalid("a recovery requires cluster version 15"));
             }
-            RecoverCommand::Bar { session, topology, bars_drive } => {
-                Ok(self.bar(groups, session, &topology, bars_drive)?)
-            }
+            RecoverCommand::Bar { session, topology, bars_drive } => Ok(self.recovering.bar(
+                &mut self.node_list,
+                groups,
+                session,
+                &topology,
+                bars_drive,
+            )?),
             RecoverCommand::Step(session, _) if self.recovering.session != Some(session) => {
                 return Err(invalid("the shard has restarted, or another recovery has taken over"));
             }
@@ -125,36 +233,6 @@ impl Control {
         Ok(requests.answer_admin(caller, &AdminAnswer::Recover(Box::new(answer))))
     }
 
-    fn bar(
-        &mut self,
-        groups: &Groups,
-        session: u64,
-        list: &Topology,
-        bars_drive: bool,
-    ) -> Result<RecoverAnswer, Refusal> {
-        if !groups.grows() {
-            return Err(invalid("a cluster of `forebay dev` cannot be recovered online"));
-        }
-        if bars_drive && !groups.store.is_driveless {
-            return Err(invalid("the shard's drive is back"));
-        }
-        self.recovering.session = Some(session);
-        self.recovering.must_bar_drive = bars_drive && !self.recovering.drive.is_barred;
-        // A shard gets a list only after its node has stored it.
-        let known = groups.cluster().and_then(|it| it.topology()).expect("it is in a cluster");
-        if known.merged(list).is_ok_and(|all| all == **known) {
-            return Ok(if self.recovering.must_bar_drive {
-                later("its list of drives")
-            } else {
-                Done
-            });
-        }
-        if groups.me().is_first_shard() {
-            self.adopt_nodes(groups, list);
-        }
-        Ok(later("its node list"))
-    }
-
     fn recover_step(
         &mut self,
         groups: &mut Groups,
@@ -166,7 +244,7 @@ impl Control {
         }
         let answer = match step {
             RecoverStep::Create { record, definition } => {
-                self.create_unreleased(groups, &record, &definition.0)?
+                self.system.create_unreleased(groups, &record, &definition.0)?
             }
             RecoverStep::Force { replica, survivors, seen } => {
                 force(groups, replica, &survivors, seen)
@@ -175,73 +253,19 @@ impl Control {
                 forced(groups, id, ballot).map(|it| write(groups, it, &rows)).transpose()?
             }
             RecoverStep::RestoreKeys(id, ballot, revision, keys) => forced(groups, id, ballot)
-                .map(|it| self.restore_keys(groups, it, revision, keys))
+                .map(|it| self.system.restore_keys(groups, it, revision, keys))
                 .transpose()?,
             RecoverStep::Release(id, ballot) => self.release_forced(groups, id, ballot),
             RecoverStep::Discard(id) => {
-                self.drop_relic(groups, id.group, id.member);
+                self.system.drop_relic(groups, id.group, id.member);
                 Some(reports::find(groups, id).map_or(Done, |_| later("a replica to be dropped")))
             }
             RecoverStep::Audit(..) => Some(Done),
             RecoverStep::Record(_) | RecoverStep::Resync(..) | RecoverStep::Flush => {
-                self.record_loss(groups, requests, &step)
+                self.system.record_loss(groups, requests, &step)
             }
         };
         Ok(answer.unwrap_or(Changed))
-    }
-
-    fn create_unreleased(
-        &mut self,
-        groups: &mut Groups,
-        record: &PartitionRecord,
-        definition: &[u8],
-    ) -> Result<Option<RecoverAnswer>, Refusal> {
-        let (group, own) = (record.group, record.members.configuration.members()[0]);
-        if running(groups, ReplicaId { group, member: own.id, peer: own.peer }).is_some() {
-            return Ok(Some(Done));
-        }
-        let stored = &groups.store.groups;
-        let is_taken =
-            stored.ordinal(group).is_some() || stored.lost_members().any(|it| it.group == group);
-        if is_taken || groups.store.is_driveless || own.peer != groups.me() {
-            return Ok(None);
-        }
-        let payload = match TableImage::from_bytes(definition) {
-            _ if group == GroupId::SYSTEM => Vec::new(),
-            Some(table) => member_payload(&table.record, record, table.settings.is_closed()),
-            None => return Err(Refusal::malformed()),
-        };
-        let members = Configuration::bootstrap(&[(own.id, own.peer, own.az), PHANTOM], 1);
-        let members = members.map_err(|_| Refusal::malformed())?;
-        let replication = groups.replication.as_deref_mut().expect("it is in a cluster");
-        match replication.create(&mut groups.store, group, own.id, members, &payload) {
-            Ok((ordinal, _)) if group == GroupId::SYSTEM => self.system.group = Some(ordinal),
-            Ok(_) => {}
-            Err(Refused::Overloaded) => return Ok(Some(later("a checkpoint"))),
-            Err(refused) => return Err(refused.into()),
-        }
-        Ok(Some(Done))
-    }
-
-    fn restore_keys(
-        &self,
-        groups: &mut Groups,
-        group: GroupOrdinal,
-        revision: u64,
-        keys: Vec<AccessKey>,
-    ) -> Result<RecoverAnswer, Refusal> {
-        let key = CatalogImage::access_keys_key().as_bytes().to_vec();
-        let stored = match groups.store.get(group, &key) {
-            Read::Item(item) => cluster::read(&key, item),
-            Read::Absent | Read::Damaged => None,
-            Read::Wait(page) => {
-                groups.store.fetch(page);
-                return Ok(later("its disk"));
-            }
-        };
-        let item = Credentials::restored_item(&self.system.encryption, stored, revision, keys);
-        let item = item.map_err(|words| Refusal::new(ErrorCode::InvalidRequest, words))?;
-        item.map_or(Ok(Done), |item| write(groups, group, &[(Bytes(key), Bytes(item))]))
     }
 
     fn release_forced(
@@ -261,25 +285,6 @@ impl Control {
         }
         groups.replication.as_deref_mut()?.release_forced(&mut groups.store, group, groups.now);
         Some(later("the survivors to accept the release"))
-    }
-
-    fn record_loss(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        step: &RecoverStep,
-    ) -> Option<RecoverAnswer> {
-        self.system.group.filter(|it| groups.leads(*it))?;
-        let now_micros = groups.unix_micros();
-        let Ok((lead, None)) = self.leads_system(groups, requests) else {
-            return Some(later("the system group"));
-        };
-        match step {
-            RecoverStep::Record(record) => lead.replace_partition(record)?,
-            RecoverStep::Resync(base, lost) => lead.resync(*base, lost, now_micros),
-            _ => {}
-        }
-        Some(RecoverAnswer::Ballot(lead.ballot))
     }
 }
 
