@@ -29,7 +29,7 @@ pub(crate) struct Context {
     /// None on a standalone node.
     pub(super) topology: Option<Arc<Topology>>,
     pub(super) version: ClusterVersion,
-    pub(super) unix_millis_at_zero: u64,
+    pub(crate) unix_millis_at_zero: u64,
     pub(super) writes: VecDeque<Write>,
     pub(super) orders: Vec<Order>,
     /// The audit records that the writes will carry.
@@ -143,17 +143,19 @@ impl Context {
         self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
     }
 
+    /// [`Context::check_version`] with a message for the operator. `what` is like "drain requires".
+    pub(super) fn require(&self, what: &str, required: ClusterVersion) -> Result<(), String> {
+        let (active, advice) = (self.version, "run `forebay admin finish-upgrade`");
+        let words = |_| format!("{what} cluster version {required} (active: {active}); {advice}");
+        self.check_version(required).map_err(words)
+    }
+
     pub(crate) fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
         // A standalone node has marked its directory with the newest version.
         match self.topology.is_none() || self.version >= required {
             true => Ok(()),
             false => Err(NotStored::TooEarly { active: self.version, required }),
         }
-    }
-
-    /// Takes the wall clock's new zero, after the shard's clock has skipped time.
-    pub(crate) fn set_wall_clock(&mut self, unix_millis_at_zero: u64) {
-        self.unix_millis_at_zero = unix_millis_at_zero;
     }
 
     /// Partitions that a new table can have.

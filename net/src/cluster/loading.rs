@@ -37,37 +37,6 @@ pub(crate) struct Malformed {
     pub(crate) item: usize,
 }
 
-impl Leftovers {
-    pub(super) fn add(&mut self, context: &Context, partitions: Partitions, is_inline: bool) {
-        // A table in the old format also has partition items if its migration had begun.
-        let have_items = !is_inline || context.writes_partitions();
-        self.queue.push_back(Remains { partitions, have_items });
-    }
-
-    /// Removes one slice of those partitions.
-    pub(super) fn remove_some(
-        &mut self,
-        context: &mut Context,
-        catalog: &mut Catalog,
-        placement: &mut Placement,
-    ) {
-        for _ in 0..SLICE {
-            let Some(remains) = self.queue.front_mut() else { return };
-            let have_items = remains.have_items;
-            let Some(record) = remains.partitions.pop() else {
-                self.queue.pop_front();
-                continue;
-            };
-            catalog.forget(record.group);
-            placement.forget(record.group);
-            catalog.dirty.remove(&record.group);
-            if have_items {
-                context.delete_partition(&record);
-            }
-        }
-    }
-}
-
 impl SystemState {
     /// Whether the catalog is still incomplete.
     pub(crate) fn is_loading(&self) -> bool {
@@ -200,4 +169,35 @@ pub(super) struct Remains {
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
     pub(super) queue: VecDeque<Remains>,
+}
+
+impl Leftovers {
+    pub(super) fn add(&mut self, context: &Context, partitions: Partitions, is_inline: bool) {
+        // A table in the old format also has partition items if its migration had begun.
+        let have_items = !is_inline || context.writes_partitions();
+        self.queue.push_back(Remains { partitions, have_items });
+    }
+
+    /// Removes one slice of those partitions.
+    pub(super) fn remove_some(
+        &mut self,
+        context: &mut Context,
+        catalog: &mut Catalog,
+        placement: &mut Placement,
+    ) {
+        for _ in 0..SLICE {
+            let Some(remains) = self.queue.front_mut() else { return };
+            let have_items = remains.have_items;
+            let Some(record) = remains.partitions.pop() else {
+                self.queue.pop_front();
+                continue;
+            };
+            catalog.forget(record.group);
+            placement.forget(record.group);
+            catalog.dirty.remove(&record.group);
+            if have_items {
+                context.delete_partition(&record);
+            }
+        }
+    }
 }

@@ -49,7 +49,7 @@ impl Shard {
                 millis - std::mem::replace(&mut clock.skipped_millis, millis);
             self.requests.recorder.unix_millis_at_zero = context.unix_millis_at_zero;
             if let Some(lead) = self.control.system.lead_mut() {
-                lead.context.set_wall_clock(context.unix_millis_at_zero);
+                lead.context.unix_millis_at_zero = context.unix_millis_at_zero;
             }
         }
     }

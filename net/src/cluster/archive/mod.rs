@@ -153,13 +153,7 @@ impl Archiving {
         mut settings: ArchiveSettings,
         node_id: [u8; 16],
     ) -> Result<(), String> {
-        let (active, required) = (context.version, ClusterVersion::FEEDS);
-        // A standalone node has marked its directory with the newest version.
-        if context.topology.is_some() && active < required {
-            return Err(format!(
-                "the archive requires cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
-            ));
-        }
+        context.require("the archive requires", ClusterVersion::FEEDS)?;
         // Its last report is of the configuration that it had before.
         self.reports.remove(&node_id);
         let Some(mut archive) = self.archive().cloned() else {

@@ -53,12 +53,7 @@ impl Drains {
         hears: &dyn Fn(Peer) -> bool,
     ) -> Result<bool, String> {
         let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
-        let (version, needed) = (context.version, ClusterVersion::MOVES);
-        if version < needed {
-            return Err(format!(
-                "drain requires cluster version {needed} (active: {version}); run `forebay admin finish-upgrade`"
-            ));
-        }
+        context.require("drain requires", ClusterVersion::MOVES)?;
         let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
         let place = place.ok_or("the cluster has no such node")?;
         let is_listed = |id: &[u8; 16]| {

@@ -40,13 +40,7 @@ impl Maintenance {
         now: Nanos,
     ) -> Result<(), String> {
         let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
-        let (active, required) = (context.version, ClusterVersion::MAINTENANCE);
-        if active < required {
-            return Err(format!(
-                "maintenance requires cluster version {required} (active: {active}); run `forebay admin \
-                 finish-upgrade`"
-            ));
-        }
+        context.require("maintenance requires", ClusterVersion::MAINTENANCE)?;
         let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
         place.ok_or("the cluster has no such node")?;
         let mut nodes = self.until.clone();

@@ -106,14 +106,3 @@ impl Credentials {
         Ok(())
     }
 }
-
-impl Catalog {
-    fn table_shared_with(&self, region: &str) -> Option<&str> {
-        let mut tables = self.names().values().filter_map(|id| self.get(*id));
-        let shared = tables.find(|table| {
-            let replicas = table.settings.feature_state.replicas.as_ref();
-            replicas.is_some_and(|it| it.regions.peers().any(|(peer, _)| peer == region))
-        });
-        Some(&shared?.record.name)
-    }
-}

@@ -61,16 +61,8 @@ impl Credentials {
     ) -> Result<(), String> {
         let mut keys = self.access_keys.keys.clone();
         keys.retain(|key| key.info.id != id);
-        if keys == self.access_keys.keys { Ok(()) } else { self.store_keys(context, keys, now) }
-    }
-
-    fn store_keys(
-        &mut self,
-        context: &mut Context,
-        keys: Vec<AccessKey>,
-        now: Nanos,
-    ) -> Result<(), String> {
-        self.store_keys_item(context, AccessKeys { keys, ..self.access_keys }, now)
+        let next = AccessKeys { keys, ..self.access_keys };
+        if next == self.access_keys { Ok(()) } else { self.store_keys_item(context, next, now) }
     }
 
     /// Stores the item with a new revision.
@@ -97,13 +89,7 @@ impl Credentials {
         key: AccessKey,
         now: Nanos,
     ) -> Result<(), Rejected> {
-        let (active, required) = (context.version, ClusterVersion::ACCESS_KEYS);
-        // A standalone node has marked its directory with the newest version.
-        if context.topology.is_some() && active < required {
-            return Err(format!(
-                "access keys require cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
-            ).into());
-        }
+        context.require("access keys require", ClusterVersion::ACCESS_KEYS)?;
         key.validate()?;
         let mut keys = self.access_keys.keys.clone();
         match keys.iter().find(|it| it.info.id == key.info.id || it.info.name == key.info.name) {
@@ -118,6 +104,6 @@ impl Credentials {
             None => keys.push(key),
         }
         self.check_new_secret(context, archiving)?;
-        Ok(self.store_keys(context, keys, now)?)
+        Ok(self.store_keys_item(context, AccessKeys { keys, ..self.access_keys }, now)?)
     }
 }

@@ -120,8 +120,7 @@ impl SystemState {
         id: TableId,
         capacity: Capacity,
     ) -> Result<bool, Rejected> {
-        // A node that stands alone has marked its directory as of the newest version.
-        if self.context.topology.is_some() && self.context.version < ClusterVersion::SPLITS {
+        if self.context.check_version(ClusterVersion::SPLITS).is_err() {
             return Err(format!(
                 "capacity limits require cluster version {} (active: {}); upgrade every node, then run `forebay \
                  admin finish-upgrade`",

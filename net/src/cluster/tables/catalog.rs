@@ -11,7 +11,10 @@ use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::ConfigurationAt;
 use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
-use forebay_core::table::{TableDescription, TableRecord, TableSettings, TableStatus};
+use forebay_core::table::{
+    Derived, TableDescription, TableRecord, TableSettings, TableStatus, Throughput,
+};
+use forebay_core::transaction::HOME_TABLE;
 
 use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::compat::InlineTables;
@@ -436,5 +439,47 @@ impl Catalog {
         self.know(record);
         let peers = record.members.configuration.members().iter().map(|member| member.peer);
         placement.know(record.group, record.shard(), peers);
+    }
+
+    /// The throughput settings of the index that a derived table holds.
+    pub(crate) fn throughput_of(&self, derived: &Derived) -> Throughput {
+        let index = self.settings(TableId(derived.table)).zip(derived.index.as_ref());
+        index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
+    }
+
+    /// Whether this is [`HOME_TABLE`], deleted in order to be replaced. A cancelled creation has nothing to drain.
+    pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
+        self.get(id).is_some_and(|it| {
+            it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()
+        })
+    }
+
+    /// Notes that a group's record is chosen. After the first one, placement maintains the group's members.
+    pub(crate) fn record_chosen(
+        &mut self,
+        placement: &mut Placement,
+        group: GroupId,
+        slot: Slot,
+        epoch: u64,
+    ) {
+        if !self.write(group, slot, epoch) {
+            return;
+        }
+        if let Some((table, index)) = self.find(group) {
+            let record = table.partitions.get(index);
+            let peers = record.members.configuration.members().iter().map(|member| member.peer);
+            if placement.know(group, record.shard(), peers) {
+                placement.relieve(group);
+            }
+        }
+    }
+
+    pub(crate) fn table_shared_with(&self, region: &str) -> Option<&str> {
+        let mut tables = self.names().values().filter_map(|id| self.get(*id));
+        let shared = tables.find(|table| {
+            let replicas = table.settings.feature_state.replicas.as_ref();
+            replicas.is_some_and(|it| it.regions.peers().any(|(peer, _)| peer == region))
+        });
+        Some(&shared?.record.name)
     }
 }

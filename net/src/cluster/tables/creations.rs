@@ -5,8 +5,7 @@ use std::collections::VecDeque;
 use forebay_core::admission::Capacity;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::paxos::MemberId;
-use forebay_core::planted;
-use forebay_core::planted::Bug;
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::space::Claim;
 use forebay_core::table::{
@@ -39,7 +38,7 @@ pub(crate) struct Creation {
 
 impl Creation {
     /// Chooses the key range and the founders of the next partition.
-    pub(crate) fn new_partition(
+    pub(super) fn new_partition(
         &self,
         context: &mut Context,
         placement: &mut Placement,

@@ -17,7 +17,6 @@ use forebay_core::derived;
 use forebay_core::ids::TableId;
 use forebay_core::table::{
     Derived, FeatureState, IndexState, Progress, TableRecord, TableSettings, TableStatus,
-    Throughput,
 };
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -123,14 +122,6 @@ fn capacity_of(base: &TableRecord, derived: &Derived) -> Option<Capacity> {
     let enforced = base.capacity.filter(|capacity| *capacity != Capacity::Unmetered)?;
     let index = derived.index.as_ref().filter(|index| !index.is_local)?;
     index.declared_capacity.or(Some(enforced).filter(|it| *it == Capacity::OnDemand))
-}
-
-impl Catalog {
-    /// The throughput settings of the index that a derived table holds.
-    fn throughput_of(&self, derived: &Derived) -> Throughput {
-        let index = self.settings(TableId(derived.table)).zip(derived.index.as_ref());
-        index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
-    }
 }
 
 impl Creations {

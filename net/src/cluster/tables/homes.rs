@@ -54,15 +54,6 @@ impl HomeDrain {
     }
 }
 
-impl Catalog {
-    /// Whether [`SystemState::replace_home`] has deleted the table. A cancelled creation has nothing to drain.
-    pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
-        self.get(id).is_some_and(|it| {
-            it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()
-        })
-    }
-}
-
 impl Creations {
     /// Begins to create [`HOME_TABLE`].
     pub(crate) fn create_home(

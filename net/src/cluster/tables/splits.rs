@@ -15,12 +15,11 @@
 //! begins. The child's record is written before the parent's shorter one. A reader between the two writes finds an
 //! overlap, in which the partition that starts later wins.
 
-use forebay_core::ids::{GroupId, Slot};
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableStatus;
 
-use crate::cluster::{Catalog, Chosen, Placement, SystemState};
+use crate::cluster::{Chosen, SystemState};
 
 /// The response to a shard's report of a split partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,28 +30,6 @@ pub(crate) enum Heard {
     Recorded(u64),
     /// The table was deleted.
     Gone,
-}
-
-impl Catalog {
-    /// Notes that a group's record is chosen. After the first one, placement maintains the group's members.
-    pub(crate) fn record_chosen(
-        &mut self,
-        placement: &mut Placement,
-        group: GroupId,
-        slot: Slot,
-        epoch: u64,
-    ) {
-        if !self.write(group, slot, epoch) {
-            return;
-        }
-        if let Some((table, index)) = self.find(group) {
-            let record = table.partitions.get(index);
-            let peers = record.members.configuration.members().iter().map(|member| member.peer);
-            if placement.know(group, record.shard(), peers) {
-                placement.relieve(group);
-            }
-        }
-    }
 }
 
 impl SystemState {

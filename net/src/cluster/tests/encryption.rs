@@ -59,18 +59,8 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
     for command in
         [RegionCommand::Name("eu".into()), RegionCommand::Add("us".into(), pairing.clone())]
     {
-        assert!(
-            world
-                .state
-                .credentials
-                .change_pairings(
-                    &mut world.state.context,
-                    &world.state.archiving,
-                    &world.state.catalog,
-                    command
-                )
-                .is_ok()
-        );
+        let SystemState { credentials, context, archiving, catalog, .. } = &mut world.state;
+        assert!(credentials.change_pairings(context, archiving, catalog, command).is_ok());
     }
     world.create_key(key(1), world.now).unwrap();
     for files in [&["1", "1"][..], &["1", "1", ""], &["", "1", "1"], &["1", "1", "2"]] {

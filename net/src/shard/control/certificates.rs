@@ -3,8 +3,7 @@
 //! enforces both.
 
 use super::{ReplicationSettings, System};
-use crate::cluster::{Rejected, name_of};
-use crate::replication::{Topology, TopologyNode};
+use crate::cluster::{Rejected, Topology, TopologyNode, name_of};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 

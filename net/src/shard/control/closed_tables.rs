@@ -10,8 +10,7 @@ use forebay_core::item::{Item, ItemRef};
 use forebay_core::time::Nanos;
 
 use super::Control;
-use crate::cluster::CLOSED;
-use crate::replication::peer_of;
+use crate::cluster::{CLOSED, peer_of};
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;

@@ -68,12 +68,10 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{CLOSED, CapacityNotice, mark_closed, part_bytes, read_part};
 use crate::replication::{Replication, ReplicationIdentity, Topology, peer_of};
-use crate::shard::Envelope;
-use crate::shard::Unreadable;
-use crate::shard::groups::Groups;
-use crate::shard::groups::create;
+use crate::shard::groups::{Groups, create};
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
+use crate::shard::{Envelope, Unreadable};
 use moves::Loads;
 use nodes::NodeList;
 use replacement::ReplacementTimers;

@@ -183,10 +183,8 @@ impl Control {
                 return Ok(self.await_description(groups, requests, caller, id));
             }
             RestoreCommand::Describe { table } => {
-                let description = lead
-                    .catalog
-                    .describe(&lead.context, TableId(table))
-                    .ok_or(NotStored::UnknownTable)?;
+                let description = lead.catalog.describe(&lead.context, TableId(table));
+                let description = description.ok_or(NotStored::UnknownTable)?;
                 requests.reply_description(groups, caller, &description);
                 return Ok(Outcome::Done);
             }

@@ -14,8 +14,7 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_storage::store::Refused;
 
-use super::Control;
-use super::identity;
+use super::{Control, identity};
 use crate::cluster::{Chosen, mark_closed};
 use crate::metrics::LeaveNote;
 use crate::partition::Mark;

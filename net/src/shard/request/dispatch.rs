@@ -427,14 +427,8 @@ impl Shard {
             Kind::Update => items.update(groups, requests, caller, message(payload)?),
             Kind::Query => {
                 let request = message::<ArchivedQueryRequest<'_>>(payload)?;
-                items.query(
-                    groups,
-                    requests,
-                    caller,
-                    request,
-                    Consistency::asked(request.consistent),
-                    progress,
-                )
+                let consistency = Consistency::asked(request.consistent);
+                items.query(groups, requests, caller, request, consistency, progress)
             }
             Kind::Scan => {
                 let request = message::<ArchivedScanRequest<'_>>(payload)?;
@@ -457,13 +451,10 @@ impl Shard {
             Kind::DescribeSettings => {
                 control.system.describe_settings(groups, requests, caller, message(payload)?)
             }
-            Kind::ConfigureTable => control.configure_table(
-                groups,
-                requests,
-                items.metering.admission.caps(),
-                caller,
-                message(payload)?,
-            ),
+            Kind::ConfigureTable => {
+                let caps = items.metering.admission.caps();
+                control.configure_table(groups, requests, caps, caller, message(payload)?)
+            }
             Kind::Admin => {
                 // The command may be a split, and Gets that arrived before it must be served
                 // first.
@@ -501,13 +492,10 @@ impl Shard {
                     return items.change_partition(groups, requests, caller, request, progress);
                 }
                 match rkyv::deserialize::<_, Failure>(request).map_err(|_| Refusal::malformed())? {
-                    ChangeRequest::Catalog(request) => control.system.change_catalog(
-                        groups,
-                        requests,
-                        items.metering.admission.caps(),
-                        caller,
-                        request,
-                    ),
+                    ChangeRequest::Catalog(request) => {
+                        let caps = items.metering.admission.caps();
+                        control.system.change_catalog(groups, requests, caps, caller, request)
+                    }
                     request => items.change(groups, requests, caller, request),
                 }
             }
@@ -529,52 +517,27 @@ impl Shard {
         payload: &[u8],
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
+        let Shard { items, groups, requests, .. } = self;
         match caller.kind {
             Kind::Get => {
                 let asked = message::<ArchivedEventual<GetRequest<'_>>>(payload)?;
-                self.items.get(
-                    &mut self.groups,
-                    &mut self.requests,
-                    caller,
-                    &asked.read,
-                    Consistency::within(asked.staleness_max_millis),
-                )
+                let consistency = Consistency::within(asked.staleness_max_millis);
+                items.get(groups, requests, caller, &asked.read, consistency)
             }
             Kind::Query => {
                 let asked = message::<ArchivedEventual<QueryRequest<'_>>>(payload)?;
                 let consistency = Consistency::within(asked.staleness_max_millis);
-                self.items.query(
-                    &mut self.groups,
-                    &mut self.requests,
-                    caller,
-                    &asked.read,
-                    consistency,
-                    progress,
-                )
+                items.query(groups, requests, caller, &asked.read, consistency, progress)
             }
             Kind::Scan => {
                 let asked = message::<ArchivedEventual<ScanRequest<'_>>>(payload)?;
                 let consistency = Consistency::within(asked.staleness_max_millis);
-                self.items.scan(
-                    &mut self.groups,
-                    &mut self.requests,
-                    caller,
-                    &asked.read,
-                    consistency,
-                    progress,
-                )
+                items.scan(groups, requests, caller, &asked.read, consistency, progress)
             }
             Kind::BatchGet => {
                 let asked = message::<ArchivedEventual<BatchGetRequest<'_>>>(payload)?;
                 let consistency = Consistency::within(asked.staleness_max_millis);
-                self.items.batch_get(
-                    &mut self.groups,
-                    &mut self.requests,
-                    caller,
-                    &asked.read,
-                    consistency,
-                    progress,
-                )
+                items.batch_get(groups, requests, caller, &asked.read, consistency, progress)
             }
             _ => Err(Refusal::constant(
                 ErrorCode::UnsupportedVersion,

@@ -23,9 +23,8 @@ use crate::admin::{
     RestoreCommand,
 };
 use crate::audit::{Record, Sender};
-use crate::cluster::SystemState;
+use crate::cluster::{SystemState, TopologyNode};
 use crate::recover::{RecoverCommand, RecoverStep};
-use crate::replication::TopologyNode;
 use crate::rights::{Limit, RightsCommand, is_revocable};
 use crate::shard::control::Control;
 use crate::shard::groups::Groups;
