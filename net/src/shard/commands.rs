@@ -13,10 +13,11 @@ use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
 use super::groups::Groups;
 use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
+use crate::admin::NodeDescription;
 use crate::machine::ConnId;
 use crate::recover::Drive;
 use crate::replication::state_transfer::CopyBudget;
-use crate::replication::{Joined, NodeDescription, NotDivided, Replication, TopologyNode};
+use crate::replication::{Joined, NotDivided, Replication, TopologyNode};
 use crate::rights::Policy;
 
 impl Shard {
@@ -25,7 +26,7 @@ impl Shard {
     /// # Errors
     /// Why the transfer was not started.
     pub fn hand_over(&mut self, group: GroupId, to: Peer, now: Nanos) -> Result<(), String> {
-        self.groups.hand_over(group, to, now)
+        self.groups.hand_over(group, to, now).map_err(|it| it.message)
     }
 
     /// A message from a shard of this node arrived.
@@ -48,7 +49,7 @@ impl Shard {
                 millis - std::mem::replace(&mut clock.skipped_millis, millis);
             self.requests.recorder.unix_millis_at_zero = context.unix_millis_at_zero;
             if let Some(lead) = self.control.system.lead_mut() {
-                lead.set_wall_clock(context.unix_millis_at_zero);
+                lead.context.unix_millis_at_zero = context.unix_millis_at_zero;
             }
         }
     }
@@ -76,7 +77,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn grow(&mut self, node: TopologyNode, replaces: Option<[u8; 16]>) -> Result<(), String> {
-        self.control.grow(&mut self.groups, &mut self.requests, node, replaces)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.grow(groups, requests, node, replaces).map_err(|it| it.message)
     }
 
     /// Activates the newest cluster version that this release supports, if every node has shown
@@ -85,7 +87,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed, with one line for each node that needs attention.
     pub fn finish_upgrade(&mut self) -> Result<(), String> {
-        self.control.finish_upgrade(&mut self.groups, &mut self.requests)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.finish_upgrade(groups, requests).map_err(|it| it.message)
     }
 
     /// Removes a node that is permanently gone and holds no replicas.
@@ -93,7 +96,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn strike_out(&mut self, node_id: &[u8; 16]) -> Result<(), String> {
-        self.control.strike_out(&mut self.groups, &mut self.requests, node_id)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.strike_out(groups, requests, node_id).map_err(|it| it.message)
     }
 
     /// Sets the random number of this process, and the hosts in the node's certificate.
@@ -102,7 +106,7 @@ impl Shard {
         (instance.process, instance.hosts) = (process, hosts);
     }
 
-    /// The response to [`AdminCommand::Describe`](crate::replication::AdminCommand::Describe).
+    /// The response to [`AdminCommand::Describe`](crate::admin::AdminCommand::Describe).
     #[must_use]
     pub fn describe(&self) -> NodeDescription {
         self.control.describe(&self.groups)
@@ -126,7 +130,7 @@ impl Shard {
 
     /// Takes a new or changed topology, which the node must persist.
     pub fn take_joined(&mut self) -> Option<Joined> {
-        self.control.joins.take()
+        self.control.node_list.unstored.take()
     }
 
     /// Sets the size above which partitions are split. `None` disables size-based splits.
@@ -372,7 +376,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn drain(&mut self, node_id: &[u8; 16], cancel: bool) -> Result<(), String> {
-        self.control.drain(&mut self.groups, &mut self.requests, node_id, cancel)
+        let Shard { control, groups, requests, .. } = self;
+        control.drain(groups, requests, node_id, cancel).map_err(|it| it.message)
     }
 
     /// Starts the draining of a node's shards from number `keeps` on, or with None cancels it.
@@ -380,7 +385,8 @@ impl Shard {
     /// # Errors
     /// Why nothing was changed.
     pub fn drain_shards(&mut self, node_id: &[u8; 16], keeps: Option<u16>) -> Result<(), String> {
-        self.control.drain_shards(&mut self.groups, &mut self.requests, node_id, keeps)
+        let Shard { control, groups, requests, .. } = self;
+        control.system.drain_shards(groups, requests, node_id, keeps).map_err(|it| it.message)
     }
 
     /// For simulations: divides the delays before rebalancing. Call it before the first turn.
@@ -400,9 +406,9 @@ impl Shard {
     /// Why nothing was changed.
     pub fn announce_maintenance(&mut self, node_id: &[u8; 16], nanos: u64) -> Result<(), String> {
         let now = self.groups.now;
-        let led = self.control.leads_system(&mut self.groups, &mut self.requests);
-        let (lead, _) = led.map_err(|_| super::control::nodes::NOT_SYSTEM_LEADER)?;
-        lead.announce_maintenance(node_id, now + nanos, now)
+        let led = self.control.system.serve(&mut self.groups, &mut self.requests);
+        let (lead, _) = led.map_err(|_| super::control::nodes::not_system_leader().message)?;
+        lead.maintenance.announce(&mut lead.context, &mut lead.placement, node_id, now + nanos, now)
     }
 
     /// Whether the shard can serve everything it has.

@@ -15,9 +15,12 @@ use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use crate::cluster::{DEAD_AFTER_NANOS, Seen, SystemState, Topology, TopologyNode};
+use crate::cluster::{
+    Catalog, Creations, DEAD_AFTER_NANOS, Placement, Rejected, Seen, SystemState, Topology,
+    TopologyNode,
+};
 
-/// A node for people, who know it by its host name or address.
+/// A node's name in messages for operators.
 pub(crate) fn name_of(place: usize, node: &TopologyNode) -> String {
     let at = if node.is_gone() { "a node".to_owned() } else { node.name() };
     format!("{at} (index {place}, node {:032x})", u128::from_be_bytes(node.node_id))
@@ -49,8 +52,8 @@ pub(crate) fn with_node(
     list.map_err(|error| error.to_string())
 }
 
-/// The list with the newest version in force that this program knows, once every node has `shown` that it
-/// knows it. Says of each other node what is to be done. `missed` says how long a shard was not heard.
+/// The list with this binary's newest version active, once every node has `shown` that it supports that version.
+/// Otherwise the error has advice for each node. `missed` returns how long a shard has been silent.
 pub(crate) fn with_newest_version(
     known: &Topology,
     shown: impl Fn(usize) -> Option<ClusterVersion>,
@@ -91,9 +94,38 @@ pub(crate) fn with_newest_version(
     Ok(Some(Topology { version: newest, ..known.clone() }))
 }
 
+impl Placement {
+    /// Whether no group has a member on the node.
+    fn check_members(
+        &self,
+        catalog: &Catalog,
+        creations: &Creations,
+        place: usize,
+    ) -> Result<(), Rejected> {
+        let held = self.held_by(place).filter(|(group, _)| !creations.is_going(catalog, *group));
+        let (mut told, mut untold) = (0, 0);
+        for (_, is_told) in held {
+            *(if is_told { &mut told } else { &mut untold }) += 1;
+        }
+        match (told, untold) {
+            (0, 0) => Ok(()),
+            (0, _) => Err(Rejected::temporary(format!(
+                "may hold members: the leaders of {} have not reported their members yet; try again",
+                counted(untold, "group")
+            ))),
+            _ => Err(format!(
+                "holds members of {}. They are replaced automatically if another node can take them: \
+                 check `forebay admin moves`, add a node with `forebay admin join` if there are fewer than three \
+                 others, and repeat this command. `forebay admin drain` replaces them without waiting for \
+                 rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`",
+                counted(told, "group")
+            ).into()),
+        }
+    }
+}
+
 impl SystemState {
-    /// The list without a node that is gone for good, and holds no member of any group. `me` is the place of
-    /// this one.
+    /// The list without a node that is permanently lost, and holds no member. `me` is the leader's own place.
     pub(crate) fn without_node<'a>(
         &self,
         known: &Topology,
@@ -101,56 +133,35 @@ impl SystemState {
         me: Option<usize>,
         grows: bool,
         see: impl Fn(Peer) -> Seen<'a>,
-    ) -> Result<Option<Topology>, String> {
+    ) -> Result<Option<Topology>, Rejected> {
         let place = known.place_of(node_id).ok_or("the cluster has no such node")?;
         let node = &known.nodes[place];
         if node.is_gone() {
             return Ok(None);
         }
         if !grows {
-            return Err("nodes cannot be removed from a cluster of `forebay dev`".to_owned());
+            return Err("nodes cannot be removed from a cluster of `forebay dev`".into());
         }
         let name = name_of(place, node);
-        check_silence(known, place, me, see).map_err(|words| format!("{name} {words}"))?;
-        self.check_members(place).map_err(|words| format!("{name} {words}"))?;
-        known.struck_out(place).map(Some).map_err(|error| error.to_string())
-    }
-
-    /// Whether no group has a member on the node.
-    fn check_members(&self, place: usize) -> Result<(), String> {
-        let held = self.placement.held_by(place).filter(|(group, _)| !self.is_going(*group));
-        let (mut told, mut untold) = (0, 0);
-        for (_, is_told) in held {
-            *(if is_told { &mut told } else { &mut untold }) += 1;
-        }
-        match (told, untold) {
-            (0, 0) => Ok(()),
-            (0, _) => Err(format!(
-                "may hold members: the leaders of {} have not reported their members yet; try again",
-                counted(untold, "group")
-            )),
-            _ => Err(format!(
-                "holds members of {}. They are replaced automatically if another node can take them: \
-                 check `forebay admin moves`, add a node with `forebay admin join` if there are fewer than three \
-                 others, and repeat this command. `forebay admin drain` replaces them without waiting for \
-                 rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`",
-                counted(told, "group")
-            )),
-        }
+        let checked = check_silence(known, place, me, see)
+            .and_then(|()| self.placement.check_members(&self.catalog, &self.creations, place));
+        checked.map_err(|it| Rejected { message: format!("{name} {}", it.message), ..it })?;
+        known.struck_out(place).map(Some).map_err(|error| error.to_string().into())
     }
 }
 
-/// Whether nobody hears the node, and nobody has for long.
+/// Fails if any node reaches this one, or if the leader has reached it recently.
 fn check_silence<'a>(
     known: &Topology,
     place: usize,
     me: Option<usize>,
     see: impl Fn(Peer) -> Seen<'a>,
-) -> Result<(), String> {
+) -> Result<(), Rejected> {
     let running = |evidence: &str| {
         Err(format!(
             "is still running: {evidence}; stop it first, and wait a moment if you just have"
-        ))
+        )
+        .into())
     };
     if me == Some(place) {
         return running("it leads the system group");
@@ -171,9 +182,9 @@ fn check_silence<'a>(
     }
     if missed < DEAD_AFTER_NANOS {
         let (seconds, least) = (missed / Nanos::PER_SECOND, DEAD_AFTER_NANOS / Nanos::PER_SECOND);
-        return Err(format!(
+        return Err(Rejected::temporary(format!(
             "was last reached {seconds} s ago, and may be restarting: it must be unreachable for {least} s; try again"
-        ));
+        )));
     }
     Ok(())
 }

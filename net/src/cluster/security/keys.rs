@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::items::{ACCESS_KEYS_KEY, Known, access_keys_item};
 use crate::cluster::security::encryption::NodeEncryption;
-use crate::cluster::{Context, Credentials, SystemState};
+use crate::cluster::{Archiving, Context, Credentials, Rejected};
 
 /// The item's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,9 +53,6 @@ impl Credentials {
     }
 
     /// Removes a key, if it is stored.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
     pub(crate) fn revoke_key(
         &mut self,
         context: &mut Context,
@@ -64,16 +61,8 @@ impl Credentials {
     ) -> Result<(), String> {
         let mut keys = self.access_keys.keys.clone();
         keys.retain(|key| key.info.id != id);
-        if keys == self.access_keys.keys { Ok(()) } else { self.store_keys(context, keys, now) }
-    }
-
-    fn store_keys(
-        &mut self,
-        context: &mut Context,
-        keys: Vec<AccessKey>,
-        now: Nanos,
-    ) -> Result<(), String> {
-        self.store_keys_item(context, AccessKeys { keys, ..self.access_keys }, now)
+        let next = AccessKeys { keys, ..self.access_keys };
+        if next == self.access_keys { Ok(()) } else { self.store_keys_item(context, next, now) }
     }
 
     /// Stores the item with a new revision.
@@ -91,34 +80,30 @@ impl Credentials {
         self.access_keys = next;
         Ok(())
     }
-}
 
-impl SystemState {
     /// Stores a key, unless exactly this one is stored already.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
-    pub(crate) fn create_key(&mut self, key: AccessKey, now: Nanos) -> Result<(), String> {
-        let (active, required) = (self.context.version, ClusterVersion::ACCESS_KEYS);
-        // A standalone node has marked its directory with the newest version.
-        if self.context.topology.is_some() && active < required {
-            return Err(format!(
-                "access keys require cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
-            ));
-        }
+    pub(crate) fn create_key(
+        &mut self,
+        context: &mut Context,
+        archiving: &Archiving,
+        key: AccessKey,
+        now: Nanos,
+    ) -> Result<(), Rejected> {
+        context.require("access keys require", ClusterVersion::ACCESS_KEYS)?;
         key.validate()?;
-        let mut keys = self.credentials.access_keys.keys.clone();
+        let mut keys = self.access_keys.keys.clone();
         match keys.iter().find(|it| it.info.id == key.info.id || it.info.name == key.info.name) {
             Some(stored) if *stored == key => return Ok(()),
             Some(stored) => {
                 let name = &stored.info.name;
                 return Err(format!(
                     "a key named {name} exists; revoke it, or choose another name"
-                ));
+                )
+                .into());
             }
             None => keys.push(key),
         }
-        self.credentials.check_new_secret(&self.context, &self.archiving)?;
-        self.credentials.store_keys(&mut self.context, keys, now)
+        self.check_new_secret(context, archiving)?;
+        Ok(self.store_keys_item(context, AccessKeys { keys, ..self.access_keys }, now)?)
     }
 }

@@ -6,10 +6,10 @@ use forebay_core::space::Claim;
 use forebay_core::table::TableSettings;
 use forebay_core::time::Nanos;
 
-use super::system_group::named;
-use super::{Control, Relay, System};
+use super::tables::named;
+use super::{Relay, System};
+use crate::admin::{AdminAnswer, ArchiveCommand, ArchiveState};
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, ArchiveCommand, ArchiveState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -29,7 +29,8 @@ impl Relay {
     ) -> Option<Nanos> {
         let (caller, known) = self.deletion_watch.as_ref()?;
         let due_at = caller.arrived_at + WATCH_NANOS;
-        if now < due_at && system.leader().is_some_and(|it| !it.has_other_deletion(known)) {
+        if now < due_at && system.leader().is_some_and(|it| !it.lingering.has_other_deletion(known))
+        {
             return Some(due_at);
         }
         requests.answer_admin(*caller, &AdminAnswer::Archive(Box::default()));
@@ -38,24 +39,24 @@ impl Relay {
     }
 }
 
-impl Control {
+impl System {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
     pub(super) fn archive_command(
         &mut self,
+        relay: &mut Relay,
         groups: &mut Groups,
         requests: &mut Requests,
         caller: Caller,
         command: ArchiveCommand,
     ) -> Result<Outcome, Refusal> {
-        let (now, now_micros, system) = (groups.now, groups.unix_micros(), self.system.group);
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let (now, now_micros, system) = (groups.now, groups.unix_micros(), self.group);
+        let lead = once_chosen!(self.serve(groups, requests));
         let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
         let (mut archived, mut holds) = Default::default();
         match command {
-            ArchiveCommand::Describe => lead.settle_encryption(now),
+            ArchiveCommand::Describe => {
+                lead.credentials.settle_encryption(&mut lead.context, &lead.archiving, now)
+            }
             ArchiveCommand::Report(report) => {
                 successor = lead.credentials.successor_with_key(&lead.context, &report);
                 begun = lead
@@ -63,7 +64,7 @@ impl Control {
                     .and_then(|()| lead.archiving.check_directories(&mut lead.context, now_micros))
             }
             ArchiveCommand::AwaitDeletion { known } => {
-                if let Some((earlier, _)) = self.relay.deletion_watch.replace((caller, known)) {
+                if let Some((earlier, _)) = relay.deletion_watch.replace((caller, known)) {
                     requests.answer_admin(earlier, &AdminAnswer::Archive(Box::default()));
                 }
                 return Ok(Outcome::Done);
@@ -76,7 +77,9 @@ impl Control {
             ArchiveCommand::Remember { cluster_id, changes } => {
                 archived = lead.archiving.remember(&mut lead.context, cluster_id, changes)
             }
-            ArchiveCommand::Holds(command) => holds = lead.hold_command(command),
+            ArchiveCommand::Holds(command) => {
+                holds = lead.archiving.hold_command(&mut lead.context, &lead.catalog, command)
+            }
             ArchiveCommand::Adopt { cluster_id } => {
                 begun = lead.archiving.adopt_folder(&mut lead.context, cluster_id)
             }
@@ -108,7 +111,7 @@ impl Control {
                 begun = lead.archiving.fork(&mut lead.context, cluster_id, now_micros)
             }
             ArchiveCommand::Definitions { known, after } => {
-                definitions = lead.definitions(known, after)
+                definitions = lead.archiving.definitions(&lead.catalog, known, after)
             }
             ArchiveCommand::Start { settings, node_id } => {
                 begun = lead.archiving.start(&mut lead.context, settings, node_id)
@@ -117,7 +120,7 @@ impl Control {
             ArchiveCommand::Flushed { table } => lead.table_flushed(TableId(table), now),
             ArchiveCommand::Table { name, is_archived } => {
                 let (table, _) = named(lead, &name)?;
-                let stored = lead.settings(table).expect("it was just found");
+                let stored = lead.catalog.settings(table).expect("it was just found");
                 if lead.archiving.archive().is_none() {
                     begun = Err("this cluster has no archive".to_owned());
                 } else if stored.archive_disabled == is_archived {
@@ -127,7 +130,7 @@ impl Control {
                 }
             }
         }
-        let answer = match (self.leads_system(groups, requests)?, begun) {
+        let answer = match (self.serve(groups, requests)?, begun) {
             ((_, Some(behind)), _) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
             (_, Err(reason)) => AdminAnswer::Refused(reason),
             ((lead, _), Ok(())) => AdminAnswer::Archive(Box::new(ArchiveState {

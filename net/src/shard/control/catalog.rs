@@ -9,9 +9,9 @@ use forebay_core::table::{
     SETTINGS_BYTES_MAX, TableRecord, TableSettings, TableStatus, from_json, to_json,
 };
 
-use super::Control;
-use super::system_group::check_name_is_free;
+use super::System;
 use super::table_settings::{definition_of, partitions_for};
+use super::tables::check_name_is_free;
 use crate::cluster::SystemState;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -25,7 +25,7 @@ use crate::shard::request::waiting::Wait;
 const PAGE_BYTES: usize = 512 * 1024;
 const PAGE_TABLES: usize = 64;
 
-impl Control {
+impl System {
     /// Responds only with what is chosen. A request runs again when it is, and then changes nothing.
     pub(in crate::shard) fn change_catalog(
         &mut self,
@@ -37,7 +37,7 @@ impl Control {
     ) -> Result<Outcome, Refusal> {
         let asked_micros = groups.unix_millis(caller) * 1000;
         let certified = requests.connections.region(caller.conn).map(str::to_owned);
-        let (lead, behind) = self.leads_system(groups, requests)?;
+        let (lead, behind) = self.serve(groups, requests)?;
         let mut greeting = None;
         match &request {
             CatalogRequest::ChangeReplicas { table, change } => {
@@ -64,13 +64,10 @@ impl Control {
                 lead.rebuild(TableId(*table), index.as_deref(), asked_micros)?;
             }
         }
-        let lead = match self.leads_system(groups, requests)? {
-            (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
-            (lead, None) => lead,
-        };
+        let lead = once_chosen!(self.serve(groups, requests));
         let mut reply = ChangeReply {
             now_micros: groups.unix_micros(),
-            generation: lead.generation(),
+            generation: lead.deriving.generation(),
             definitions: greeting.iter().map(|it| to_json(it).into_bytes()).collect(),
             ..ChangeReply::default()
         };
@@ -87,9 +84,10 @@ impl Control {
             reply.records.push(to_json(&page).into_bytes());
         }
         if let CatalogRequest::Exists { table } = request {
-            reply.count = lead.table(TableId(table)).is_some().into();
+            reply.count = lead.catalog.table(TableId(table)).is_some().into();
             if table == 0 {
-                reply.records = lead.silent_regions().map(|it| it.clone().into_bytes()).collect();
+                reply.records =
+                    lead.credentials.silent_regions().map(|it| it.clone().into_bytes()).collect();
             }
         }
         requests.connections.reply(caller.conn, caller.correlation, &reply);
@@ -125,14 +123,16 @@ fn greet(
             format!("the certificate is not for {from}"),
         ));
     }
-    lead.note_contact(from);
-    let (table, status) = match lead.named(&source.name) {
+    lead.credentials.note_contact(from);
+    let (table, status) = match lead.catalog.named(&source.name) {
         Some(table) => (table.id, table.status),
-        None if lead.is_creating(&source.name) => return Ok(None),
+        None if lead.creations.is_creating(&source.name) => return Ok(None),
         None => {
             check_name_is_free(lead, &source.name)?;
-            let partitions_min = partitions_for(source.capacity, caps, lead.partitions_max())?;
-            lead.create_replica(
+            let partitions_min =
+                partitions_for(source.capacity, caps, lead.context.partitions_max())?;
+            lead.creations.create_replica(
+                &mut lead.context,
                 region,
                 (&source, settings),
                 &greeting,
@@ -146,7 +146,8 @@ fn greet(
         return Ok(None);
     }
     let replicas = |lead: &SystemState| {
-        let replicas = lead.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
+        let replicas =
+            lead.catalog.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
         let incarnation = |members: &Members| members.get(region).map(|it| it.incarnation);
         // A replica that was removed must not pass for the one that is added in its place.
         let is_meant = |it: &&Replicas| {
@@ -166,7 +167,7 @@ fn greet(
 
 fn read_page(lead: &SystemState, mut after: TableId, reply: &mut ChangeReply) {
     let mut bytes = 0;
-    for table in lead.listed_after(after) {
+    for table in lead.deriving.listed_after(&lead.catalog, after) {
         if bytes >= PAGE_BYTES || reply.definitions.len() == PAGE_TABLES {
             return reply.last_table = Some(after.0);
         }
@@ -183,9 +184,9 @@ fn read_changes(
 ) -> JournalPage {
     let mut page = JournalPage { cursor, ..JournalPage::default() };
     while !page.has_more
-        && let Some(table) = lead.journal().next(&mut page.cursor)
+        && let Some(table) = lead.deriving.journal().next(&mut page.cursor)
     {
-        if lead.is_usable(table) {
+        if lead.catalog.is_usable(table) {
             definitions.push(definition_of(lead, table));
         } else {
             page.removed.push(table.0);

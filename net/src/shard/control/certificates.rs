@@ -2,13 +2,12 @@
 //! certificate name in the node list, and finally that plain text has ended. [`crate::replication`]
 //! enforces both.
 
-use super::Control;
-use crate::cluster::name_of;
-use crate::replication::{Topology, TopologyNode};
+use super::{ReplicationSettings, System};
+use crate::cluster::{Rejected, Topology, TopologyNode, name_of};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 
-impl Control {
+impl System {
     /// Records the certificate name of a node that is already in the cluster, unless it is
     /// recorded.
     pub(super) fn name_node(
@@ -17,7 +16,7 @@ impl Control {
         requests: &mut Requests,
         known: &Topology,
         node: &TopologyNode,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let place = known.place_of(&node.node_id).expect("the caller found it");
         let Some(name) =
             node.certified.as_deref().filter(|name| known.lacks_name(place, Some(name)))
@@ -29,7 +28,7 @@ impl Control {
             return Err(
                 "node certificates can be recorded only after the upgrade is finished; run \
                  `forebay admin finish-upgrade`"
-                    .to_owned(),
+                    .into(),
             );
         }
         self.write_nodes(groups, requests, list)
@@ -41,22 +40,23 @@ impl Control {
     /// Nothing was changed. The message has one line for each node that needs attention.
     pub(super) fn end_plain_text(
         &mut self,
+        settings: &ReplicationSettings,
         groups: &mut Groups,
         requests: &mut Requests,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejected> {
         let known = self.nodes_to_change(groups)?;
         if known.secured {
             return Ok(());
         }
         if known.version.is_first() {
-            return Err("finish the upgrade first: `forebay admin finish-upgrade`".to_owned());
+            return Err("finish the upgrade first: `forebay admin finish-upgrade`".into());
         }
         let replication = groups.replication.as_deref().expect("it knows its cluster");
         let me = known.place_of(&groups.context.node_id);
         let mut lines = String::new();
         for (place, node) in known.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone()) {
             let is_plain = match Some(place) == me {
-                true => self.settings.certified.is_none(),
+                true => settings.certified.is_none(),
                 false => replication.mesh.speaks_plain_text(place),
             };
             let words = match node.certified {
@@ -71,7 +71,8 @@ impl Control {
                 "plain text cannot end yet: restart these nodes with `plain_text = true` in a \
                  [tls] section, or remove those that are permanently gone (`forebay admin \
                  forget`):{lines}"
-            ));
+            )
+            .into());
         }
         self.write_nodes(groups, requests, Topology { secured: true, ..known })
     }

@@ -19,18 +19,17 @@ use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
 use forebay_dynamodb::transfer::TransferAction;
 
-use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
+use super::tables::check_name_is_free;
 use super::{Control, System};
+use crate::admin::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::audit::{Record, Verdict};
 use crate::cluster::{NewTable, NotStored, RESTORES_MAX};
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 
 const POLL_NANOS: u64 = Nanos::PER_SECOND;
 /// Less than a router waits for the response.
@@ -84,7 +83,9 @@ impl Relay {
         let mut answer_poll = |poll: Caller, call| {
             // The jobs are only a hint: a worker claims one by storing it.
             let lead = system.leader().into_iter();
-            let jobs = lead.flat_map(|lead| lead.restoring_tables().filter_map(|id| lead.job(id)));
+            let jobs = lead.flat_map(|lead| {
+                lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id))
+            });
             let state = RestoreState {
                 unix_millis: groups.unix_micros() / 1000,
                 jobs: jobs.collect(),
@@ -122,26 +123,22 @@ impl Relay {
             .chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS))
             .min()
     }
-}
 
-impl Control {
     pub(super) fn backup_call(
         &mut self,
+        system: &mut System,
         groups: &mut Groups,
         requests: &mut Requests,
         caller: Caller,
         mut call: BackupCall,
+        required: ClusterVersion,
     ) -> Result<Outcome, Refusal> {
-        let mut required = ClusterVersion::TRANSFERS;
         if let BackupAction::Transfer(direction, TransferAction::Gated(action)) = call.action {
-            (call.action, required) =
-                (BackupAction::Transfer(direction, *action), ClusterVersion::TRANSFER_FORMATS);
+            call.action = BackupAction::Transfer(direction, *action);
         }
-        let may_start = self.relay.archives_on_demand && call.action.wants_archive();
-        let (lead, _) = self.leads_system(groups, requests)?;
-        if let BackupAction::Transfer(..) = call.action
-            && lead.context.check_version(required).is_err()
-        {
+        let may_start = self.archives_on_demand && call.action.wants_archive();
+        let (lead, _) = system.serve(groups, requests)?;
+        if lead.context.check_version(required).is_err() {
             let words = format!(
                 "such exports and imports require cluster version {required}; run `forebay admin finish-upgrade`"
             );
@@ -152,26 +149,22 @@ impl Control {
         if !starts_archive && !lead.archiving.archive().is_some_and(|archive| archive.is_on) {
             return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(no_archive())));
         }
-        if self.relay.calls.len() >= CALLS_MAX {
+        if self.calls.len() >= CALLS_MAX {
             return Err(Refusal::constant(
                 ErrorCode::Overloaded,
                 "too many backup calls are waiting",
             ));
         }
         // Ids follow the wall clock, so a result for an earlier leader matches no call here.
-        let id = (self.relay.last_id + 1).max(groups.unix_millis(caller) << 16);
-        self.relay.last_id = id;
+        let id = (self.last_id + 1).max(groups.unix_millis(caller) << 16);
+        self.last_id = id;
         let record = requests.recorder.running.clone();
-        self.relay.calls.push_back(Pending {
-            id,
-            caller,
-            call: Some(call),
-            starts_archive,
-            record,
-        });
+        self.calls.push_back(Pending { id, caller, call: Some(call), starts_archive, record });
         Ok(Outcome::Done)
     }
+}
 
+impl Control {
     /// Responds only with what is chosen. A request runs again when it is, and then changes nothing.
     pub(super) fn restore_command(
         &mut self,
@@ -182,10 +175,7 @@ impl Control {
         command: RestoreCommand,
     ) -> Result<Outcome, Refusal> {
         let now_micros = groups.unix_micros();
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.system.serve(groups, requests));
         let (mut definition, lists_all) = (None, command == RestoreCommand::List);
         let table = match command {
             RestoreCommand::Create { table, bytes } => {
@@ -193,7 +183,8 @@ impl Control {
                 return Ok(self.await_description(groups, requests, caller, id));
             }
             RestoreCommand::Describe { table } => {
-                let description = lead.describe(TableId(table)).ok_or(NotStored::UnknownTable)?;
+                let description = lead.catalog.describe(&lead.context, TableId(table));
+                let description = description.ok_or(NotStored::UnknownTable)?;
                 requests.reply_description(groups, caller, &description);
                 return Ok(Outcome::Done);
             }
@@ -203,7 +194,7 @@ impl Control {
                 return Ok(Outcome::Done);
             }
             RestoreCommand::Read { name } => {
-                let table = lead.named(&name).map(|table| table.id);
+                let table = lead.catalog.named(&name).map(|table| table.id);
                 definition = table.map(|table| definition_of(lead, table));
                 table
             }
@@ -228,12 +219,10 @@ impl Control {
                 None
             }
         };
-        let jobs = match self.leads_system(groups, requests)? {
-            (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
-            (lead, None) if lists_all => {
-                lead.restoring_tables().filter_map(|id| lead.job(id)).collect()
-            }
-            (lead, None) => table.and_then(|table| lead.job(table)).into_iter().collect(),
+        let lead = once_chosen!(self.system.serve(groups, requests));
+        let jobs = match lists_all {
+            true => lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id)).collect(),
+            false => table.and_then(|table| lead.catalog.job(table)).into_iter().collect(),
         };
         let state =
             RestoreState { unix_millis: groups.unix_micros() / 1000, jobs, definition, call: None };
@@ -258,12 +247,12 @@ impl Control {
         // Partitions begin half full, as after a split.
         let for_size = self.size_splits.bytes_max.map_or(0, |max| bytes.div_ceil(max / 2 + 1));
         let created_unix_millis = groups.unix_micros() / 1000;
-        let (lead, _) = self.leads_system(groups, requests)?;
+        let (lead, _) = self.system.serve(groups, requests)?;
         check_name_is_free(lead, &source.name)?;
-        if lead.restoring_tables().count() >= RESTORES_MAX {
+        if lead.catalog.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
         }
-        let max = lead.partitions_max();
+        let max = lead.context.partitions_max();
         let counted = settings.extended.as_mut().map(|it| it.count_partitions(caps, max.into()));
         // A restore must also succeed in a cluster that is too small for its warm throughput.
         if settings.restore.as_ref().is_some_and(|it| it.is_import()) {
@@ -273,7 +262,13 @@ impl Control {
         let partitions_min = partitions_for(source.capacity, caps, max)?.max(for_size);
         let (name, schema) = (source.name.clone(), source.schema.clone());
         let new = NewTable { name, schema, partitions: 0, created_unix_millis };
-        Ok(lead.create_closed(new, &source, settings, partitions_min)?)
+        Ok(lead.creations.create_closed(
+            &mut lead.context,
+            new,
+            &source,
+            settings,
+            partitions_min,
+        )?)
     }
 }
 

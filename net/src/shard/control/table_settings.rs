@@ -10,18 +10,17 @@ use forebay_core::message::{
 use forebay_core::table::{SETTINGS_BYTES_MAX, TableSettings};
 use forebay_core::time::Nanos;
 
-use super::Control;
 use super::regions::replica_change;
-use super::system_group::{named, new_table};
+use super::tables::{named, new_table};
+use super::{Control, System};
 use crate::cluster::{NotStored, SystemState};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::request::waiting::Wait;
 
-impl Control {
+impl System {
     pub(in crate::shard) fn describe_settings(
         &mut self,
         groups: &mut Groups,
@@ -29,14 +28,13 @@ impl Control {
         caller: Caller,
         request: &ArchivedDescribeSettingsRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.serve(groups, requests));
         let (table, _) = named(lead, request.name.get())?;
         Ok(reply(lead, groups, requests, caller, table))
     }
+}
 
+impl Control {
     pub(in crate::shard) fn configure_table(
         &mut self,
         groups: &mut Groups,
@@ -46,10 +44,7 @@ impl Control {
         request: &ArchivedConfigureTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let created_unix_millis = groups.unix_millis(caller);
-        let (lead, behind) = self.leads_system(groups, requests)?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
+        let lead = once_chosen!(self.system.serve(groups, requests));
         let (table, (settings, enforced)) = match &request.table {
             ArchivedConfigureTarget::Existing(table) => {
                 (TableId(table.to_native()), checked_settings(request, caps, lead)?)
@@ -57,8 +52,10 @@ impl Control {
             ArchivedConfigureTarget::New(create) => {
                 let (settings, enforced) = checked_settings(request, caps, lead)?;
                 let new = new_table(lead, create, created_unix_millis)?;
-                let partitions = partitions_for(enforced, caps, lead.partitions_max())?;
-                let table = lead.create_with_settings(new, settings, enforced, partitions)?;
+                let partitions = partitions_for(enforced, caps, lead.context.partitions_max())?;
+                let SystemState { creations, context, .. } = lead;
+                let table =
+                    creations.create_with_settings(context, new, settings, enforced, partitions)?;
                 return Ok(self.await_description(groups, requests, caller, table));
             }
             ArchivedConfigureTarget::Replica { action, region, table } => {
@@ -68,14 +65,12 @@ impl Control {
                 );
                 lead.change_replicas(table, &change, created_unix_millis * 1000)?;
                 // The second run changes nothing.
-                return Ok(match self.leads_system(groups, requests)? {
-                    (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),
-                    (lead, None) => reply(lead, groups, requests, caller, table),
-                });
+                let lead = once_chosen!(self.system.serve(groups, requests));
+                return Ok(reply(lead, groups, requests, caller, table));
             }
         };
         // Partitions that are too wide for the new capacity split when they are used.
-        partitions_for(enforced, caps, lead.partitions_max())?;
+        partitions_for(enforced, caps, lead.context.partitions_max())?;
         if !lead.store_settings(table, settings, enforced, groups.unix_micros())? {
             return Ok(reply(lead, groups, requests, caller, table));
         }
@@ -97,12 +92,12 @@ fn checked_settings(
     let mut settings = TableSettings::from_item(ItemRef::validate_new(&request.settings)?)?;
     if let Some(extended) = &mut settings.extended {
         extended
-            .count_partitions(caps, lead.partitions_max().into())
+            .count_partitions(caps, lead.context.partitions_max().into())
             .map_err(NotStored::Invalid)?;
     }
     let enforced = settings.declared_capacity.filter(|_| request.enforce_capacity);
     for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
-        partitions_for(index.declared_capacity, caps, lead.partitions_max())?;
+        partitions_for(index.declared_capacity, caps, lead.context.partitions_max())?;
     }
     Ok((TableSettings { restore: None, ..settings }, enforced))
 }
@@ -126,7 +121,7 @@ pub(super) fn definition_of(lead: &SystemState, table: TableId) -> Vec<u8> {
 
 fn item_of(lead: &SystemState, table: TableId) -> Item {
     let (record, settings) =
-        lead.table(table).zip(lead.settings(table)).expect("it was just found");
+        lead.catalog.table(table).zip(lead.catalog.settings(table)).expect("it was just found");
     settings.add_to(record.to_item())
 }
 

@@ -13,19 +13,18 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{RangeEnd, Visit};
 
-use super::Control;
 use super::system_group::no_space_for_records;
+use super::{Control, System};
+use crate::admin::{AdminAnswer, Recorded, Rejected};
 use crate::audit::{AuditCommand, Log, Queue, Record, Sender, Verdict};
 use crate::cluster::{self, Known, audit_key};
 use crate::refusal::Refusal;
-use crate::replication::AdminAnswer;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Progress, message};
-use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Shard};
-use describe::{Recorded, describe};
+use describe::describe;
 
 const REPEAT_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const PAGE_RECORDS: usize = 128;
@@ -42,7 +41,7 @@ pub(in crate::shard) struct Recorder {
     /// The record of the request whose handler is running.
     pub(super) running: Option<Record>,
     /// The error in that handler's response.
-    failure: Option<String>,
+    pub(super) failure: Option<Rejected>,
 }
 
 #[derive(Debug, Default)]
@@ -67,8 +66,8 @@ impl Recorder {
 
     pub(super) fn note_answer(&mut self, answer: &AdminAnswer) {
         self.failure = match answer {
-            AdminAnswer::Refused(words) => Some(words.clone()),
-            AdminAnswer::Backup(Err(error)) => Some(error.message.clone()),
+            AdminAnswer::Refused(words) => Some(words.clone().into()),
+            AdminAnswer::Backup(Err(error)) => Some(error.message.clone().into()),
             _ => None,
         };
     }
@@ -137,13 +136,13 @@ impl Shard {
             if lead.context.has_writes() {
                 return Err(no_space_for_records());
             }
-            lead.audit.request = Some(record.clone());
+            lead.context.audit.request = Some(record.clone());
         }
         (self.requests.recorder.running, self.requests.recorder.failure) = (Some(record), None);
         let outcome = self.call_handler(caller, payload, None);
         if let Some(lead) = self.control.system.leader_mut() {
-            lead.audit.bind_request(&lead.context);
-            lead.audit.request = None;
+            lead.context.bind_request();
+            lead.context.audit.request = None;
         }
         let requests = &mut self.requests;
         let record = requests.recorder.running.take().expect("handlers only read it");
@@ -153,14 +152,12 @@ impl Shard {
                 requests.send_refusal(caller, refusal);
                 return Ok(Outcome::Done);
             }
-            _ if recorded == Recorded::IfWritten => {}
+            _ if recorded == Recorded::Routine => {}
             (Err(refusal), _) if !is_repeated(refusal.code) => {
                 requests.record(record.refused(Verdict::Failed, &refusal.message));
             }
-            (_, Some(words))
-                if !words.contains("try again") && !words.contains("does not lead") =>
-            {
-                requests.record(record.refused(Verdict::Failed, &words));
+            (_, Some(Rejected { message, is_temporary: false })) => {
+                requests.record(record.refused(Verdict::Failed, &message));
             }
             (Ok(Outcome::Done), None) if recorded == Recorded::Always => requests.record(record),
             _ => {}
@@ -169,43 +166,13 @@ impl Shard {
     }
 }
 
-impl Control {
-    /// Sends the batches that are due. Returns when to run again.
-    pub(in crate::shard) fn send_records(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        now: Nanos,
-    ) -> Option<Nanos> {
-        let mut wake_at = None;
-        for log in Log::ALL {
-            let Recorder { outboxes, last_id, .. } = &mut requests.recorder;
-            let outbox = &mut outboxes[log as usize];
-            if outbox.sent.is_none() && outbox.queue.is_empty() {
-                continue;
-            }
-            let leader = self.auditing_leader(groups)?;
-            wake_at = Some(now + REPEAT_NANOS);
-            if outbox.sent.is_some() && now < outbox.repeat_at {
-                continue;
-            }
-            // Ids follow the wall clock, so that they differ from those before a restart.
-            *last_id = groups.unix_micros().max(*last_id + 1);
-            let (id, records) =
-                outbox.sent.get_or_insert_with(|| (*last_id, outbox.queue.take())).clone();
-            outbox.repeat_at = now + REPEAT_NANOS;
-            let message = ShardMessage::Audit { id, records, from: groups.me() };
-            self.post(groups, requests, leader, message, now);
-        }
-        wake_at
-    }
-
+impl System {
     /// The system group's leader, if the cluster's version has the audit log and the policy.
     pub(super) fn auditing_leader(&self, groups: &Groups) -> Option<Peer> {
         match groups.cluster() {
             _ if groups.stopping || groups.store.failure().is_some() => None,
             Some(cluster) if cluster.version() < ClusterVersion::AUDIT => None,
-            Some(_) => self.system_leader(groups),
+            Some(_) => self.leading_shard(groups),
             None => (!groups.is_clustered()).then_some(Peer(0)),
         }
     }
@@ -220,12 +187,12 @@ impl Control {
     ) -> bool {
         // Anyone can cause denials, so they must not use the space that is reserved for deletions.
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
-            && self.system.group.is_some_and(|group| groups.replica(group).lacks_space(0));
-        let lead = self.system.leader_mut();
+            && self.group.is_some_and(|group| groups.replica(group).lacks_space(0));
+        let lead = self.leader_mut();
         let lead =
             lead.filter(|it| !must_wait && it.context.check_version(ClusterVersion::AUDIT).is_ok());
-        lead.is_some_and(|it| it.audit.file_batch(&mut it.context, from, id, records, now))
-            && self.system.is_chosen(groups)
+        lead.is_some_and(|it| it.context.file_batch(from, id, records, now))
+            && self.is_chosen(groups)
     }
 
     pub(super) fn audit_command(
@@ -239,13 +206,7 @@ impl Control {
             AuditCommand::Read { log, after } => {
                 return self.read_records(groups, requests, caller, log, after);
             }
-            AuditCommand::Report(records) if requests.connections.is_node(caller.conn) => records,
-            AuditCommand::Report(_) => {
-                return Err(Refusal::constant(
-                    ErrorCode::AccessDenied,
-                    "only routers report denials",
-                ));
-            }
+            AuditCommand::Report(records) => records,
         };
         for mut record in records {
             record.bound();
@@ -264,10 +225,8 @@ impl Control {
         log: Log,
         after: u64,
     ) -> Result<Outcome, Refusal> {
-        if let (_, Some(behind)) = self.leads_system(groups, requests)? {
-            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
-        }
-        let (group, mut records) = (self.system.group.expect("this shard leads it"), Vec::new());
+        once_chosen!(self.serve(groups, requests));
+        let (group, mut records) = (self.group.expect("this shard leads it"), Vec::new());
         let [newest, known] = [u64::MAX, after].map(|sequence| audit_key(log, sequence));
         let (from, to) = (Bound::Included(newest.as_bytes()), Bound::Excluded(known.as_bytes()));
         let end = groups.store.range(group, from, to, true, &mut |key, item| {
@@ -284,5 +243,49 @@ impl Control {
             )),
             _ => Ok(requests.answer_admin(caller, &AdminAnswer::Audit(records))),
         }
+    }
+}
+
+impl Control {
+    /// Sends the batches that are due. Returns when to run again.
+    pub(in crate::shard) fn send_records(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        let mut wake_at = None;
+        for log in Log::ALL {
+            let Recorder { outboxes, last_id, .. } = &mut requests.recorder;
+            let outbox = &mut outboxes[log as usize];
+            if outbox.sent.is_none() && outbox.queue.is_empty() {
+                continue;
+            }
+            let leader = self.system.auditing_leader(groups)?;
+            wake_at = Some(now + REPEAT_NANOS);
+            if outbox.sent.is_some() && now < outbox.repeat_at {
+                continue;
+            }
+            // Ids follow the wall clock, so that they differ from those before a restart.
+            *last_id = groups.unix_micros().max(*last_id + 1);
+            let (id, records) =
+                outbox.sent.get_or_insert_with(|| (*last_id, outbox.queue.take())).clone();
+            outbox.repeat_at = now + REPEAT_NANOS;
+            let message = ShardMessage::Audit { id, records, from: groups.me() };
+            self.post(groups, requests, leader, message, now);
+        }
+        wake_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_whose_message_says_try_again_is_still_final() {
+        let mut recorder = Recorder::default();
+        recorder.note_answer(&AdminAnswer::Refused("no host is named try again".to_owned()));
+        assert!(!recorder.failure.unwrap().is_temporary);
     }
 }

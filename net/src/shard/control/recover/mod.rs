@@ -18,7 +18,8 @@ use forebay_dynamodb::auth::AccessKey;
 use forebay_storage::store::{GroupOrdinal, Read, Refused};
 
 use self::chosen::ChosenTimes;
-use super::Control;
+use super::{Control, NodeList, System};
+use crate::admin::AdminAnswer;
 use crate::cluster::security::encryption::Credentials;
 use crate::cluster::{self, Topology, member_payload};
 use crate::partition::Blocked;
@@ -27,7 +28,7 @@ use crate::recover::{
     Bytes, CatalogImage, Drive, PHANTOM, RecoverCommand, RecoverStep, ReplicaId, Seal, TableImage,
 };
 use crate::refusal::Refusal;
-use crate::replication::{AdminAnswer, MemberState, Proposal};
+use crate::replication::{MemberState, Proposal};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -63,131 +64,7 @@ fn forced(groups: &Groups, id: ReplicaId, ballot: Ballot) -> Option<GroupOrdinal
     (replica.leads_by_force() && replica.figures().promised == ballot).then_some(group)
 }
 
-impl Control {
-    pub(super) fn recover_command(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        caller: Caller,
-        command: RecoverCommand,
-    ) -> Result<Outcome, Refusal> {
-        let Some(cluster) = groups.cluster() else {
-            return Err(Refusal::constant(ErrorCode::Overloaded, "this shard knows no cluster"));
-        };
-        let answer = match command {
-            RecoverCommand::Count => {
-                let led = cluster
-                    .members
-                    .statuses()
-                    .filter(|it| it.serves && cluster.holds_lease(it.ordinal, groups.now));
-                Ok(RecoverAnswer::Count(
-                    led.count(),
-                    self.system.leader().map(|it| it.group_count()),
-                ))
-            }
-            RecoverCommand::Survey(from) => Ok(RecoverAnswer::Survey(reports::survey(
-                groups,
-                cluster,
-                &self.recovering.drive,
-                from,
-            ))),
-            RecoverCommand::Definitions(after) => {
-                Ok(reports::definitions(groups, &requests.policy, after))
-            }
-            RecoverCommand::Inspect(id) => reports::find(groups, id).map_or(Ok(Changed), |it| {
-                self.recovering.chosen.inspect(groups, it).map(RecoverAnswer::Details)
-            }),
-            RecoverCommand::HasRecord(id, position, hash) => reports::find(groups, id)
-                .map_or(Ok(Changed), |it| reports::has_record(groups, it, position, hash)),
-            RecoverCommand::Read(id, from) => reports::find(groups, id)
-                .map_or(Ok(Changed), |it| reports::read(groups, it, &from.0)),
-            _ if cluster.version() < ClusterVersion::FORCED_RECOVERY => {
-                return Err(invalid("a recovery requires cluster version 15"));
-            }
-            RecoverCommand::Bar { session, topology, bars_drive } => {
-                Ok(self.bar(groups, session, &topology, bars_drive)?)
-            }
-            RecoverCommand::Step(session, _) if self.recovering.session != Some(session) => {
-                return Err(invalid("the shard has restarted, or another recovery has taken over"));
-            }
-            RecoverCommand::Step(_, step) => match self.recovering.chosen.prepare(groups, &step) {
-                Ok(()) => Ok(self.recover_step(groups, requests, step)?),
-                Err(blocked) => Err(blocked),
-            },
-        };
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(Blocked::Page(page)) => return Ok(Outcome::Fetch(page, None)),
-            Err(_) => RecoverAnswer::Corrupt,
-        };
-        Ok(requests.answer_admin(caller, &AdminAnswer::Recover(Box::new(answer))))
-    }
-
-    fn bar(
-        &mut self,
-        groups: &Groups,
-        session: u64,
-        list: &Topology,
-        bars_drive: bool,
-    ) -> Result<RecoverAnswer, Refusal> {
-        if !groups.grows() {
-            return Err(invalid("a cluster of `forebay dev` cannot be recovered online"));
-        }
-        if bars_drive && !groups.store.is_driveless {
-            return Err(invalid("the shard's drive is back"));
-        }
-        self.recovering.session = Some(session);
-        self.recovering.must_bar_drive = bars_drive && !self.recovering.drive.is_barred;
-        // A shard gets a list only after its node has stored it.
-        let known = groups.cluster().and_then(|it| it.topology()).expect("it is in a cluster");
-        if known.merged(list).is_ok_and(|all| all == **known) {
-            return Ok(if self.recovering.must_bar_drive {
-                later("its list of drives")
-            } else {
-                Done
-            });
-        }
-        if groups.me().is_first_shard() {
-            self.adopt_nodes(groups, list);
-        }
-        Ok(later("its node list"))
-    }
-
-    fn recover_step(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        step: RecoverStep,
-    ) -> Result<RecoverAnswer, Refusal> {
-        if groups.cluster().is_none_or(|it| it.wal_check.waits()) {
-            return Ok(later("the check of its WAL"));
-        }
-        let answer = match step {
-            RecoverStep::Create { record, definition } => {
-                self.create_unreleased(groups, &record, &definition.0)?
-            }
-            RecoverStep::Force { replica, survivors, seen } => {
-                force(groups, replica, &survivors, seen)
-            }
-            RecoverStep::Write(id, ballot, rows) => {
-                forced(groups, id, ballot).map(|it| write(groups, it, &rows)).transpose()?
-            }
-            RecoverStep::RestoreKeys(id, ballot, revision, keys) => forced(groups, id, ballot)
-                .map(|it| self.restore_keys(groups, it, revision, keys))
-                .transpose()?,
-            RecoverStep::Release(id, ballot) => self.release_forced(groups, id, ballot),
-            RecoverStep::Discard(id) => {
-                self.drop_relic(groups, id.group, id.member);
-                Some(reports::find(groups, id).map_or(Done, |_| later("a replica to be dropped")))
-            }
-            RecoverStep::Audit(..) => Some(Done),
-            RecoverStep::Record(_) | RecoverStep::Resync(..) | RecoverStep::Flush => {
-                self.record_loss(groups, requests, &step)
-            }
-        };
-        Ok(answer.unwrap_or(Changed))
-    }
-
+impl System {
     fn create_unreleased(
         &mut self,
         groups: &mut Groups,
@@ -213,7 +90,7 @@ impl Control {
         let members = members.map_err(|_| Refusal::malformed())?;
         let replication = groups.replication.as_deref_mut().expect("it is in a cluster");
         match replication.create(&mut groups.store, group, own.id, members, &payload) {
-            Ok((ordinal, _)) if group == GroupId::SYSTEM => self.system.group = Some(ordinal),
+            Ok((ordinal, _)) if group == GroupId::SYSTEM => self.group = Some(ordinal),
             Ok(_) => {}
             Err(Refused::Overloaded) => return Ok(Some(later("a checkpoint"))),
             Err(refused) => return Err(refused.into()),
@@ -237,9 +114,158 @@ impl Control {
                 return Ok(later("its disk"));
             }
         };
-        let item = Credentials::restored_item(&self.system.encryption, stored, revision, keys);
+        let item = Credentials::restored_item(&self.encryption, stored, revision, keys);
         let item = item.map_err(|words| Refusal::new(ErrorCode::InvalidRequest, words))?;
         item.map_or(Ok(Done), |item| write(groups, group, &[(Bytes(key), Bytes(item))]))
+    }
+
+    fn record_loss(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        step: &RecoverStep,
+    ) -> Option<RecoverAnswer> {
+        self.group.filter(|it| groups.leads(*it))?;
+        let now_micros = groups.unix_micros();
+        let Ok((lead, None)) = self.serve(groups, requests) else {
+            return Some(later("the system group"));
+        };
+        match step {
+            RecoverStep::Record(record) => lead.replace_partition(record)?,
+            RecoverStep::Resync(base, lost) => lead.resync(*base, lost, now_micros),
+            _ => {}
+        }
+        Some(RecoverAnswer::Ballot(lead.ballot))
+    }
+}
+
+impl Recovering {
+    fn bar(
+        &mut self,
+        node_list: &mut NodeList,
+        groups: &Groups,
+        session: u64,
+        list: &Topology,
+        bars_drive: bool,
+    ) -> Result<RecoverAnswer, Refusal> {
+        if !groups.grows() {
+            return Err(invalid("a cluster of `forebay dev` cannot be recovered online"));
+        }
+        if bars_drive && !groups.store.is_driveless {
+            return Err(invalid("the shard's drive is back"));
+        }
+        self.session = Some(session);
+        self.must_bar_drive = bars_drive && !self.drive.is_barred;
+        // A shard gets a list only after its node has stored it.
+        let known = groups.cluster().and_then(|it| it.topology()).expect("it is in a cluster");
+        if known.merged(list).is_ok_and(|all| all == **known) {
+            return Ok(if self.must_bar_drive { later("its list of drives") } else { Done });
+        }
+        if groups.me().is_first_shard() {
+            node_list.adopt(groups, list);
+        }
+        Ok(later("its node list"))
+    }
+}
+
+impl Control {
+    pub(super) fn recover_command(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        command: RecoverCommand,
+        required: ClusterVersion,
+    ) -> Result<Outcome, Refusal> {
+        let Some(cluster) = groups.cluster() else {
+            return Err(Refusal::constant(ErrorCode::Overloaded, "this shard knows no cluster"));
+        };
+        let answer = match command {
+            RecoverCommand::Count => {
+                let led = cluster
+                    .members
+                    .statuses()
+                    .filter(|it| it.serves && cluster.holds_lease(it.ordinal, groups.now));
+                Ok(RecoverAnswer::Count(
+                    led.count(),
+                    self.system.leader().map(|it| it.catalog.group_count()),
+                ))
+            }
+            RecoverCommand::Survey(from) => Ok(RecoverAnswer::Survey(reports::survey(
+                groups,
+                cluster,
+                &self.recovering.drive,
+                from,
+            ))),
+            RecoverCommand::Definitions(after) => {
+                Ok(reports::definitions(groups, &requests.policy, after))
+            }
+            RecoverCommand::Inspect(id) => reports::find(groups, id).map_or(Ok(Changed), |it| {
+                self.recovering.chosen.inspect(groups, it).map(RecoverAnswer::Details)
+            }),
+            RecoverCommand::HasRecord(id, position, hash) => reports::find(groups, id)
+                .map_or(Ok(Changed), |it| reports::has_record(groups, it, position, hash)),
+            RecoverCommand::Read(id, from) => reports::find(groups, id)
+                .map_or(Ok(Changed), |it| reports::read(groups, it, &from.0)),
+            _ if cluster.version() < required => {
+                return Err(invalid("a recovery requires cluster version 15"));
+            }
+            RecoverCommand::Bar { session, topology, bars_drive } => Ok(self.recovering.bar(
+                &mut self.node_list,
+                groups,
+                session,
+                &topology,
+                bars_drive,
+            )?),
+            RecoverCommand::Step(session, _) if self.recovering.session != Some(session) => {
+                return Err(invalid("the shard has restarted, or another recovery has taken over"));
+            }
+            RecoverCommand::Step(_, step) => match self.recovering.chosen.prepare(groups, &step) {
+                Ok(()) => Ok(self.recover_step(groups, requests, step)?),
+                Err(blocked) => Err(blocked),
+            },
+        };
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(Blocked::Page(page)) => return Ok(Outcome::Fetch(page, None)),
+            Err(_) => RecoverAnswer::Corrupt,
+        };
+        Ok(requests.answer_admin(caller, &AdminAnswer::Recover(Box::new(answer))))
+    }
+
+    fn recover_step(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        step: RecoverStep,
+    ) -> Result<RecoverAnswer, Refusal> {
+        if groups.cluster().is_none_or(|it| it.wal_check.waits()) {
+            return Ok(later("the check of its WAL"));
+        }
+        let answer = match step {
+            RecoverStep::Create { record, definition } => {
+                self.system.create_unreleased(groups, &record, &definition.0)?
+            }
+            RecoverStep::Force { replica, survivors, seen } => {
+                force(groups, replica, &survivors, seen)
+            }
+            RecoverStep::Write(id, ballot, rows) => {
+                forced(groups, id, ballot).map(|it| write(groups, it, &rows)).transpose()?
+            }
+            RecoverStep::RestoreKeys(id, ballot, revision, keys) => forced(groups, id, ballot)
+                .map(|it| self.system.restore_keys(groups, it, revision, keys))
+                .transpose()?,
+            RecoverStep::Release(id, ballot) => self.release_forced(groups, id, ballot),
+            RecoverStep::Discard(id) => {
+                self.system.drop_relic(groups, id.group, id.member);
+                Some(reports::find(groups, id).map_or(Done, |_| later("a replica to be dropped")))
+            }
+            RecoverStep::Audit(..) => Some(Done),
+            RecoverStep::Record(_) | RecoverStep::Resync(..) | RecoverStep::Flush => {
+                self.system.record_loss(groups, requests, &step)
+            }
+        };
+        Ok(answer.unwrap_or(Changed))
     }
 
     fn release_forced(
@@ -259,25 +285,6 @@ impl Control {
         }
         groups.replication.as_deref_mut()?.release_forced(&mut groups.store, group, groups.now);
         Some(later("the survivors to accept the release"))
-    }
-
-    fn record_loss(
-        &mut self,
-        groups: &mut Groups,
-        requests: &mut Requests,
-        step: &RecoverStep,
-    ) -> Option<RecoverAnswer> {
-        self.system.group.filter(|it| groups.leads(*it))?;
-        let now_micros = groups.unix_micros();
-        let Ok((lead, None)) = self.leads_system(groups, requests) else {
-            return Some(later("the system group"));
-        };
-        match step {
-            RecoverStep::Record(record) => lead.replace_partition(record)?,
-            RecoverStep::Resync(base, lost) => lead.resync(*base, lost, now_micros),
-            _ => {}
-        }
-        Some(RecoverAnswer::Ballot(lead.ballot))
     }
 }
 
