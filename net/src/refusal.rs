@@ -7,20 +7,21 @@ use core::net::SocketAddr;
 use std::borrow::Cow;
 
 use forebay_client::availability::Outcome;
-use forebay_core::admission::Cause;
+use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::ItemError;
 use forebay_core::key::KeyError;
-use forebay_core::message::{ErrorCode, ErrorReply};
+use forebay_core::message::{ErrorCause, ErrorCode, ErrorReply, compat};
 use forebay_core::table::TableError;
 use forebay_core::time::Nanos;
+use forebay_core::transaction::CONFLICT;
 use forebay_storage::store::{GroupOrdinal, Refused};
 
 /// The message of a node that has not joined a cluster yet.
-pub(crate) const NO_CLUSTER: &str = "this node is in no cluster yet; create one with `forebay admin init`, or add the node to an \
+const NO_CLUSTER: &str = "this node is in no cluster yet; create one with `forebay admin init`, or add the node to an \
      existing cluster with `forebay admin join`";
 /// The message of a group that has permanently lost its quorum.
-pub(crate) const QUORUM_LOST: &str = "this group has lost most of its members and their data, so acknowledged writes may be \
+const QUORUM_LOST: &str = "this group has lost most of its members and their data, so acknowledged writes may be \
      missing; it is unavailable until a node with its data returns, or an operator runs `forebay admin recover`";
 
 /// The message for a key whose partition has no replica on this shard.
@@ -30,10 +31,11 @@ const MESSAGE_BYTES_MAX: usize = 512;
 /// The retry delay while a group has no leader.
 pub(crate) const RETRY_NANOS: u64 = 20 * Nanos::PER_MILLI;
 
-/// An error code with a human-readable message.
+/// An error code with its cause and a human-readable message.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) code: ErrorCode,
+    pub(crate) cause: ErrorCause,
     pub(crate) message: Cow<'static, str>,
     pub(crate) retry_after_micros: u64,
     /// The current item, when a failed condition was asked to return it.
@@ -51,6 +53,7 @@ impl Refusal {
     pub(crate) fn constant(code: ErrorCode, message: &'static str) -> Refusal {
         Refusal {
             code,
+            cause: ErrorCause::Other,
             message: Cow::Borrowed(message),
             retry_after_micros: 0,
             item: None,
@@ -64,6 +67,32 @@ impl Refusal {
         // A message can quote the request, so its length must be limited.
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
         Refusal { message: Cow::Owned(message), ..Refusal::constant(code, "") }
+    }
+
+    fn because(self, cause: ErrorCause) -> Refusal {
+        Refusal { cause, ..self }
+    }
+
+    /// The message must start with one of DynamoDB's names for a throttle.
+    pub(crate) fn throttled(message: String) -> Refusal {
+        Refusal::new(ErrorCode::Overloaded, message).because(ErrorCause::Throttled)
+    }
+
+    pub(crate) fn shed() -> Refusal {
+        Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE).because(ErrorCause::Shed)
+    }
+
+    pub(crate) fn conflict() -> Refusal {
+        Refusal::constant(ErrorCode::Overloaded, CONFLICT).because(ErrorCause::Conflict)
+    }
+
+    pub(crate) fn no_cluster() -> Refusal {
+        Refusal::constant(ErrorCode::NotLeader, NO_CLUSTER).because(ErrorCause::Leaderless)
+    }
+
+    pub(crate) fn quorum_lost() -> Refusal {
+        let refusal = Refusal::constant(ErrorCode::NotLeader, QUORUM_LOST);
+        refusal.because(ErrorCause::Leaderless).retry_after(RETRY_NANOS)
     }
 
     /// The key is behind a split's fence. If the request cannot wait there, the client retries.
@@ -89,7 +118,7 @@ impl Refusal {
 
     /// The partition is on other shards.
     pub(crate) fn not_here() -> Refusal {
-        Refusal::constant(ErrorCode::WrongPartition, NOT_HERE)
+        Refusal::constant(ErrorCode::WrongPartition, NOT_HERE).because(ErrorCause::NotHere)
     }
 
     /// The request uses an outdated table description, and a newer one is available.
@@ -103,25 +132,22 @@ impl Refusal {
 
     /// Whether this is only a redirect to another shard.
     pub(crate) fn is_redirect(&self) -> bool {
-        self.is_leader_redirect() || self.message == NOT_HERE
+        self.is_leader_redirect() || self.cause == ErrorCause::NotHere
     }
 
     /// Whether this is only a redirect to the leader. Other `NotLeader` errors have a message that
     /// the client must see.
     pub(crate) fn is_leader_redirect(&self) -> bool {
-        self.code == ErrorCode::NotLeader && ![NO_CLUSTER, QUORUM_LOST].contains(&&*self.message)
-    }
-
-    /// Whether a table's or partition's capacity limit caused the error.
-    pub(crate) fn is_throttle(&self) -> bool {
-        self.code == ErrorCode::Overloaded && Cause::named_in(&self.message).is_some()
+        self.code == ErrorCode::NotLeader && self.cause != ErrorCause::Leaderless
     }
 
     /// How the request counts for its table's availability; None if the client goes on to another shard.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         use ErrorCode::{ShuttingDown, TooStale, WrongPartition};
         let goes_on = matches!(self.code, WrongPartition | TooStale | ShuttingDown);
-        (!goes_on && !self.is_leader_redirect()).then(|| Outcome::of_code(self.code, &self.message))
+        let outcome = Outcome::of_cause(self.code, self.cause);
+        debug_assert_eq!(outcome, Outcome::of_code(self.code, &self.message), "{self:?}");
+        (!goes_on && !self.is_leader_redirect()).then_some(outcome)
     }
 
     /// Sets the retry delay.
@@ -138,7 +164,7 @@ impl Refusal {
     }
 
     pub(crate) fn malformed() -> Refusal {
-        Refusal::constant(ErrorCode::MalformedMessage, forebay_core::message::UNDECODABLE)
+        Refusal::constant(ErrorCode::MalformedMessage, compat::UNDECODABLE)
     }
 
     pub(crate) fn failed() -> Refusal {

@@ -65,6 +65,17 @@ const UNSAFE: [(&str, &str); 19] = [
     ("tools/src/cli/probe_disk/ring.rs", "disk operations in flight"),
 ];
 
+/// The files outside `compat` modules that seem to read the text of an error, and why they may.
+const READS_TEXT: &[(&str, &str)] = &[
+    ("bench/src/fleet/ports.rs", "the output of any store's process"),
+    ("bench/src/generator/slots.rs", "any store's error for a full disk"),
+    ("core/src/vector/schema.rs", "a stored schema, not an error"),
+    ("net/server/src/logging/line.rs", "does not log a value twice"),
+    ("storage/archive/src/objects/bucket/mod.rs", "the errors of S3"),
+    ("tools/simulator/src/losses/backups.rs", "tests the advice in a message"),
+    ("tools/src/cli/admin/can_stop.rs", "does not print a message twice"),
+];
+
 /// Crates in which some top-level modules import each other in a cycle.
 const CYCLES: [&str; 3] = ["core", "core/dynamodb", "storage"];
 
@@ -109,7 +120,7 @@ impl Source {
         if name == "tests.rs" || self.path.contains("/tests/") || self.path.contains("/benches/") {
             return "";
         }
-        let tests = ["#[cfg(test)]\nmod tests {", "#[cfg(test)]\nmod test {"];
+        let tests = ["#[cfg(test)]\nmod tests {", "#[cfg(test)]\nmod test {", ") mod tests {"];
         let end = tests.iter().filter_map(|mark| self.text.find(mark)).min();
         &self.text[..end.unwrap_or(self.text.len())]
     }
@@ -236,6 +247,34 @@ fn each_link_of_the_code_tour_opens_the_definition_that_it_names() {
         !is_defined || !has_word(&text, owner)
     });
     assert_none("stale links", stale.map(|(path, file)| format!("{path}: {file}")).collect());
+}
+
+/// The expressions in `text` that search or compare a value which is named like an error's message.
+fn reads_of_messages(text: &str) -> Vec<String> {
+    // Without white space, a chain of calls is on one line.
+    let code: String = text.lines().flat_map(|line| code_of(line).split_whitespace()).collect();
+    let code = code.replace(".get()", "").replace(".as_str()", "");
+    let names = "message words why reason problem error error.to_string() :?}\")";
+    let searches = "contains starts_with ends_with strip_prefix strip_suffix split_once find";
+    let searches_of = |name| searches.split(' ').map(move |search| format!("{name}.{search}("));
+    let comparisons = ["message==", "message!=", "words==", "words!=", ".message{"];
+    let reads = names.split(' ').flat_map(searches_of).chain(comparisons.map(str::to_owned));
+    reads.filter(|read| code.contains(read)).collect()
+}
+
+#[test]
+fn only_compat_modules_decide_by_the_text_of_an_error() {
+    assert_eq!(reads_of_messages("it.message\n  .get().contains(A)"), ["message.contains("]);
+    assert_eq!(reads_of_messages("if message == A {} // why.find(B)"), ["message=="]);
+
+    let mut findings = Vec::new();
+    for source in sources().iter().filter(|it| !has_word(&it.path, "compat")) {
+        let reads = reads_of_messages(source.production());
+        if reads.is_empty() == READS_TEXT.iter().any(|(path, _)| *path == source.path) {
+            findings.push(format!("{}: {reads:?}", source.path));
+        }
+    }
+    assert_none("decide by an ErrorCause, or correct READS_TEXT", findings);
 }
 
 #[test]

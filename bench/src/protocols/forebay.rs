@@ -353,7 +353,7 @@ fn outcome_of<'a>(frame: &Frame<'a>, is_replicated: bool) -> Result<Outcome<'a>,
         Some(Kind::ErrorReply) => {
             let reply = frame.message::<ArchivedErrorReply<'_>>().ok_or("error reply")?;
             let wish = reply.retry_after_micros.to_native();
-            if let Some(name) = forebay_core::admission::Cause::named_in(reply.message.get()) {
+            if let Some(name) = forebay_core::message::compat::throttle_name(reply.message.get()) {
                 let retry_after_nanos = wish.saturating_mul(Nanos::PER_MICRO);
                 return Ok(Outcome::Throttled { name, retry_after_nanos });
             }

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use forebay_core::message::ErrorCause;
+
 use crate::auth::Denial;
 use crate::http::Response;
 use crate::json::ObjectWriter;
@@ -88,6 +90,7 @@ impl Exception {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Error {
     pub(crate) exception: Exception,
+    pub(crate) cause: ErrorCause,
     pub(crate) message: String,
     /// One more member of the response: its name and its JSON.
     pub(crate) member: Option<(&'static str, Vec<u8>)>,
@@ -99,7 +102,7 @@ impl Error {
     pub(crate) fn new(exception: Exception, message: impl Into<String>) -> Error {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Error { exception, message, member: None, retry_after_millis: 0 }
+        Error { exception, cause: ErrorCause::Other, message, member: None, retry_after_millis: 0 }
     }
 
     pub(crate) fn validation(message: impl Into<String>) -> Error {

@@ -1,14 +1,13 @@
 //! Native requests and replies, as a router forwards them, and the exception for each native error.
 
-use forebay_core::admission::{Cause, OVERLOAD_THROTTLE, Units};
-use forebay_core::changes::lagging_index;
+use forebay_core::admission::Units;
 use forebay_core::item::ItemRef;
 use forebay_core::message::transact::{self, TransactReply};
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCode, IndexUnits, Kind,
-    Message, PageBudget, asking_version, split_consumed, versions_of,
+    ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCause, ErrorCode, HasCause,
+    IndexUnits, Kind, Message, PageBudget, asking_version, compat, split_consumed, versions_of,
 };
-use forebay_core::transaction::{CONFLICT, Response};
+use forebay_core::transaction::Response;
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
@@ -159,7 +158,7 @@ pub(crate) fn exception(
     table_arn: impl FnOnce() -> String,
 ) -> Error {
     let Some(code) = ErrorCode::from_wire(failure.code) else { return unreadable() };
-    let message = failure.message.as_str();
+    let (cause, message) = (failure.cause(), failure.message.as_str());
     let retry_after_millis = u32::try_from(failure.retry_after_micros.div_ceil(1_000)).unwrap_or(0);
     let exception = match code {
         ErrorCode::UnknownTable => return Error::not_found(),
@@ -167,9 +166,9 @@ pub(crate) fn exception(
         ErrorCode::ItemTooLarge => {
             return Error::validation("Item size to update has exceeded the maximum allowed size");
         }
-        ErrorCode::Overloaded if message == CONFLICT => return conflict(),
-        ErrorCode::Overloaded if let Some(reason) = Cause::named_in(message) => {
-            return Error { retry_after_millis, ..throttled(reason, message, &table_arn()) };
+        ErrorCode::Overloaded if cause == ErrorCause::Conflict => return conflict(),
+        ErrorCode::Overloaded if let Some(reason) = compat::throttle_name(message) => {
+            return Error { cause, retry_after_millis, ..throttled(reason, failure, &table_arn()) };
         }
         ErrorCode::InvalidRequest
         | ErrorCode::InvalidKey
@@ -190,7 +189,7 @@ pub(crate) fn exception(
         | ErrorCode::UnsupportedVersion
         | ErrorCode::UnknownKind => Exception::InternalServerError,
     };
-    Error { retry_after_millis, ..Error::new(exception, capitalized(message)) }
+    Error { cause, retry_after_millis, ..Error::new(exception, capitalized(message)) }
 }
 
 pub(crate) fn access<T>(archive: &[u8]) -> Result<&T>
@@ -210,7 +209,8 @@ pub(crate) fn unreadable() -> Error {
 }
 
 pub(crate) fn conflict() -> Error {
-    Error::new(Exception::TransactionConflict, "Transaction is ongoing for the item")
+    let message = "Transaction is ongoing for the item";
+    Error { cause: ErrorCause::Conflict, ..Error::new(Exception::TransactionConflict, message) }
 }
 
 pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
@@ -223,18 +223,17 @@ pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
     error
 }
 
-fn throttled(reason: &str, native_message: &str, arn: &str) -> Error {
-    let index = lagging_index(native_message);
+fn throttled(reason: &str, failure: &transact::Failure, arn: &str) -> Error {
+    let index = compat::lagging_index(&failure.message);
     let arn = index.map_or_else(|| arn.to_owned(), |name| format!("{arn}/index/{name}"));
     let mut reason =
         reason.replace("Table", if arn.contains("/index/") { "Index" } else { "Table" });
-    let limit = native_message.split(';').next().unwrap_or_default();
-    let (exception, member, message) = if limit.ends_with(Cause::ON_DEMAND_MAX) {
+    let (exception, member, message) = if compat::is_on_demand_max(&failure.message) {
         reason = reason.replace("Provisioned", "MaxOnDemand");
         let message =
             "Throughput exceeds the maximum OnDemandThroughput configured on table or index";
         (Exception::Throttling, "throttlingReasons", message)
-    } else if native_message == OVERLOAD_THROTTLE {
+    } else if failure.cause() == ErrorCause::Shed {
         let message = "Throughput exceeds the current capacity of your table or index. The shard that serves \
                        the key is overloaded; write more slowly, or add nodes.";
         (Exception::Throttling, "throttlingReasons", message)

@@ -58,13 +58,6 @@ impl Cause {
     /// take DynamoDB's name of that cause for a throttle.
     pub const ON_DEMAND_MAX: &str = " by its on-demand maximum";
 
-    /// The cause that an error message starts with, if it is a throttling error. Released clients
-    /// rely on this prefix.
-    #[must_use]
-    pub fn named_in(words: &str) -> Option<&'static str> {
-        Cause::NAMES.as_flattened().iter().copied().find(|name| words.starts_with(name))
-    }
-
     /// DynamoDB's name.
     #[must_use]
     pub fn name(self, operation: Operation) -> &'static str {

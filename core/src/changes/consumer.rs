@@ -4,19 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::brake::Brake;
 use super::{Config, IndexTarget, Place};
+use crate::message::compat::INDEX_THROTTLE;
 
 /// The message of a write that is throttled because its table's local indexes or stream lag. It starts with a cause
 /// that released clients know.
 pub const LAG_THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: the table's indexes or its stream lag behind; \
      check that their partitions have leaders, or write more slowly";
-/// The same for a global index, whose name follows.
-const INDEX_THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: the global index ";
-
-/// The global index that a throttling error blames.
-#[must_use]
-pub fn lagging_index(message: &str) -> Option<&str> {
-    message.strip_prefix(INDEX_THROTTLE)?.split(' ').next()
-}
 
 /// The owner of a cursor that is never dropped.
 #[derive(

@@ -70,7 +70,7 @@ mod tests;
 
 pub use brake::Allowance;
 pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
-pub use consumer::{Consumer, LAG_THROTTLE, lagging_index};
+pub use consumer::{Consumer, LAG_THROTTLE};
 pub use cursor::{Cursor, Cursors};
 pub use log::{Cause, ChangeLog, FULL_DISK_BUDGET_PART, LeaderWrite, QueuePhase, RecordBuffers};
 pub use old_image::ChangedIndexes;

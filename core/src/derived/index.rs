@@ -20,6 +20,7 @@ use crate::expression::SortKeyCondition;
 use crate::item::{ItemRef, ItemWriter, ValueRef};
 use crate::key::{KeyBuf, KeyError, KeyPart};
 use crate::limits::{ENCODED_KEY_BYTES_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
+use crate::message::ErrorCause;
 use crate::table::{Index, IndexSchema, KeyAttribute, KeySchema, Projected};
 use crate::vector::VectorSchema;
 
@@ -150,15 +151,20 @@ fn key_values<'a>(
     })
 }
 
-/// Checks an item that is about to be written against an index's name and schema. The error is DynamoDB's message.
-pub fn check_item(index: &str, schema: &IndexSchema, item: ItemRef<'_>) -> Result<(), String> {
+/// Checks an item that is about to be written against an index's name and schema. The error has DynamoDB's message.
+pub fn check_item(
+    index: &str,
+    schema: &IndexSchema,
+    item: ItemRef<'_>,
+) -> Result<(), (ErrorCause, String)> {
     const INVALID: &str = "One or more parameter values were invalid";
     if let Some(Err(problem)) = schema.vector().map(|it| it.packed(item)) {
-        return Err(format!("{INVALID}. {problem} IndexName: {index}"));
+        return Err((ErrorCause::Other, format!("{INVALID}. {problem} IndexName: {index}")));
     }
     for (attribute, value) in schema.keys().zip(key_values(schema, item)) {
         let key = &attribute.name;
-        return Err(match value {
+        let is_empty = matches!(value, Err(KeyError::Empty { .. }));
+        let message = match value {
             Err(KeyError::WrongType { expected, found, .. }) => format!(
                 "{INVALID}: Type mismatch for Index Key {key} Expected: {expected} Actual: {found} IndexName: {index}"
             ),
@@ -173,7 +179,8 @@ pub fn check_item(index: &str, schema: &IndexSchema, item: ItemRef<'_>) -> Resul
                  bytes IndexName: {index}"
             ),
             _ => continue,
-        });
+        };
+        return Err((if is_empty { ErrorCause::EmptyKey } else { ErrorCause::Other }, message));
     }
     Ok(())
 }

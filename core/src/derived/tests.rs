@@ -100,6 +100,7 @@ fn a_write_costs_an_index_up_to_two_writes_of_its_projection() {
 fn a_present_index_key_is_checked_even_if_the_other_is_missing() {
     let check = |item: Item| {
         index::check_item("index", &by_bytes().schema, ItemRef::trusted(&item.to_bytes().unwrap()))
+            .map_err(|(_, message)| message)
     };
     assert_eq!(check(Item::new().with("s", vec![1u8])), Ok(()));
     assert!(

@@ -104,6 +104,59 @@ impl From<&ItemError> for ErrorCode {
     }
 }
 
+/// What an error means beyond its [`ErrorCode`]. Code decides by this, and never by an error's message.
+///
+/// Causes are neither sent nor stored, so the list can grow. A cause that a peer must recognise needs a phrase in
+/// [`compat::cause_of`](super::compat::cause_of).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorCause {
+    /// No caller needs more than the code.
+    Other,
+    /// A transaction holds the item's lock.
+    Conflict,
+    /// A table or a partition has exceeded its capacity, or an index or a stream lags.
+    Throttled,
+    /// An overloaded shard or router has shed a write. Clients treat that as a throttle.
+    Shed,
+    /// A new leader of the system group is still loading the tables.
+    TablesLoading,
+    /// The internal table for transactions is being replaced.
+    HomeDraining,
+    /// The server cannot decode the request, perhaps because its release is older.
+    Undecodable,
+    /// A client has sent plain text to a port that requires TLS.
+    TlsRequired,
+    /// Another region no longer has its replica of a global table.
+    ReplicaGone,
+    /// An operand of an update does not fit the item's type.
+    OperandType,
+    /// A key attribute is empty. This cause and the following ones are known only in the process where they arise.
+    EmptyKey,
+    /// The shard has no replica of the key's partition.
+    NotHere,
+    /// No leader will be elected, because the node is in no cluster or the group has lost its quorum.
+    Leaderless,
+    /// A server accepted the connection and then timed out, as a paused or overloaded node does.
+    Stalled,
+    /// A host name did not resolve in time.
+    Unresolved,
+}
+
+impl ErrorCause {
+    /// Whether clients see the error as one of DynamoDB's throttles.
+    #[must_use]
+    pub fn is_throttle(self) -> bool {
+        matches!(self, ErrorCause::Throttled | ErrorCause::Shed)
+    }
+}
+
+/// An error that a peer may have sent.
+pub trait HasCause {
+    /// Why the request failed.
+    fn cause(&self) -> ErrorCause;
+}
+
 /// A request was refused or failed.
 #[derive(Debug, Archive, Serialize)]
 pub struct ErrorReply<'a> {

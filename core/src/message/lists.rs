@@ -4,25 +4,22 @@
 //! A release from before cluster version 13 rejects the request for a page, and is then asked for the complete list.
 //! The active version cannot decide that, because the shard may be another region's.
 
-use core::fmt::Debug;
-
-use super::{ChangeReply, ChangeRequest, FeedReply, FeedRequest, PartitionQueue};
-
-/// Every release's error message for a request that it cannot decode.
-pub const UNDECODABLE: &str = "the payload is not a valid message";
+use super::{
+    ChangeReply, ChangeRequest, ErrorCause, FeedReply, FeedRequest, HasCause, PartitionQueue,
+};
 
 /// The partitions that a shard leads: of these tables, or with none, all that have a queue.
 ///
 /// # Errors
-/// The first error of `call`, whose debug output must include the shard's message.
-pub async fn list_queues<E: Debug, F: Future<Output = Result<ChangeReply, E>>>(
+/// The first error of `call`.
+pub async fn list_queues<E: HasCause, F: Future<Output = Result<ChangeReply, E>>>(
     tables: Vec<u64>,
     mut call: impl FnMut(ChangeRequest) -> F,
 ) -> Result<Vec<PartitionQueue>, E> {
     let (mut partitions, mut from) = (Vec::new(), 0);
     loop {
         let page = match call(ChangeRequest::ListFrom { tables: tables.clone(), from }).await {
-            Err(error) if format!("{error:?}").contains(UNDECODABLE) => {
+            Err(error) if error.cause() == ErrorCause::Undecodable => {
                 return Ok(call(ChangeRequest::List { tables }).await?.partitions);
             }
             page => page?,
@@ -39,14 +36,14 @@ pub async fn list_queues<E: Debug, F: Future<Output = Result<ChangeReply, E>>>(
 ///
 /// # Errors
 /// As [`list_queues`].
-pub async fn list_feeds<E: Debug, F: Future<Output = Result<FeedReply, E>>>(
+pub async fn list_feeds<E: HasCause, F: Future<Output = Result<FeedReply, E>>>(
     mut from: u64,
     mut call: impl FnMut(FeedRequest) -> F,
 ) -> Result<FeedReply, E> {
     let mut partitions = Vec::new();
     loop {
         let mut page = match call(FeedRequest::ListFrom { from }).await {
-            Err(error) if format!("{error:?}").contains(UNDECODABLE) => {
+            Err(error) if error.cause() == ErrorCause::Undecodable => {
                 return call(FeedRequest::List).await;
             }
             page => page?,

@@ -20,6 +20,7 @@
 
 mod budget;
 mod change;
+pub mod compat;
 mod consumed;
 mod delivery;
 mod error;
@@ -49,7 +50,8 @@ pub use consumed::{
 };
 pub use delivery::{JournalCursor, JournalPage, LogRead, ReadOutcome};
 pub use error::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, ErrorReply, NotLeaderReply,
+    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, ErrorReply, HasCause,
+    NotLeaderReply,
 };
 pub use eventual::{
     ArchivedEventual, ArchivedLag, ArchivedLagging, EVENTUAL_VERSION, Eventual, Lag, Lagging,
@@ -60,7 +62,7 @@ pub use feed::{
 pub use grants::{
     ArchivedGrantsReply, ArchivedGrantsRequest, GrantEntry, GrantsReply, GrantsRequest, ReportEntry,
 };
-pub use lists::{UNDECODABLE, list_feeds, list_queues};
+pub use lists::{list_feeds, list_queues};
 pub use lookup::{
     AnswerState, ArchivedLookupReply, ArchivedLookupRequest, ArchivedQuestion, ArchivedRouteAnswer,
     LookupReply, LookupRequest, Question, RouteAnswer,

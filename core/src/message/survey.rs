@@ -1,8 +1,6 @@
 //! Surveys: lists of a shard's feeds whose cost follows the changes, and the evidence that a partition is idle.
 
-use core::fmt::Debug;
-
-use super::{FeedReply, FeedRequest, UNDECODABLE, list_feeds};
+use super::{ErrorCause, FeedReply, FeedRequest, HasCause, list_feeds};
 use crate::digest::Digest;
 use crate::routing::KeyRange;
 
@@ -62,14 +60,14 @@ impl Standing {
 ///
 /// # Errors
 /// As [`list_feeds`].
-pub async fn survey_feeds<E: Debug, F: Future<Output = Result<FeedReply, E>>>(
+pub async fn survey_feeds<E: HasCause, F: Future<Output = Result<FeedReply, E>>>(
     scope: SurveyScope,
     mut call: impl FnMut(FeedRequest) -> F,
 ) -> Result<(FeedReply, Survey), E> {
     let (mut partitions, mut all, mut from) = (Vec::new(), Survey::default(), 0);
     loop {
         let mut page = match call(FeedRequest::Survey { scope, from }).await {
-            Err(error) if format!("{error:?}").contains(UNDECODABLE) => {
+            Err(error) if error.cause() == ErrorCause::Undecodable => {
                 return Ok((list_feeds(0, call).await?, Survey::default()));
             }
             page => page?,

@@ -10,9 +10,8 @@ use std::time::Duration;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::{Item, ItemError};
 use forebay_core::key::KeyError;
-use forebay_core::message::ErrorCode;
+use forebay_core::message::{ErrorCause, ErrorCode, compat};
 use forebay_core::table::TableError;
-use forebay_core::transaction::CONFLICT;
 
 use crate::frame::FrameError;
 
@@ -118,7 +117,14 @@ impl ClientError {
     /// Whether a write failed because a transaction held its item through all retries. It may succeed later.
     #[must_use]
     pub fn is_transaction_conflict(&self) -> bool {
-        matches!(self, ClientError::Refused { message, .. } if message == CONFLICT)
+        self.refusal_cause() == Some(ErrorCause::Conflict)
+    }
+
+    /// What the node's error means beyond its code, if the node refused.
+    #[must_use]
+    pub fn refusal_cause(&self) -> Option<ErrorCause> {
+        let ClientError::Refused { code, message, .. } = self else { return None };
+        Some(compat::cause_of(*code as u16, message))
     }
 
     /// The node's reason, if it refused.

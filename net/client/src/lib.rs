@@ -109,7 +109,7 @@ pub use forebay_core::expression::{
 };
 pub use forebay_core::identity::{ClusterId, InvalidClusterId};
 pub use forebay_core::item::{Item, Number, Value};
-pub use forebay_core::message::ErrorCode;
+pub use forebay_core::message::{ErrorCause, ErrorCode};
 pub use forebay_core::table::{
     IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, StreamView, TableDescription,
 };

@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::{Duration, Instant};
 
+use forebay_core::message::ErrorCause;
 use serde::{Deserialize, Deserializer, de};
 
+use crate::compat::{UNRESOLVED, unresolved_name};
 use crate::exit::{Exit, Failure};
 
-/// In the error for a well-formed host name. Parsers pass errors on as text.
-pub const UNRESOLVED: &str = "the host name does not resolve";
 /// How long a starting server waits for DNS.
 const NAMES_WAIT: Duration = Duration::from_secs(60);
 /// How long one of a name's several addresses may take to accept a connection.
@@ -19,16 +19,16 @@ const PROBE_WAIT: Duration = Duration::from_secs(1);
 pub fn await_names<T>(attempt: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
     let mut since = None;
     loop {
-        let message = match attempt() {
-            Err(failure) if failure.message.contains(UNRESOLVED) => failure.message,
+        let failure = match attempt() {
+            Err(failure) => failure,
             result => return result,
         };
+        let Some(cause) = unresolved_name(&failure.message) else { return Err(failure) };
         if since.is_none() {
-            let cause = message.lines().find(|line| line.contains(UNRESOLVED)).unwrap_or_default();
             super::console::note(&format!("waiting up to {NAMES_WAIT:?} for DNS: {cause}"));
         }
         if since.get_or_insert_with(Instant::now).elapsed() > NAMES_WAIT {
-            return Err(Failure::new(Exit::Other, message));
+            return Err(Failure { exit: Exit::Other, cause: ErrorCause::Unresolved, ..failure });
         }
         std::thread::sleep(Duration::from_millis(500));
     }

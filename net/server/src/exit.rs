@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use forebay_archive::{Error, ObjectError};
+use forebay_core::message::ErrorCause;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_net::node::config::ConfigError;
 use forebay_net::operator::ControlError;
@@ -75,13 +76,15 @@ exits! {
 pub struct Failure {
     /// For scripts.
     pub exit: Exit,
+    /// For callers that handle the failure.
+    pub cause: ErrorCause,
     /// For people.
     pub message: String,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure { exit, message: message.into() }
+        Failure { exit, cause: ErrorCause::Other, message: message.into() }
     }
 }
 

@@ -53,7 +53,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::{
     AdminReply, ArchivedAdminRequest, ArchivedErrorReply, ArchivedLookupRequest,
     ArchivedRoutesReply, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind,
-    LookupRequest, version_of,
+    LookupRequest, compat, version_of,
 };
 use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
@@ -94,8 +94,7 @@ const REFUSED_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 const STOP_NANOS_MAX: u64 = Nanos::PER_SECOND;
 const WHAT_IT_IS: &str = "this is a MemDS server, which only serves route lookups; send requests to a router, or \
     to a storage node";
-const MALFORMED: (ErrorCode, &str) =
-    (ErrorCode::MalformedMessage, "the payload is not a valid message");
+const MALFORMED: (ErrorCode, &str) = (ErrorCode::MalformedMessage, compat::UNDECODABLE);
 
 /// A MemDS server's configuration.
 pub type MemdsConfig = RoleConfig;

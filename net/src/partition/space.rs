@@ -41,9 +41,7 @@ impl Partition {
                 "{}; the disk is full, so if this lasts, add disk space, disable the stream, or delete an index or a table",
                 index.throttle_message(queue.config())
             );
-            return Err(
-                Refusal::new(ErrorCode::Overloaded, words).retry_after(50 * Nanos::PER_MILLI)
-            );
+            return Err(Refusal::throttled(words).retry_after(50 * Nanos::PER_MILLI));
         }
         Ok(())
     }

@@ -9,7 +9,6 @@ use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::transaction::CONFLICT;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, Read};
 
@@ -128,7 +127,7 @@ impl Partition {
             return Ok(());
         }
         self.contention.note(key, now);
-        Err(Refusal::constant(ErrorCode::Overloaded, CONFLICT).retry_after(LOCK_RETRY_NANOS))
+        Err(Refusal::conflict().retry_after(LOCK_RETRY_NANOS))
     }
 
     /// **Rule (region drain).** A write that a leaving replica acknowledged might reach no other region.
@@ -147,7 +146,7 @@ impl Partition {
         let mut indexes = self.changes.base().into_iter().flat_map(|base| &base.indexes);
         indexes
             .try_for_each(|it| check_item(&it.index.name, &it.index.schema, ItemRef::trusted(item)))
-            .map_err(|words| Refusal::new(ErrorCode::InvalidItem, words))
+            .map_err(|(_, words)| Refusal::new(ErrorCode::InvalidItem, words))
     }
 
     /// Checks that the consumers are known, and that none lags too far for one more change.
@@ -163,7 +162,8 @@ impl Partition {
             ),
             QueuePhase::Running(queue) if self.changes.needs_old_values() => {
                 let Some(consumer) = queue.throttled_by(now_micros) else { return Ok(()) };
-                (consumer.throttle_message(queue.config()), 50 * Nanos::PER_MILLI)
+                let refusal = Refusal::throttled(consumer.throttle_message(queue.config()));
+                return Err(refusal.retry_after(50 * Nanos::PER_MILLI));
             }
             _ => return Ok(()),
         };

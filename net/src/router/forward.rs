@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use forebay_client::availability::Outcome;
-use forebay_core::admission::{Cause, OVERLOAD_THROTTLE};
+use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, Kind, version_of,
+    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, HasCause, Kind, version_of,
 };
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Reason, State, Step};
@@ -23,7 +23,6 @@ use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame};
 use crate::machine::SendBuf;
 use crate::rights::TAGGED;
-use crate::shard::TABLES_LOADING;
 
 /// The router passes a busy shard's rejection on, because the client knows its own deadline. It searches for a
 /// leader until the request's deadline.
@@ -157,7 +156,7 @@ impl Router {
         }
         let Some(key) = throttles::key_of(self.requests.at(slot)) else { return };
         let error = is_error.then(|| frame.message::<ArchivedErrorReply<'_>>()).flatten();
-        match error.filter(|it| Cause::named_in(&it.message).is_some()) {
+        match error.filter(|it| it.cause().is_throttle()) {
             Some(error) => {
                 let micros = error.retry_after_micros.to_native();
                 let refusal = Refusal::told(ErrorCode::Overloaded, &error.message, micros);
@@ -413,11 +412,11 @@ impl Router {
     /// After how long the router repeats a request whose `Overloaded` error its client should not see.
     fn hold_nanos(&mut self, slot: u32, frame: &Frame<'_>) -> Option<u64> {
         let caller = self.requests.at(slot).caller;
-        let nanos = match frame.message::<ArchivedErrorReply<'_>>()?.message.get() {
+        let nanos = match frame.message::<ArchivedErrorReply<'_>>()?.cause() {
             // That is the end of an election, which clients do not see either.
-            TABLES_LOADING => NO_LEADER_NANOS,
+            ErrorCause::TablesLoading => NO_LEADER_NANOS,
             // A shard would slow this client by pausing its connection, which it must not do to a router's.
-            OVERLOAD_THROTTLE if caller.origin == Origin::Native => FULL_NANOS,
+            ErrorCause::Shed if caller.origin == Origin::Native => FULL_NANOS,
             _ => return None,
         };
         (self.now.since(caller.asked_at) < HELD_NANOS_MAX).then_some(nanos)
@@ -579,7 +578,7 @@ impl Router {
         self.context.metrics.refused(code);
         // After these two, the client sends the request again.
         if !matches!(code, ErrorCode::WrongPartition | ErrorCode::ShuttingDown) {
-            let outcome = Outcome::of_code(code, reply.message.get());
+            let outcome = Outcome::of_cause(code, reply.cause());
             self.by_table.count(caller.table, caller.kind, outcome);
             if outcome == Outcome::Throttled && caller.origin == Origin::Http {
                 self.http.note_throttle(conn, caller.table);

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::ItemError;
 use forebay_core::key::KeyError;
-use forebay_core::message::{ErrorCode, ErrorReply};
+use forebay_core::message::{ErrorCode, ErrorReply, compat};
 use forebay_core::time::Nanos;
 
 /// Longest message of an error reply.
@@ -42,7 +42,7 @@ impl Refusal {
     }
 
     pub(super) fn malformed() -> Refusal {
-        Refusal::constant(ErrorCode::MalformedMessage, "the payload is not a valid message")
+        Refusal::constant(ErrorCode::MalformedMessage, compat::UNDECODABLE)
     }
 
     pub(super) fn reply(&self) -> ErrorReply<'_> {

@@ -63,8 +63,6 @@ use request::caller::Caller;
 
 /// The index of the listener for peers. The other listener is for clients.
 pub const PEER_LISTENER: usize = 1;
-/// The refusal of a new leader of the system group, which routers and released commands wait out.
-pub(crate) const TABLES_LOADING: &str = "tables are being loaded";
 
 /// What a shard needs to know about its node.
 #[derive(Clone, Debug)]

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use forebay_core::changes::{BaseConfig, Config, Limits};
 use forebay_core::limits::FRAME_BYTES_MAX;
+use forebay_core::message::transact::Failure;
 use forebay_core::message::{
     AdminReply, AdminRequest, ChangeReply, ChangeRequest, ErrorCode, FeedRequest, JournalCursor,
     JournalPage, PartitionRequest, list_feeds, list_queues,
@@ -19,19 +20,22 @@ use crate::requests::{bytes, item, put};
 use crate::shell::{Client, Reply, Sim, SimConfig};
 
 /// What 9d1ece1 responds to a request for a page.
-const RELEASED_ERROR: &str = "the payload is not a valid message";
+fn released_error() -> Failure {
+    Failure::new(ErrorCode::MalformedMessage, "the payload is not a valid message")
+}
 
-fn finished<T>(future: impl Future<Output = Result<T, String>>) -> T {
+fn finished<T>(future: impl Future<Output = Result<T, Failure>>) -> T {
     match std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result.unwrap(),
         Poll::Pending => panic!("every call is ready"),
     }
 }
 
-fn change(sim: &mut Sim, client: Client, request: &ChangeRequest) -> Result<ChangeReply, String> {
+fn change(sim: &mut Sim, client: Client, request: &ChangeRequest) -> Result<ChangeReply, Failure> {
     match sim.call(client, request) {
         Reply::Change(reply) => Ok(*reply),
-        other => Err(format!("{other:?}")),
+        Reply::Error(error) => Err(Failure::new(error.code, error.message)),
+        other => panic!("{other:?}"),
     }
 }
 
@@ -68,7 +72,7 @@ fn queues_that_exceed_a_frame_are_listed_in_pages() {
     let (mut sim, client, table, groups) = large_queues(280);
     for tables in [Vec::new(), vec![table]] {
         let unpaged = change(&mut sim, client, &ChangeRequest::List { tables: tables.clone() });
-        assert!(unpaged.is_err_and(|error| error.contains("upgrade")));
+        assert!(unpaged.is_err_and(|error| error.message.contains("upgrade")));
         let listed = finished(list_queues(tables, |it| ready(change(&mut sim, client, &it))));
         assert!(listed.iter().map(|it| &it.group).eq(&groups));
     }
@@ -110,13 +114,13 @@ fn pages_add_up_to_the_list_that_a_released_node_sends() {
             calls += 1;
             ready(match sim.call(client, &request) {
                 Reply::Feed(reply) if !is_released || request == FeedRequest::List => Ok(*reply),
-                _ => Err(RELEASED_ERROR.to_owned()),
+                _ => Err(released_error()),
             })
         }));
         let queues = finished(list_queues(vec![table], |request| {
             calls += 1;
             ready(match request {
-                ChangeRequest::ListFrom { .. } if is_released => Err(RELEASED_ERROR.to_owned()),
+                ChangeRequest::ListFrom { .. } if is_released => Err(released_error()),
                 _ => change(&mut sim, client, &request),
             })
         }));

@@ -164,12 +164,6 @@ impl Error {
         )
     }
 
-    /// Whether a message is that of an [`Error::Store`], perhaps from another node.
-    #[must_use]
-    pub fn is_text_of_store(message: &str) -> bool {
-        message.contains("(archive path /")
-    }
-
     /// Whether an object in this folder is missing or corrupt.
     pub(crate) fn is_loss_in(&self, folder: &str) -> bool {
         self.lost_path().is_some_and(|it| it.starts_with(folder))
@@ -179,9 +173,7 @@ impl Error {
     pub(crate) fn lost_path(&self) -> Option<&str> {
         match self {
             Error::Missing { path } | Error::Corrupt { path, .. } => Some(path),
-            Error::Task(TaskFault::Corrupt, message) => {
-                message.split_once("archive object ")?.1.split(' ').next()
-            }
+            Error::Task(TaskFault::Corrupt, message) => crate::compat::lost_path(message),
             _ => None,
         }
     }

@@ -31,6 +31,7 @@ mod audit;
 mod backup;
 mod chunks;
 mod claims;
+pub mod compat;
 mod definition;
 mod error;
 mod expiry;

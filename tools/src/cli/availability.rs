@@ -71,7 +71,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             progress.update(report.start.saturating_sub(since).min(args.since.into()), reports);
         };
         history.read(since, each).await.map_err(|error| {
-            let Failure { exit, message } = failed(error);
+            let Failure { exit, message, .. } = failed(error);
             let advice =
                 "`forebay status` shows a canary's alarms while the cluster is unavailable";
             Failure::new(exit, format!("cannot read the history: {message}; {advice}"))

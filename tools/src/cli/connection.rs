@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use forebay_core::message::ErrorCause;
 use forebay_server::address::{list, reachable};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{admin_client, identity};
@@ -128,7 +129,7 @@ fn first_reachable<'a>(nodes: impl Iterator<Item = &'a str>) -> &'a str {
         reachable(node).is_ok_and(|at| {
             TcpStream::connect_timeout(&at, Duration::from_secs(1)).is_ok()
                 && !admin_client::identify(at)
-                    .is_err_and(|it| identity::given().is_some() || admin_client::is_stall(&it))
+                    .is_err_and(|it| identity::given().is_some() || it.cause == ErrorCause::Stalled)
         })
     };
     others.iter().find(is_reachable).unwrap_or(last)

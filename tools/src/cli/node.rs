@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use forebay_server::address::{UNRESOLVED, await_names};
+use forebay_core::message::ErrorCause;
+use forebay_server::address::await_names;
 use forebay_server::config::samples::{RoleName, sample};
 use forebay_server::exit::Failure;
 use forebay_server::logging::Format;
@@ -45,7 +46,7 @@ impl Args {
             return Ok(None);
         };
         match await_names(|| config::read(path)) {
-            Err(failure) if failure.message.contains(UNRESOLVED) => Err(failure),
+            Err(failure) if failure.cause == ErrorCause::Unresolved => Err(failure),
             read => Ok(read.ok().map(|file| !file.planned.has_fast_heap)),
         }
     }

@@ -232,6 +232,8 @@ struct System<'a> {
     nodes: Nodes,
     /// The connection to the node that was asked last.
     caller: Option<(usize, Caller)>,
+    /// The code of the error that `ask` has just returned, if a node sent one.
+    code: Option<ErrorCode>,
     reach: Reach<'a>,
     began: Instant,
 }
@@ -240,7 +242,7 @@ impl System<'_> {
     fn new(addresses: impl Iterator<Item = SocketAddr>, reach: Reach<'_>) -> System<'_> {
         let addresses = addresses.map(|address| (address, None)).collect();
         let nodes = Nodes { addresses, leader: None };
-        System { nodes, caller: None, reach, began: Instant::now() }
+        System { nodes, caller: None, code: None, reach, began: Instant::now() }
     }
 
     fn now(&self) -> Nanos {
@@ -266,6 +268,7 @@ impl System<'_> {
         let deadline = Nanos(TABLE_READY.as_nanos() as u64);
         let mut attempt = Attempt::new(kind, Policy::default(), deadline, 0);
         let mut failed = None;
+        self.code = None;
         let mut step = attempt.next(self.now(), &mut self.nodes);
         loop {
             step = match step {
@@ -287,6 +290,7 @@ impl System<'_> {
                     };
                     let refusal =
                         self.caller.as_mut().and_then(|(_, caller)| caller.refusal.take());
+                    self.code = refusal.as_ref().map(|it| it.code);
                     let event = match (&error, refusal) {
                         (BenchError::Refused { .. }, Some(refusal)) => {
                             let leader = refusal.leader.map(|leader| self.nodes.at(leader));
@@ -331,11 +335,6 @@ impl System<'_> {
     }
 }
 
-/// Whether a refusal's words begin with the code's name.
-fn is_code(words: &str, code: ErrorCode) -> bool {
-    words.split(':').next() == Some(code.name())
-}
-
 /// The key of a table whose records' last digits are their sort key.
 fn schema(sort_digits: usize) -> KeySchema {
     let schema = KeySchema::partition_only(ID, KeyType::S);
@@ -362,9 +361,7 @@ fn find_or_create(
                 return Ok((table, nodes));
             }
             Ok(_) => {}
-            Err(BenchError::Refused { words, .. })
-                if !created && is_code(&words, ErrorCode::UnknownTable) =>
-            {
+            Err(_) if !created && system.code == Some(ErrorCode::UnknownTable) => {
                 created = true;
                 let request = CreateTableRequest {
                     name,
@@ -376,13 +373,11 @@ fn find_or_create(
                 };
                 match system.ask(&request, "to create the table", |_| Some(())) {
                     // Another client was faster: its table is as good.
-                    Err(BenchError::Refused { words, .. })
-                        if is_code(&words, ErrorCode::TableExists) => {}
+                    Err(_) if system.code == Some(ErrorCode::TableExists) => {}
                     other => other?,
                 }
             }
-            Err(BenchError::Refused { words, .. })
-                if is_code(&words, ErrorCode::TableNotActive) => {}
+            Err(_) if system.code == Some(ErrorCode::TableNotActive) => {}
             Err(error) => return Err(error),
         }
         if system.is_late() {

@@ -190,5 +190,8 @@ pub(crate) fn compile_error(parameter: &str, error: &ExpressionError) -> Error {
         ),
         error => capitalized(error),
     };
-    Error::validation(format!("Invalid {parameter}: {problem}"))
+    match parameter {
+        "" => Error::validation(problem),
+        _ => Error::validation(format!("Invalid {parameter}: {problem}")),
+    }
 }

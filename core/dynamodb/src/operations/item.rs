@@ -1,6 +1,8 @@
 //! GetItem, PutItem, UpdateItem and DeleteItem: one native request each, besides those for collection metrics.
 
-use forebay_core::message::{ArchivedGetReply, ArchivedWriteReply, GetRequest, Kind, ReturnValues};
+use forebay_core::message::{
+    ArchivedGetReply, ArchivedWriteReply, ErrorCause, GetRequest, Kind, ReturnValues,
+};
 
 use super::capacity::{Consumed, Report};
 use super::clauses::{Clause, Clauses, Containers, Source};
@@ -177,7 +179,7 @@ impl Operation for Write {
 impl Write {
     /// The leader's message names an update expression, which a request with `AttributeUpdates` does not have.
     fn reworded(&self, error: Error) -> Error {
-        match self.is_legacy && error.message.contains("has an incorrect data type") {
+        match self.is_legacy && error.cause == ErrorCause::OperandType {
             true => Error::validation("Type mismatch for attribute to update"),
             false => error,
         }

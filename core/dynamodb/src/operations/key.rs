@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use forebay_core::item::{ItemRef, ItemWriter};
 use forebay_core::key::{KeyBuf, KeyError, KeyPart};
 use forebay_core::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
+use forebay_core::message::ErrorCause;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableRecord};
 
 use crate::error::{Error, Result};
@@ -116,11 +117,12 @@ pub(super) fn key_mismatch() -> Error {
 
 fn empty(key: &KeyAttribute) -> Error {
     let kind = if key.key_type == KeyType::B { "binary" } else { "string" };
-    Error::validation(format!(
+    let message = format!(
         "One or more parameter values are not valid. The AttributeValue for a key attribute cannot contain an \
          empty {kind} value. Key: {}",
         key.name
-    ))
+    );
+    Error { cause: ErrorCause::EmptyKey, ..Error::validation(message) }
 }
 
 fn too_long(part: KeyPart) -> Error {

@@ -62,7 +62,8 @@ impl WriteRequest {
         }
         let check =
             |it: &IndexKey| check_item(&it.name, &it.schema, ItemRef::trusted(&self.attributes));
-        indexes.iter().try_for_each(check).map_err(Error::validation)
+        let invalid = |(cause, message)| Error { cause, ..Error::validation(message) };
+        indexes.iter().try_for_each(check).map_err(invalid)
     }
 
     pub(super) fn to_native(&self, table: &TableRecord) -> NativeRequest {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use forebay_core::expression::{Path, Projection, Step};
 use forebay_core::item::{ItemRef, ValueRef};
 
-use super::{PARAMETER, without_parameter};
+use super::PARAMETER;
 use crate::error::{Error, Result};
 use crate::expression::{attribute_of, compile_error};
 use crate::json::{ObjectWriter, write_item, write_value};
@@ -33,8 +33,8 @@ impl Columns {
             )));
         }
         let attributes: BTreeSet<&str> = paths.iter().map(|(_, path)| attribute_of(path)).collect();
-        let projection = Projection::new(attributes)
-            .map_err(|error| without_parameter(compile_error(PARAMETER, &error)))?;
+        let projection =
+            Projection::new(attributes).map_err(|error| compile_error(PARAMETER, &error))?;
         Ok(Columns { paths, projection: Some(projection) })
     }
 

@@ -29,8 +29,8 @@ pub(crate) use token::{Fingerprint, Position};
 
 /// DynamoDB's limit on a statement, in UTF-16 units.
 pub(crate) const STATEMENT_LENGTH_MAX: usize = 8192;
-/// What the errors of the expression module call a statement.
-const PARAMETER: &str = "Statement";
+/// DynamoDB's messages about a statement name no parameter.
+const PARAMETER: &str = "";
 
 /// A statement with its parameters substituted.
 #[derive(Debug)]
@@ -72,15 +72,7 @@ pub(crate) fn compile(node: Node) -> Result<Condition> {
 
 /// The same, and appends the top-level attributes that it reads to `attributes`.
 pub(crate) fn compile_filter(node: Node, attributes: &mut Vec<String>) -> Result<Condition> {
-    node.compile(PARAMETER, attributes).map_err(without_parameter)
-}
-
-/// DynamoDB's messages about a statement name no parameter.
-fn without_parameter(error: Error) -> Error {
-    match error.message.strip_prefix(&format!("Invalid {PARAMETER}: ")) {
-        Some(problem) => Error::validation(problem),
-        None => error,
-    }
+    node.compile(PARAMETER, attributes)
 }
 
 fn malformed(problem: impl std::fmt::Display) -> Error {

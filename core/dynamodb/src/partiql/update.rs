@@ -10,9 +10,9 @@
 use forebay_core::expression::{Path, SetValue, UpdateExpression, UpdateOperand};
 use forebay_core::item::Value;
 
+use super::PARAMETER;
 use super::lexer::Token;
 use super::parser::{Parser, arguments, needs_path, unrecognized};
-use super::{PARAMETER, without_parameter};
 use crate::error::{Error, Result};
 use crate::expression::CompiledUpdate;
 
@@ -35,7 +35,7 @@ impl Parser<'_> {
         if targets.is_empty() {
             return Err(self.expected("SET or REMOVE"));
         }
-        CompiledUpdate::new(PARAMETER, update, &targets).map_err(without_parameter)
+        CompiledUpdate::new(PARAMETER, update, &targets)
     }
 
     fn assignment(&mut self, update: UpdateExpression, target: Path) -> Result<UpdateExpression> {

@@ -4,6 +4,7 @@ use super::*;
 use crate::changes::feed::{Feed, Stamp};
 use crate::changes::rows;
 use crate::ids::Slot;
+use crate::message::compat::lagging_index;
 use crate::table::{Index, Projected};
 use crate::trim::Trim;
 

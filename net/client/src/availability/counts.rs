@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::{AddAssign, Index, IndexMut};
 use std::sync::Mutex;
 
-use forebay_core::admission::Cause;
 pub use forebay_core::admission::Operation;
-use forebay_core::message::ErrorCode;
-use forebay_core::transaction::CONFLICT;
+use forebay_core::message::{ErrorCause, ErrorCode, compat};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{ClientError, UnknownCause};
@@ -71,13 +69,19 @@ impl Outcome {
     /// The outcome of an error response.
     #[must_use]
     pub fn of_code(code: ErrorCode, message: &str) -> Outcome {
+        Outcome::of_cause(code, compat::cause_of(code as u16, message))
+    }
+
+    /// The outcome of an error whose cause is known.
+    #[must_use]
+    pub fn of_cause(code: ErrorCode, cause: ErrorCause) -> Outcome {
         use ErrorCode::*;
         match code {
             MalformedMessage | UnsupportedVersion | UnknownKind | InvalidRequest | AccessDenied
             | UnknownTable | TableExists | TableNotActive | InvalidKey | InvalidItem
             | ItemTooLarge | InvalidExpression | ConditionFailed => Outcome::Rejected,
-            Overloaded if message == CONFLICT => Outcome::Rejected,
-            Overloaded if Cause::named_in(message).is_some() => Outcome::Throttled,
+            Overloaded if cause == ErrorCause::Conflict => Outcome::Rejected,
+            Overloaded if cause.is_throttle() => Outcome::Throttled,
             Overloaded => Outcome::Overloaded,
             WrongPartition | NotLeader | LeadershipLost | TooStale => Outcome::NoLeader,
             ShuttingDown => Outcome::Unreachable,
@@ -330,7 +334,7 @@ mod tests {
     #[test]
     fn overload_counts_against_availability_and_throttles_and_callers_errors_do_not() {
         let mut counts = Counts::default();
-        let throttle = Cause::Provisioned.name(Operation::Write);
+        let throttle = forebay_core::admission::Cause::Provisioned.name(Operation::Write);
         counts[Outcome::of_code(ErrorCode::Overloaded, throttle)] += 5;
         counts[Outcome::of_code(ErrorCode::ConditionFailed, "")] += 5;
         assert_eq!(counts.availability(), None, "no eligible request: unknown, not 100 %");

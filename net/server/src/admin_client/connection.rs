@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use forebay_core::identity::{Affiliation, Mismatch};
+use forebay_core::message::ErrorCause;
 use forebay_net::client::guard::{self, SharedGuard};
 use forebay_net::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
 use forebay_net::http_client::{Stream, connect, read_some};
@@ -35,23 +36,20 @@ pub struct Connection {
     pub(super) is_closed: bool,
 }
 
-/// Whether a server accepted the connection and then timed out, as a paused or overloaded node does.
-#[must_use]
-pub fn is_stall(failure: &Failure) -> bool {
-    failure.exit == Exit::Unreachable && failure.message.contains(STALLED)
-}
-
 fn unreachable(address: SocketAddr, error: &std::io::Error) -> Failure {
     let hint = "check that a node is running there, and that this is its client (native) address";
-    let cause = match error.kind() {
-        ErrorKind::WouldBlock => format!("{STALLED} within {} s", TIMEOUT.as_secs()),
-        _ => error.to_string(),
+    let (cause, why) = match error.kind() {
+        ErrorKind::WouldBlock => {
+            (ErrorCause::Stalled, format!("{STALLED} within {} s", TIMEOUT.as_secs()))
+        }
+        _ => (ErrorCause::Other, error.to_string()),
     };
     let family = match address.is_ipv6() && error.kind() == ErrorKind::ConnectionRefused {
         true => ". For IPv6, a node must listen on [::], not on 0.0.0.0",
         false => "",
     };
-    Failure::new(Exit::Unreachable, format!("{address} is unreachable: {cause}; {hint}{family}"))
+    let message = format!("{address} is unreachable: {why}; {hint}{family}");
+    Failure { exit: Exit::Unreachable, cause, message }
 }
 
 impl Connection {

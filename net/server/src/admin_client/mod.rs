@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use forebay_core::identity::Affiliation;
-use forebay_core::message::{ErrorCode, Kind};
+use forebay_core::message::{ErrorCause, ErrorCode, Kind};
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, TopologyNode};
 use forebay_net::tls::{ClientTls, TlsFiles};
 use forebay_services::{CallError, Reply};
@@ -28,7 +28,7 @@ use forebay_services::{CallError, Reply};
 use crate::address;
 use crate::exit::{Exit, Failure};
 
-pub use connection::{Connection, is_stall};
+pub use connection::Connection;
 pub use leader::Cluster;
 pub use leader::system_leader;
 
@@ -180,11 +180,11 @@ fn exchange_on(
 /// leader, as on a node in no cluster; a change of leader has a reply of its own.
 pub(crate) fn decode(address: SocketAddr, kind: u16, payload: &[u8]) -> Result<Reply, Rejection> {
     use ErrorCode::{LeadershipLost, Overloaded, ShardFailed, ShuttingDown, TableNotActive};
-    Reply::decode(address, kind, payload).map_err(|CallError { code, message, .. }| {
+    Reply::decode(address, kind, payload).map_err(|CallError { code, cause, message, .. }| {
         let passing = [Overloaded, TableNotActive, LeadershipLost, ShuttingDown, ShardFailed];
         let is_temporary =
             kind == Kind::NotLeaderReply as u16 || code.is_some_and(|it| passing.contains(&it));
-        let message = if message.contains("speaks TLS") && !has_certificate() {
+        let message = if cause == ErrorCause::TlsRequired && !has_certificate() {
             format!(
                 "{address} requires TLS with an operator certificate: use `forebay admin \
                  --certificates DIR …`, where DIR has the operator.pem from `forebay certs`"
@@ -192,7 +192,7 @@ pub(crate) fn decode(address: SocketAddr, kind: u16, payload: &[u8]) -> Result<R
         } else {
             message.replacen("rejected the request", "rejected the command", 1)
         };
-        Rejection { failure: Failure::new(Exit::Other, message), code, is_temporary }
+        Rejection { failure: Failure { exit: Exit::Other, cause, message }, code, is_temporary }
     })
 }
 

@@ -179,7 +179,7 @@ impl std::str::FromStr for HttpAt {
             return Ok(HttpAt(None));
         }
         address::parse(text).map(|at| HttpAt(Some(at))).map_err(|error| {
-            match error.contains(address::UNRESOLVED) {
+            match address::host_name(text).is_some() {
                 true => error,
                 false => format!("'{text}' is neither an address such as 127.0.0.1:4690 nor off"),
             }

@@ -192,7 +192,7 @@ impl Shards {
             Err(error) if error.class() == Class::Silent => return Err(ClusterError::Stale),
             Err(error) => return Err(error.into()),
         };
-        let invalid = || ClusterError::Failed(format!("the definition of table {name} is invalid"));
+        let invalid = || ClusterError::failed(format!("the definition of table {name} is invalid"));
         let Definition { record, mut settings } = found.ok_or_else(invalid)?;
         // Canaries and reports would keep every archive busy.
         settings.archive_disabled |= is_internal_table(&record.name);

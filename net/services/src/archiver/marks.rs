@@ -164,7 +164,7 @@ impl Marker<'_> {
         command: FeedCommand,
     ) -> Result<Mark, ClusterError> {
         let feed = partition.feed.as_ref().filter(|feed| feed.state.is_running());
-        let stopped = || ClusterError::Failed("it is not being archived".into());
+        let stopped = || ClusterError::failed("it is not being archived".into());
         let (group, incarnation) = (partition.group, feed.ok_or_else(stopped)?.state.incarnation);
         let request = FeedRequest::Command { group, incarnation, command };
         let logged = self.cluster.feed(shard, request).await?.partitions.pop();

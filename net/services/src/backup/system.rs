@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{ClusterId, Definition, Error, Remembered, Runtime};
+use forebay_archive::{ClusterId, Definition, Remembered, Runtime};
 use forebay_core::archive::{ArchiveCommand, ArchiveState};
 use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
@@ -187,7 +187,7 @@ impl SystemClient {
         let Err(mut error) = result else { return result };
         let is_calm = |state: ArchiveState| state.reports.iter().all(|it| it.problems.is_empty());
         if error.fault == BackupFault::Invalid
-            && Error::is_text_of_store(&error.message)
+            && forebay_archive::compat::is_store_error(&error.message)
             && !self.archive_state().await.is_ok_and(is_calm)
         {
             error.fault = BackupFault::Unavailable;

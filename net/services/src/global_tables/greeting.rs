@@ -1,6 +1,7 @@
 //! Sends a table's definition to the system group's leader in another region.
 
 use forebay_core::global::Greeting;
+use forebay_core::message::ErrorCause::ReplicaGone;
 use forebay_core::message::{CatalogRequest, ChangeRequest};
 use forebay_core::table::from_json;
 use futures_util::StreamExt as _;
@@ -21,7 +22,7 @@ pub(super) async fn send(
 ) -> Result<Option<Greeting>> {
     let mut refusal = ClusterError::Stale;
     if remote.cluster.all_shards().is_empty() {
-        return Err(ClusterError::Failed(format!("no node of {region} has responded yet")));
+        return Err(ClusterError::failed(format!("no node of {region} has responded yet")));
     }
     let mut settings = table.settings.clone();
     // Every release responds to a table that it does not know, and takes over nothing from it.
@@ -44,8 +45,8 @@ pub(super) async fn send(
             Ok(Reply::Change(reply)) => {
                 return Ok(reply.definitions.first().and_then(|json| from_json(json)));
             }
-            Err(error) if refusal == ClusterError::Stale || error.is_replica_gone() => {
-                *is_gone = error.is_replica_gone();
+            Err(error) if refusal == ClusterError::Stale || error.cause == ReplicaGone => {
+                *is_gone = error.cause == ReplicaGone;
                 refusal = error.into();
             }
             _ => {}

@@ -13,6 +13,7 @@
 //! | `prune` | deletes the items whose deletes a replica has lost |
 //! | `contacts` | keeps a copy of a region from sending to the original's peers |
 
+mod compat;
 mod contacts;
 pub(crate) mod copies;
 mod disposal;
@@ -47,7 +48,7 @@ pub(crate) struct Remotes(RefCell<BTreeMap<String, Rc<Client>>>);
 impl Remotes {
     fn get(&self, local: &Client, region: &str) -> Result<Rc<Client>> {
         let unpaired =
-            || ClusterError::Failed(format!("this cluster is not paired with the region {region}"));
+            || ClusterError::failed(format!("this cluster is not paired with the region {region}"));
         let cluster = local.cluster.region(region).ok_or_else(unpaired)?;
         let mut clients = self.0.borrow_mut();
         if clients.get(region).is_none_or(|it| !Rc::ptr_eq(&it.cluster, &cluster)) {

@@ -24,6 +24,7 @@ use futures_util::StreamExt;
 use futures_util::future::{join, join_all, join4};
 use futures_util::stream::FuturesUnordered;
 
+use super::compat::{NO_CONTACT, is_lack_of_contact};
 use super::contacts::Contacts;
 use super::drain::{Drains, End};
 use super::prune::{prune, ranges};
@@ -49,8 +50,6 @@ const REWORD_PAUSE: Duration = Duration::from_secs(10);
 
 /// Rounds after which a peer that responds, but never greets, is reported.
 const SILENT_ROUNDS_MAX: u32 = 5;
-/// In that report.
-const NO_CONTACT: &str = "has not contacted this cluster";
 
 /// What the overseer remembers of a table between rounds.
 #[derive(Default)]
@@ -95,7 +94,7 @@ fn global_tables(catalog: &Catalog) -> impl Iterator<Item = (&Table, &Replicas)>
 
 /// Whether a peer's current problem replaces the stored one. `age` is None if another process has stored that.
 fn replaces(current: Option<&str>, stored: Option<&str>, age: Option<Duration>) -> bool {
-    let kind = |words: Option<&str>| words.map(|it| it.contains(NO_CONTACT));
+    let kind = |words: Option<&str>| words.map(is_lack_of_contact);
     kind(current) != kind(stored) || current != stored && age.is_none_or(|it| it >= REWORD_PAUSE)
 }
 
@@ -194,7 +193,7 @@ impl<'a> Overseer<'a> {
             *rounds
         });
         let refusal = match &greeted {
-            Err(ClusterError::Failed(words)) => Some(words.clone()),
+            Err(ClusterError::Failed(_, words)) => Some(words.clone()),
             Ok(Some(greeting)) if !replicas.is_known_to(greeting) => Some(format!(
                 "{region} has not heard of this replica; if the region that added it is lost, delete this table and add the replica again"
             )),

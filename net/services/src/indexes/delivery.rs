@@ -292,7 +292,7 @@ impl<'a> Deliveries<'a> {
                     } else {
                         self.fail(
                             source,
-                            &ClusterError::Failed(format!(
+                            &ClusterError::failed(format!(
                                 "group {} sent an invalid record",
                                 source.group
                             )),
@@ -339,7 +339,7 @@ impl<'a> Deliveries<'a> {
     }
 
     fn fail(&self, mut source: Source, error: &ClusterError) {
-        if let ClusterError::Failed(error) = error {
+        if let ClusterError::Failed(_, error) = error {
             let errors = &mut self.tally.borrow_mut().errors;
             if errors.is_empty() {
                 tracing::warn!(group = source.group, %error, "a delivery to an index or a stream failed, and will be retried");

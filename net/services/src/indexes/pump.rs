@@ -190,7 +190,7 @@ impl Pump {
                     self.take_in(shard, page, reply, deliveries);
                 }
                 Err(error) => {
-                    if let ClusterError::Failed(error) = error
+                    if let ClusterError::Failed(_, error) = error
                         && self.errors.borrow_mut().insert(shard, error.clone()).is_none()
                     {
                         tracing::warn!(%error, "work on indexes, streams, TTL or other regions failed, and will be retried");
@@ -253,7 +253,7 @@ impl Pump {
         match self.shipper.work(&self.client, &partition, task).await {
             Ok(reported) => reported.into_iter().for_each(|it| _ = self.led.update(it)),
             Err(ClusterError::Stale) => self.client.runtime.sleep(RETRY_PAUSE * 3).await,
-            Err(ClusterError::Failed(error)) => {
+            Err(ClusterError::Failed(_, error)) => {
                 let now = self.client.runtime.elapsed();
                 if self
                     .shipping_failed_at

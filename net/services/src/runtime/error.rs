@@ -1,10 +1,9 @@
-//! Why a request failed. Errors are classified here alone, and by their codes.
+//! Why a request failed. Errors are classified here alone, and by their codes and causes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use forebay_core::global::{LOST_TABLE, OTHER_TABLE};
-use forebay_core::message::ErrorCode;
+use forebay_core::message::{ErrorCause, ErrorCode, HasCause};
 
 /// One request's error response, or the lack of any response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -12,6 +11,8 @@ use forebay_core::message::ErrorCode;
 pub struct CallError {
     /// None if no response arrived.
     pub code: Option<ErrorCode>,
+    /// What the error means beyond its code.
+    pub cause: ErrorCause,
     /// For people.
     pub message: String,
     /// The delay that the shard advises before a retry.
@@ -65,7 +66,8 @@ impl CallError {
 
     /// No response arrived.
     pub fn silent(message: impl Into<String>) -> CallError {
-        CallError { code: None, message: message.into(), retry_after: None, leader: None }
+        let (cause, message) = (ErrorCause::Other, message.into());
+        CallError { code: None, cause, message, retry_after: None, leader: None }
     }
 
     pub(crate) fn unexpected(shard: SocketAddr) -> CallError {
@@ -82,16 +84,6 @@ impl CallError {
         self.class() == Class::Rejected
     }
 
-    /// Whether a region has rejected a greeting because its replica does not exist any more. This alone needs a phrase
-    /// too: released regions use both codes for other errors as well.
-    pub(crate) fn is_replica_gone(&self) -> bool {
-        match self.code {
-            Some(ErrorCode::InvalidRequest) => self.message.contains(LOST_TABLE),
-            Some(ErrorCode::TableExists) => self.message.contains(OTHER_TABLE),
-            _ => false,
-        }
-    }
-
     /// Whether the request may have taken effect, or still may.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
         !self.code.is_some_and(ErrorCode::had_no_effect)
@@ -105,15 +97,33 @@ pub enum ClusterError {
     #[error("the partition is busy, or its leader or state has changed")]
     Stale,
     /// Any other error, which the service reports before it retries.
-    #[error("{0}")]
-    Failed(String),
+    #[error("{1}")]
+    Failed(ErrorCause, String),
+}
+
+impl ClusterError {
+    pub(crate) fn failed(message: String) -> ClusterError {
+        ClusterError::Failed(ErrorCause::Other, message)
+    }
+}
+
+impl HasCause for ClusterError {
+    fn cause(&self) -> ErrorCause {
+        if let ClusterError::Failed(cause, _) = self { *cause } else { ErrorCause::Other }
+    }
+}
+
+impl HasCause for CallError {
+    fn cause(&self) -> ErrorCause {
+        self.cause
+    }
 }
 
 impl From<CallError> for ClusterError {
     fn from(error: CallError) -> ClusterError {
         match error.class() {
             Class::Throttled | Class::Outdated => ClusterError::Stale,
-            Class::Silent | Class::Rejected => ClusterError::Failed(error.message),
+            Class::Silent | Class::Rejected => ClusterError::Failed(error.cause, error.message),
         }
     }
 }

@@ -8,8 +8,8 @@ use forebay_core::message::transact::{TransactReply, TransactRequest};
 use forebay_core::message::{
     AdminRequest, ArchivedAdminReply, ArchivedBatchWriteReply, ArchivedErrorReply,
     ArchivedNotLeaderReply, ArchivedPageReply, ArchivedSettingsReply, ArchivedTableReply,
-    ChangeReply, ChangeRequest, DescribeSettingsRequest, ErrorCode, FeedReply, FeedRequest, Kind,
-    RestoreRequest,
+    ChangeReply, ChangeRequest, DescribeSettingsRequest, ErrorCause, ErrorCode, FeedReply,
+    FeedRequest, HasCause, Kind, RestoreRequest,
 };
 use rkyv::rancor::Failure;
 use rkyv::{access, from_bytes};
@@ -142,6 +142,7 @@ fn error(shard: SocketAddr, kind: Kind, payload: &[u8]) -> Option<CallError> {
             Some(CallError {
                 code: ErrorCode::from_wire(reply.code.to_native())
                     .or(Some(ErrorCode::MalformedMessage)),
+                cause: reply.cause(),
                 message: format!("{shard} rejected the request: {}", reply.message.get()),
                 retry_after: delay(reply.retry_after_micros.to_native()),
                 leader: None,
@@ -151,6 +152,7 @@ fn error(shard: SocketAddr, kind: Kind, payload: &[u8]) -> Option<CallError> {
             let reply = access::<ArchivedNotLeaderReply, Failure>(payload).ok()?;
             Some(CallError {
                 code: Some(ErrorCode::NotLeader),
+                cause: ErrorCause::Other,
                 message: format!("{shard} is not the leader at the moment"),
                 retry_after: delay(reply.retry_after_micros.to_native()),
                 leader: reply.leader(shard.ip()),

@@ -1,5 +1,6 @@
 //! Which requests carry their client's identity.
 
+use forebay_core::message::compat::TABLES_LOADING;
 use forebay_core::message::{AdminReply, ArchivedAdminRequest, GrantsRequest};
 
 use super::*;
@@ -43,7 +44,7 @@ impl Guard {
         }
         if frame.kind == Kind::DescribeTable as u16 && self.loading > 0 {
             self.loading -= 1;
-            let refusal = Refusal::constant(ErrorCode::Overloaded, crate::shard::TABLES_LOADING);
+            let refusal = Refusal::constant(ErrorCode::Overloaded, TABLES_LOADING);
             frame::append(out, frame.correlation, &refusal.reply());
             return None;
         }

@@ -14,7 +14,6 @@
 use forebay_core::admission::{Arrival, Capacity, Cause, Operation, Throttle, Units};
 use forebay_core::ids::GroupId;
 use forebay_core::key::KeyRef;
-use forebay_core::message::ErrorCode;
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
@@ -161,7 +160,7 @@ impl Metering {
         let millis = retry_after_nanos.div_ceil(Nanos::PER_MILLI).to_string();
         let end = if throttle.may_last_longer() { " ms at the earliest" } else { " ms" };
         let message = [&self.reasons[&key], "; retry in ", &millis, end].concat();
-        Refusal::new(ErrorCode::Overloaded, message).retry_after(retry_after_nanos)
+        Refusal::throttled(message).retry_after(retry_after_nanos)
     }
 
     /// Describes a throttle: its cause, table, key range and hottest key.

@@ -22,6 +22,7 @@ use std::ops::Bound;
 use forebay_core::derived;
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::{ItemRef, Value};
+use forebay_core::message::compat::TABLES_LOADING;
 use forebay_core::message::{
     ArchivedCreateTableRequest, ArchivedDeleteTableRequest, ArchivedDescribeTableRequest,
     ArchivedListTablesRequest, ErrorCode, ListTablesReply, TableReply,
@@ -44,7 +45,7 @@ use crate::cluster::{
 };
 use crate::partition::Mark;
 use crate::recover::is_unreleased_in;
-use crate::refusal::{NO_CLUSTER, Refusal};
+use crate::refusal::Refusal;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
@@ -270,7 +271,7 @@ impl Control {
         self.system.propose_writes(groups, requests);
         let behind = self.system.last_write.filter(|last| groups.is_ahead(*last));
         let Some(lead) = self.system.leader_mut() else {
-            return Err(Refusal::constant(ErrorCode::Overloaded, crate::shard::TABLES_LOADING)
+            return Err(Refusal::constant(ErrorCode::Overloaded, TABLES_LOADING)
                 .retry_after(50 * Nanos::PER_MILLI));
         };
         if lead.context.has_writes() {
@@ -689,11 +690,11 @@ impl Groups {
         let leader = replication.and_then(|replication| {
             replication.topology()?.native(replication.mesh.roster.watcher()?)
         });
-        let words = match self.is_clustered() && self.cluster().is_none() {
-            true => NO_CLUSTER,
-            false => "this shard has no member of the system group",
+        let words = "this shard has no member of the system group";
+        let mut refusal = match self.is_clustered() && self.cluster().is_none() {
+            true => Refusal::no_cluster(),
+            false => Refusal::constant(ErrorCode::NotLeader, words),
         };
-        let mut refusal = Refusal::constant(ErrorCode::NotLeader, words);
         refusal.leader = leader;
         if leader.is_none() { refusal.retry_after(50 * Nanos::PER_MILLI) } else { refusal }
     }

@@ -36,7 +36,7 @@ use forebay_storage::store::{GroupOrdinal, Refused, Tenant, Ticket};
 use crate::frame::PROTOCOL_VERSION;
 use crate::machine::ConnId;
 use crate::partition::{Agenda, Mark, Term};
-use crate::refusal::{QUORUM_LOST, Refusal};
+use crate::refusal::Refusal;
 use crate::replication::{MemberState, Replication, ReplicationIdentity, peer_of};
 use crate::shard::ShardContext;
 use crate::shard::items::read::Consistency;
@@ -311,7 +311,7 @@ impl Groups {
         let has_lost_quorum =
             |replication: &Replication| replication.has_lost_quorum(group, self.now);
         match leader.is_none() && replication.is_some_and(has_lost_quorum) {
-            true => Refusal { message: QUORUM_LOST.into(), ..Refusal::not_leader(None) },
+            true => Refusal::quorum_lost(),
             false => Refusal::not_leader(leader),
         }
     }

@@ -128,7 +128,7 @@ impl Requests {
             );
             return self.connections.reply(caller.conn, caller.correlation, &reply);
         }
-        if refusal.is_throttle() {
+        if refusal.cause.is_throttle() {
             return self.connections.throttle(caller, &refusal.reply(), self.now);
         }
         self.connections.reply(caller.conn, caller.correlation, &refusal.reply());

@@ -14,11 +14,10 @@
 
 use forebay_core::ids::{Slot, TableId};
 use forebay_core::message::{
-    AdminReply, BatchWriteReply, ErrorCode, INDEX_UNITS_VERSION, Kind, WriteReply,
+    AdminReply, BatchWriteReply, ErrorCause, ErrorCode, INDEX_UNITS_VERSION, Kind, WriteReply,
 };
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::transaction::CONFLICT;
 use forebay_storage::store::{GroupOrdinal, LongReads};
 
 use super::dispatch::{Outcome, Payload, Progress};
@@ -84,7 +83,7 @@ impl Shard {
                     &overloaded("too many reads are waiting for the disk", 10),
                 );
             }
-            Err(refusal) if refusal.message == CONFLICT => {
+            Err(refusal) if refusal.cause == ErrorCause::Conflict => {
                 if self.groups.now.since(caller.arrived_at) < LOCK_WAIT_NANOS {
                     return self.suspend(Wait::Locks, caller, payload, None);
                 }
@@ -124,7 +123,7 @@ impl Shard {
             let refusal = match wait {
                 Wait::Fence(group) => Refusal::at_fence(group),
                 Wait::Turn(_) => overloaded("too many expensive requests are in progress", 20),
-                Wait::Locks => overloaded(CONFLICT, 20),
+                Wait::Locks => Refusal::conflict().retry_after(20 * Nanos::PER_MILLI),
                 Wait::Share(_) => overloaded(
                     "the shard is overloaded, and this table has more than its share of the \
                      queued requests",

@@ -1,7 +1,5 @@
 //! Refuses the queued writes of an [overloaded](super::overload) table that have waited too long.
 
-use forebay_core::admission::OVERLOAD_THROTTLE;
-use forebay_core::message::ErrorCode;
 use forebay_core::time::Nanos;
 
 use super::Class;
@@ -70,7 +68,7 @@ impl Shard {
 
     /// Refuses a write because of overload.
     pub(in crate::shard) fn shed(&mut self, caller: Caller, payload: Payload<'_>) {
-        let refusal = Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE);
+        let refusal = Refusal::shed();
         self.groups.context.metrics.writes_shed.add(1);
         let refusal = refusal.retry_after(self.requests.overload.target_nanos / 4);
         match caller.correlation & SHEDDABLE {

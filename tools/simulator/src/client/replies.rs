@@ -7,7 +7,8 @@ use forebay_core::item::ItemRef;
 use forebay_core::message::{
     ArchivedAdminReply, ArchivedBatchGetReply, ArchivedBatchWriteReply, ArchivedErrorReply,
     ArchivedGetReply, ArchivedLagging, ArchivedNotLeaderReply, ArchivedPageReply,
-    ArchivedTableReply, ArchivedWriteReply, EVENTUAL_VERSION, ErrorCode, GetReply, Kind, Lag,
+    ArchivedTableReply, ArchivedWriteReply, EVENTUAL_VERSION, ErrorCode, GetReply, HasCause, Kind,
+    Lag,
 };
 use forebay_core::routing::{Event, Refusal};
 use forebay_core::table::{TableDescription, TableStatus};
@@ -94,12 +95,11 @@ impl Client {
                     work.ended(*part, Outcome::Found(found), asked.began, now);
                     return Ok(());
                 }
-                let words = error.message.get();
-                if words.is_empty() {
+                if error.message.is_empty() {
                     return Err(format!("a refusal without words: {code:?}"));
                 }
                 if let Request::Spend(_) = asked.request {
-                    work.spending.refused(words);
+                    work.spending.refused(error.cause());
                 }
                 let refusal = refusal(code, error.retry_after_micros.to_native(), None);
                 self.refused(node, refusal, asked, now, work);

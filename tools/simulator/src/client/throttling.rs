@@ -6,12 +6,12 @@
 //!
 //! Each request costs one unit. A throttled client retries after the delay that it was given.
 
-use forebay_core::admission::{Capacity, Cause, Operation};
+use forebay_core::admission::{Capacity, Operation};
 use forebay_core::ids::GroupId;
 use forebay_core::key::partition_hash;
 use forebay_core::message::{
-    AdminRequest, ArchivedAdminReply, CreateTableRequest, DescribeTableRequest, GetRequest,
-    PutRequest, ReturnValues,
+    AdminRequest, ArchivedAdminReply, CreateTableRequest, DescribeTableRequest, ErrorCause,
+    GetRequest, PutRequest, ReturnValues,
 };
 use forebay_core::table::{TableDescription, TableStatus};
 use forebay_net::replication::{AdminAnswer, AdminCommand};
@@ -82,8 +82,8 @@ impl Spending {
     }
 
     /// One was refused.
-    pub(super) fn refused(&mut self, words: &str) {
-        self.throttled += u64::from(Cause::named_in(words).is_some());
+    pub(super) fn refused(&mut self, cause: ErrorCause) {
+        self.throttled += u64::from(cause.is_throttle());
     }
 
     /// Units that were used.

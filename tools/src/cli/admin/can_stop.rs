@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use forebay_core::message::ErrorCause;
 use forebay_core::plural::counted;
 use forebay_server::exit::{Exit, Failure};
-use forebay_server::{admin_client, console, redundancy};
+use forebay_server::{console, redundancy};
 
 use super::cluster_changes::find;
 use super::drain::cluster_around;
@@ -46,7 +47,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         has_responded |= failure.exit == Exit::CannotStop;
         // A refused connection fails at once, but a node that stalls, or restarts during a long wait, does not end it.
         let may_pass = failure.exit == Exit::CannotStop
-            || admin_client::is_stall(&failure)
+            || failure.cause == ErrorCause::Stalled
             || (failure.exit == Exit::Unreachable && has_responded);
         if !args.wait || !may_pass || deadline.is_some_and(|it| Instant::now() >= it) {
             return Err(failure);

@@ -56,7 +56,7 @@ pub(super) fn cluster_around(
     cluster_of(contact).map_err(|failure| {
         let hint = "; if that node is down, name another one with --node HOST:PORT";
         let hint = if contact == name && failure.exit == Exit::Unreachable { hint } else { "" };
-        Failure::new(failure.exit, format!("{}{hint}", failure.message))
+        Failure { message: format!("{}{hint}", failure.message), ..failure }
     })
 }
 

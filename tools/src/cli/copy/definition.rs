@@ -36,7 +36,7 @@ pub(super) async fn create<'a>(
     }
     let mut created = to.ask("CreateTable", &request).await;
     if let Err(error) = &created
-        && error.message.contains("does not support the parameter VectorIndexes")
+        && super::compat::lacks_vector_indexes(&error.message)
     {
         console::note("not copied: the source's VectorIndexes");
         request["VectorIndexes"] = Value::Null;

@@ -17,6 +17,7 @@ use std::sync::Once;
 
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KeyBuf, KeyError, KeyPart};
+use forebay_core::message::ErrorCause;
 use forebay_core::plural::counted;
 use forebay_core::routing::Separator;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
@@ -273,7 +274,7 @@ impl Metering {
 pub(crate) fn failed(error: ClientError) -> Failure {
     let exit = match &error {
         // The node's own advice is a URL for forebay-bench.
-        ClientError::Refused { message, .. } if message.contains("speaks TLS") => {
+        _ if error.refusal_cause() == Some(ErrorCause::TlsRequired) => {
             let message = "this port requires TLS: add --certificates DIR, where DIR has the client.pem \
                  from `forebay certs`";
             return Failure::new(Exit::Other, message);

@@ -1,13 +1,11 @@
 //! `TransactionCanceledException`, with a reason for each member.
 
+use forebay_core::message::ErrorCause;
 use forebay_core::message::transact::Reason;
 
 use crate::error::{Error, Exception, Result};
 use crate::json::ObjectWriter;
 use crate::native;
-
-/// How DynamoDB's messages about an empty key begin. An empty key fails the request instead of cancelling it.
-const EMPTY_KEY: &str = "One or more parameter values are not valid";
 
 /// The exception for these errors, by position.
 pub(super) fn error(reasons: Vec<Option<Error>>) -> Error {
@@ -23,14 +21,13 @@ pub(super) fn error(reasons: Vec<Option<Error>>) -> Error {
     };
     let list = reasons.iter().map(json).collect::<Vec<_>>().join(&b',');
     Error {
-        exception: Exception::TransactionCanceled,
         // Clients parse this list, so it is never cut.
         message: format!(
             "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
             codes.join(", ")
         ),
         member: Some(("CancellationReasons", [b"[", &list[..], b"]"].concat())),
-        retry_after_millis: 0,
+        ..Error::new(Exception::TransactionCanceled, "")
     }
 }
 
@@ -47,7 +44,8 @@ pub(super) fn unless_invalid<T>(checked: impl Iterator<Item = Result<T>>) -> Res
     let (mut values, mut reasons) = (Vec::new(), Vec::new());
     for result in checked {
         match result.map(|value| values.push(value)) {
-            Err(error) if error.message.starts_with(EMPTY_KEY) => return Err(error),
+            // As in DynamoDB, an empty key fails the request instead of cancelling it.
+            Err(error) if error.cause == ErrorCause::EmptyKey => return Err(error),
             result => reasons.push(result.err()),
         }
     }

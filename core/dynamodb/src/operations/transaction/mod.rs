@@ -21,6 +21,7 @@ mod round;
 
 use forebay_core::admission::Units;
 use forebay_core::message::transact::{Address, Cost, Failure, Reason};
+use forebay_core::message::{ErrorCause, HasCause};
 use forebay_core::table::TableStatus;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{
@@ -326,7 +327,7 @@ impl Transaction {
         // Its partitions may be lost or dropped, which must not read as if the client's table were.
         let home = context.tables.get(self.table_count());
         if home.is_some_and(|it| it.status == TableStatus::Deleting)
-            || failure.message == transaction::HOME_IS_DRAINING
+            || failure.cause() == ErrorCause::HomeDraining
         {
             return Error::new(Exception::ServiceUnavailable, transaction::HOME_IS_DRAINING);
         }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::admission::Cause;
 use forebay_core::message::transact::{Step, TransactReply, TransactRequest};
-use forebay_core::message::{ErrorCode, INDEX_UNITS_VERSION, IndexUnits};
+use forebay_core::message::{ErrorCode, HasCause, INDEX_UNITS_VERSION, IndexUnits};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Response;
 
@@ -65,7 +64,7 @@ impl Round {
         self.index_units.extend(units.unwrap_or_default());
         let ((table, slot), response) = (&mut self.steps[step], reply.read_step());
         if let Err(failure) | Ok(TransactReply::Rejected(failure)) = &response
-            && Cause::named_in(&failure.message).is_some()
+            && failure.cause().is_throttle()
         {
             self.throttled_table = Some(*table);
         }

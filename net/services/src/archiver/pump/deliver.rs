@@ -234,7 +234,7 @@ impl Pump {
                         reading.failure = reading.take(record).err();
                     }
                 }
-                Err(failure) => reading.failure = Some(failure),
+                Err(error) => reading.failure = Some(error.into()),
             }
         }
         reading

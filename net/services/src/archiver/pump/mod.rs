@@ -134,7 +134,7 @@ impl From<ClusterError> for Failure {
     fn from(error: ClusterError) -> Failure {
         match error {
             ClusterError::Stale => Failure::Stale,
-            ClusterError::Failed(error) => Failure::Error(error),
+            ClusterError::Failed(_, error) => Failure::Error(error),
         }
     }
 }
@@ -330,11 +330,15 @@ impl Pump {
         self.state.borrow_mut().partition(id).map(visit).ok_or(Failure::Stale)
     }
 
-    async fn send(&self, shard: SocketAddr, request: FeedRequest) -> Result<FeedReply, Failure> {
+    async fn send(
+        &self,
+        shard: SocketAddr,
+        request: FeedRequest,
+    ) -> Result<FeedReply, ClusterError> {
         let reply = self.cluster.feed(shard, request);
         let reply = timeout(&*self.archive.runtime, self.options.request_timeout, reply).await;
-        Ok(reply
-            .ok_or_else(|| Failure::Error(format!("the shard at {shard} does not respond")))??)
+        reply
+            .ok_or_else(|| ClusterError::failed(format!("the shard at {shard} does not respond")))?
     }
 
     /// Sends a command for a run, by default the current one, and returns the feed after it.

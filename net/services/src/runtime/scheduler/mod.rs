@@ -166,7 +166,7 @@ impl Job {
         let failures = &mut self.entry.scheduler.lock().failures;
         match &result {
             Ok(_) => _ = failures.remove(&self.entry.id),
-            Err(ClusterError::Failed(error)) => {
+            Err(ClusterError::Failed(_, error)) => {
                 if failures.is_empty() {
                     tracing::warn!(%error, "a backfill or a sweep failed, and will be retried");
                 }

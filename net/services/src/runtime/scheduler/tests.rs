@@ -229,7 +229,7 @@ fn a_failure_shows_in_the_health_until_its_job_succeeds_or_ends_and_a_throttle_n
     let world = Rc::new(crate::archiver::tests::world::World::default());
     let (scheduler, runtime): (_, Rc<dyn Runtime>) = (Scheduler::default(), world.clone());
     let job = scheduler.job(&runtime, backfill("shop", 1));
-    let (failed, stale) = (Err(ClusterError::Failed("disk full".into())), Err(ClusterError::Stale));
+    let (failed, stale) = (Err(ClusterError::failed("disk full".into())), Err(ClusterError::Stale));
     let shown = [&stale, &failed, &stale, &Ok(()), &failed].map(|result| {
         let _ = world.block_on(job.monitored_step(async { result.clone() }));
         scheduler.failure().is_some()

@@ -216,7 +216,7 @@ impl<'a> Lease<'a> {
             (job.runner, job.failure, job.is_shared) = (runner, None, false);
             match lease.renew().await {
                 // The previous runner has just renewed its lease.
-                Err(error) if error == lost() => {}
+                Err(error) if error.fault == BackupFault::TableInUse => {}
                 renewed => return renewed.map(|()| Some(lease)),
             }
         }

@@ -143,7 +143,8 @@ impl Parser {
             // An exported item may be older than an index whose key it does not fit.
             if self.request.exported_items.is_none() {
                 for index in &self.table.settings.features.indexes {
-                    check_item(&index.name, &index.schema, valid)?;
+                    check_item(&index.name, &index.schema, valid)
+                        .map_err(|(_, message)| message)?;
                 }
             }
             Ok(item)
