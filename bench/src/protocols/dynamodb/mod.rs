@@ -19,7 +19,6 @@
 //! as every SDK reads them; without them a fixed pair signs, which local endpoints accept. Over TLS,
 //! [`tls`](super::tls) stands between this codec and the socket.
 
-mod sigv4;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +31,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use forebay_dynamodb::auth::{Secret, Signer, SigningCache};
 use forebay_launcher::http;
 use forebay_net::machine::SendBuf;
 use serde::Deserialize;
@@ -41,7 +41,6 @@ use super::{
     TargetUrl, split_key,
 };
 use crate::error::BenchError;
-use sigv4::{AmzDate, Credentials, Signed, Signer};
 
 /// A page of a Query has at most 1 MB of items, and a third more in base64.
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -51,7 +50,6 @@ const TABLE_READY: Duration = Duration::from_secs(120);
 const TABLE_POLL: Duration = Duration::from_millis(500);
 /// How long setup retries server errors.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(15);
-const CONTENT_TYPE: &[u8] = b"application/x-amz-json-1.0";
 /// How many buffers of bodies are kept.
 const SPARE_MAX: usize = 1024;
 
@@ -75,16 +73,25 @@ enum Operation {
 }
 
 impl Operation {
-    fn target(self) -> &'static [u8] {
+    fn target(self) -> &'static str {
         match self {
-            Operation::GetItem => b"DynamoDB_20120810.GetItem",
-            Operation::PutItem => b"DynamoDB_20120810.PutItem",
-            Operation::Query => b"DynamoDB_20120810.Query",
-            Operation::Scan => b"DynamoDB_20120810.Scan",
-            Operation::DescribeTable => b"DynamoDB_20120810.DescribeTable",
-            Operation::CreateTable => b"DynamoDB_20120810.CreateTable",
+            Operation::GetItem => "DynamoDB_20120810.GetItem",
+            Operation::PutItem => "DynamoDB_20120810.PutItem",
+            Operation::Query => "DynamoDB_20120810.Query",
+            Operation::Scan => "DynamoDB_20120810.Scan",
+            Operation::DescribeTable => "DynamoDB_20120810.DescribeTable",
+            Operation::CreateTable => "DynamoDB_20120810.CreateTable",
         }
     }
+}
+
+/// The key and the region of the signatures.
+#[derive(Clone, Debug)]
+struct Credentials {
+    access_key: String,
+    secret_key: Secret,
+    session_token: Option<Secret>,
+    region: String,
 }
 
 /// What all connections share.
@@ -125,6 +132,7 @@ impl DynamoDb {
         if let Some([access_key, secret_key]) =
             OWN_KEYS.lock().expect("no holder panics").get(&address).cloned()
         {
+            let secret_key = Secret::from(&*secret_key);
             credentials =
                 Credentials { access_key, secret_key, session_token: None, ..credentials };
             whose = "a key of the cluster that this command started";
@@ -170,12 +178,13 @@ fn credentials_from(variable: impl Fn(&str) -> Option<String>) -> (Credentials, 
     let region = region.unwrap_or_else(|| "us-east-1".to_owned());
     match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
         (Some(access_key), Some(secret_key)) => {
-            let session_token = variable("AWS_SESSION_TOKEN");
+            let secret_key = Secret::from(&*secret_key);
+            let session_token = variable("AWS_SESSION_TOKEN").as_deref().map(Secret::from);
             let credentials = Credentials { access_key, secret_key, session_token, region };
             (credentials, "from the environment")
         }
         _ => {
-            let (access_key, secret_key) = ("local".to_owned(), "local".to_owned());
+            let (access_key, secret_key) = ("local".to_owned(), Secret::from("local"));
             let credentials = Credentials { access_key, secret_key, session_token: None, region };
             (credentials, "a fixed pair: none in the environment")
         }
@@ -210,9 +219,7 @@ struct Queued {
 #[derive(Debug)]
 pub(crate) struct DynamoDbCodec {
     endpoint: Endpoint,
-    signer: Signer,
-    /// The moment that the last request was signed at, in seconds since 1970.
-    signed_at: (u64, AmzDate),
+    signing: SigningCache,
     under_way: Option<(u64, Operation)>,
     queue: VecDeque<Queued>,
     spare: Vec<Vec<u8>>,
@@ -227,11 +234,9 @@ pub(crate) struct DynamoDbCodec {
 
 impl DynamoDbCodec {
     fn new(endpoint: Endpoint) -> DynamoDbCodec {
-        let signer = Signer::new(endpoint.credentials.clone(), "dynamodb");
         DynamoDbCodec {
             endpoint,
-            signer,
-            signed_at: (0, AmzDate::of(0)),
+            signing: SigningCache::default(),
             under_way: None,
             queue: VecDeque::new(),
             spare: Vec::new(),
@@ -307,42 +312,16 @@ impl DynamoDbCodec {
     fn send(&mut self, operation: Operation, body: &[u8], out: &mut SendBuf) {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let seconds = now.map_or(0, |since| since.as_secs());
-        if self.signed_at.0 != seconds {
-            self.signed_at = (seconds, AmzDate::of(seconds));
-        }
-        let date = self.signed_at.1;
-        let token = self.signer.credentials().session_token.clone();
-        let host = self.endpoint.host.as_bytes();
-        let all: [(&str, &[u8]); 5] = [
-            ("content-type", CONTENT_TYPE),
-            ("host", host),
-            ("x-amz-date", date.bytes()),
-            ("x-amz-target", operation.target()),
-            ("", b""),
-        ];
-        let mut headers = all;
-        let count = match &token {
-            None => 4,
-            Some(token) => {
-                // In the order of their names.
-                headers[4] = headers[3];
-                headers[3] = ("x-amz-security-token", token.as_bytes());
-                5
-            }
-        };
-        let headers = &headers[..count];
+        let Endpoint { host, credentials, .. } = &self.endpoint;
+        let Credentials { access_key: key_id, secret_key: secret, region, .. } = credentials;
+        let session_token = credentials.session_token.as_ref().map(Secret::expose);
+        let signer = Signer { key_id, secret, session_token, region, host, path: "/" };
         let mut push = |part: &[u8]| out.extend_from_slice(part);
         push(b"POST / HTTP/1.1\r\ncontent-length: ");
         push(body.len().to_string().as_bytes());
-        for (name, value) in headers {
-            push(b"\r\n");
-            push(name.as_bytes());
-            push(b": ");
-            push(value);
-        }
-        push(b"\r\nauthorization: ");
-        let signed = Signed { method: "POST", path: "/", query: "", headers, body };
-        self.signer.authorize(&signed, &date, &mut push);
+        signer.sign(&mut self.signing, operation.target(), body, seconds, |name, value| {
+            ["\r\n", name, ": ", value].iter().for_each(|part| push(part.as_bytes()));
+        });
         push(b"\r\n\r\n");
         push(body);
     }

@@ -189,3 +189,11 @@ fn random_bytes_end_in_an_error_or_in_silence() {
         assert!(replies <= 1, "seed {seed}");
     }
 }
+
+#[test]
+fn secrets_are_not_shown() {
+    let (credentials, _) = credentials_from(|name| Some(name.to_owned()));
+    let shown = format!("{:?}", DynamoDbCodec::new(Endpoint { credentials, ..endpoint(0) }));
+    assert!(shown.contains("AWS_REGION"), "{shown}");
+    assert!(!shown.contains("AWS_SECRET") && !shown.contains("AWS_SESSION"), "{shown}");
+}

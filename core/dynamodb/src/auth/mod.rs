@@ -14,7 +14,7 @@ mod tests;
 mod verifier;
 
 pub use keys::{AccessKey, KeyInfo, Right, Rights, Secret, check_key_name, check_pattern};
-pub use request::{Signer, signed_request};
+pub use request::{Signer, SigningCache, signed_request};
 pub use verifier::Verifier;
 
 /// What the audit log records of a request without a valid signature, or without a right.

@@ -201,8 +201,12 @@ fn unix_seconds(timestamp: &str) -> Option<u64> {
 }
 
 pub(super) fn hex_sha256(bytes: &[u8]) -> [u8; 64] {
+    hex(Sha256::digest(bytes).into())
+}
+
+pub(super) fn hex(bytes: [u8; 32]) -> [u8; 64] {
     let mut digits = [0; 64];
-    for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(Sha256::digest(bytes)) {
+    for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(bytes) {
         *pair = [byte >> 4, byte & 15].map(|it| it + if it < 10 { b'0' } else { b'a' - 10 });
     }
     digits
