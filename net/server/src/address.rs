@@ -114,7 +114,7 @@ pub(crate) fn is_local(ip: IpAddr) -> bool {
 
 /// Where this machine reaches an address from the list of the node at `node`. A loopback address in that list means
 /// the node's machine.
-pub(crate) fn listed_by(node: SocketAddr, mut listed: SocketAddr) -> SocketAddr {
+pub fn listed_by(node: SocketAddr, mut listed: SocketAddr) -> SocketAddr {
     if listed.ip().is_loopback() && !is_local(node.ip()) {
         listed.set_ip(node.ip());
     }

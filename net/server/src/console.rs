@@ -8,8 +8,8 @@ pub fn print(text: &str) {
 }
 
 /// Prints the result of `--json`.
-pub fn print_json(value: &serde_json::Value) {
-    print(&format!("{value:#}\n"));
+pub fn print_json(value: &impl serde::Serialize) {
+    print(&(serde_json::to_string_pretty(value).expect("plain data serializes") + "\n"));
 }
 
 /// Prints a short-lived command's message to standard error, and ignores write errors.

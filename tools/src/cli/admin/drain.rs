@@ -252,8 +252,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
     let mut moves = moves(&cluster)?;
     add_transfer_progress(&mut moves);
     if json {
-        let json = serde_json::to_string_pretty(&moves).expect("plain data serializes");
-        console::print(&(json + "\n"));
+        console::print_json(&moves);
         return Ok(());
     }
     let mut text = String::new();

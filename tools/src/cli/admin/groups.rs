@@ -71,8 +71,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
     let (found, silent) = cluster.groups()?;
     if json {
         let all: Vec<_> = found.into_values().flatten().collect();
-        let text = serde_json::to_string_pretty(&all).expect("plain data serializes");
-        console::print(&format!("{text}\n"));
+        console::print_json(&all);
     } else {
         console::print(&table(&found, &cluster));
     }

@@ -36,8 +36,7 @@ pub(super) fn show(name: &str, table: &str, json: bool) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Other, silent.join("\n")));
     }
     if json {
-        let text = serde_json::to_string_pretty(&heat).expect("plain data serializes");
-        console::print(&format!("{text}\n"));
+        console::print_json(&heat);
     } else {
         console::print(&render(&heat));
     }

@@ -8,11 +8,10 @@ use forebay_server::exit::{Exit, Failure};
 pub(super) fn show(server: &str, json: bool) -> Result<(), Failure> {
     let problem = match identify(resolve(server)?)? {
         Affiliation::Cluster(identity) => {
-            let text = match json {
-                true => serde_json::to_string_pretty(&identity).expect("plain data serializes"),
-                false => identity.id.to_string(),
-            };
-            console::print(&format!("{text}\n"));
+            match json {
+                true => console::print_json(&identity),
+                false => console::print(&format!("{}\n", identity.id)),
+            }
             return Ok(());
         }
         Affiliation::Unjoined => {

@@ -103,10 +103,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
                 console::note(&format!("created the key {name}; its secret cannot be shown again"));
             }
         }
-        Command::List { json: true } => {
-            let text = serde_json::to_string_pretty(&list(&cluster)?);
-            console::print(&(text.expect("plain data serializes") + "\n"));
-        }
+        Command::List { json: true } => console::print_json(&list(&cluster)?),
         Command::List { json: false } => console::print(&table(&list(&cluster)?)),
         Command::Revoke { key } => {
             let found = list(&cluster)?.into_iter().find(|it| it.id == *key || it.name == *key);

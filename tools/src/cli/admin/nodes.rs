@@ -225,8 +225,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
         line.maintenance_seconds_left = announced.map(|node| node.seconds_left);
     }
     if json {
-        let text = serde_json::to_string_pretty(&lines).expect("plain data serializes");
-        console::print(&format!("{text}\n"));
+        console::print_json(&lines);
     } else {
         console::print(&table(&lines, list.version));
     }

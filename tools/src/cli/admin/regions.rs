@@ -113,7 +113,10 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         Command::Remove { region } => RegionCommand::Remove(region.clone()),
         Command::RemovedReplicas { action } => RegionCommand::DeleteRemoved(action == "delete"),
         Command::List { json } => {
-            console::print(&if *json { as_json(&before) } else { as_table(&before) });
+            match json {
+                true => console::print_json(&as_json(&before)),
+                false => console::print(&as_table(&before)),
+            }
             return Ok(());
         }
     };
@@ -155,15 +158,12 @@ fn check(
     Ok(region.nodes.cluster_id())
 }
 
-fn as_json(pairings: &Pairings) -> String {
+fn as_json(pairings: &Pairings) -> serde_json::Value {
     let peers = pairings.peers.iter().map(|(region, Pairing { nodes, tls, .. })| {
         let ends = tls.as_ref().and_then(|it| it.ends_unix_seconds);
         serde_json::json!({ "region": region, "nodes": nodes, "tls": tls.is_some(), "certificate_ends_unix_seconds": ends })
     });
-    format!(
-        "{:#}\n",
-        serde_json::json!({ "name": pairings.name, "peers": peers.collect::<Vec<_>>(), "deletes_removed": pairings.deletes_removed })
-    )
+    serde_json::json!({ "name": pairings.name, "peers": peers.collect::<Vec<_>>(), "deletes_removed": pairings.deletes_removed })
 }
 
 fn as_table(pairings: &Pairings) -> String {

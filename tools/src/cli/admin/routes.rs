@@ -130,8 +130,7 @@ pub(super) fn show(name: &str, table: Option<&str>, json: bool) -> Result<(), Fa
         return Err(Failure::new(Exit::Other, silent.join("\n")));
     }
     if json {
-        let text = serde_json::to_string_pretty(&routes).expect("plain data serializes");
-        console::print(&format!("{text}\n"));
+        console::print_json(&routes);
     } else {
         console::print(&render(&routes));
     }

@@ -430,7 +430,3 @@ fn verdict(tables: usize) -> Result<(), Failure> {
     );
     if tables == 0 { Ok(()) } else { Err(Failure::new(Exit::Damage, message)) }
 }
-
-fn print_json(value: &impl serde::Serialize) {
-    console::print(&(serde_json::to_string_pretty(value).expect("plain data serializes") + "\n"));
-}

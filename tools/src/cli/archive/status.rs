@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use super::clean::unexplained;
 use super::verify::{Verified, findings, unread_lines};
-use super::{FoundTable, Live, Reading, Source, name_of, print_json, verdict};
+use super::{FoundTable, Live, Reading, Source, name_of, verdict};
 use crate::cli::status::block;
 
 /// Nodes report every second, and a new leader of the system group starts without reports.
@@ -133,7 +133,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     .await;
     status.error = read.as_ref().err().map(|failure| failure.message.clone());
     match how.json {
-        true => print_json(&status),
+        true => console::print_json(&status),
         false => console::print(&render(&status, unix_seconds())),
     }
     read?;

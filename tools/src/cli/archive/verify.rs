@@ -15,7 +15,7 @@ use forebay_services::archiver::{
 use forebay_services::scheduler::{Budget, JobKind, JobSpec};
 use serde::Serialize;
 
-use super::{Reading, Source, name_of, print_json, verdict};
+use super::{Reading, Source, name_of, verdict};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a verification on the nodes continues after it has lost a temporary object.
@@ -152,7 +152,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         }
     }
     if how.json {
-        print_json(&serde_json::json!({ "tables": entries, "backups": backups }));
+        console::print_json(&serde_json::json!({ "tables": entries, "backups": backups }));
     }
     verdict(failed)?;
     if let Some(problem) = backups.iter().find_map(|it| it.problem.as_ref()) {

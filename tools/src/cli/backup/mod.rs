@@ -316,7 +316,7 @@ fn print_json(backups: &[BackupInfo]) -> Result<(), Failure> {
             "error": backup.error,
         }))
     };
-    backups.iter().map(to_json).collect::<Result<_, Failure>>().map(|it| console::print_json(&it))
+    backups.iter().map(to_json).collect::<Result<Vec<_>, _>>().map(|it| console::print_json(&it))
 }
 
 fn print(backups: &[BackupInfo]) -> Result<(), Failure> {

@@ -116,8 +116,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         }
     };
     if args.json {
-        let json = serde_json::to_string_pretty(&points).expect("plain data serializes");
-        console::print(&(json + "\n"));
+        console::print_json(&points);
     } else {
         console::print(&table(&points));
     }

@@ -157,7 +157,7 @@ pub(crate) fn index(IndexArgs { connection, command }: &IndexArgs) -> Result<(),
             IndexCommand::List { table, json } => {
                 let indexes = open(connection, table).await?.indexes().await.map_err(failed)?;
                 match json {
-                    true => console::print_json(&indexes.iter().map(index_json).collect()),
+                    true => console::print_json(&Vec::from_iter(indexes.iter().map(index_json))),
                     false => console::print(&indexes.iter().map(index_line).collect::<String>()),
                 }
                 Ok(())

@@ -117,7 +117,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
             }
             Command::List { json: true, .. } => {
                 let replicas = table.replicas().await.map_err(failed)?;
-                console::print_json(&replicas.iter().map(to_json).collect());
+                console::print_json(&Vec::from_iter(replicas.iter().map(to_json)));
             }
             Command::List { .. } => show(&table, &table.replicas().await.map_err(failed)?),
             Command::Verify { .. } => {

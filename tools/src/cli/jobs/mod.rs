@@ -49,10 +49,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     connection.use_operator_certificate()?;
     let jobs = Jobs::gather(&take_survey(&[resolve(connection.any_node())?])?);
-    console::print(&match args.json {
-        true => format!("{:#}\n", serde_json::json!(jobs)),
-        false => render(&jobs),
-    });
+    match args.json {
+        true => console::print_json(&serde_json::json!(jobs)),
+        false => console::print(&render(&jobs)),
+    }
     Ok(())
 }
 

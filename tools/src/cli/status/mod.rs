@@ -52,10 +52,8 @@ fn http_address(connection: &Connection) -> Result<SocketAddr, Failure> {
         let message = format!("{node} names no HTTP port; if it has one, use --http ADDR");
         Failure::new(Exit::Unreachable, message)
     })?;
-    // Another machine's loopback address would be this machine's server.
-    let is_elsewhere = http.ip().is_loopback() && !node.ip().is_loopback();
-    let ip = if http.ip().is_unspecified() || is_elsewhere { node.ip() } else { http.ip() };
-    Ok(SocketAddr::new(ip, http.port()))
+    let ip = if http.ip().is_unspecified() { node.ip() } else { http.ip() };
+    Ok(address::listed_by(node, SocketAddr::new(ip, http.port())))
 }
 
 /// Runs the command.
