@@ -203,7 +203,7 @@ fn count_methods(text: &str, name: &str) -> usize {
 }
 
 #[test]
-fn the_store_leaves_the_work_to_its_parts() {
+fn the_store_and_the_archive_leave_the_work_to_their_parts() {
     let sample =
         "\nimpl A {\n    /// A fn here.\n    fn a() {}\n    pub(super) fn b() {}\n}\nfn c() {}";
     assert_eq!((count_methods(sample, "A"), count_methods(sample, "B")), (2, 0));
@@ -212,6 +212,8 @@ fn the_store_leaves_the_work_to_its_parts() {
     let storage = sources.iter().filter(|source| source.path.starts_with("storage/src/"));
     let methods: usize = storage.map(|source| count_methods(source.production(), "Store")).sum();
     assert!((1..=STORE_METHODS_MAX).contains(&methods), "Store has {methods} methods");
+    let methods: usize = sources.iter().map(|it| count_methods(it.production(), "Archive")).sum();
+    assert!((1..=60).contains(&methods), "Archive has {methods} methods");
 }
 
 #[test]

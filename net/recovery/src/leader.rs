@@ -116,17 +116,18 @@ impl Leader {
         archive: &Archive,
         folder: ClusterId,
     ) -> Result<()> {
-        let revision = archive.access_keys_revision(folder).await?;
-        if let Some(keys) = archive.access_keys(folder).await? {
+        let revision = archive.folder(folder).access_keys_revision().await?;
+        if let Some(keys) = archive.folder(folder).access_keys().await? {
             nodes
                 .step(self.id.peer, RecoverStep::RestoreKeys(self.id, self.ballot, revision, keys))
                 .await?;
         }
         for log in Log::ALL {
-            let Some((_, name)) = archive.audit_objects(folder, log.name()).await?.pop() else {
+            let Some((_, name)) = archive.folder(folder).audit_objects(log.name()).await?.pop()
+            else {
                 continue;
             };
-            let records = archive.audit_records(folder, log.name(), name).await?;
+            let records = archive.folder(folder).audit_records(log.name(), name).await?;
             let rows = records
                 .iter()
                 .filter_map(CatalogImage::audit_row)

@@ -60,7 +60,7 @@ pub(crate) fn merge_named_archive(
 /// The archive's copy, which has the tables and changes that only lost nodes knew.
 pub(crate) async fn archived(archive: &Archive, folder: ClusterId) -> crate::Result<CatalogImage> {
     let mut copy = CatalogImage {
-        policy: archive.rights(folder).await?.unwrap_or_default(),
+        policy: archive.folder(folder).rights().await?.unwrap_or_default(),
         ..CatalogImage::default()
     };
     for table in archive.tables(Some(folder)).await? {

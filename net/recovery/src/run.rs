@@ -276,7 +276,7 @@ impl Recovery {
         let (nodes, mut catalog) = (&self.nodes, view.catalog.clone());
         // Otherwise the cluster would take its own last claims for a copy's, and leave its folder.
         if let Some(((archive, _), stored)) = self.archive(view)?.zip(catalog.archive.as_mut()) {
-            stored.claims.adopt(&archive.claims(ClusterId(stored.cluster_id)).await?);
+            stored.claims.adopt(&archive.folder(ClusterId(stored.cluster_id)).claims().await?);
         }
         let replicas = view.groups.get(&GroupId::SYSTEM).map_or(&[][..], |it| &it.replicas);
         let survivor = self.leaders.get(&GroupId::SYSTEM);

@@ -7,19 +7,19 @@
 //!
 //! At least one sees the other, so a deposed leader cannot publish deleted chunks.
 
-use crate::archive::Archive;
 use crate::chunks::Chunks;
 use crate::error::Error;
 use crate::layout::Name;
+use crate::store::CheckedStore;
 
 const RANGES: &str = "ranges";
 const ABANDONED: &str = "abandoned";
 
-impl Archive {
+impl CheckedStore {
     /// Stores the list of a snapshot's ranges. False if a sweep may have deleted some.
     pub(crate) async fn put_ranges(&self, folder: &str, ranges: &[Chunks]) -> Result<bool, Error> {
         self.put_shared(&format!("{folder}/{RANGES}"), &ranges).await?;
-        Ok(!self.has(folder, ABANDONED).await?)
+        Ok(!self.exists(&format!("{folder}/{ABANDONED}")).await?)
     }
 
     /// Sweeps the snapshots in `parent` that are no newer than a published one.
@@ -35,23 +35,16 @@ impl Archive {
             let folder = format!("{parent}/{name}");
             let mut ranges = self.list(&folder).await?;
             ranges.retain(|it| it.bytes == 0);
-            if ranges.is_empty() || self.has(&folder, RANGES).await? {
+            if ranges.is_empty() || self.exists(&format!("{folder}/{RANGES}")).await? {
                 continue;
             }
             self.put(&format!("{folder}/{ABANDONED}"), &[]).await?;
-            if !self.has(&folder, RANGES).await? {
+            if !self.exists(&format!("{folder}/{RANGES}")).await? {
                 tracing::info!("deleting the ranges that a job has abandoned in {folder}");
                 self.clear_trees(ranges.iter().map(|it| format!("{folder}/{}", it.name)).collect())
                     .await?;
             }
         }
         Ok(())
-    }
-
-    async fn has(&self, folder: &str, name: &str) -> Result<bool, Error> {
-        match self.download(&format!("{folder}/{name}")).await {
-            Err(Error::Missing { .. }) => Ok(false),
-            found => found.map(|_| true),
-        }
     }
 }

@@ -9,7 +9,8 @@ use crate::archive::Archive;
 use crate::definition::ArchivedTable;
 use crate::error::Error;
 use crate::findings::Finding;
-use crate::layout::{ClusterId, Folder, TableKey};
+use crate::folders::TableFolder;
+use crate::layout::{ClusterId, Folder};
 use crate::timeline::Timeline;
 
 impl Archive {
@@ -19,14 +20,12 @@ impl Archive {
         timeline: &Timeline,
         wanted_micros: Option<u64>,
     ) -> Result<(), Error> {
-        if self.keys.keyring.is_empty() {
+        if self.store.keys.keyring.is_empty() {
             return Ok(());
         }
-        self.check_definition(
-            timeline.table,
-            "put it back, or delete it to use an earlier definition",
-        )
-        .await?;
+        self.table_folder(timeline.table)
+            .check_definition("put it back, or delete it to use an earlier definition")
+            .await?;
         let (wanted_micros, windows) = (wanted_micros.unwrap_or(u64::MAX), timeline.windows());
         let until_micros =
             windows.iter().rfind(|it| it.from_micros <= wanted_micros).map(|it| it.until_micros);
@@ -52,28 +51,28 @@ impl Archive {
         listed: &[ArchivedTable],
         id: Option<u64>,
     ) -> Result<(), Error> {
-        if self.keys.keyring.is_empty() {
+        if self.store.keys.keyring.is_empty() {
             return Ok(());
         }
         let listed: BTreeSet<_> = listed.iter().map(|it| it.key).collect();
         for cluster in self.clusters_or(cluster).await? {
-            for key in self.table_keys(cluster).await? {
+            for key in self.folder(cluster).table_keys().await? {
                 if !listed.contains(&key) && id.is_none_or(|id| id == key.id) {
-                    self.check_definition(
-                        key,
-                        "put it back, or name another table with --table-id",
-                    )
-                    .await?;
+                    self.table_folder(key)
+                        .check_definition("put it back, or name another table with --table-id")
+                        .await?;
                 }
             }
         }
         Ok(())
     }
+}
 
-    async fn check_definition(&self, table: TableKey, advice: &str) -> Result<(), Error> {
-        let newest = self.names(&table.folder(Folder::Definitions)).await?.pop();
+impl TableFolder<'_> {
+    async fn check_definition(self, advice: &str) -> Result<(), Error> {
+        let newest = self.store.names(&self.key.folder(Folder::Definitions)).await?.pop();
         let Some(name) = newest else { return Ok(()) };
-        match self.get(&table.path(Folder::Definitions, name)).await {
+        match self.store.get(&self.key.path(Folder::Definitions, name)).await {
             Ok(_) | Err(Error::Missing { .. }) => Ok(()),
             Err(error @ Error::Corrupt { .. }) => {
                 Err(Error::CutShort { cause: format!("{error}; {advice}"), until_micros: None })

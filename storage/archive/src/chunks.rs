@@ -51,7 +51,8 @@ impl Chunks {
         end: Option<&Separator>,
     ) -> Result<Vec<(Option<Totals>, String, u64)>, Error> {
         if self.has_list {
-            let list: Vec<Listed> = archive.get_json(&format!("{}/list", self.folder)).await?;
+            let list: Vec<Listed> =
+                archive.store.get_json(&format!("{}/list", self.folder)).await?;
             let wanted = (0..).zip(list).filter(|(_, it)| overlaps(&it.keys, from, end));
             return Ok(wanted
                 .map(|(at, it)| (Some(it.totals), self.path(at), it.totals.bytes))
@@ -61,8 +62,8 @@ impl Chunks {
         while !from.is_empty() && first + 1 < end {
             let middle = first.midpoint(end);
             let path = self.path(middle);
-            let chunk =
-                Batch::parse(archive.get(&path).await?).ok_or_else(|| Error::malformed(&path))?;
+            let chunk = Batch::parse(archive.store.get(&path).await?)
+                .ok_or_else(|| Error::malformed(&path))?;
             let starts_above = chunk.iter().next().is_some_and(|(key, _)| key > from);
             *(if starts_above { &mut end } else { &mut first }) = middle;
         }

@@ -2,28 +2,24 @@
 
 use forebay_core::archive::Claim;
 
-use crate::archive::Archive;
 use crate::error::Error;
-use crate::layout::ClusterId;
+use crate::folders::ClusterFolder;
 
-impl Archive {
+impl ClusterFolder<'_> {
     /// The claims to a cluster's folder, in order.
-    pub async fn claims(&self, cluster: ClusterId) -> Result<Vec<Claim>, Error> {
-        Ok(self
-            .list(&format!("{cluster}/claims"))
-            .await?
-            .iter()
-            .filter_map(|it| Claim::parse(&it.name))
-            .collect())
+    pub async fn claims(self) -> Result<Vec<Claim>, Error> {
+        let entries = self.store.list(&self.path("claims")).await?;
+        Ok(entries.iter().filter_map(|it| Claim::parse(&it.name)).collect())
     }
 
     /// Adds a claim.
-    pub async fn put_claim(&self, cluster: ClusterId, name: Claim) -> Result<(), Error> {
-        self.put(&format!("{cluster}/claims/{name}"), &[]).await.map(drop)
+    pub async fn put_claim(self, name: Claim) -> Result<(), Error> {
+        self.store.put(&format!("{}/claims/{name}", self.cluster), &[]).await.map(drop)
     }
 
     /// Deletes claims.
-    pub async fn delete_claims(&self, cluster: ClusterId, names: &[Claim]) -> Result<(), Error> {
-        self.delete_all(names.iter().map(|name| format!("{cluster}/claims/{name}")).collect()).await
+    pub async fn delete_claims(self, names: &[Claim]) -> Result<(), Error> {
+        let paths = names.iter().map(|name| format!("{}/claims/{name}", self.cluster));
+        self.store.delete_all(paths.collect()).await
     }
 }

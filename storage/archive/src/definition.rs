@@ -5,10 +5,12 @@ use forebay_core::table::{TableRecord, TableSettings};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Archive, REQUESTS_MAX};
+use crate::archive::Archive;
 use crate::error::Error;
+use crate::folders::ClusterFolder;
 use crate::format::json::{from_hex, to_hex};
 use crate::layout::{ClusterId, Folder, TableKey};
+use crate::store::REQUESTS_MAX;
 
 /// Everything about a table but its items and partitions. It is stored as the system group's item, in hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +83,7 @@ impl ArchivedTable {
 impl Archive {
     /// The clusters that have written to the archive.
     pub async fn clusters(&self) -> Result<Vec<ClusterId>, Error> {
-        Ok(self.list("").await?.iter().filter_map(|entry| entry.name.parse().ok()).collect())
+        Ok(self.store.list("").await?.iter().filter_map(|entry| entry.name.parse().ok()).collect())
     }
 
     pub(crate) async fn clusters_or(
@@ -94,19 +96,12 @@ impl Archive {
         }
     }
 
-    /// The keys of a cluster's tables, including any whose definition is lost.
-    pub async fn table_keys(&self, cluster: ClusterId) -> Result<Vec<TableKey>, Error> {
-        let entries = self.list(&format!("{cluster}/tables")).await?;
-        let ids = entries.iter().filter_map(|entry| u64::from_str_radix(&entry.name, 16).ok());
-        Ok(ids.map(|id| TableKey { cluster, id }).collect())
-    }
-
     /// The tables of one cluster or of all, deleted ones too, by name and then by time of creation. A table without an
     /// intact definition is logged and left out.
     pub async fn tables(&self, cluster: Option<ClusterId>) -> Result<Vec<ArchivedTable>, Error> {
         let mut tables = Vec::new();
         for cluster in self.clusters_or(cluster).await? {
-            let keys = stream::iter(self.table_keys(cluster).await?);
+            let keys = stream::iter(self.folder(cluster).table_keys().await?);
             let mut found = keys.map(|key| self.table(key)).buffered(REQUESTS_MAX);
             while let Some(table) = found.next().await {
                 match table {
@@ -125,7 +120,10 @@ impl Archive {
 
     /// The table's newest definition.
     pub async fn table(&self, key: TableKey) -> Result<ArchivedTable, Error> {
-        self.newest(&key.folder(Folder::Definitions)).await?.ok_or(Error::UnknownTable(key.id))
+        self.store
+            .newest(&key.folder(Folder::Definitions))
+            .await?
+            .ok_or(Error::UnknownTable(key.id))
     }
 
     /// Like [`Archive::table`], but None for a folder without a definition and without data. A directory lists a table
@@ -138,7 +136,7 @@ impl Archive {
         for folder in
             [Folder::Log, Folder::Snapshots, Folder::Chunks, Folder::Indexes, Folder::Verifications]
         {
-            if !self.list(&key.folder(folder)).await?.is_empty() {
+            if !self.store.list(&key.folder(folder)).await?.is_empty() {
                 // The definition is stored before any data, so it has arrived by now, or is lost.
                 return self.table(key).await.map(Some);
             }
@@ -152,12 +150,21 @@ impl Archive {
         if table.deleted_micros.is_some() {
             return Ok(());
         }
-        let deleted_micros = Some(self.runtime.now_micros());
+        let deleted_micros = Some(self.runtime().now_micros());
         self.put_table(&ArchivedTable { deleted_micros, ..table }).await
     }
 
     /// Stores a new version of the table's definition.
     pub async fn put_table(&self, table: &ArchivedTable) -> Result<(), Error> {
-        self.put_version(&table.key.folder(Folder::Definitions), table).await
+        self.store.put_version(&table.key.folder(Folder::Definitions), table).await
+    }
+}
+
+impl ClusterFolder<'_> {
+    /// The keys of a cluster's tables, including any whose definition is lost.
+    pub async fn table_keys(self) -> Result<Vec<TableKey>, Error> {
+        let entries = self.store.list(&self.path("tables")).await?;
+        let ids = entries.iter().filter_map(|entry| u64::from_str_radix(&entry.name, 16).ok());
+        Ok(ids.map(|id| TableKey { cluster: self.cluster, id }).collect())
     }
 }

@@ -5,10 +5,12 @@ use std::future::ready;
 
 use futures_util::TryStreamExt;
 
-use crate::archive::{Archive, DELETIONS_MAX};
+use crate::archive::Archive;
 use crate::error::{Error, time};
 use crate::findings::Finding;
-use crate::layout::{Folder, Name, TableKey};
+use crate::folders::TableFolder;
+use crate::layout::{Folder, Name};
+use crate::store::DELETIONS_MAX;
 use crate::timeline::Timeline;
 use crate::work::Work;
 
@@ -45,47 +47,15 @@ impl Archive {
         // The marker comes first, so that no timeline offers a time whose objects are being deleted. It is also the
         // record that permits deleting snapshots (Rule (deletion intent)).
         if before_micros > expired_micros
-            && (!timeline.index.runs.is_empty() || self.has_snapshot_objects(key).await?)
+            && (!timeline.index.runs.is_empty()
+                || self.table_folder(key).has_snapshot_objects().await?)
         {
-            self.put(&key.path(Folder::Expired, self.name_at(before_micros)), &[]).await?;
+            let marker = key.path(Folder::Expired, self.store.name_at(before_micros));
+            self.store.put(&marker, &[]).await?;
         }
         // Rule (pins): they are listed after the marker is stored.
-        let pinned_micros = self.pinned_micros(key).await?;
+        let pinned_micros = self.table_folder(key).pinned_micros().await?;
         self.delete_before(timeline, before_micros.max(expired_micros).min(pinned_micros)).await
-    }
-
-    async fn has_snapshot_objects(&self, table: TableKey) -> Result<bool, Error> {
-        Ok(!self.names(&table.folder(Folder::Snapshots)).await?.is_empty()
-            || !self.names(&table.folder(Folder::Chunks)).await?.is_empty())
-    }
-
-    /// Deletes the rest of a table that has no segments left.
-    pub async fn delete_table(&self, table: TableKey) -> Result<(), Error> {
-        if self.is_pinned(table).await? {
-            return Ok(());
-        }
-        tracing::info!("deleting the definition of table {:016x}, which has expired", table.id);
-        self.forget(table).await?;
-        self.clear(&table.folder(Folder::Definitions)).await
-    }
-
-    /// Deletes what was written for a table while it was deleted. It leaves any other table alone.
-    pub async fn delete_leftovers(&self, table: TableKey) -> Result<(), Error> {
-        for folder in [Folder::Definitions, Folder::Log, Folder::Snapshots, Folder::Chunks] {
-            if !self.list(&table.folder(folder)).await?.is_empty() {
-                return Ok(());
-            }
-        }
-        self.forget(table).await
-    }
-
-    /// Deletes what describes the segments of a table that has none left.
-    async fn forget(&self, table: TableKey) -> Result<(), Error> {
-        self.clear_findings(table).await?;
-        self.clear(&table.folder(Folder::Skipped)).await?;
-        self.clear(&table.folder(Folder::Recoveries)).await?;
-        self.clear(&table.folder(Folder::Heartbeats)).await?;
-        self.clear(&table.folder(Folder::Expired)).await
     }
 
     /// Reads all of the last snapshot up to `start_micros`, and returns its time; 0 if it replaces nothing new.
@@ -100,7 +70,7 @@ impl Archive {
         let Some(snapshot) = snapshot.filter(|it| it.name.micros > index.expired_micros) else {
             return Ok(0);
         };
-        self.get(&table.path(Folder::Snapshots, snapshot.name)).await?;
+        self.store.get(&table.path(Folder::Snapshots, snapshot.name)).await?;
         snapshot.stored_in(&table.folder(Folder::Chunks)).check(self, work, 0.0..1.0).await?;
         Ok(snapshot.name.micros)
     }
@@ -116,19 +86,21 @@ impl Archive {
             name.micros < before_micros
         };
         for folder in [Folder::Snapshots, Folder::Heartbeats] {
-            let names = self.names(&table.folder(folder)).await?;
+            let names = self.store.names(&table.folder(folder)).await?;
             let old = names.iter().filter(|name| is_old(name));
-            self.delete_all(old.map(|name| table.path(folder, name)).collect()).await?;
+            self.store.delete_all(old.map(|name| table.path(folder, name)).collect()).await?;
         }
-        for name in self.names(&table.folder(Folder::Chunks)).await? {
+        for name in self.store.names(&table.folder(Folder::Chunks)).await? {
             if is_old(&name) {
-                self.clear_tree(&table.path(Folder::Chunks, name)).await?;
+                self.store.clear_tree(&table.path(Folder::Chunks, name)).await?;
             }
         }
         for folder in [Folder::Outlines, Folder::Log] {
-            (self.hourly(table, folder, 0).await?)
+            (self.table_folder(table).hourly(folder, 0).await?)
                 .try_take_while(|(name, _)| ready(Ok(is_old(name))))
-                .map_ok(|(name, _)| async move { self.delete(&table.hourly(folder, name)).await })
+                .map_ok(
+                    |(name, _)| async move { self.store.delete(&table.hourly(folder, name)).await },
+                )
                 .try_buffered(DELETIONS_MAX)
                 .try_collect::<()>()
                 .await?;
@@ -147,7 +119,43 @@ impl Archive {
             Finding::Mismatch(_) => false,
         };
         let expired = timeline.findings.iter().filter(has_expired);
-        self.delete_all(expired.map(|finding| finding.path(table)).collect()).await?;
-        self.prune(&table.folder(Folder::Expired)).await
+        self.store.delete_all(expired.map(|finding| finding.path(table)).collect()).await?;
+        self.store.prune(&table.folder(Folder::Expired)).await
+    }
+}
+
+impl TableFolder<'_> {
+    async fn has_snapshot_objects(self) -> Result<bool, Error> {
+        Ok(!self.store.names(&self.key.folder(Folder::Snapshots)).await?.is_empty()
+            || !self.store.names(&self.key.folder(Folder::Chunks)).await?.is_empty())
+    }
+
+    /// Deletes the rest of a table that has no segments left.
+    pub async fn delete(self) -> Result<(), Error> {
+        if self.is_pinned().await? {
+            return Ok(());
+        }
+        tracing::info!("deleting the definition of table {:016x}, which has expired", self.key.id);
+        self.forget().await?;
+        self.store.clear(&self.key.folder(Folder::Definitions)).await
+    }
+
+    /// Deletes what was written for a table while it was deleted. It leaves any other table alone.
+    pub async fn delete_leftovers(self) -> Result<(), Error> {
+        for folder in [Folder::Definitions, Folder::Log, Folder::Snapshots, Folder::Chunks] {
+            if !self.store.list(&self.key.folder(folder)).await?.is_empty() {
+                return Ok(());
+            }
+        }
+        self.forget().await
+    }
+
+    /// Deletes what describes the segments of a table that has none left.
+    async fn forget(self) -> Result<(), Error> {
+        self.clear_findings().await?;
+        self.store.clear(&self.key.folder(Folder::Skipped)).await?;
+        self.store.clear(&self.key.folder(Folder::Recoveries)).await?;
+        self.store.clear(&self.key.folder(Folder::Heartbeats)).await?;
+        self.store.clear(&self.key.folder(Folder::Expired)).await
     }
 }

@@ -6,8 +6,8 @@ use forebay_core::digest::Digest;
 use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::Archive;
 use crate::error::Error;
+use crate::folders::TableFolder;
 use crate::format::{RunId, json};
 use crate::layout::{Folder, Name, TableKey};
 use crate::run::Break;
@@ -75,27 +75,24 @@ impl Finding {
     }
 }
 
-impl Archive {
+impl TableFolder<'_> {
     /// Forgets the table's findings, which resumes deletion, and its index, so that repaired objects are read again.
     /// The next verification reports whatever is still wrong.
-    pub async fn clear_findings(&self, table: TableKey) -> Result<(), Error> {
+    pub async fn clear_findings(self) -> Result<(), Error> {
         for folder in [Folder::Indexes, Folder::Findings, Folder::Verifications] {
-            self.clear(&table.folder(folder)).await?;
+            self.store.clear(&self.key.folder(folder)).await?;
         }
-        if self.is_pinned(table).await? {
-            self.put_index(table, &crate::Index::default()).await?;
+        if self.is_pinned().await? {
+            self.archive.put_index(self.key, &crate::Index::default()).await?;
         }
         Ok(())
     }
 
     /// The intact findings, and the errors of the others.
-    pub(crate) async fn findings(
-        &self,
-        table: TableKey,
-    ) -> Result<(Vec<Finding>, Vec<String>), Error> {
+    pub(crate) async fn findings(self) -> Result<(Vec<Finding>, Vec<String>), Error> {
         let (mut findings, mut unreadable) = (Vec::new(), Vec::new());
-        for entry in self.list(&table.folder(Folder::Findings)).await? {
-            match self.get_json(&table.path(Folder::Findings, entry.name)).await {
+        for entry in self.store.list(&self.key.folder(Folder::Findings)).await? {
+            match self.store.get_json(&self.key.path(Folder::Findings, entry.name)).await {
                 Ok(finding) => findings.push(finding),
                 Err(Error::Missing { .. }) => {}
                 Err(error @ Error::Corrupt { .. }) => unreadable.push(error.to_string()),

@@ -19,6 +19,7 @@ use forebay_core::planted::{self, Bug};
 
 use crate::archive::Archive;
 use crate::error::Error;
+use crate::folders::ClusterFolder;
 use crate::format::{Heartbeat, Heartbeats, Idle, KeyError, Section};
 use crate::layout::{ClusterId, Folder, Name, TableKey};
 use crate::run::Window;
@@ -58,18 +59,64 @@ pub fn contradicted(claims: &[Idle], body: &[u8]) -> Option<Window> {
     found
 }
 
-impl Archive {
+impl ClusterFolder<'_> {
     /// Stores a heartbeat, none of whose claims is later than `micros`. That time must rise within a series.
     pub async fn put_heartbeat(
-        &self,
-        cluster: ClusterId,
+        self,
         (series, micros): (u64, u64),
         heartbeat: &Heartbeat,
     ) -> Result<(), Error> {
         let name = Name { micros, random: series };
-        self.put_json(&format!("{}/{name}", folder(cluster)), heartbeat).await
+        self.store.put_json(&format!("{}/{name}", folder(self.cluster)), heartbeat).await
     }
 
+    /// Deletes the heartbeats from before `before_micros`. It first keeps, in their tables' folders, the claims that no
+    /// later heartbeat repeats and that `is_proved` does not find in the records (**Rule (retention)**). Returns those
+    /// tables.
+    pub async fn prune_heartbeats(
+        self,
+        heartbeats: &Heartbeats,
+        before_micros: u64,
+        is_proved: impl Fn(u64, &Idle) -> bool,
+    ) -> Result<Vec<u64>, Error> {
+        let (mut repeated, mut kept) = (BTreeMap::new(), BTreeMap::<u64, Vec<Idle>>::new());
+        for (name, heartbeat) in &heartbeats.newest {
+            for (&table, claims) in &heartbeat.tables {
+                for idle in claims {
+                    let known = repeated.entry((idle.run, idle.mark.hash)).or_insert(0);
+                    if name.micros < before_micros
+                        && *known < idle.until_micros
+                        && !is_proved(table, idle)
+                        && !planted::has(Bug::DropLastHeartbeat)
+                    {
+                        kept.entry(table).or_default().push(idle.clone());
+                    }
+                    *known = idle.until_micros.max(*known);
+                }
+            }
+        }
+        let tables = kept.keys().copied().collect();
+        for (id, claims) in kept {
+            let name =
+                self.store.name_at(claims.iter().map(|it| it.until_micros).max().unwrap_or(0));
+            let heartbeat = Heartbeat { interval_micros: 0, tables: [(id, claims)].into() };
+            let table = TableKey { cluster: self.cluster, id };
+            self.store.put_json(&table.path(Folder::Heartbeats, name), &heartbeat).await?;
+        }
+        let Heartbeats { folder, newest, replaced, corrupt } = heartbeats;
+        let names = replaced.iter().copied().chain(corrupt.iter().map(|it| it.0));
+        let old = names.chain(newest.iter().map(|it| it.0)).filter(|it| it.micros < before_micros);
+        self.store.delete_all(old.map(|name| format!("{folder}/{name}")).collect()).await?;
+        Ok(tables)
+    }
+
+    /// Deletes the heartbeats of a folder that has no tables left.
+    pub async fn clear_heartbeats(self) -> Result<(), Error> {
+        self.store.clear(&folder(self.cluster)).await
+    }
+}
+
+impl Archive {
     /// A cluster's heartbeats that reach `from_micros`. Read them before the segments, which precede their heartbeats.
     pub async fn heartbeats(
         &self,
@@ -100,7 +147,7 @@ impl Archive {
         'list: loop {
             let mut found = Heartbeats { folder: folder.clone(), ..Heartbeats::default() };
             listings += 1;
-            let names = self.names(&folder).await?.into_iter().rev();
+            let names = self.store.names(&folder).await?.into_iter().rev();
             for name in names.take_while(|it| it.micros >= from_micros) {
                 let known = cached.newest.iter().find(|it| it.0 == name && cached.folder == folder);
                 if found.newest.iter().any(|(newer, _)| newer.random == name.random) {
@@ -108,7 +155,7 @@ impl Archive {
                 } else if let Some(known) = known {
                     found.newest.push(known.clone());
                 } else {
-                    match self.get_json(&format!("{folder}/{name}")).await {
+                    match self.store.get_json(&format!("{folder}/{name}")).await {
                         Ok(heartbeat) => found.newest.push((name, Rc::new(heartbeat))),
                         Err(Error::Missing { .. }) if listings < LISTINGS_MAX => continue 'list,
                         Err(Error::Missing { .. }) => {}
@@ -123,50 +170,5 @@ impl Archive {
             }
             return Ok(found);
         }
-    }
-
-    /// Deletes the heartbeats from before `before_micros`. It first keeps, in their tables' folders, the claims that no
-    /// later heartbeat repeats and that `is_proved` does not find in the records (**Rule (retention)**). Returns those
-    /// tables.
-    pub async fn prune_heartbeats(
-        &self,
-        cluster: ClusterId,
-        heartbeats: &Heartbeats,
-        before_micros: u64,
-        is_proved: impl Fn(u64, &Idle) -> bool,
-    ) -> Result<Vec<u64>, Error> {
-        let (mut repeated, mut kept) = (BTreeMap::new(), BTreeMap::<u64, Vec<Idle>>::new());
-        for (name, heartbeat) in &heartbeats.newest {
-            for (&table, claims) in &heartbeat.tables {
-                for idle in claims {
-                    let known = repeated.entry((idle.run, idle.mark.hash)).or_insert(0);
-                    if name.micros < before_micros
-                        && *known < idle.until_micros
-                        && !is_proved(table, idle)
-                        && !planted::has(Bug::DropLastHeartbeat)
-                    {
-                        kept.entry(table).or_default().push(idle.clone());
-                    }
-                    *known = idle.until_micros.max(*known);
-                }
-            }
-        }
-        let tables = kept.keys().copied().collect();
-        for (id, claims) in kept {
-            let name = self.name_at(claims.iter().map(|it| it.until_micros).max().unwrap_or(0));
-            let heartbeat = Heartbeat { interval_micros: 0, tables: [(id, claims)].into() };
-            self.put_json(&TableKey { cluster, id }.path(Folder::Heartbeats, name), &heartbeat)
-                .await?;
-        }
-        let Heartbeats { folder, newest, replaced, corrupt } = heartbeats;
-        let names = replaced.iter().copied().chain(corrupt.iter().map(|it| it.0));
-        let old = names.chain(newest.iter().map(|it| it.0)).filter(|it| it.micros < before_micros);
-        self.delete_all(old.map(|name| format!("{folder}/{name}")).collect()).await?;
-        Ok(tables)
-    }
-
-    /// Deletes the heartbeats of a folder that has no tables left.
-    pub async fn clear_heartbeats(&self, cluster: ClusterId) -> Result<(), Error> {
-        self.clear(&folder(cluster)).await
     }
 }

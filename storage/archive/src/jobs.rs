@@ -6,14 +6,15 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::archive::{Archive, REQUESTS_MAX};
+use crate::archive::Archive;
 use crate::error::Error;
 use crate::layout::ClusterId;
 use crate::objects::ObjectError;
+use crate::store::{CheckedStore, REQUESTS_MAX};
 
 /// One cluster's jobs of one kind. A late write of a job's previous runner cannot undo its end.
 pub struct JobRecords {
-    archive: Archive,
+    store: CheckedStore,
     stem: String,
 }
 
@@ -21,7 +22,7 @@ impl JobRecords {
     /// `kind` is `export` or `import`.
     #[must_use]
     pub fn new(archive: &Archive, cluster: ClusterId, kind: &str) -> JobRecords {
-        JobRecords { archive: archive.clone(), stem: format!("{cluster}/{kind}") }
+        JobRecords { store: archive.store.clone(), stem: format!("{cluster}/{kind}") }
     }
 
     fn path(&self, id: &str, has_ended: bool) -> String {
@@ -35,7 +36,7 @@ impl JobRecords {
     /// The ids, each with whether its job has ended.
     pub async fn list(&self) -> Result<BTreeMap<String, bool>, Error> {
         let mut ids = BTreeMap::new();
-        for entry in self.archive.list(&format!("{}s", self.stem)).await? {
+        for entry in self.store.list(&format!("{}s", self.stem)).await? {
             if let Some((id, state @ ("begun" | "ended"))) = entry.name.rsplit_once('.') {
                 *ids.entry(id.to_owned()).or_default() |= state == "ended";
             }
@@ -45,13 +46,10 @@ impl JobRecords {
 
     /// A job's last record.
     pub async fn get<T: DeserializeOwned>(&self, id: &str) -> Result<Option<T>, Error> {
-        for has_ended in [true, false] {
-            match self.archive.get_json(&self.path(id, has_ended)).await {
-                Err(Error::Missing { .. }) => {}
-                found => return found.map(Some),
-            }
+        match self.store.find(&self.path(id, true)).await? {
+            None => self.store.find(&self.path(id, false)).await,
+            ended => Ok(ended),
         }
-        Ok(None)
     }
 
     /// The same for a listing. An unreadable record is logged and left out, so that it does not hide the others.
@@ -71,42 +69,38 @@ impl JobRecords {
 
     /// Whether the job has begun and not ended. It reads the records, because a listing may lack one.
     pub async fn is_unfinished(&self, id: &str) -> Result<bool, Error> {
-        let exists = async |has_ended| match self.archive.download(&self.path(id, has_ended)).await
-        {
-            Err(Error::Missing { .. }) => Ok(false),
-            found => found.map(|_| true),
-        };
+        let exists = async |has_ended| self.store.exists(&self.path(id, has_ended)).await;
         Ok(exists(false).await? && !exists(true).await?)
     }
 
     /// Stores a job's first record, or replaces it.
     pub async fn begin(&self, id: &str, record: &impl Serialize) -> Result<(), Error> {
-        self.archive.put_shared(&self.path(id, false), record).await
+        self.store.put_shared(&self.path(id, false), record).await
     }
 
     /// Stores its last record, and deletes its steps.
     pub async fn end(&self, id: &str, record: &impl Serialize) -> Result<(), Error> {
-        self.archive.put_shared(&self.path(id, true), record).await?;
-        self.archive.clear(&self.steps_folder(id)).await
+        self.store.put_shared(&self.path(id, true), record).await?;
+        self.store.clear(&self.steps_folder(id)).await
     }
 
     /// Deletes a job that has ended.
     pub async fn delete(&self, id: &str) -> Result<(), Error> {
-        self.archive.clear(&self.steps_folder(id)).await?;
-        self.archive.delete(&self.path(id, false)).await?;
-        self.archive.delete(&self.path(id, true)).await
+        self.store.clear(&self.steps_folder(id)).await?;
+        self.store.delete(&self.path(id, false)).await?;
+        self.store.delete(&self.path(id, true)).await
     }
 
     /// Records a step that need not be repeated.
     pub async fn add_step(&self, id: &str, name: &str, step: &impl Serialize) -> Result<(), Error> {
-        self.archive.put_json(&format!("{}/{name}", self.steps_folder(id)), step).await
+        self.store.put_json(&format!("{}/{name}", self.steps_folder(id)), step).await
     }
 
     /// A job's steps, in the order of their names.
     pub async fn steps<T: DeserializeOwned>(&self, id: &str) -> Result<Vec<T>, Error> {
         let folder = self.steps_folder(id);
-        let steps = stream::iter(self.archive.list(&folder).await?)
-            .map(async |entry| self.archive.get_json(&format!("{folder}/{}", entry.name)).await);
+        let steps = stream::iter(self.store.list(&folder).await?)
+            .map(async |entry| self.store.get_json(&format!("{folder}/{}", entry.name)).await);
         steps.buffered(REQUESTS_MAX).try_collect().await
     }
 }

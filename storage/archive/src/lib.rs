@@ -12,7 +12,8 @@
 //! | open an archive | [`Bucket`] or [`MemoryObjects`], then [`Archive::new`] and [`Archive::with_keys`] |
 //! | archive partitions, make backups, verify and expire | `forebay_services::archiver` |
 //! | find a table and its restorable times | [`Archive::tables`], [`Archive::timeline`], [`Archive::status`] |
-//! | read a table as it was | [`Archive::replay`], [`Archive::replay_backup`] |
+//! | read and write the other records of a cluster or a table | [`ClusterFolder`], [`TableFolder`], [`Backups`] |
+//! | read a table as it was | [`Archive::replay`], [`Backup::replay`] |
 //! | read a large table by key ranges, on all nodes | [`Work::divide`], [`Part::items`] |
 //! | compare a replay with the partitions' digests | [`Archive::reference`] |
 //!
@@ -36,6 +37,7 @@ mod definition;
 mod error;
 mod expiry;
 mod findings;
+mod folders;
 pub mod format;
 mod heartbeat;
 mod index;
@@ -55,6 +57,7 @@ mod skipped;
 mod snapshot;
 mod sort;
 mod status;
+mod store;
 mod table_list;
 #[cfg(test)]
 mod tests;
@@ -65,11 +68,12 @@ mod view;
 mod work;
 mod writeback;
 
-pub use archive::{Archive, Guard, Limits, Meter};
-pub use backup::Backup;
+pub use archive::{Archive, Limits};
+pub use backup::{Backup, Backups};
 pub use definition::{ArchivedTable, Definition};
 pub use error::Error;
 pub use findings::Mismatch;
+pub use folders::{ClusterFolder, TableFolder};
 pub use format::{Batch, Heartbeat, Heartbeats, Idle, Keys};
 pub use futures_util::future::LocalBoxFuture;
 pub use heartbeat::contradicted;
@@ -88,6 +92,7 @@ pub use run::GapCause;
 pub use runtime::{Runtime, Scratch, micros, timeout};
 pub use sort::{RunSorter, SortedRun, write_order};
 pub use status::TableStatus;
+pub use store::{CheckedStore, Guard, Meter};
 pub use table_list::TableList;
 pub use timeline::{Gap, LastWrite, Timeline, Window};
 pub use totals::Totals;

@@ -13,8 +13,9 @@ use forebay_core::planted::{self, Bug};
 
 use crate::archive::Archive;
 use crate::error::Error;
+use crate::folders::{ClusterFolder, TableFolder};
 use crate::format::json;
-use crate::layout::{ClusterId, Folder, TableKey};
+use crate::layout::{ClusterId, Folder};
 use crate::owner::Owner;
 use crate::replay::Recipe;
 
@@ -48,7 +49,7 @@ impl Pin {
 }
 
 impl Archive {
-    /// After this, nothing that the recipe needs expires, unless a cluster other than `own` deletes it.
+    /// Stores a pin, so that nothing that the recipe needs expires, unless a cluster other than `own` deletes it.
     pub(crate) async fn pin(
         &self,
         own: ClusterId,
@@ -58,16 +59,17 @@ impl Archive {
         let Recipe { table, from_micros, .. } = *recipe;
         let path = format!("{own}/pins/{:016x}-{from_micros}-{owner}", table.id);
         // A failed `put_verified` would delete a pin on which an earlier attempt relies.
-        self.put(&path, &json::encode(&self.runtime.now_micros())).await?;
-        self.get(&path).await?;
-        let expired = self.names(&table.folder(Folder::Expired)).await?;
+        self.store.put(&path, &json::encode(&self.runtime().now_micros())).await?;
+        self.store.get(&path).await?;
+        let expired = self.store.names(&table.folder(Folder::Expired)).await?;
         // The markers go with the rest of a table.
-        let is_gone = self.list(&table.folder(Folder::Log)).await?.is_empty()
-            && self.list(&table.folder(Folder::Snapshots)).await?.is_empty();
+        let is_gone = self.store.list(&table.folder(Folder::Log)).await?.is_empty()
+            && self.store.list(&table.folder(Folder::Snapshots)).await?.is_empty();
         let is_holder =
             |pin: Pin| pin.from_micros == from_micros && Some(pin.owner) == recipe.held_by;
+        let folder = self.folder(table.cluster);
         if (is_gone || expired.last().is_some_and(|it| it.micros > from_micros))
-            && !self.pins(table.cluster).await?.into_iter().filter_map(|it| it.1).any(is_holder)
+            && !folder.pins().await?.into_iter().filter_map(|it| it.1).any(is_holder)
         {
             return Err(Error::Behind("objects have expired before they were pinned".into()));
         }
@@ -76,24 +78,23 @@ impl Archive {
         }
         self.put_index(table, &self.stored_index(table).await?).await
     }
+}
 
-    /// Each path, with its pin unless the name is unknown.
-    pub(crate) async fn pins(
-        &self,
-        cluster: ClusterId,
-    ) -> Result<Vec<(String, Option<Pin>)>, Error> {
-        let entries = self.list(&format!("{cluster}/pins")).await?.into_iter();
+impl ClusterFolder<'_> {
+    /// The path of each pin's object, with the pin if this release can parse its name.
+    pub(crate) async fn pins(self) -> Result<Vec<(String, Option<Pin>)>, Error> {
+        let entries = self.store.list(&self.path("pins")).await?.into_iter();
         Ok(entries
-            .map(|it| (format!("{cluster}/pins/{}", it.name), Pin::parse(&it.name)))
+            .map(|it| (format!("{}/pins/{}", self.cluster, it.name), Pin::parse(&it.name)))
             .collect())
     }
 
     /// The cluster's pins.
-    pub async fn pin_statuses(&self, cluster: ClusterId) -> Result<Vec<PinStatus>, Error> {
+    pub async fn pin_statuses(self) -> Result<Vec<PinStatus>, Error> {
         let mut all = Vec::new();
-        for (path, pin) in self.pins(cluster).await? {
+        for (path, pin) in self.pins().await? {
             let Some(Pin { table, from_micros, owner }) = pin else { continue };
-            match self.get_json(&path).await {
+            match self.store.get_json(&path).await {
                 Err(Error::Missing { .. }) => {}
                 Err(error @ Error::Store { .. }) => return Err(error),
                 read => {
@@ -104,27 +105,35 @@ impl Archive {
         Ok(all)
     }
 
-    /// Those that hold in a cluster's folder.
-    async fn pins_on(&self, cluster: ClusterId) -> Result<Vec<(String, Option<Pin>)>, Error> {
-        let mut pins = self.pins(cluster).await?;
-        if let Some(adopter) = self.adopter {
-            pins.extend(self.pins(adopter).await?);
+    pub(crate) async fn unpin(self, owner: &Owner) -> Result<(), Error> {
+        let pins = self.pins().await?.into_iter();
+        let own = pins.filter(|(_, pin)| pin.as_ref().is_some_and(|it| it.owner == *owner));
+        self.store.delete_all(own.map(|(path, _)| path).collect()).await
+    }
+}
+
+impl TableFolder<'_> {
+    /// The pins of the table's cluster, and of a cluster that has adopted its folder.
+    async fn pins(self) -> Result<Vec<(String, Option<Pin>)>, Error> {
+        let mut pins = self.archive.folder(self.key.cluster).pins().await?;
+        if let Some(adopter) = self.archive.adopter {
+            pins.extend(self.archive.folder(adopter).pins().await?);
         }
         Ok(pins)
     }
 
-    pub(crate) async fn is_pinned(&self, table: TableKey) -> Result<bool, Error> {
-        let mut pins = self.pins_on(table.cluster).await?.into_iter().filter_map(|it| it.1);
-        Ok(pins.any(|it| it.table == table.id))
+    pub(crate) async fn is_pinned(self) -> Result<bool, Error> {
+        let mut pins = self.pins().await?.into_iter().filter_map(|it| it.1);
+        Ok(pins.any(|it| it.table == self.key.id))
     }
 
     /// The time from which the table's objects must stay; `u64::MAX` without a pin. It fails if a pin is unreadable.
-    pub async fn pinned_micros(&self, table: TableKey) -> Result<u64, Error> {
+    pub async fn pinned_micros(self) -> Result<u64, Error> {
         let mut micros = u64::MAX;
-        for (path, pin) in self.pins_on(table.cluster).await? {
+        for (path, pin) in self.pins().await? {
             let pin = pin.ok_or_else(|| Error::UnreadablePin(path.clone()))?;
-            if pin.table == table.id && !planted::has(Bug::IgnorePins) {
-                match self.get(&path).await {
+            if pin.table == self.key.id && !planted::has(Bug::IgnorePins) {
+                match self.store.get(&path).await {
                     Ok(_) | Err(Error::Missing { .. }) => micros = micros.min(pin.from_micros),
                     Err(error @ Error::Store { .. }) => return Err(error),
                     Err(_) => return Err(Error::UnreadablePin(path)),
@@ -132,11 +141,5 @@ impl Archive {
             }
         }
         Ok(micros)
-    }
-
-    pub(crate) async fn unpin(&self, cluster: ClusterId, owner: &Owner) -> Result<(), Error> {
-        let pins = self.pins(cluster).await?.into_iter();
-        let own = pins.filter(|(_, pin)| pin.as_ref().is_some_and(|it| it.owner == *owner));
-        self.delete_all(own.map(|(path, _)| path).collect()).await
     }
 }

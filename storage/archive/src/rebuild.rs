@@ -44,7 +44,7 @@ impl<'a> Rebuild<'a> {
         let (archive, micros) = (archive.patient(), recipe.time_micros);
         let Some(work) = work else {
             let (source, scanned) = Source::scan(&archive, recipe).await?;
-            let (name, inputs) = (archive.name_at(micros), Inputs::Here(Box::new(source)));
+            let (name, inputs) = (archive.store.name_at(micros), Inputs::Here(Box::new(source)));
             return Ok(Rebuild { archive, name, scanned, inputs });
         };
         let [dividing, span] = split(&span, 0.4);
@@ -95,7 +95,7 @@ impl<'a> Rebuild<'a> {
                 let written = written.await;
                 if let (Err(_), Some(folder)) = (&written, &folder) {
                     // Retention, or the backup's deletion, removes what stays.
-                    let _ = archive.clear(folder).await;
+                    let _ = archive.store.clear(folder).await;
                 }
                 (snapshot.stored_bytes, snapshot.totals) = (written?, items.totals());
                 (digests, plain_totals) = (items.digests().collect(), items.plain_totals);
@@ -121,7 +121,7 @@ impl<'a> Rebuild<'a> {
                 (snapshot.chunks, snapshot.has_ranges) =
                     (ranges.iter().map(|it| it.numbers.end).sum(), true);
                 if let Some(folder) = folder
-                    && !archive.put_ranges(&folder, &ranges).await?
+                    && !archive.store.put_ranges(&folder, &ranges).await?
                 {
                     work.restart().await?;
                     return Err(Error::Behind(

@@ -8,10 +8,11 @@ use forebay_core::archive::TaskFault;
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Archive, REQUEST_COST_BYTES};
+use crate::archive::Archive;
 use crate::backup::Backup;
 use crate::error::Error;
 use crate::findings::{Finding, Mismatch};
+use crate::folders::TableFolder;
 use crate::format::Heartbeats;
 use crate::index::Index;
 use crate::layout::{Folder, Name, TableKey};
@@ -19,6 +20,7 @@ use crate::objects::ObjectError;
 use crate::rebuild::Rebuild;
 use crate::replay::Recipe;
 use crate::run::{Break, GapCause, Run};
+use crate::store::REQUEST_COST_BYTES;
 use crate::timeline::Timeline;
 use crate::totals::Totals;
 use crate::work::tasks::Task;
@@ -118,20 +120,18 @@ impl Archive {
             result,
         })
     }
+}
 
+impl TableFolder<'_> {
     /// Stores a result, and deletes old ones.
-    pub async fn put_verification(
-        &self,
-        table: TableKey,
-        result: &Verification,
-    ) -> Result<(), Error> {
-        self.put_version(&table.folder(Folder::Verifications), result).await?;
-        self.prune(&table.folder(Folder::Verifications)).await
+    pub async fn put_verification(self, result: &Verification) -> Result<(), Error> {
+        self.store.put_version(&self.key.folder(Folder::Verifications), result).await?;
+        self.store.prune(&self.key.folder(Folder::Verifications)).await
     }
 
-    /// The newest stored result.
-    pub async fn last_verification(&self, table: TableKey) -> Result<Option<Verification>, Error> {
-        match self.newest(&table.folder(Folder::Verifications)).await {
+    /// The result of the table's last verification; None if none is readable.
+    pub async fn last_verification(self) -> Result<Option<Verification>, Error> {
+        match self.store.newest(&self.key.folder(Folder::Verifications)).await {
             Err(Error::Corrupt { .. } | Error::Missing { .. }) => Ok(None),
             result => result,
         }
@@ -162,7 +162,7 @@ impl Reference<'_> {
         result.recent_log_bytes = timeline.index.log_bytes_since(result.time_micros.unwrap_or(0));
         result.mismatches = timeline.mismatches();
         result.problems.extend(result.backup_problems.iter().cloned().chain(timeline.problems()));
-        result.finished_micros = archive.runtime.now_micros();
+        result.finished_micros = archive.runtime().now_micros();
         (result, timeline)
     }
 
@@ -224,20 +224,21 @@ impl Reference<'_> {
         }
         if self.timeline.mismatches().is_empty() {
             let path = table.path(Folder::Snapshots, snapshot.name);
-            return archive.needing_ranges(snapshot.has_ranges).put_shared(&path, &snapshot).await;
+            let store = archive.store.needing_ranges(snapshot.has_ranges);
+            return store.put_shared(&path, &snapshot).await;
         }
         // No result of a task may outlive its chunks.
         if let Some(work) = work {
             work.restart().await?;
         }
         tracing::info!(table = table.id, "deleting an unpublished snapshot, which has a mismatch");
-        archive.clear_tree(&table.path(Folder::Chunks, snapshot.name)).await
+        archive.store.clear_tree(&table.path(Folder::Chunks, snapshot.name)).await
     }
 
     fn unsnapshotted(&self, log_bytes: u64, time_micros: u64) -> Option<Unsnapshotted> {
         let since = self.timeline.unsnapshotted_since_micros()?;
         Some(Unsnapshotted {
-            age_micros: time_micros.max(self.archive.runtime.now_micros()).saturating_sub(since),
+            age_micros: time_micros.max(self.archive.runtime().now_micros()).saturating_sub(since),
             snapshot_bytes: self.timeline.index.snapshots.last().map_or(0, |it| it.totals.bytes),
             log_bytes,
         })
@@ -251,12 +252,12 @@ impl Reference<'_> {
             return Ok(false);
         }
         // What another node's retention has deleted meanwhile is not lost.
-        let expired = self.archive.names(&table.folder(Folder::Expired)).await?;
+        let expired = self.archive.store.names(&table.folder(Folder::Expired)).await?;
         if expired.last().is_some_and(|name| name.micros > index.expired_micros) {
             return Err(overtaken());
         }
         if self.stores_findings {
-            self.archive.put_json(&path, &finding).await?;
+            self.archive.store.put_json(&path, &finding).await?;
         }
         let findings = findings.iter().cloned().chain([finding]).collect();
         self.timeline = Timeline::new(*table, index.clone(), findings, unreadable_findings.clone());
@@ -268,7 +269,7 @@ impl Reference<'_> {
         let (archive, Timeline { table, index, .. }) = (self.archive, &self.timeline);
         let plan = async {
             let (mut listed, mut tasks, mut sum) =
-                (archive.segments(*table, 0).await?, Vec::new(), 0);
+                (archive.table_folder(*table).segments(0).await?, Vec::new(), 0);
             while let Some(segment) = listed.try_next().await? {
                 match tasks.last_mut().filter(|_| sum < archive.limits.range_bytes) {
                     Some(Task::Index { last, .. }) => *last = segment.0,
@@ -303,11 +304,11 @@ impl Reference<'_> {
     async fn delete_abandoned(&self, backups: &[Backup]) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
         for backup in backups.iter().filter(|it| it.stored().is_some_and(|it| it.has_ranges)) {
-            archive.delete_abandoned_copies(backup).await?;
+            backup.delete_abandoned_copies(archive).await?;
         }
         if self.timeline.index.snapshots.iter().any(|it| it.has_ranges) {
-            let published = archive.names(&table.folder(Folder::Snapshots)).await?;
-            archive.delete_abandoned(&table.folder(Folder::Chunks), &published).await?;
+            let published = archive.store.names(&table.folder(Folder::Snapshots)).await?;
+            archive.store.delete_abandoned(&table.folder(Folder::Chunks), &published).await?;
         }
         Ok(())
     }
@@ -368,7 +369,7 @@ impl Reference<'_> {
     /// The table's backups. Another table's unreadable manifest does not concern it.
     async fn read_manifests(&mut self) -> Result<Vec<Backup>, Error> {
         let (archive, table, mut backups) = (self.archive, self.timeline.table, Vec::new());
-        for (id, manifest) in archive.manifests(table.cluster).await? {
+        for (id, manifest) in archive.backups_of(table.cluster).manifests().await? {
             match manifest {
                 Ok(backup) => backups.extend(Some(backup).filter(|it| it.table.key == table)),
                 Err(error) if !archive.is_backup_of(table, &id).await => {

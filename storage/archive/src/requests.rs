@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::archive::Archive;
 use crate::error::Error;
+use crate::folders::ClusterFolder;
 use crate::format::RunId;
 use crate::layout::ClusterId;
 
@@ -70,20 +70,20 @@ impl fmt::Display for Request {
     }
 }
 
-impl Archive {
+impl ClusterFolder<'_> {
     /// Adds a request.
-    pub async fn put_request(&self, cluster: ClusterId, request: Request) -> Result<(), Error> {
-        self.put(&request.path(cluster), &[]).await.map(drop)
+    pub async fn put_request(self, request: Request) -> Result<(), Error> {
+        self.store.put(&request.path(self.cluster), &[]).await.map(drop)
     }
 
     /// Withdraws a request.
-    pub async fn delete_request(&self, cluster: ClusterId, request: Request) -> Result<(), Error> {
-        self.delete(&request.path(cluster)).await
+    pub async fn delete_request(self, request: Request) -> Result<(), Error> {
+        self.store.delete(&request.path(self.cluster)).await
     }
 
     /// The open requests to a cluster's pumps.
-    pub async fn requests(&self, cluster: ClusterId) -> Result<Vec<Request>, Error> {
-        let entries = self.list(&format!("{cluster}/requests")).await?;
+    pub async fn requests(self) -> Result<Vec<Request>, Error> {
+        let entries = self.store.list(&self.path("requests")).await?;
         Ok(entries.iter().filter_map(|entry| Request::parse(&entry.name)).collect())
     }
 }

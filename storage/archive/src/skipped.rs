@@ -5,19 +5,19 @@
 
 use futures_util::TryStreamExt;
 
-use crate::archive::Archive;
 use crate::error::Error;
-use crate::layout::{Folder, HOUR_MICROS, TableKey};
+use crate::folders::TableFolder;
+use crate::layout::{Folder, HOUR_MICROS};
 use crate::timeline::Window;
 
-impl Archive {
+impl TableFolder<'_> {
     /// The table's skipped periods, oldest first. An object's name is the entire record.
-    pub async fn skipped(&self, table: TableKey) -> Result<Vec<Window>, Error> {
+    pub async fn skipped(self) -> Result<Vec<Window>, Error> {
         let parse = |name: &str| {
             let (from, until) = name.split_once('-')?;
             Some(Window { from_micros: from.parse().ok()?, until_micros: until.parse().ok()? })
         };
-        let entries = self.list(&table.folder(Folder::Skipped)).await?;
+        let entries = self.store.list(&self.key.folder(Folder::Skipped)).await?;
         Ok(crate::timeline::union(entries.iter().filter_map(|it| parse(&it.name)).collect()))
     }
 
@@ -27,43 +27,42 @@ impl Archive {
     /// The period ends at the next segment, not at the newest timestamp. To a clock that is behind, the table's past
     /// looks like the future, and it must stay restorable.
     pub async fn note_skipped(
-        &self,
-        table: TableKey,
+        self,
         since_micros: Option<u64>,
         coming: Window,
     ) -> Result<Window, Error> {
         let has_now = |it: &Window| (it.from_micros..it.until_micros).contains(&coming.from_micros);
-        let known = self.skipped(table).await?.into_iter().find(has_now);
+        let known = self.skipped().await?.into_iter().find(has_now);
         let from_micros = match (known, since_micros) {
             (Some(known), _) if known.until_micros >= coming.until_micros => return Ok(known),
             (Some(known), _) => known.from_micros,
             (None, Some(since_micros)) if since_micros <= coming.from_micros => since_micros,
             (None, _) => {
                 // An idle table's timestamps were right as long as it had heartbeats.
-                let idle = self.timeline(table).await?.idle_micros.into_values();
+                let idle = self.archive.timeline(self.key).await?.idle_micros.into_values();
                 let idle_micros = idle.filter(|it| *it < coming.from_micros).max();
-                let silent_micros = self.silent_since_micros(table, coming.from_micros).await?;
+                let silent_micros = self.silent_since_micros(coming.from_micros).await?;
                 silent_micros.max(idle_micros.map_or(0, |it| it + 1))
             }
         };
-        let next = self.segments(table, coming.until_micros).await?.try_next().await?;
+        let next = self.segments(coming.until_micros).await?.try_next().await?;
         let until_micros = next.map_or(coming.until_micros, |(name, _)| name.micros);
         let period = Window { from_micros, until_micros };
-        self.put_skipped(table, period).await.map(|()| period)
+        self.put_skipped(period).await.map(|()| period)
     }
 
     /// Records a period, without its last microsecond.
-    pub async fn put_skipped(&self, table: TableKey, period: Window) -> Result<(), Error> {
+    pub async fn put_skipped(self, period: Window) -> Result<(), Error> {
         let name = format!("{}-{}", period.from_micros, period.until_micros);
-        self.put(&table.path(Folder::Skipped, name), &[]).await.map(drop)
+        self.store.put(&self.key.path(Folder::Skipped, name), &[]).await.map(drop)
     }
 
     /// The time just after the last segment that is named before `now_micros`; without one, `now_micros`.
-    async fn silent_since_micros(&self, table: TableKey, now_micros: u64) -> Result<u64, Error> {
-        let entries = self.list(&table.folder(Folder::Log)).await?;
+    async fn silent_since_micros(self, now_micros: u64) -> Result<u64, Error> {
+        let entries = self.store.list(&self.key.folder(Folder::Log)).await?;
         let hours = entries.iter().rev().filter_map(|entry| entry.name.parse::<u64>().ok());
         for hour in hours.filter(|hour| *hour <= now_micros / HOUR_MICROS) {
-            let names = self.names(&table.hour(hour)).await?;
+            let names = self.store.names(&self.key.hour(hour)).await?;
             if let Some(last) = names.iter().rfind(|name| name.micros < now_micros) {
                 return Ok(last.micros + 1);
             }
@@ -72,9 +71,9 @@ impl Archive {
     }
 
     /// Fails with [`Error::Skipped`] if the state at this timestamp is not the state at that time of day.
-    pub async fn check_time_of_day(&self, table: TableKey, time_micros: u64) -> Result<(), Error> {
+    pub async fn check_time_of_day(self, time_micros: u64) -> Result<(), Error> {
         let contains = |it: &Window| (it.from_micros..it.until_micros).contains(&time_micros);
-        let period = self.skipped(table).await?.into_iter().find(contains);
+        let period = self.skipped().await?.into_iter().find(contains);
         period.map_or(Ok(()), |it| Err(Error::Skipped(it)))
     }
 }

@@ -97,7 +97,7 @@ impl Stored {
             }]);
         }
         let path = format!("{folder}/ranges");
-        let ranges: Vec<Chunks> = archive.get_json(&path).await?;
+        let ranges: Vec<Chunks> = archive.store.get_json(&path).await?;
         let is_complete = ranges.iter().map(|it| it.bytes).sum::<u64>() == bytes;
         if is_complete { Ok(ranges) } else { Err(Error::malformed(&path)) }
     }

@@ -74,7 +74,8 @@ impl Archive {
     /// Reads the table's status, from its newest index and the segments after it.
     pub async fn status(&self, table: &ArchivedTable) -> Result<TableStatus, Error> {
         let timeline = self.timeline(table.key).await?;
-        Ok(self.status_of(table, &timeline, self.last_verification(table.key).await?))
+        let verification = self.table_folder(table.key).last_verification().await?;
+        Ok(self.status_of(table, &timeline, verification))
     }
 
     /// The same from what was read before.
@@ -97,7 +98,7 @@ impl Archive {
             archive_disabled,
             windows: timeline.windows().to_vec(),
             gaps: timeline.gaps(),
-            lag_micros: latest.map(|latest| self.runtime.now_micros().saturating_sub(latest)),
+            lag_micros: latest.map(|latest| self.runtime().now_micros().saturating_sub(latest)),
             log_bytes: timeline.index.log_bytes.values().sum(),
             snapshot_bytes: snapshots.iter().map(|snapshot| snapshot.stored_bytes).sum(),
             snapshots: snapshots.len() as u64,

@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::archive::Archive;
 use crate::definition::Definition;
 use crate::error::Error;
-use crate::layout::ClusterId;
+use crate::folders::ClusterFolder;
 
 /// A cluster's tables, without the internal ones. Since cluster version 13.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,36 +15,28 @@ pub struct TableList {
     pub is_outdated: bool,
 }
 
-fn folder(cluster: ClusterId) -> String {
-    format!("{cluster}/table-lists")
-}
+const FOLDER: &str = "table-lists";
 
-impl Archive {
+impl ClusterFolder<'_> {
     /// The newest list. Unless it is outdated, it was valid after every record in the archive was logged.
-    pub async fn table_list(&self, cluster: ClusterId) -> Result<Option<TableList>, Error> {
+    pub async fn table_list(self) -> Result<Option<TableList>, Error> {
         // An older list proves nothing, so it does not stand in for a lost one.
-        let Some(name) = self.names(&folder(cluster)).await?.pop() else { return Ok(None) };
-        match self.get_json(&format!("{}/{name}", folder(cluster))).await {
+        let Some(name) = self.store.names(&self.path(FOLDER)).await?.pop() else {
+            return Ok(None);
+        };
+        match self.store.get_json(&format!("{}/{name}", self.path(FOLDER))).await {
             Err(Error::Corrupt { .. } | Error::Missing { .. }) => Ok(None),
             list => list.map(Some),
         }
     }
 
     /// Stores a list that was read after the claim with this number. Claims order the lists, whatever the clocks show.
-    pub async fn put_table_list(
-        &self,
-        cluster: ClusterId,
-        claim_number: u64,
-        list: &TableList,
-    ) -> Result<(), Error> {
-        let name = self.name_at(2 * claim_number + u64::from(list.is_outdated));
-        self.put(
-            &format!("{}/{name}", folder(cluster)),
-            &serde_json::to_vec(list).expect("plain data serializes"),
-        )
-        .await?;
+    pub async fn put_table_list(self, claim_number: u64, list: &TableList) -> Result<(), Error> {
+        let name = self.store.name_at(2 * claim_number + u64::from(list.is_outdated));
+        let json = serde_json::to_vec(list).expect("plain data serializes");
+        self.store.put(&format!("{}/{name}", self.path(FOLDER)), &json).await?;
         // The next list tries again.
-        let _ = self.prune(&folder(cluster)).await;
+        let _ = self.store.prune(&self.path(FOLDER)).await;
         Ok(())
     }
 }

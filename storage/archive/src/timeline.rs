@@ -100,7 +100,7 @@ impl Archive {
 
     /// The newest intact index, or else an empty one.
     pub async fn stored_index(&self, table: TableKey) -> Result<Index, Error> {
-        match self.newest(&table.folder(Folder::Indexes)).await {
+        match self.store.newest(&table.folder(Folder::Indexes)).await {
             Err(Error::Corrupt { .. } | Error::Missing { .. }) => Ok(Index::default()),
             index => Ok(index?.unwrap_or_default()),
         }
@@ -128,7 +128,7 @@ impl Archive {
         if index.runs.iter().any(|run| run.spans.len() > 1 || run.begin.is_none()) {
             index.refresh(self, table).await?;
         }
-        let (findings, unreadable) = self.findings(table).await?;
+        let (findings, unreadable) = self.table_folder(table).findings().await?;
         let mut timeline =
             Timeline::choosing(table, index.clone(), findings, unreadable, self.history_choice);
         let mut vanished = self.vanished(&timeline);

@@ -58,7 +58,7 @@ impl<'a, T: 'a> Downloads<'a, T> {
             let archive = self.archive.clone();
             self.bytes += wanted.2;
             let mut download = Box::pin(async move {
-                let object = archive.download(&wanted.1).await;
+                let object = archive.store.download(&wanted.1).await;
                 (wanted, object)
             });
             // The queue would not start it while an earlier one is ready.
@@ -69,7 +69,7 @@ impl<'a, T: 'a> Downloads<'a, T> {
         }
         let Some(((tag, path, bytes), object)) = self.running.next().await else { return Ok(None) };
         self.bytes -= bytes;
-        let body = async { self.archive.open(&path, object?).await }.await;
+        let body = async { self.archive.store.open(&path, object?).await }.await;
         Ok(Some((tag, path, body)))
     }
 }
@@ -93,8 +93,8 @@ impl<'a> Uploads<'a> {
     pub(crate) async fn put(&mut self, path: String, body: Vec<u8>) -> Result<(), Error> {
         let Uploads { archive, reads_back, .. } = *self;
         self.put_with(body, async move |body| match reads_back {
-            true => archive.put_verified(&path, body).await,
-            false => archive.put(&path, body).await,
+            true => archive.store.put_verified(&path, body).await,
+            false => archive.store.put(&path, body).await,
         })
         .await
     }

@@ -87,7 +87,7 @@ impl Archive {
     /// Reads the table's folder, from its newest index on.
     pub async fn view(&self, table: TableKey) -> Result<TableView, Error> {
         let kept = self.kept_heartbeats(table).await?;
-        let verification = self.last_verification(table).await?;
+        let verification = self.table_folder(table).last_verification().await?;
         let stored = self.stored_index(table).await?;
         let mut index = stored.clone();
         let logged = self.logged_timeline(table, &mut index).await?;
@@ -98,10 +98,10 @@ impl Archive {
     pub async fn update_index(&self, view: &TableView) -> Result<(), Error> {
         let key = view.logged.table;
         for finding in self.vanished(&view.logged) {
-            self.put_json(&finding.path(key), &finding).await?;
+            self.store.put_json(&finding.path(key), &finding).await?;
         }
         if let Some(index) = &view.new_index {
-            self.prune(&key.folder(Folder::Definitions)).await?;
+            self.store.prune(&key.folder(Folder::Definitions)).await?;
             self.put_index(key, index).await?;
         }
         Ok(())

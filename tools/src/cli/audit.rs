@@ -127,13 +127,13 @@ async fn read_archive(
     let mut objects = Vec::new();
     for cluster in archive.clusters().await? {
         for log in Log::ALL.map(Log::name) {
-            let names = archive.audit_objects(cluster, log).await?;
+            let names = archive.folder(cluster).audit_objects(log).await?;
             objects.extend(names.into_iter().map(|(_, name)| (cluster, log, name)));
         }
     }
     let mut progress = Progress::new("reading the audit log", objects.len() as u64);
     let reads = stream::iter(&objects)
-        .map(|(cluster, log, name)| archive.audit_records(*cluster, log, *name));
+        .map(|(cluster, log, name)| archive.folder(*cluster).audit_records(log, *name));
     let (mut reads, mut result, mut count) = (reads.buffered(READS_MAX), Ok(()), 0);
     for (done, (cluster, ..)) in (1..).zip(&objects) {
         match reads.next().await.expect("each object has a result").map_err(Failure::from) {

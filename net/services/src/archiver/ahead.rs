@@ -46,7 +46,7 @@ impl AheadWatch {
         let send = async |feed: &Listed, command| {
             let Listed { shard, group, incarnation, .. } = *feed;
             let reply = cluster.feed(shard, FeedRequest::Command { group, incarnation, command });
-            timeout(&*archive.runtime, REQUEST_TIMEOUT, reply).await?.ok()
+            timeout(&**archive.runtime(), REQUEST_TIMEOUT, reply).await?.ok()
         };
         let Some(newest) = feeds.iter().max_by_key(|it| it.time_micros) else { return Ok(()) };
         // A list has the time from before a jump, which may yet prove right. Only a command's reply has the later one.
@@ -69,7 +69,7 @@ impl AheadWatch {
                 let table = TableKey { cluster: cluster.id(), id };
                 let since_micros = self.right_micros.get(&id).copied();
                 let coming = Window { from_micros: now_micros, until_micros };
-                let noted = archive.note_skipped(table, since_micros, coming).await?;
+                let noted = archive.table_folder(table).note_skipped(since_micros, coming).await?;
                 self.noted_micros.insert(id, noted.until_micros);
                 self.right_micros.remove(&id);
             }
@@ -80,7 +80,7 @@ impl AheadWatch {
     /// All feeds of the tables that may be ahead, by shard.
     async fn list_suspects(&mut self, archive: &Archive, cluster: &Shards) -> Vec<Listed> {
         let listed = async |shard| {
-            Some((shard, list(cluster, &*archive.runtime, shard, SurveyScope::All).await?))
+            Some((shard, list(cluster, &**archive.runtime(), shard, SurveyScope::All).await?))
         };
         let lists = join_all(cluster.shards().into_iter().map(listed)).await;
         let (mut feeds, mut suspects, mut seen) = (Vec::new(), BTreeSet::new(), BTreeMap::new());

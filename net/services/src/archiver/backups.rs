@@ -28,7 +28,8 @@ const UNHELD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Whether an unfinished backup without a hold may be completed. An operator who puts a deleted backup back may have
 /// copied only its first manifest so far. A new mark would then store today's items under that backup's name and date.
 pub async fn may_resume_backup(archive: &Archive, backup: &Backup) -> Result<bool, Error> {
-    if archive.runtime.now_micros().saturating_sub(backup.created_micros) < micros(UNHELD_AGE_MAX) {
+    if archive.runtime().now_micros().saturating_sub(backup.created_micros) < micros(UNHELD_AGE_MAX)
+    {
         return Ok(true);
     }
     let Some(marked_micros) = backup.marked_micros else { return Ok(false) };
@@ -49,7 +50,7 @@ pub async fn begin_backup(
     let mut archive = archive.clone();
     ClusterTime::install(&mut archive).synchronize(cluster).await?;
     let marked_micros = match table.definition.settings.is_archived() {
-        true => mark(cluster, &*archive.runtime, table.key.id, BEGIN_PATIENCE).await.ok(),
+        true => mark(cluster, &**archive.runtime(), table.key.id, BEGIN_PATIENCE).await.ok(),
         false => None,
     };
     archive.begin_backup(table, name, marked_micros).await
@@ -76,7 +77,7 @@ pub async fn copy_backup(
     if backup.is_complete() {
         return Ok(backup.clone());
     }
-    let copied = Box::pin(archive.write_backup(backup, recipe, work)).await;
+    let copied = Box::pin(backup.write(archive, recipe, work)).await;
     // If verification has ruled out a corrupt snapshot, an older one may give the same items.
     if copied.as_ref().is_err_and(|it| !it.is_transient() && !matches!(it, Error::UnknownBackup(_)))
         && backup.pinned_bytes.is_some()
@@ -84,7 +85,7 @@ pub async fn copy_backup(
         && let Ok(other) = timeline.recipe(recipe.time_micros())
         && other.start_micros() != recipe.start_micros()
     {
-        Box::pin(archive.pin_backup(backup, &other)).await?;
+        Box::pin(backup.pin(archive, &other)).await?;
     }
     copied
 }
@@ -107,9 +108,9 @@ pub async fn secure_backup(
         {
             return Ok((backup, recipe));
         }
-        backup = Box::pin(archive.patient().pin_backup(&backup, &recipe)).await?;
+        backup = Box::pin(backup.pin(&archive.patient(), &recipe)).await?;
     }
-    archive.backup_recipe(&backup).await.map(|recipe| (backup, recipe))
+    backup.recipe(archive).await.map(|recipe| (backup, recipe))
 }
 
 async fn reach(
@@ -120,13 +121,13 @@ async fn reach(
 ) -> Result<Recipe, Error> {
     let (mut archive, table) = (archive.clone(), backup.table.key);
     ClusterTime::install(&mut archive).synchronize(cluster).await?;
-    let until_micros = archive.runtime.now_micros().saturating_add(micros(patience));
+    let until_micros = archive.runtime().now_micros().saturating_add(micros(patience));
     let request =
-        Request::Temporary { table: table.id, until_micros, author: archive.runtime.random() };
-    archive.put_request(table.cluster, request).await?;
+        Request::Temporary { table: table.id, until_micros, author: archive.runtime().random() };
+    archive.folder(table.cluster).put_request(request).await?;
     let restorable = wait_for_time(&archive, cluster, backup, patience).await;
     // If this fails, the request expires.
-    let _ = archive.delete_request(table.cluster, request).await;
+    let _ = archive.folder(table.cluster).delete_request(request).await;
     let (timeline, time_micros) = restorable?;
     let recipe = archive.recipe(&timeline, time_micros).await?;
     cluster.secure(table.id, Some(&backup.id), time_micros).await.map(|()| recipe)
@@ -174,7 +175,7 @@ async fn wait_for_marks(
     patience: Duration,
 ) -> Result<(Timeline, u64), Error> {
     let (deadline, mut mark_at) =
-        (archive.runtime.elapsed().saturating_add(patience), Duration::ZERO);
+        (archive.runtime().elapsed().saturating_add(patience), Duration::ZERO);
     let mut index = archive.stored_index(table).await?;
     loop {
         let mut obstacle = match archive.logged_timeline(table, &mut index).await {
@@ -189,16 +190,16 @@ async fn wait_for_marks(
             Err(error) => return Err(error),
         };
         let is_coming = obstacle.as_ref().is_some_and(Error::is_transient);
-        if !is_coming && archive.runtime.elapsed() >= mark_at {
-            match mark(cluster, &*archive.runtime, table.id, MARK_PATIENCE.min(patience)).await {
+        if !is_coming && archive.runtime().elapsed() >= mark_at {
+            match mark(cluster, &**archive.runtime(), table.id, MARK_PATIENCE.min(patience)).await {
                 Ok(time_micros) => marks.borrow_mut().push(time_micros),
                 Err(error) => obstacle = Some(error),
             }
-            mark_at = archive.runtime.elapsed() + MARK_INTERVAL;
+            mark_at = archive.runtime().elapsed() + MARK_INTERVAL;
         }
-        if let Some(error) = obstacle.filter(|_| archive.runtime.elapsed() >= deadline) {
+        if let Some(error) = obstacle.filter(|_| archive.runtime().elapsed() >= deadline) {
             return Err(error);
         }
-        archive.runtime.sleep(POLL_INTERVAL).await;
+        archive.runtime().sleep(POLL_INTERVAL).await;
     }
 }

@@ -109,7 +109,7 @@ impl Guard for Claimant {
 impl Claimant {
     /// Waits out a change of the system group's leader.
     async fn round(&self) -> Result<(), Error> {
-        let runtime = &self.archive.runtime;
+        let runtime = self.archive.runtime();
         loop {
             let standing = self.standing.borrow().clone();
             let reason = match self.claim(&standing).await {
@@ -169,7 +169,7 @@ impl Claimant {
             .await?
             .ok_or_else(forked)?;
         let generation = self.generation.get();
-        self.archive.put_claim(id, own.last).await?;
+        self.archive.folder(id).put_claim(own.last).await?;
         let own = self.check(own).await?;
         if let Some(generation) = generation {
             self.lister.lock().await.update(&self.archive, &self.cluster, generation).await?;
@@ -201,14 +201,14 @@ impl Claimant {
         if listed.len() >= 2 * CLAIMS_KEPT {
             let old = &listed[..listed.len() - CLAIMS_KEPT];
             // The next round tries again.
-            let _ = self.archive.delete_claims(id, old).await;
+            let _ = self.archive.folder(id).delete_claims(old).await;
         }
         own.checked = listed.last().copied().unwrap_or_default();
         Ok(own)
     }
 
     async fn list(&self) -> Result<Vec<Claim>, Error> {
-        self.archive.claims(self.cluster.id()).await
+        self.archive.folder(self.cluster.id()).claims().await
     }
 
     /// The cluster's claims after a command; None if its version has none.

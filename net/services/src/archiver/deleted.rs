@@ -27,18 +27,18 @@ pub async fn flush_deleted(
 ) -> Result<(), Error> {
     let (key, only_table) = (TableKey { cluster: cluster.id(), id: table }, Some(TableId(table)));
     // While the store is down, marks would only add to the backlog.
-    archive.claims(key.cluster).await?;
+    archive.folder(key.cluster).claims().await?;
     let pump =
         Pump::new(archive.clone(), Rc::clone(cluster), PumpOptions { only_table, ..options });
     let prove = async {
-        let time_micros = mark(cluster, &*archive.runtime, table, PATIENCE).await?;
+        let time_micros = mark(cluster, &**archive.runtime(), table, PATIENCE).await?;
         let _ = pump.flush(only_table, FLUSH_PATIENCE).await;
         wait_marked(archive, key, time_micros, PATIENCE).await.map(|(_, time_micros)| time_micros)
     };
     // The system group does not know that internal tables are left out.
     let is_left_out = async {
         while pump.stats().tables.iter().all(|table| table.is_archived) {
-            archive.runtime.sleep(POLL_INTERVAL).await;
+            archive.runtime().sleep(POLL_INTERVAL).await;
         }
     };
     // The pump must be dropped before the next write, which would wait for a claim that the pump has begun.

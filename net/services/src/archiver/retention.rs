@@ -35,8 +35,8 @@ pub(super) async fn expire(
     if timeline.may_mismatch() {
         return Ok(());
     }
-    let start_micros = archive.runtime.now_micros().saturating_sub(micros(retention));
-    let start_micros = start_micros.min(archive.pinned_micros(table.key).await?);
+    let start_micros = archive.runtime().now_micros().saturating_sub(micros(retention));
+    let start_micros = start_micros.min(archive.table_folder(table.key).pinned_micros().await?);
     let has_ended = has_ended(table, &timeline, start_micros);
     let before_micros = if has_ended || planted::has(Bug::ExpireNeeded) {
         start_micros
@@ -47,12 +47,12 @@ pub(super) async fn expire(
         work.clear().await?;
     }
     // Reading the snapshot may have taken hours.
-    if archive.pinned_micros(table.key).await? < before_micros {
+    if archive.table_folder(table.key).pinned_micros().await? < before_micros {
         return Ok(());
     }
     archive.expire_before(&timeline, before_micros).await?;
     if has_ended && table.deleted_micros.is_some_and(|deleted| deleted < start_micros) {
-        archive.delete_table(table.key).await?;
+        archive.table_folder(table.key).delete().await?;
     }
     Ok(())
 }
@@ -63,34 +63,34 @@ pub(super) async fn expire_folder(
     cluster: ClusterId,
     retention: Duration,
 ) -> Result<(), Error> {
-    let start_micros = archive.runtime.now_micros().saturating_sub(micros(retention));
+    let start_micros = archive.runtime().now_micros().saturating_sub(micros(retention));
     let is_claimed = async || {
-        let claims = archive.claims(cluster).await?;
+        let claims = archive.folder(cluster).claims().await?;
         Ok::<_, Error>(claims.last().is_some_and(|it| it.micros >= start_micros))
     };
     if is_claimed().await? {
         return Ok(());
     }
-    for owner in archive.owners(cluster).await? {
+    for owner in archive.folder(cluster).owners().await? {
         let is_needed = match &owner {
-            Owner::Backup(id) => archive.needs_pin(cluster, id).await?,
+            Owner::Backup(id) => archive.backups_of(cluster).needs_pin(id).await?,
             _ => false,
         };
         if !is_needed {
-            archive.end_work(cluster, &owner).await?;
+            archive.folder(cluster).end_work(&owner).await?;
         }
     }
-    archive.finish_deletions(cluster).await?;
+    archive.backups_of(cluster).finish_deletions().await?;
     let tables = archive.tables(Some(cluster)).await?;
     if tables.is_empty() {
-        archive.clear_heartbeats(cluster).await?;
+        archive.folder(cluster).clear_heartbeats().await?;
     }
     for table in tables {
         if is_claimed().await? {
             break;
         }
         // Expiry up to a pin would first read a whole snapshot, without the other nodes.
-        let pinned_micros = archive.pinned_micros(table.key).await?;
+        let pinned_micros = archive.table_folder(table.key).pinned_micros().await?;
         if pinned_micros < u64::MAX
             && Some(pinned_micros) <= archive.timeline(table.key).await?.newest_object_micros()
         {

@@ -54,7 +54,7 @@ impl Lister {
         let list =
             TableList { tables: self.tables.values().cloned().collect(), is_outdated: false };
         if stored.as_ref() != Some(&list) {
-            archive.put_table_list(cluster.id(), claim_number, &list).await?;
+            archive.folder(cluster.id()).put_table_list(claim_number, &list).await?;
         }
         // If the tables have changed since the claim, a later claim's list may be older than this one.
         self.stored = is_unchanged.then_some(list);
@@ -67,12 +67,14 @@ impl Lister {
         archive: &Archive,
         cluster: &Shards,
     ) -> Result<(), Error> {
-        let claim_number = archive.claims(cluster.id()).await?.last().map_or(0, |it| it.number);
+        let claim_number =
+            archive.folder(cluster.id()).claims().await?.last().map_or(0, |it| it.number);
         self.stored = None;
-        let list = archive.table_list(cluster.id()).await?;
+        let list = archive.folder(cluster.id()).table_list().await?;
         let Some(list) = list.filter(|it| !it.is_outdated) else { return Ok(()) };
         archive
-            .put_table_list(cluster.id(), claim_number, &TableList { is_outdated: true, ..list })
+            .folder(cluster.id())
+            .put_table_list(claim_number, &TableList { is_outdated: true, ..list })
             .await
     }
 

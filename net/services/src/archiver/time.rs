@@ -25,8 +25,8 @@ pub(super) struct ClusterTime {
 impl ClusterTime {
     /// Replaces the archive's clock. It shows the host's time until a shard has reported its own.
     pub(super) fn install(archive: &mut Archive) -> Rc<ClusterTime> {
-        let time = Rc::new(ClusterTime { host: archive.runtime.clone(), reported: None.into() });
-        archive.runtime = time.clone();
+        let time = Rc::new(ClusterTime { host: archive.runtime().clone(), reported: None.into() });
+        archive.store.runtime = time.clone();
         time
     }
 

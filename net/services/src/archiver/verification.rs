@@ -67,7 +67,7 @@ pub async fn verify_with(
     let (mut result, timeline) = reference.finish();
     if options.reads_everything {
         result.everything_read_micros = Some(result.finished_micros);
-    } else if let Some(last) = archive.last_verification(table).await? {
+    } else if let Some(last) = archive.table_folder(table).last_verification().await? {
         // Nothing has looked at these objects since.
         result.problems.extend(last.backup_problems.iter().cloned());
         (result.backup_problems, result.unread) = (last.backup_problems, last.unread);
@@ -75,7 +75,7 @@ pub async fn verify_with(
     }
     if options.stores_result {
         request_bases(archive, &timeline).await?;
-        archive.put_verification(table, &result).await?;
+        archive.table_folder(table).put_verification(&result).await?;
     }
     if let Some(work) = work {
         // Maintenance deletes what stays.
@@ -92,19 +92,19 @@ pub(super) async fn request_bases(archive: &Archive, timeline: &Timeline) -> Res
         let confirmed = archive.timeline(timeline.table).await?.broken_runs();
         broken.retain(|run| confirmed.contains(run));
     }
-    for request in archive.requests(cluster).await? {
+    for request in archive.folder(cluster).requests().await? {
         if let Request::NewBase { table, run } = request
             && table == id
         {
             match broken.iter().position(|it| *it == run) {
                 Some(at) => _ = broken.remove(at),
-                None => archive.delete_request(cluster, request).await?,
+                None => archive.folder(cluster).delete_request(request).await?,
             }
         }
     }
     for run in broken {
         tracing::warn!(table = id, run.group, "archived records are lost; requesting a new base");
-        archive.put_request(cluster, Request::NewBase { table: id, run }).await?;
+        archive.folder(cluster).put_request(Request::NewBase { table: id, run }).await?;
     }
     Ok(())
 }

@@ -33,10 +33,10 @@ async fn wait_until(
     patience: Duration,
     is_marked: bool,
 ) -> Result<(Timeline, u64), Error> {
-    let deadline = archive.runtime.elapsed().saturating_add(patience);
+    let deadline = archive.runtime().elapsed().saturating_add(patience);
     let mut index = archive.stored_index(table).await?;
     let timeline = loop {
-        let is_last = archive.runtime.elapsed() >= deadline;
+        let is_last = archive.runtime().elapsed() >= deadline;
         let read = match is_marked {
             true => archive.logged_timeline(table, &mut index).await,
             false => archive.refreshed_timeline(table, &mut index).await,
@@ -46,7 +46,7 @@ async fn wait_until(
             Err(error) if !is_last && error.is_transient() => {}
             result => break result?,
         }
-        archive.runtime.sleep(POLL_INTERVAL).await;
+        archive.runtime().sleep(POLL_INTERVAL).await;
     };
     let time_micros = timeline.first_from(from_micros).unwrap_or(from_micros);
     timeline.check(time_micros)?;

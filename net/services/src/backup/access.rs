@@ -67,7 +67,7 @@ where
 {
     let job = job.for_thread();
     on_thread(access, async move |archive: Archive| {
-        let job = job(&archive.runtime);
+        let job = job(archive.runtime());
         work(archive.metered(Rc::new(job.clone())), job).await
     })
 }

@@ -144,7 +144,7 @@ impl Catalog {
     async fn note_missing_objects(&self, backups: &[Backup], infos: &mut [BackupInfo]) {
         let check = async |(backup, info): (&Backup, &mut BackupInfo)| {
             if let Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) =
-                self.archive.check_present(backup).await
+                backup.check_present(&self.archive).await
             {
                 (info.defect, info.error) =
                     (Some(BackupDefect::MissingObjects), Some(error.to_string()));
@@ -152,7 +152,7 @@ impl Catalog {
         };
         let checks =
             stream::iter(backups.iter().zip(infos)).for_each_concurrent(CHECKS_MAX, &check);
-        timeout(&*self.archive.runtime, CHECK_TIMEOUT, checks).await;
+        timeout(&**self.archive.runtime(), CHECK_TIMEOUT, checks).await;
     }
 
     pub(super) async fn existing(&self, name: &str) -> Result<ArchivedTable> {

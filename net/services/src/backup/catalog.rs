@@ -57,7 +57,7 @@ impl Source {
     /// What the items are made of.
     pub async fn recipe(&self, archive: &Archive) -> std::result::Result<Recipe, Error> {
         match self.find_backup(archive).await? {
-            Some(backup) => archive.backup_recipe(&backup).await,
+            Some(backup) => backup.recipe(archive).await,
             None => archive.recipe(&archive.timeline(self.key).await?, self.time_micros).await,
         }
     }
@@ -72,14 +72,14 @@ impl Source {
     pub async fn replay(&self, archive: &Archive, mut show: impl FnMut(u64)) -> Result<Replay> {
         let mut replay = std::pin::pin!(async {
             match self.find_backup(archive).await?.filter(Backup::is_complete) {
-                Some(backup) => archive.replay_backup(&backup),
+                Some(backup) => backup.replay(archive),
                 None => archive.replay_recipe(&self.recipe(archive).await?).await,
             }
         });
         loop {
-            match timeout(&*archive.runtime, SHOW_INTERVAL, &mut replay).await {
+            match timeout(&**archive.runtime(), SHOW_INTERVAL, &mut replay).await {
                 Some(replay) => return replay.map_err(of_job),
-                None => show(archive.read_bytes()),
+                None => show(archive.store.read_bytes()),
             }
         }
     }
@@ -147,8 +147,9 @@ impl Catalog {
         let table = self.table(folder, name, id, time_micros).await?;
         if let Some(time_micros) = time_micros {
             // While timestamps are ahead, their last second may hold days of writes.
-            for micros in [time_micros, time_micros.min(self.archive.runtime.now_micros())] {
-                self.archive.check_time_of_day(table.key, micros).await.map_err(of_archive)?;
+            for micros in [time_micros, time_micros.min(self.archive.runtime().now_micros())] {
+                let folder = self.archive.table_folder(table.key);
+                folder.check_time_of_day(micros).await.map_err(of_archive)?;
             }
         }
         let mut archive = self.archive.clone();
@@ -239,7 +240,7 @@ impl Catalog {
         };
         let mut wanted = Vec::new();
         for cluster in clusters {
-            let ids = self.archive.backup_ids(cluster).await.map_err(of_archive)?;
+            let ids = self.archive.backups_of(cluster).ids().await.map_err(of_archive)?;
             wanted.extend(ids.into_iter().filter(|id| is_wanted(id)).map(|id| (id, cluster)));
         }
         wanted.sort();
@@ -263,12 +264,12 @@ impl Catalog {
     /// In a cluster, maintenance deletes the rest of a large backup's chunks.
     pub(super) async fn delete(&self, backup: &Backup) -> Result<()> {
         let (archive, cluster) = (&self.archive, backup.table.key.cluster);
-        archive.forget_backup(cluster, &backup.id).await.map_err(of_archive)?;
-        let rest = archive.finish_deletion(cluster, &backup.id);
+        archive.backups_of(cluster).forget(&backup.id).await.map_err(of_archive)?;
+        let rest = archive.backups_of(cluster).finish_deletion(&backup.id);
         let Some((system, id)) = &self.own else { return rest.await.map_err(of_archive) };
         // The worker's search releases what stays.
         let _ = system.shards(*id).release(&backup.id).await;
-        timeout(&*archive.runtime, DELETE_WAIT, rest).await.unwrap_or(Ok(())).map_err(of_archive)
+        timeout(&**archive.runtime(), DELETE_WAIT, rest).await.unwrap_or(Ok(())).map_err(of_archive)
     }
 
     /// **Rule (accepted backups).** Holds a live table for a job whose record is stored. The job is accepted only if

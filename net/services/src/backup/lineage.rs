@@ -61,7 +61,7 @@ impl Catalog {
     /// Fails if the cluster has yet to notice a fork, or to archive the last writes of a deleted table.
     pub(super) async fn check_current(&self, source: &Source, is_latest: bool) -> Result<()> {
         let key = source.key;
-        let listed = self.archive.claims(key.cluster).await.map_err(of_archive)?;
+        let listed = self.archive.folder(key.cluster).claims().await.map_err(of_archive)?;
         let ArchiveState { claims, deleting, .. } = self.state().await?;
         let message = if claims.is_some_and(|own| own.foreign(&listed).next().is_some()) {
             format!(

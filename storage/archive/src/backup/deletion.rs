@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use forebay_core::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 
-use super::{BEGUN, COMPLETE, PINNED, check_id, chunks_folder, path};
-use crate::archive::{Archive, DELETIONS_MAX};
+use super::{BEGUN, Backups, COMPLETE, PINNED, check_id, chunks_folder, path};
 use crate::error::{Error, time};
 use crate::layout::ClusterId;
 use crate::owner::Owner;
+use crate::store::DELETIONS_MAX;
 
-/// By then, a cancelled backup's tasks have stopped writing, and a deletion has removed the manifests or failed.
+/// After this time, a cancelled backup's tasks have stopped writing, and a deletion has removed the manifests or failed.
 const SETTLED_MICROS: u64 = 60_000_000;
 
 /// The record that an operator or an application has asked for a backup's deletion.
@@ -35,164 +35,153 @@ fn intent_path(cluster: ClusterId, id: &str) -> String {
     format!("{cluster}/deletions/{id}")
 }
 
-impl Archive {
+impl Backups<'_> {
     /// Deletes a backup in any state. It succeeds if there is none, and may be repeated after an error.
-    pub async fn delete_backup(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
-        self.forget_backup(cluster, id).await?;
-        self.finish_deletion(cluster, id).await
+    pub async fn delete(self, id: &str) -> Result<(), Error> {
+        self.forget(id).await?;
+        self.finish_deletion(id).await
     }
 
-    /// The quick part of that, which leaves the chunks to [`Archive::finish_deletion`].
-    pub async fn forget_backup(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
-        let has_writers = self.backup(Some(cluster), id).await.is_ok_and(|it| !it.is_complete());
-        self.put_intent(cluster, id, has_writers).await?;
+    /// Records the intent, and deletes the manifests and the pin. It leaves the chunks to [`Backups::finish_deletion`].
+    pub async fn forget(self, id: &str) -> Result<(), Error> {
+        let has_writers =
+            self.archive.backup(Some(self.cluster), id).await.is_ok_and(|it| !it.is_complete());
+        self.put_intent(id, has_writers).await?;
         for state in [BEGUN, PINNED, COMPLETE] {
-            self.delete(&path(cluster, id, state)).await?;
+            self.store.delete(&path(self.cluster, id, state)).await?;
         }
-        self.unpin(cluster, &Owner::Backup(id.to_owned())).await
+        self.archive.folder(self.cluster).unpin(&Owner::Backup(id.to_owned())).await
     }
 
-    /// Deletes the [unexplained](Archive::unexplained_backups) objects of a backup, at an operator's request.
-    pub async fn delete_unexplained(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
-        self.put_intent(cluster, id, false).await?;
-        self.finish_deletion(cluster, id).await
+    /// Deletes the [unexplained](Backups::unexplained) objects of a backup, at an operator's request.
+    pub async fn delete_unexplained(self, id: &str) -> Result<(), Error> {
+        self.put_intent(id, false).await?;
+        self.finish_deletion(id).await
     }
 
-    async fn put_intent(
-        &self,
-        cluster: ClusterId,
-        id: &str,
-        has_writers: bool,
-    ) -> Result<(), Error> {
+    async fn put_intent(self, id: &str, has_writers: bool) -> Result<(), Error> {
         check_id(id)?;
-        self.admit(&path(cluster, id, BEGUN)).await?;
-        let intent = Intent { requested_micros: self.runtime.now_micros(), has_writers };
-        self.put_shared(&intent_path(cluster, id), &intent).await
+        self.store.admit(&path(self.cluster, id, BEGUN)).await?;
+        let intent = Intent { requested_micros: self.archive.runtime().now_micros(), has_writers };
+        self.store.put_shared(&intent_path(self.cluster, id), &intent).await
     }
 
-    async fn intent(&self, cluster: ClusterId, id: &str) -> Result<Option<Intent>, Error> {
-        match self.get_json(&intent_path(cluster, id)).await {
-            Err(Error::Missing { .. }) => Ok(None),
-            found => found.map(Some),
-        }
+    async fn intent(self, id: &str) -> Result<Option<Intent>, Error> {
+        self.store.find(&intent_path(self.cluster, id)).await
     }
 
-    async fn has_manifest(&self, cluster: ClusterId, id: &str) -> Result<bool, Error> {
-        match self.backup(Some(cluster), id).await {
+    async fn has_manifest(self, id: &str) -> Result<bool, Error> {
+        match self.archive.backup(Some(self.cluster), id).await {
             Err(Error::UnknownBackup(_)) => Ok(false),
             found => found.map(|_| true),
         }
     }
 
-    /// A pass asks this before each step, because another pass may have ended the intent meanwhile.
-    async fn may_delete(&self, cluster: ClusterId, id: &str) -> Result<bool, Error> {
-        Ok(self.intent(cluster, id).await?.is_some() && !self.has_manifest(cluster, id).await?)
+    /// A pass checks this before each step, because another pass may have ended the intent meanwhile.
+    async fn may_delete(self, id: &str) -> Result<bool, Error> {
+        Ok(self.intent(id).await?.is_some() && !self.has_manifest(id).await?)
     }
 
-    /// Finishes the deletions that were too long for their calls, or were interrupted. One's failure stops no other.
-    pub async fn finish_deletions(&self, cluster: ClusterId) -> Result<(), Error> {
+    /// Finishes all deletions that have timed out or were interrupted. If one fails, the others still run.
+    pub async fn finish_deletions(self) -> Result<(), Error> {
         if planted::has(Bug::DeleteWithoutIntent) {
-            for id in self.unexplained_backups(cluster).await? {
-                self.clear_tree(&chunks_folder(cluster, &id)).await?;
+            for id in self.unexplained().await? {
+                self.store.clear_tree(&chunks_folder(self.cluster, &id)).await?;
             }
         }
         let mut result = Ok(());
-        for id in self.backup_ids_in(&format!("{cluster}/deletions")).await? {
-            result = result.and(self.finish_deletion(cluster, &id).await);
+        for id in self.ids_in("deletions").await? {
+            result = result.and(self.finish_deletion(&id).await);
         }
         result
     }
 
     /// Deletes the rest of a backup that has an intent and no manifest, and then the intent.
-    pub async fn finish_deletion(&self, cluster: ClusterId, id: &str) -> Result<(), Error> {
-        let Some(intent) = self.intent(cluster, id).await? else { return Ok(()) };
+    pub async fn finish_deletion(self, id: &str) -> Result<(), Error> {
+        let Some(intent) = self.intent(id).await? else { return Ok(()) };
         let requested = time(intent.requested_micros / 1_000_000 * 1_000_000);
         let is_settled =
-            self.runtime.now_micros().abs_diff(intent.requested_micros) >= SETTLED_MICROS;
-        self.admit(&path(cluster, id, BEGUN)).await?;
-        if self.has_manifest(cluster, id).await? {
+            self.archive.runtime().now_micros().abs_diff(intent.requested_micros) >= SETTLED_MICROS;
+        self.store.admit(&path(self.cluster, id, BEGUN)).await?;
+        if self.has_manifest(id).await? {
             if is_settled {
                 tracing::info!("backup {id} stays, although its deletion began at {requested}");
-                self.delete(&intent_path(cluster, id)).await?;
+                self.store.delete(&intent_path(self.cluster, id)).await?;
             }
             return Ok(());
         }
         tracing::info!("deleting the objects of backup {id}, as requested at {requested}");
-        if self.delete_objects(cluster, id).await? && (is_settled || !intent.has_writers) {
-            self.delete(&intent_path(cluster, id)).await?;
+        if self.delete_objects(id).await? && (is_settled || !intent.has_writers) {
+            self.store.delete(&intent_path(self.cluster, id)).await?;
             tracing::info!("the deletion of backup {id} has ended");
         }
         Ok(())
     }
 
-    /// False if it has stopped early.
-    async fn delete_objects(&self, cluster: ClusterId, id: &str) -> Result<bool, Error> {
-        let root = chunks_folder(cluster, id);
-        for name in self.names(&root).await? {
-            let mut ranges = self.list(&format!("{root}/{name}")).await?;
+    /// Deletes a backup's chunks, pins and work. Returns false if the intent has ended or a manifest has returned.
+    async fn delete_objects(self, id: &str) -> Result<bool, Error> {
+        let root = chunks_folder(self.cluster, id);
+        for name in self.store.names(&root).await? {
+            let mut ranges = self.store.list(&format!("{root}/{name}")).await?;
             ranges.retain(|it| it.bytes == 0);
             for some in ranges.chunks(4 * DELETIONS_MAX) {
-                if !self.may_delete(cluster, id).await? {
+                if !self.may_delete(id).await? {
                     return Ok(false);
                 }
-                self.clear_trees(
-                    some.iter().map(|it| format!("{root}/{name}/{}", it.name)).collect(),
-                )
-                .await?;
+                let folders = some.iter().map(|it| format!("{root}/{name}/{}", it.name));
+                self.store.clear_trees(folders.collect()).await?;
             }
         }
-        if !self.may_delete(cluster, id).await? {
+        if !self.may_delete(id).await? {
             return Ok(false);
         }
-        self.clear_tree(&root).await?;
-        self.delete(&path(cluster, id, PINNED)).await?;
-        self.end_work(cluster, &Owner::Backup(id.to_owned())).await.map(|()| true)
+        self.store.clear_tree(&root).await?;
+        self.store.delete(&path(self.cluster, id, PINNED)).await?;
+        self.archive.folder(self.cluster).end_work(&Owner::Backup(id.to_owned())).await?;
+        Ok(true)
     }
 
     /// False once a backup is complete, or its deletion is recorded. Without a manifest, a pin that exists stays.
-    pub async fn needs_pin(&self, cluster: ClusterId, id: &str) -> Result<bool, Error> {
-        match self.backup(Some(cluster), id).await {
-            Err(Error::UnknownBackup(_)) => Ok(self.pinning_backups(cluster).await?.contains(id)
-                && self.intent(cluster, id).await?.is_none()),
+    pub async fn needs_pin(self, id: &str) -> Result<bool, Error> {
+        match self.archive.backup(Some(self.cluster), id).await {
+            Err(Error::UnknownBackup(_)) => {
+                Ok(self.pinned_ids().await?.contains(id) && self.intent(id).await?.is_none())
+            }
             backup => Ok(!backup?.is_complete()),
         }
     }
 
     /// The ids of the backups that have chunks or a pin, but neither a manifest nor an intent.
-    pub async fn unexplained_backups(&self, cluster: ClusterId) -> Result<Vec<String>, Error> {
+    pub async fn unexplained(self) -> Result<Vec<String>, Error> {
         let with_objects = async || {
-            let mut ids = self.backup_ids_in(&format!("{cluster}/backup-chunks")).await?;
-            ids.extend(self.pinning_backups(cluster).await?);
+            let mut ids = self.ids_in("backup-chunks").await?;
+            ids.extend(self.pinned_ids().await?);
             Ok::<_, Error>(ids)
         };
         // Listed first, because a backup is recorded before its first chunk.
         let mut ids = with_objects().await?;
         if !ids.is_empty() {
-            self.backup_ids(cluster).await?.iter().for_each(|id| _ = ids.remove(id));
+            self.ids().await?.iter().for_each(|id| _ = ids.remove(id));
         }
         if ids.is_empty() {
             return Ok(Vec::new());
         }
         // Listed again, because a deletion may have ended meanwhile.
-        let intended = self.backup_ids_in(&format!("{cluster}/deletions")).await?;
+        let intended = self.ids_in("deletions").await?;
         let remaining = with_objects().await?;
         Ok(ids.into_iter().filter(|id| remaining.contains(id) && !intended.contains(id)).collect())
     }
 
-    async fn backup_ids_in(&self, folder: &str) -> Result<BTreeSet<String>, Error> {
-        let names = self.list(folder).await?.into_iter().map(|it| it.name);
-        Ok(names.filter(|it| check_id(it).is_ok()).collect())
+    async fn ids_in(self, folder: &str) -> Result<BTreeSet<String>, Error> {
+        let entries = self.store.list(&format!("{}/{folder}", self.cluster)).await?;
+        Ok(entries.into_iter().map(|it| it.name).filter(|it| check_id(it).is_ok()).collect())
     }
 
     /// The ids of the backups that have a pin.
-    pub(super) async fn pinning_backups(
-        &self,
-        cluster: ClusterId,
-    ) -> Result<BTreeSet<String>, Error> {
-        let owners = self.pins(cluster).await?.into_iter().filter_map(|(_, pin)| Some(pin?.owner));
-        Ok(owners
-            .filter_map(|it| if let Owner::Backup(id) = it { Some(id) } else { None })
-            .collect())
+    pub(super) async fn pinned_ids(self) -> Result<BTreeSet<String>, Error> {
+        let pins = self.archive.folder(self.cluster).pins().await?;
+        let id = |owner| if let Owner::Backup(id) = owner { Some(id) } else { None };
+        Ok(pins.into_iter().filter_map(|(_, pin)| id(pin?.owner)).collect())
     }
 }
 

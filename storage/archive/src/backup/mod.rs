@@ -19,13 +19,14 @@ use crate::owner::Owner;
 use crate::rebuild::Rebuild;
 use crate::replay::{Recipe, Replay};
 use crate::snapshot::{Snapshot, Stored};
+use crate::store::CheckedStore;
 use crate::totals::Totals;
 use crate::work::Work;
 
 const BEGUN: &str = "begun";
 const PINNED: &str = "pinned";
 const COMPLETE: &str = "complete";
-/// [`Archive::check_present`] lists about so many of a large backup's ranges.
+/// [`Backup::check_present`] lists about so many of a large backup's ranges.
 const SAMPLED_RANGES: usize = 8;
 
 /// A backup, complete or not.
@@ -79,7 +80,7 @@ impl Backup {
             .or(self.pinned_bytes.and(self.marked_micros))
     }
 
-    /// Of its items, once it is complete.
+    /// The totals of its items, once it is complete.
     #[must_use]
     pub fn totals(&self) -> Option<Totals> {
         self.contents().map(Snapshot::plain_totals)
@@ -93,6 +94,121 @@ impl Backup {
 
     fn path(&self, state: &str) -> String {
         path(self.table.key.cluster, &self.id, state)
+    }
+
+    /// Makes a backup restorable as the state of a marked time (**Rule (pins)**). Since cluster version 15.
+    pub async fn pin(&self, archive: &Archive, recipe: &Recipe) -> Result<Backup, Error> {
+        archive.pin(recipe.table.cluster, &Owner::Backup(self.id.clone()), recipe).await?;
+        let path = format!("{}/recipe-{}", self.folder(), recipe.time_micros);
+        archive.store.put_shared(&path, recipe).await?;
+        let (marked_micros, pinned_bytes) =
+            (Some(recipe.time_micros), Some(recipe.estimated_bytes()));
+        Backup { marked_micros, pinned_bytes, ..self.clone() }.advance(archive, PINNED).await
+    }
+
+    /// What a pinned or complete backup's items are made of.
+    pub async fn recipe(&self, archive: &Archive) -> Result<Recipe, Error> {
+        match (self.contents(), self.time_micros()) {
+            (Some(snapshot), _) => {
+                Ok(Recipe::of_snapshot(self.table.key, snapshot, &self.folder()))
+            }
+            (None, Some(micros)) => {
+                let recipe =
+                    archive.store.get_json(&format!("{}/recipe-{micros}", self.folder())).await?;
+                Ok(Recipe { held_by: Some(Owner::Backup(self.id.clone())), ..recipe })
+            }
+            (None, None) => Err(Error::IncompleteBackup(self.id.clone())),
+        }
+    }
+
+    /// Writes the items of a marked time, with `work` by ranges, and then the manifest. After an error, call this again
+    /// or delete the backup.
+    pub async fn write(
+        &self,
+        archive: &Archive,
+        recipe: &Recipe,
+        work: Option<&Work>,
+    ) -> Result<Backup, Error> {
+        let rebuild = Box::pin(Rebuild::new(archive, recipe, work, 0.0..1.0)).await?;
+        let (snapshot, _) = Box::pin(rebuild.run(Some(&self.folder()))).await?;
+        let mut contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
+        let (ranges, marked_micros) =
+            (contents.take_if(|it| it.has_ranges), Some(recipe.time_micros));
+        let complete =
+            Backup { contents, ranges, marked_micros, pinned_bytes: None, ..self.clone() };
+        let complete = complete.advance(&archive.patient(), COMPLETE).await?;
+        if let Some(work) = work {
+            // If this cleanup fails, maintenance repeats it.
+            let _ = work.clear().await;
+            let _ = complete.delete_abandoned_copies(archive).await;
+        }
+        Ok(complete)
+    }
+
+    pub(crate) async fn delete_abandoned_copies(&self, archive: &Archive) -> Result<(), Error> {
+        let published = self.contents().map(|it| it.name);
+        archive.store.delete_abandoned(&self.folder(), published.as_slice()).await
+    }
+
+    async fn advance(self, archive: &Archive, state: &str) -> Result<Backup, Error> {
+        // A deposed leader must not change a backup that is in use.
+        let stored = archive.backup(Some(self.table.key.cluster), &self.id).await?;
+        if stored.is_complete() || state == PINNED && stored.pinned_bytes.is_some() {
+            return Ok(stored);
+        }
+        archive.store.put_shared(&self.path(state), &self).await?;
+        // A concurrent deletion removes this object first, and may have removed chunks since. Only the deletion's intent
+        // permits deleting more than the manifest that was just written.
+        if let Err(Error::Missing { .. }) = archive.store.get(&self.path(BEGUN)).await {
+            archive.store.delete(&self.path(state)).await?;
+            return Err(Error::UnknownBackup(self.id));
+        }
+        Ok(self)
+    }
+
+    /// Fails with [`Error::Missing`] if the store lacks an object that makes the backup restorable. It reads no items,
+    /// and lists only a sample of a large backup's ranges.
+    pub async fn check_present(&self, archive: &Archive) -> Result<(), Error> {
+        let Some(stored) = self.stored() else { return self.check_pinned(archive).await };
+        let ranges = stored.ranges(archive).await?;
+        let sample = ranges.iter().rev().step_by(ranges.len().div_ceil(SAMPLED_RANGES).max(1));
+        let check = async |range: &Chunks| {
+            let listed = archive.store.list(&range.folder).await?;
+            let chunks = range.numbers.clone().map(|number| format!("{number:08}"));
+            let mut names = chunks.chain(range.has_list.then(|| "list".to_owned()));
+            match names.find(|name| listed.binary_search_by(|it| it.name.cmp(name)).is_err()) {
+                Some(name) => Err(Error::Missing { path: format!("{}/{name}", range.folder) }),
+                None => Ok(()),
+            }
+        };
+        try_join_all(sample.map(check)).await.map(drop)
+    }
+
+    async fn check_pinned(&self, archive: &Archive) -> Result<(), Error> {
+        let cluster = self.table.key.cluster;
+        if self.pinned_bytes.is_none() {
+            return Ok(());
+        }
+        self.recipe(archive).await?;
+        // The pin goes when the backup is complete.
+        if archive.backups_of(cluster).pinned_ids().await?.contains(&self.id)
+            || archive.backup(Some(cluster), &self.id).await?.is_complete()
+        {
+            return Ok(());
+        }
+        Err(Error::Missing { path: format!("{cluster}/pins/*-backup-{}", self.id) })
+    }
+
+    /// A complete backup's items. A missing or corrupt chunk fails when the stream reaches it.
+    pub fn replay(&self, archive: &Archive) -> Result<Replay, Error> {
+        let incomplete = || Error::IncompleteBackup(self.id.clone());
+        Ok(Replay::of_snapshot(archive, self.contents().ok_or_else(incomplete)?, &self.folder()))
+    }
+
+    /// Reads all of the backup, and compares it with its manifest.
+    pub async fn verify(&self, archive: &Archive) -> Result<(), Error> {
+        let stored = self.stored().ok_or_else(|| Error::IncompleteBackup(self.id.clone()))?;
+        stored.check(&archive.patient(), None, 0.0..1.0).await
     }
 }
 
@@ -110,8 +226,21 @@ fn check_id(id: &str) -> Result<(), Error> {
     if is_valid { Ok(()) } else { Err(Error::UnknownBackup(id.to_owned())) }
 }
 
+/// Lists and deletes the backups of one cluster.
+#[derive(Clone, Copy)]
+pub struct Backups<'a> {
+    archive: &'a Archive,
+    store: &'a CheckedStore,
+    cluster: ClusterId,
+}
+
 impl Archive {
-    /// Records a backup as incomplete, at once. [`Archive::write_backup`] completes it.
+    /// A cluster's backups.
+    pub fn backups_of(&self, cluster: ClusterId) -> Backups<'_> {
+        Backups { archive: self, store: &self.store, cluster }
+    }
+
+    /// Records a backup as incomplete, at once. [`Backup::write`] completes it.
     pub async fn begin_backup(
         &self,
         table: ArchivedTable,
@@ -119,9 +248,9 @@ impl Archive {
         marked_micros: Option<u64>,
     ) -> Result<Backup, Error> {
         // The request has preceded its marks.
-        let created_micros = self.runtime.now_micros().min(marked_micros.unwrap_or(u64::MAX));
+        let created_micros = self.runtime().now_micros().min(marked_micros.unwrap_or(u64::MAX));
         let name = name.to_owned();
-        let id = format!("{:014}-{:08x}", created_micros / 1000, self.runtime.random() as u32);
+        let id = format!("{:014}-{:08x}", created_micros / 1000, self.runtime().random() as u32);
         let backup = Backup {
             id,
             name,
@@ -132,76 +261,7 @@ impl Archive {
             ranges: None,
             pinned_bytes: None,
         };
-        self.put_json(&backup.path(BEGUN), &backup).await?;
-        Ok(backup)
-    }
-
-    /// Makes a backup restorable as the state of a marked time (**Rule (pins)**). Since cluster version 15.
-    pub async fn pin_backup(&self, backup: &Backup, recipe: &Recipe) -> Result<Backup, Error> {
-        self.pin(recipe.table.cluster, &Owner::Backup(backup.id.clone()), recipe).await?;
-        self.put_shared(&format!("{}/recipe-{}", backup.folder(), recipe.time_micros), recipe)
-            .await?;
-        let (marked_micros, pinned_bytes) =
-            (Some(recipe.time_micros), Some(recipe.estimated_bytes()));
-        self.advance_backup(Backup { marked_micros, pinned_bytes, ..backup.clone() }, PINNED).await
-    }
-
-    /// What a pinned or complete backup's items are made of.
-    pub async fn backup_recipe(&self, backup: &Backup) -> Result<Recipe, Error> {
-        match (backup.contents(), backup.time_micros()) {
-            (Some(snapshot), _) => {
-                Ok(Recipe::of_snapshot(backup.table.key, snapshot, &backup.folder()))
-            }
-            (None, Some(micros)) => {
-                let recipe = self.get_json(&format!("{}/recipe-{micros}", backup.folder())).await?;
-                Ok(Recipe { held_by: Some(Owner::Backup(backup.id.clone())), ..recipe })
-            }
-            (None, None) => Err(Error::IncompleteBackup(backup.id.clone())),
-        }
-    }
-
-    /// Writes the items of a marked time, with `work` by ranges, and then the manifest. After an error, call this again
-    /// or delete the backup.
-    pub async fn write_backup(
-        &self,
-        backup: &Backup,
-        recipe: &Recipe,
-        work: Option<&Work>,
-    ) -> Result<Backup, Error> {
-        let rebuild = Box::pin(Rebuild::new(self, recipe, work, 0.0..1.0)).await?;
-        let (snapshot, _) = Box::pin(rebuild.run(Some(&backup.folder()))).await?;
-        let mut contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
-        let (ranges, marked_micros) =
-            (contents.take_if(|it| it.has_ranges), Some(recipe.time_micros));
-        let complete =
-            Backup { contents, ranges, marked_micros, pinned_bytes: None, ..backup.clone() };
-        let complete = self.patient().advance_backup(complete, COMPLETE).await?;
-        if let Some(work) = work {
-            // Maintenance deletes what stays.
-            let _ = work.clear().await;
-            let _ = self.delete_abandoned_copies(&complete).await;
-        }
-        Ok(complete)
-    }
-
-    pub(crate) async fn delete_abandoned_copies(&self, backup: &Backup) -> Result<(), Error> {
-        self.delete_abandoned(&backup.folder(), backup.contents().map(|it| it.name).as_slice())
-            .await
-    }
-
-    async fn advance_backup(&self, backup: Backup, state: &str) -> Result<Backup, Error> {
-        // A deposed leader must not change a backup that is in use.
-        let stored = self.backup(Some(backup.table.key.cluster), &backup.id).await?;
-        if stored.is_complete() || state == PINNED && stored.pinned_bytes.is_some() {
-            return Ok(stored);
-        }
-        self.put_shared(&backup.path(state), &backup).await?;
-        // A concurrent deletion removes this object first, and may have removed chunks since. Only the deletion's intent
-        // permits deleting more than the manifest that was just written.
-        if let Err(Error::Missing { .. }) = self.get(&backup.path(BEGUN)).await {
-            self.delete(&backup.path(state)).await?;
-            return Err(Error::UnknownBackup(backup.id));
-        }
+        self.store.put_json(&backup.path(BEGUN), &backup).await?;
         Ok(backup)
     }
 
@@ -209,7 +269,7 @@ impl Archive {
     pub async fn backups(&self, cluster: Option<ClusterId>) -> Result<Vec<Backup>, Error> {
         let mut backups = Vec::new();
         for cluster in self.clusters_or(cluster).await? {
-            for (_, manifest) in self.manifests(cluster).await? {
+            for (_, manifest) in self.backups_of(cluster).manifests().await? {
                 match manifest {
                     Err(error @ Error::Corrupt { .. }) => {
                         tracing::warn!(%error, "skipping a backup")
@@ -222,48 +282,17 @@ impl Archive {
         Ok(backups)
     }
 
-    /// Each of a cluster's backups with its id, or the lasting reason why its manifest is unreadable.
-    pub async fn manifests(
-        &self,
-        cluster: ClusterId,
-    ) -> Result<Vec<(String, Result<Backup, Error>)>, Error> {
-        let mut manifests = Vec::new();
-        for id in self.backup_ids(cluster).await? {
-            match self.backup(Some(cluster), &id).await {
-                Err(Error::UnknownBackup(_)) => {}
-                Err(error) if error.is_transient() => return Err(error),
-                manifest => manifests.push((id, manifest)),
-            }
-        }
-        Ok(manifests)
-    }
-
     /// Whether a backup with an unreadable manifest is of this table, as far as its first record shows.
     pub(crate) async fn is_backup_of(&self, table: TableKey, id: &str) -> bool {
-        let begun = self.get_json::<Backup>(&path(table.cluster, id, BEGUN)).await;
+        let begun = self.store.get_json::<Backup>(&path(table.cluster, id, BEGUN)).await;
         begun.is_ok_and(|it| it.table.key == table)
-    }
-
-    /// The ids of a cluster's backups, which sort by the time of creation.
-    pub async fn backup_ids(&self, cluster: ClusterId) -> Result<Vec<String>, Error> {
-        let entries = self.list(&format!("{cluster}/backups")).await?;
-        // An earlier release leaves that object when it deletes a backup.
-        let entries = entries.iter().filter(|entry| !entry.name.ends_with(PINNED));
-        let ids = entries.filter_map(|entry| Some(entry.name.split_once('.')?.0.to_owned()));
-        let mut ids: Vec<_> = ids.collect();
-        ids.dedup();
-        Ok(ids)
     }
 
     /// Finds a backup in one cluster or in all.
     pub async fn backup(&self, cluster: Option<ClusterId>, id: &str) -> Result<Backup, Error> {
         check_id(id)?;
         for cluster in self.clusters_or(cluster).await? {
-            let read = async |state| match self.get_json::<Backup>(&path(cluster, id, state)).await
-            {
-                Err(Error::Missing { .. }) => Ok(None),
-                found => found.map(Some),
-            };
+            let read = async |state| self.store.find::<Backup>(&path(cluster, id, state)).await;
             if let Some(complete) = read(COMPLETE).await? {
                 return Ok(complete);
             }
@@ -273,49 +302,30 @@ impl Archive {
         }
         Err(Error::UnknownBackup(id.to_owned()))
     }
+}
 
-    /// Fails with [`Error::Missing`] if the store lacks an object that makes the backup restorable. It reads no items,
-    /// and lists only a sample of a large backup's ranges.
-    pub async fn check_present(&self, backup: &Backup) -> Result<(), Error> {
-        let Some(stored) = backup.stored() else { return self.check_pinned(backup).await };
-        let ranges = stored.ranges(self).await?;
-        let sample = ranges.iter().rev().step_by(ranges.len().div_ceil(SAMPLED_RANGES).max(1));
-        let check = async |range: &Chunks| {
-            let listed = self.list(&range.folder).await?;
-            let chunks = range.numbers.clone().map(|number| format!("{number:08}"));
-            let mut names = chunks.chain(range.has_list.then(|| "list".to_owned()));
-            match names.find(|name| listed.binary_search_by(|it| it.name.cmp(name)).is_err()) {
-                Some(name) => Err(Error::Missing { path: format!("{}/{name}", range.folder) }),
-                None => Ok(()),
+impl Backups<'_> {
+    /// Each of a cluster's backups with its id, or the lasting reason why its manifest is unreadable.
+    pub async fn manifests(self) -> Result<Vec<(String, Result<Backup, Error>)>, Error> {
+        let mut manifests = Vec::new();
+        for id in self.ids().await? {
+            match self.archive.backup(Some(self.cluster), &id).await {
+                Err(Error::UnknownBackup(_)) => {}
+                Err(error) if error.is_transient() => return Err(error),
+                manifest => manifests.push((id, manifest)),
             }
-        };
-        try_join_all(sample.map(check)).await.map(drop)
-    }
-
-    async fn check_pinned(&self, backup: &Backup) -> Result<(), Error> {
-        let cluster = backup.table.key.cluster;
-        if backup.pinned_bytes.is_none() {
-            return Ok(());
         }
-        self.backup_recipe(backup).await?;
-        // The pin goes when the backup is complete.
-        if self.pinning_backups(cluster).await?.contains(&backup.id)
-            || self.backup(Some(cluster), &backup.id).await?.is_complete()
-        {
-            return Ok(());
-        }
-        Err(Error::Missing { path: format!("{cluster}/pins/*-backup-{}", backup.id) })
+        Ok(manifests)
     }
 
-    /// A complete backup's items. A missing or corrupt chunk fails when the stream reaches it.
-    pub fn replay_backup(&self, backup: &Backup) -> Result<Replay, Error> {
-        let incomplete = || Error::IncompleteBackup(backup.id.clone());
-        Ok(Replay::of_snapshot(self, backup.contents().ok_or_else(incomplete)?, &backup.folder()))
-    }
-
-    /// Reads all of the backup, and compares it with its manifest.
-    pub async fn verify_backup(&self, backup: &Backup) -> Result<(), Error> {
-        let stored = backup.stored().ok_or_else(|| Error::IncompleteBackup(backup.id.clone()))?;
-        stored.check(&self.patient(), None, 0.0..1.0).await
+    /// The ids of a cluster's backups, which sort by the time of creation.
+    pub async fn ids(self) -> Result<Vec<String>, Error> {
+        let entries = self.store.list(&format!("{}/backups", self.cluster)).await?;
+        // An earlier release leaves that object when it deletes a backup.
+        let entries = entries.iter().filter(|entry| !entry.name.ends_with(PINNED));
+        let ids = entries.filter_map(|entry| Some(entry.name.split_once('.')?.0.to_owned()));
+        let mut ids: Vec<_> = ids.collect();
+        ids.dedup();
+        Ok(ids)
     }
 }

@@ -74,7 +74,7 @@ impl Archive {
         if self.deserves_outline(body_bytes) {
             index.add_segment(table, name, body)?;
             let outline = json::encode(&Outline { body_bytes, runs: index.runs });
-            self.put(&table.hourly(Folder::Outlines, name), &outline).await?;
+            self.store.put(&table.hourly(Folder::Outlines, name), &outline).await?;
         }
         Ok(())
     }
@@ -82,16 +82,15 @@ impl Archive {
     /// Every reader of a table begins with its index. So this keeps earlier releases from reading ranges, and from
     /// deleting what is pinned.
     pub(crate) async fn put_index(&self, table: TableKey, index: &Index) -> Result<(), Error> {
-        let needs_ranges =
-            index.snapshots.iter().any(|it| it.has_ranges) || self.is_pinned(table).await?;
-        self.needing_ranges(needs_ranges)
-            .put_version(&table.folder(Folder::Indexes), index)
-            .await?;
-        if !needs_ranges && self.is_pinned(table).await? {
+        let needs_ranges = index.snapshots.iter().any(|it| it.has_ranges)
+            || self.table_folder(table).is_pinned().await?;
+        let folder = table.folder(Folder::Indexes);
+        self.store.needing_ranges(needs_ranges).put_version(&folder, index).await?;
+        if !needs_ranges && self.table_folder(table).is_pinned().await? {
             // It may have replaced the index of a new pin.
-            self.needing_ranges(true).put_version(&table.folder(Folder::Indexes), index).await?;
+            self.store.needing_ranges(true).put_version(&folder, index).await?;
         }
-        self.prune(&table.folder(Folder::Indexes)).await
+        self.store.prune(&folder).await
     }
 }
 
@@ -137,7 +136,7 @@ impl Index {
         self.refresh_segments(archive, table).await?;
         self.refresh_recoveries(archive, table).await?;
         // Last, because retention writes this marker before it deletes anything.
-        let expired = archive.names(&table.folder(Folder::Expired)).await?;
+        let expired = archive.store.names(&table.folder(Folder::Expired)).await?;
         self.expire(expired.last().map_or(0, |name| name.micros));
         Ok(())
     }
@@ -148,10 +147,10 @@ impl Index {
         table: TableKey,
     ) -> Result<(), Error> {
         let mut known: BTreeMap<_, _> = self.snapshots.drain(..).map(|it| (it.name, it)).collect();
-        for name in archive.names(&table.folder(Folder::Snapshots)).await? {
+        for name in archive.store.names(&table.folder(Folder::Snapshots)).await? {
             let snapshot = match known.remove(&name) {
                 Some(snapshot) => Ok(snapshot),
-                None => archive.get_json(&table.path(Folder::Snapshots, name)).await,
+                None => archive.store.get_json(&table.path(Folder::Snapshots, name)).await,
             };
             match snapshot {
                 Ok(snapshot) => self.snapshots.push(snapshot),
@@ -170,13 +169,14 @@ impl Index {
         self.settled_micros =
             self.settled_micros.min(superseded_micros).min(*first_new.unwrap_or(&u64::MAX));
         let settled_micros = covered_micros.max(self.settled_micros);
-        let listed = archive.segments(table, self.settled_micros).await?;
+        let listed = archive.table_folder(table).segments(self.settled_micros).await?;
         let new = listed.try_filter(|(name, _)| ready(!self.included.contains(name)));
         let (segments, mut outlined): (Vec<_>, _) = (new.try_collect().await?, BTreeSet::new());
         if let Some((first, _)) =
             segments.iter().find(|(_, bytes)| archive.deserves_outline(*bytes))
         {
-            let outlines = archive.hourly(table, Folder::Outlines, first.micros).await?;
+            let outlines =
+                archive.table_folder(table).hourly(Folder::Outlines, first.micros).await?;
             outlined = outlines.map_ok(|(name, _)| name).try_collect().await?;
         }
         self.add_segments(archive, table, &segments, &outlined).await?;
@@ -204,6 +204,7 @@ impl Index {
                 Ok(body_bytes)
             } else {
                 archive
+                    .store
                     .get(&table.segment(name))
                     .await
                     .and_then(|it| self.add_segment(table, name, &it))

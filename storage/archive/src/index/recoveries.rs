@@ -61,7 +61,7 @@ impl Archive {
     ) -> Result<(), Error> {
         let name = Name { micros: recovered_micros, random: Standing::hash_of(range) };
         let body = Body { range: range.clone(), doubted_micros };
-        self.put_shared(&table.path(Folder::Recoveries, name), &body).await
+        self.store.put_shared(&table.path(Folder::Recoveries, name), &body).await
     }
 }
 
@@ -73,7 +73,7 @@ impl Index {
         table: TableKey,
     ) -> Result<(), Error> {
         let known = BTreeMap::from_iter(self.recoveries.iter().map(|it| (it.name, &it.body)));
-        let names = archive.names(&table.folder(Folder::Recoveries)).await?;
+        let names = archive.store.names(&table.folder(Folder::Recoveries)).await?;
         let body_of = |name| known.get(&name).and_then(|it| (*it).clone());
         let mut all =
             Vec::from_iter(names.into_iter().map(|name| Recovery { name, body: body_of(name) }));

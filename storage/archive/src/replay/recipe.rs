@@ -66,7 +66,7 @@ impl Archive {
         let (stored, plain) = recipe.log_bytes;
         if recipe.snapshot.is_some() && plain > self.limits.small_bytes() {
             let hour = recipe.from_micros / HOUR_MICROS;
-            let mut first = self.list(&recipe.table.hour(hour)).await?;
+            let mut first = self.store.list(&recipe.table.hour(hour)).await?;
             first.retain(|it| {
                 Name::parse(&it.name).is_some_and(|it| it.micros >= recipe.from_micros)
             });

@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 
 use super::recipe::{Recipe, Start};
 use super::trace::{Trace, combine, comparable_of};
-use crate::archive::{Archive, REQUEST_COST_BYTES, REQUESTS_MAX};
+use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{Batch, Mark, RunId, Section, json};
 use crate::layout::Name;
 use crate::snapshot::{Anchor, LiveDigest};
 use crate::sort::{Change, Sorter};
+use crate::store::{REQUEST_COST_BYTES, REQUESTS_MAX};
 use crate::transfers::Downloads;
 
 /// Sections that a scan of all segments remembers. A repetition of older ones is skipped unseen.
@@ -87,7 +88,7 @@ impl Scan {
         sorter: &mut Sorter,
     ) -> Result<Scanned, Error> {
         let (table, mut reached_micros) = (self.recipe.table, 0);
-        let listed = archive.segments(table, self.recipe.from_micros).await?;
+        let listed = archive.table_folder(table).segments(self.recipe.from_micros).await?;
         let mut segments = Downloads::new(
             archive,
             listed.map_ok(|(name, bytes)| (name, table.segment(name), bytes)),
@@ -286,7 +287,7 @@ impl Scan {
         }
         for (name, ends) in doubts {
             let path = self.recipe.table.segment(name);
-            let body = archive.get(&path).await?;
+            let body = archive.store.get(&path).await?;
             for section in Section::parse_all(&body).ok_or_else(|| Error::malformed(&path))? {
                 let mut ends = ends.iter().filter(|(start, _)| start.run == section.run);
                 if let Some((start, _)) = ends.find(|(_, end)| section.contradicts(*end)) {

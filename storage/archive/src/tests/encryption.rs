@@ -53,12 +53,13 @@ fn older_objects_stay_readable_and_unencrypted_ones_only_where_the_key_file_allo
 fn only_the_newest_access_keys_count_and_only_encrypted_ones() {
     let (objects, cluster) = (MemoryObjects::default(), ClusterId([1; 16]));
     let plain = Archive::new(Rc::new(objects.clone()), Rc::new(Frozen::default()));
-    assert!(plain.put_access_keys(cluster, 1, &1).now_or_never().unwrap().is_err());
+    assert!(plain.folder(cluster).put_access_keys(1, &1).now_or_never().unwrap().is_err());
     let archive = plain.with_keys(keys("accept-unencrypted"));
-    let read = || archive.access_keys::<u64>(cluster).now_or_never().unwrap();
+    let read = || archive.folder(cluster).access_keys::<u64>().now_or_never().unwrap();
     assert_eq!(read().unwrap(), None);
     for revision in [10, 9] {
-        archive.put_access_keys(cluster, revision, &revision).now_or_never().unwrap().unwrap();
+        let stored = archive.folder(cluster).put_access_keys(revision, &revision);
+        stored.now_or_never().unwrap().unwrap();
     }
     assert_eq!(read().unwrap(), Some(10));
     let path = format!("{cluster}/access-keys/00000000000000010-0000000000000000");
@@ -75,12 +76,12 @@ fn a_heartbeat_from_before_the_key_is_reported_and_deleted_but_not_believed() {
     let plain = Archive::new(Rc::new(objects.clone()), Rc::new(Frozen::default()));
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
         let heartbeat = Heartbeat { interval_micros: 1, tables: [(table.id, Vec::new())].into() };
-        plain.put_heartbeat(table.cluster, (1, 1), &heartbeat).await.unwrap();
+        plain.folder(table.cluster).put_heartbeat((1, 1), &heartbeat).await.unwrap();
         let archive = plain.clone().with_keys(keys(""));
         assert!(archive.timeline(table).await.unwrap().problems()[0].contains("not encrypted"));
         let heartbeats = archive.heartbeats(table.cluster, 0).await.unwrap();
         assert!(heartbeats.tables().is_empty());
-        archive.prune_heartbeats(table.cluster, &heartbeats, 2, |_, _| false).await.unwrap();
+        archive.folder(table.cluster).prune_heartbeats(&heartbeats, 2, |_, _| false).await.unwrap();
     });
     assert!(objects.contents().is_empty());
 }

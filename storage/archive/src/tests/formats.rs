@@ -85,12 +85,12 @@ fn a_directory_behaves_like_the_store_in_memory() {
     for objects in stores {
         let archive = Archive::new(objects.clone(), Rc::new(Frozen::default()));
         runtime.block_on(async {
-            archive.probe().await.unwrap();
+            archive.store.probe().await.unwrap();
             for path in ["a/b/c", "a/b/d", "a/b-", "a/e"] {
                 objects.put(path, vec![1, 2]).await.unwrap();
             }
             let list = async |folder| {
-                let entries = archive.list(folder).await.unwrap().into_iter();
+                let entries = archive.store.list(folder).await.unwrap().into_iter();
                 entries.map(|entry| format!("{} {}", entry.name, entry.bytes)).collect::<Vec<_>>()
             };
             assert_eq!(list("a").await, ["b 0", "b- 2", "e 2"]);
@@ -122,9 +122,9 @@ fn a_definition_counts_as_lost_only_if_its_table_has_data() {
             let key = TableKey { cluster: ClusterId([1; 16]), id };
             std::fs::create_dir_all(directory.path().join(key.folder(Folder::Definitions)))
                 .unwrap();
-            assert!(archive.table_keys(key.cluster).await.unwrap().contains(&key));
+            assert!(archive.folder(key.cluster).table_keys().await.unwrap().contains(&key));
             assert_eq!(archive.table_unless_empty(key).await.unwrap(), None);
-            archive.put(&key.path(data, archive.name_at(1)), &[]).await.unwrap();
+            archive.store.put(&key.path(data, archive.store.name_at(1)), &[]).await.unwrap();
             assert!(matches!(archive.table_unless_empty(key).await, Err(Error::UnknownTable(_))));
         }
     });

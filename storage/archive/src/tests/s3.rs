@@ -118,7 +118,7 @@ fn a_folder_is_deleted_in_bulk_or_else_object_by_object() {
         let bucket = Bucket::open_with(&location, variables("first", &[])).unwrap();
         let archive = crate::Archive::new(Rc::new(bucket), Rc::new(super::Frozen::default()));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(archive.clear_tree("w")).unwrap();
+        runtime.block_on(archive.store.clear_tree("w")).unwrap();
         let sent = Vec::from_iter(requests.try_iter());
         assert_eq!((sent.len(), sent[1].matches("<Key>p/w/").count()), (expected, 100));
     }

@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use super::regroup::{Bins, Layout, Part};
 use super::tasks::Task;
 use super::{Stage, Work, split};
-use crate::archive::REQUEST_COST_BYTES;
 use crate::chunks::{Chunks, overlaps};
 use crate::error::Error;
 use crate::format::json;
 use crate::layout::Name;
 use crate::replay::{Piece, Recipe, Scan, Scanned, Seen};
+use crate::store::REQUEST_COST_BYTES;
 use crate::totals::Totals;
 
 /// A table gets at least about so many ranges, unless they would be small, so that all nodes have work.
@@ -114,7 +114,8 @@ impl Work {
         let range_bytes = (bytes / RANGES_MIN).clamp(limits.small_bytes(), limits.range_bytes);
         let (mut cuts, mut log_bytes_max) = (BTreeSet::from([Separator::START]), 0);
         for recipe in recipes {
-            let mut segments = self.archive.segments(recipe.table, recipe.from_micros).await?;
+            let mut segments =
+                self.archive.table_folder(recipe.table).segments(recipe.from_micros).await?;
             let mut log_bytes = 0;
             while let Some((name, bytes)) = segments.try_next().await?
                 && name.micros <= recipe.time_micros
@@ -131,7 +132,7 @@ impl Work {
         let has_groups = cuts.len() > limits.bins_max && log_bytes_max > 2 * range_bytes;
         let chunk_bytes = limits.chunk_bytes.min(limits.sort_bytes / 8) as u64;
         Ok(Layout {
-            id: self.archive.runtime.random(),
+            id: self.archive.runtime().random(),
             ranges: ranges.map(json::Keys).collect(),
             group_ranges: if has_groups { cuts.len().isqrt() } else { 1 },
             range_bytes,
@@ -149,7 +150,7 @@ impl Work {
         span: Range<f64>,
     ) -> Result<(Scanned, Bins), Error> {
         let (archive, folder) = (&self.archive, format!("{}/{name}", self.folder));
-        archive.put(&format!("{folder}/layout"), &json::encode(&(layout, recipe))).await?;
+        archive.store.put(&format!("{folder}/layout"), &json::encode(&(layout, recipe))).await?;
         let [mut scanning, spreading] =
             split(&span, if layout.group_ranges > 1 { 0.5 } else { 1.0 });
         let (mut scan, mut bins) = (Scan::new(recipe.clone()), Bins::default());
@@ -231,7 +232,7 @@ impl Work {
     ) -> Result<Round, Error> {
         let from_micros = after.map_or(recipe.from_micros, |it| it.micros);
         let until_micros = recipe.starts.iter().map(|it| it.segment_micros_max).max().unwrap_or(0);
-        let mut listed = self.archive.segments(recipe.table, from_micros).await?;
+        let mut listed = self.archive.table_folder(recipe.table).segments(from_micros).await?;
         let (mut batches, mut last) = (Vec::<(u64, Vec<_>)>::new(), None);
         let mut spare_bytes = layout.range_bytes << round.min(16);
         while spare_bytes > 0

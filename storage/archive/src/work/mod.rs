@@ -38,6 +38,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::archive::Archive;
 use crate::error::Error;
+use crate::folders::ClusterFolder;
 use crate::format::json;
 use crate::layout::ClusterId;
 use crate::owner::Owner;
@@ -109,12 +110,12 @@ impl Work {
         compute: LocalBoxFuture<'_, Result<T, Error>>,
     ) -> Result<T, Error> {
         self.is_used.set(true);
-        match self.archive.get_json(&path).await {
+        match self.archive.store.get_json(&path).await {
             Err(Error::Missing { .. } | Error::Corrupt { .. }) => {}
             known => return known,
         }
         let value = compute.await?;
-        self.archive.put(&path, &json::encode(&value)).await.map(|_| value)
+        self.archive.store.put(&path, &json::encode(&value)).await.map(|_| value)
     }
 
     /// Remembers a recipe. In the cluster's own and adopted folders, its objects do not expire until [`Work::clear`].
@@ -139,7 +140,7 @@ impl Work {
 
     /// Deletes the job's recipes, so that its next run plans again and can avoid a corrupt snapshot.
     pub async fn forget_recipes(&self) -> Result<(), Error> {
-        self.archive.clear(&(self.owner.folder(self.cluster) + "/recipes")).await
+        self.archive.store.clear(&(self.owner.folder(self.cluster) + "/recipes")).await
     }
 
     /// Stores the tasks, unless an earlier run has.
@@ -164,12 +165,13 @@ impl Work {
     }
 
     async fn numbers(&self, folder: &str) -> Result<BTreeSet<u32>, Error> {
-        Ok(self.archive.list(folder).await?.iter().filter_map(|it| it.name.parse().ok()).collect())
+        let entries = self.archive.store.list(folder).await?;
+        Ok(entries.iter().filter_map(|it| it.name.parse().ok()).collect())
     }
 
     /// Has the crew run the tasks that have no results. For `span`, see [`Crew::run`].
     pub async fn run(&self, stage: &Stage, span: Range<f64>) -> Result<(), Error> {
-        self.archive.admit_work(self.cluster).await?;
+        self.archive.folder(self.cluster).admit_work().await?;
         let done = self.numbers(&format!("{}/results", stage.folder)).await?;
         let mut wanted = Vec::from_iter((0..stage.count).filter(|it| !done.contains(it)));
         // Tasks that run at once are far apart, so that they load different partitions.
@@ -208,14 +210,14 @@ impl Work {
     /// Releases the pins and deletes the folder, if this run has used it. Maintenance deletes what is left.
     pub async fn clear(&self) -> Result<(), Error> {
         match self.is_used.take() {
-            true => self.archive.end_work(self.cluster, &self.owner).await,
+            true => self.archive.folder(self.cluster).end_work(&self.owner).await,
             false => Ok(()),
         }
     }
 
     /// Forgets all progress, but keeps the recipes and their pins.
     pub async fn restart(&self) -> Result<(), Error> {
-        self.archive.clear_tree(&self.folder).await
+        self.archive.store.clear_tree(&self.folder).await
     }
 }
 
@@ -232,39 +234,42 @@ impl Archive {
     ) -> Result<Option<T>, Error> {
         let (page, at) = (number as usize / PAGE_TASKS, number as usize % PAGE_TASKS);
         let (path, result) = (format!("{folder}/tasks/{page}"), result_path(folder, number));
-        match futures_util::future::join(self.get(&result), self.get_json::<Vec<T>>(&path)).await {
+        let page = self.store.get_json::<Vec<T>>(&path);
+        match futures_util::future::join(self.store.get(&result), page).await {
             (Ok(_), _) => Ok(None),
             (_, page) => page?.into_iter().nth(at).map(Some).ok_or_else(|| Error::malformed(&path)),
         }
     }
 
-    /// Stores that task's result.
+    /// Stores the result of a task of the stage in `folder`.
     pub async fn put_result(
         &self,
         folder: &str,
         number: u32,
         result: &serde_json::Value,
     ) -> Result<(), Error> {
-        self.put(&result_path(folder, number), &json::encode(result)).await.map(drop)
+        self.store.put(&result_path(folder, number), &json::encode(result)).await.map(drop)
     }
+}
 
+impl ClusterFolder<'_> {
     /// The jobs that have a work folder or a pin.
-    pub async fn owners(&self, cluster: ClusterId) -> Result<BTreeSet<Owner>, Error> {
-        let folders = self.list(&format!("{cluster}/work")).await?;
-        let pins = self.pins(cluster).await?.into_iter().filter_map(|(_, pin)| Some(pin?.owner));
+    pub async fn owners(self) -> Result<BTreeSet<Owner>, Error> {
+        let folders = self.store.list(&self.path("work")).await?;
+        let pins = self.pins().await?.into_iter().filter_map(|(_, pin)| Some(pin?.owner));
         Ok(folders.iter().filter_map(|it| Owner::parse(&it.name)).chain(pins).collect())
     }
 
     /// A copy of the cluster must neither join nor end its original's jobs (**Rule (fork)**).
-    async fn admit_work(&self, cluster: ClusterId) -> Result<(), Error> {
-        self.admit(&format!("{cluster}/pins/")).await
+    async fn admit_work(self) -> Result<(), Error> {
+        self.store.admit(&self.path("pins/")).await
     }
 
     /// Deletes a job's recipes, then their pins, and then the rest of its folder.
-    pub async fn end_work(&self, cluster: ClusterId, owner: &Owner) -> Result<(), Error> {
-        self.admit_work(cluster).await?;
-        self.clear(&(owner.folder(cluster) + "/recipes")).await?;
-        self.unpin(cluster, owner).await?;
-        self.clear_tree(&owner.folder(cluster)).await
+    pub async fn end_work(self, owner: &Owner) -> Result<(), Error> {
+        self.admit_work().await?;
+        self.store.clear(&(owner.folder(self.cluster) + "/recipes")).await?;
+        self.unpin(owner).await?;
+        self.store.clear_tree(&owner.folder(self.cluster)).await
     }
 }

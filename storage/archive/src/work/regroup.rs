@@ -61,7 +61,7 @@ impl Bin {
     /// The paths and sizes of its chunks, in key order, and of its writes.
     async fn list(&self, archive: &Archive) -> Result<[Vec<(String, u64)>; 2], Error> {
         let (mut sum, mut parcels) = (0_u64, [Vec::new(), Vec::new()]);
-        for entry in archive.list(&self.folder).await? {
+        for entry in archive.store.list(&self.folder).await? {
             sum = sum.wrapping_add(xxh3_64(entry.name.as_bytes()));
             let path = format!("{}/{}", self.folder, entry.name);
             parcels[usize::from(!entry.name.starts_with(BASE))].push((path, entry.bytes));
@@ -75,7 +75,8 @@ pub(super) async fn parcels_by_sum(
     archive: &Archive,
     bin: &str,
 ) -> Result<BTreeMap<u64, Vec<String>>, Error> {
-    let (entries, mut authors) = (archive.list(bin).await?, BTreeMap::<_, (u64, Vec<_>)>::new());
+    let (entries, mut authors) =
+        (archive.store.list(bin).await?, BTreeMap::<_, (u64, Vec<_>)>::new());
     for entry in &entries {
         let (sum, paths) = authors.entry(entry.name.rsplit('-').nth(2)).or_default();
         *sum = sum.wrapping_add(xxh3_64(entry.name.as_bytes()));
@@ -135,7 +136,7 @@ impl<'a> Packer<'a> {
         let (layout, recipe) = match cache.0.get() {
             Some(known) => known,
             None => {
-                let read = archive.get_json(&format!("{folder}/layout")).await?;
+                let read = archive.store.get_json(&format!("{folder}/layout")).await?;
                 cache.0.get_or_init(|| read)
             }
         };

@@ -17,7 +17,8 @@ impl Work {
     /// Records that the stage fills the output `name`.
     pub(super) async fn note_writer(&self, name: &str, stage: &Stage) -> Result<(), Error> {
         let hash = stage.folder.rsplit('/').next().unwrap_or_default();
-        self.archive.put(&format!("{}/{name}/stages/{hash}", self.folder), &[]).await.map(drop)
+        let path = format!("{}/{name}/stages/{hash}", self.folder);
+        self.archive.store.put(&path, &[]).await.map(drop)
     }
 
     pub(super) async fn checked<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
@@ -37,15 +38,15 @@ impl Work {
         let parts = Vec::from_iter(path[self.folder.len()..].split('/').skip(1));
         let [name, bin, ref rest @ ..] = parts[..] else { return Ok(false) };
         if !rest.is_empty() {
-            self.archive.delete(path).await?;
+            self.archive.store.delete(path).await?;
         }
         // First, so that the next run notices the absent results even if this one is interrupted.
-        self.archive.delete(&format!("{}/{name}.json", self.folder)).await?;
+        self.archive.store.delete(&format!("{}/{name}.json", self.folder)).await?;
         let folder = format!("{}/{name}/{bin}", self.folder);
         let stale = match (name, bin, rest) {
             (_, "tasks" | "results" | "layout", _) | (SHUFFLE, _, ["authors"]) => return Ok(true),
             (SHUFFLE, ..) => {
-                let batches = self.archive.list(&folder).await?;
+                let batches = self.archive.store.list(&folder).await?;
                 self.results_where(name, |it| lacks_batch(it, bin, &batches)).await?
             }
             _ => {
@@ -58,7 +59,7 @@ impl Work {
             }
         };
         let is_found = !stale.is_empty();
-        self.archive.delete_all(stale).await.map(|()| is_found)
+        self.archive.store.delete_all(stale).await.map(|()| is_found)
     }
 
     /// The paths of some results of the output's stages. `is_wanted` gets the part that describes the output.
@@ -68,7 +69,7 @@ impl Work {
         mut is_wanted: impl FnMut(&Value) -> bool,
     ) -> Result<Vec<String>, Error> {
         let mut paths = Vec::new();
-        for stage in self.archive.list(&format!("{}/{name}/stages", self.folder)).await? {
+        for stage in self.archive.store.list(&format!("{}/{name}/stages", self.folder)).await? {
             let folder = format!("{}/{}", self.folder, stage.name);
             let numbers = self.numbers(&format!("{folder}/results")).await?.into_iter();
             let mut results =

@@ -96,7 +96,7 @@ impl Shuffle {
     ) -> Result<Shuffled, Error> {
         let range_of =
             |key: &[u8]| ((u128::from(write_order(key)) * self.ranges as u128) >> 64) as usize;
-        let (author, mut batches) = (archive.runtime.random(), vec![0; self.ranges]);
+        let (author, mut batches) = (archive.runtime().random(), vec![0; self.ranges]);
         let (mut sorted, mut uploads) = (pin!(sorted), Uploads::new(archive, false));
         while let Some(mut rows) = sorted.next().await {
             rows.sort_by_key(|(key, _)| range_of(key));
@@ -130,7 +130,7 @@ impl ShuffledRange {
         batch_bytes: u64,
     ) -> Result<impl Stream<Item = Result<Batch, Error>>, Error> {
         let authors: Vec<(u64, u32)> =
-            archive.get_json(&format!("{}/authors", self.folder)).await?;
+            archive.store.get_json(&format!("{}/authors", self.folder)).await?;
         let paths =
             authors.into_iter().flat_map(|(author, count)| (0..count).map(move |it| (author, it)));
         let wanted = paths

@@ -99,7 +99,7 @@ impl Task {
                     json!(match attempt(salt).await {
                         // A chunk with other contents is never replaced.
                         Err(error) if folder.as_ref().is_some_and(|it| error.is_loss_in(it)) =>
-                            attempt(archive.runtime.random()).await?,
+                            attempt(archive.runtime().random()).await?,
                         rebuilt => rebuilt?,
                     })
                 }
@@ -110,7 +110,7 @@ impl Task {
                 }
                 Task::Index { table, first, last } => {
                     let (mut listed, mut segments) =
-                        (archive.segments(*table, first.micros).await?, Vec::new());
+                        (archive.table_folder(*table).segments(first.micros).await?, Vec::new());
                     while let Some(segment) = listed.try_next().await?.filter(|it| it.0 <= *last) {
                         segments.extend((segment.0 >= *first).then_some(segment));
                     }

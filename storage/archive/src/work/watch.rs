@@ -28,7 +28,8 @@ impl Work {
             let mut shown = BTreeSet::new();
             loop {
                 // A listing takes a request for every thousand results.
-                self.archive.runtime.sleep(Duration::from_millis(1000 + shown.len() as u64)).await;
+                let pause = Duration::from_millis(1000 + shown.len() as u64);
+                self.archive.runtime().sleep(pause).await;
                 let _ = self.show_new(stage, &mut shown, &show).await;
             }
         };

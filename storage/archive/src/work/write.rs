@@ -26,9 +26,9 @@ pub(super) async fn write_chunks(
     let mut next = items.next_batch().await?;
     while next.is_some() {
         let folder = format!("{parent}/{:032x}", xxh3_128_with_seed(first.as_bytes(), salt));
-        let is_begun = !archive.list(&folder).await?.is_empty();
+        let is_begun = !archive.store.list(&folder).await?.is_empty();
         let store = |path: String| {
-            async move |body: &[u8]| archive.put_repeatable(&path, body, is_begun).await
+            async move |body: &[u8]| archive.store.put_repeatable(&path, body, is_begun).await
         };
         let mut range =
             Chunks { folder, numbers: 0..0, keys: between(&first, None), bytes: 0, has_list: true };

@@ -99,7 +99,7 @@ impl Clocks {
 /// Takes one backup after another with the production code. It never ends.
 pub(super) async fn take_backups(archive: Archive, cluster: Shards, shared: Rc<RefCell<Backups>>) {
     loop {
-        archive.runtime.sleep(BACKUP_PAUSE).await;
+        archive.runtime().sleep(BACKUP_PAUSE).await;
         // After a failure, the next attempt continues the same backup.
         let _ = take_backup(&archive, &cluster, &shared).await;
     }
@@ -166,7 +166,7 @@ impl World {
         clocks.has_last_backup |= unchecked.iter().any(|(at, _)| *at >= self.options.nanos);
         for (requested, backup) in unchecked {
             let name = format!("the backup that was requested at {requested} ns");
-            let replay = archiving.reader(self.now).replay_backup(&backup);
+            let replay = backup.replay(&archiving.reader(self.now));
             let batches = replay.and_then(|it| finish(batches(&it)));
             let batches = batches.map_err(|error| format!("{name} is unreadable: {error}"))?;
             let items = || batches.iter().flat_map(Batch::iter);

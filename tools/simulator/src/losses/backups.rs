@@ -231,7 +231,7 @@ impl Owner {
 
     async fn check(&self, backup: &Backup) -> Result<(), String> {
         let name = backup.table.name();
-        let read = async { batches(&self.archive().replay_backup(backup)?).await }.await;
+        let read = async { batches(&backup.replay(self.archive())?).await }.await;
         let read =
             read.map_err(|it| format!("the backup of table {name} does not restore: {it}"))?;
         let restored =

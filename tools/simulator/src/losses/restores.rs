@@ -25,7 +25,7 @@ impl Restores<'_> {
     /// Restores the latest time again and again, also while a recovered range's first segment is still missing.
     pub(super) async fn watch(&self) {
         loop {
-            self.archive.runtime.sleep(PAUSE).await;
+            self.archive.runtime().sleep(PAUSE).await;
             let checked = async {
                 let timeline =
                     self.archive.timeline(self.table).await.map_err(|it| it.to_string())?;
@@ -51,7 +51,7 @@ impl Restores<'_> {
         );
         let (first, last) = (ends[0], ends[ends.len() - 1]);
         let random =
-            (0..RANDOM_TIMES).map(|_| first + self.archive.runtime.random() % (last - first + 1));
+            (0..RANDOM_TIMES).map(|_| first + self.archive.runtime().random() % (last - first + 1));
         for micros in Vec::from_iter(ends.into_iter().chain(random)) {
             self.check(timeline, micros).await?;
         }

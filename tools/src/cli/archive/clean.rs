@@ -17,7 +17,9 @@ async fn folders(source: &Source, archive: &Archive) -> Result<Vec<ClusterId>, F
 pub(super) async fn unexplained(source: &Source) -> Result<Vec<(ClusterId, String)>, Failure> {
     let (archive, mut found) = (source.open()?, Vec::new());
     for folder in folders(source, &archive).await? {
-        found.extend(archive.unexplained_backups(folder).await?.into_iter().map(|id| (folder, id)));
+        found.extend(
+            archive.backups_of(folder).unexplained().await?.into_iter().map(|id| (folder, id)),
+        );
     }
     Ok(found)
 }
@@ -41,7 +43,7 @@ pub(super) async fn run(source: Source, only: Option<&str>, yes: bool) -> Result
         return Err(Failure::new(Exit::NotAgreed, message));
     }
     for (folder, id) in &found {
-        archive.delete_unexplained(*folder, id).await?;
+        archive.backups_of(*folder).delete_unexplained(id).await?;
         console::print(&match archive.backup(Some(*folder), id).await {
             Ok(_) => format!("stopped deleting backup {id}, because it has a manifest again\n"),
             Err(_) => format!("deleted the objects of backup {id}\n"),
@@ -50,7 +52,7 @@ pub(super) async fn run(source: Source, only: Option<&str>, yes: bool) -> Result
     // Without a cluster, nothing else finishes an interrupted `backup delete`.
     if yes && only.is_none() && source.live.is_none() {
         for folder in folders(&source, &archive).await? {
-            archive.finish_deletions(folder).await?;
+            archive.backups_of(folder).finish_deletions().await?;
         }
     }
     Ok(())

@@ -171,7 +171,7 @@ async fn acknowledge(source: Source, table: Option<&str>) -> Result<(), Failure>
                 })?;
             }
         }
-        archive.clear_findings(key).await?;
+        archive.table_folder(key).clear_findings().await?;
         is_clean = false;
         console::print(&format!(
             "cleared the findings of table {table}; the next verification reports what is still wrong\n"
@@ -380,7 +380,7 @@ impl Source {
         let mut tables = Vec::new();
         for cluster in clusters {
             let mut keys = BTreeMap::from_iter(
-                archive.table_keys(cluster).await?.into_iter().map(|it| (it, false)),
+                archive.folder(cluster).table_keys().await?.into_iter().map(|it| (it, false)),
             );
             let remembered = self.live.iter().flat_map(|it| it.archived.tables());
             keys.extend(remembered.map(|(id, _)| (TableKey { cluster, id }, true)));

@@ -163,7 +163,7 @@ async fn pins(source: &Source, tables: &[Table]) -> Result<Vec<Pin>, Failure> {
         tables.iter().find(|it| it.id == id).map_or(id, |it| it.name.clone())
     };
     for folder in folders {
-        pins.extend(archive.pin_statuses(folder).await?.into_iter().map(|pin| Pin {
+        pins.extend(archive.folder(folder).pin_statuses().await?.into_iter().map(|pin| Pin {
             table: name(pin.table),
             job: match pin.owner {
                 Owner::Restore(table) => format!("the restore to table {}", name(table)),
@@ -282,12 +282,12 @@ async fn stored(archive: &Archive, found: &FoundTable) -> Result<Table, Failure>
         until_unix_micros: it.until_micros,
     };
     let gaps = status.gaps.iter();
-    let future_micros = archive.runtime.now_micros() + SKEW_MICROS_MAX;
+    let future_micros = archive.runtime().now_micros() + SKEW_MICROS_MAX;
     let is_ahead = status.windows.last().is_some_and(|it| it.until_micros > future_micros);
     Ok(Table {
         state,
         windows: status.windows.iter().map(window).collect(),
-        skipped: archive.skipped(found.0).await?.iter().map(window).collect(),
+        skipped: archive.table_folder(found.0).skipped().await?.iter().map(window).collect(),
         gaps: gaps
             .map(|it| Gap {
                 from_unix_micros: it.from_micros,

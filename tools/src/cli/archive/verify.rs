@@ -90,7 +90,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         let (name, (key, definition)) = (name_of(&found), found);
         let exists = definition.as_ref().is_ok_and(|it| it.deleted_micros.is_none());
         let backlog = match &source.live {
-            Some(live) => Some(backlog(&live.shards, &*archive.runtime, key.id).await),
+            Some(live) => Some(backlog(&live.shards, &**archive.runtime(), key.id).await),
             None => None,
         };
         let mut coordinator = None;
@@ -110,7 +110,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         }
         let work = coordinator
             .as_ref()
-            .map(|it| it.work(&archive, key.cluster, Owner::Command(archive.runtime.random())));
+            .map(|it| it.work(&archive, key.cluster, Owner::Command(archive.runtime().random())));
         let verify = async {
             let mut repeats = 0..REPEATS_MAX;
             loop {
@@ -180,13 +180,13 @@ async fn verify_other_backups(
         None => archive.clusters().await?,
     };
     for cluster in clusters {
-        for (id, manifest) in archive.manifests(cluster).await? {
+        for (id, manifest) in archive.backups_of(cluster).manifests().await? {
             let table = manifest.as_ref().ok().map(|it| it.table.name().to_owned());
             let result = match manifest {
                 // An unreadable manifest may be that of the table's backup.
                 Ok(_) if how.table.is_some() && how.table != table => continue,
                 Ok(it) if verified.contains(&it.table.key) || !it.is_complete() => continue,
-                Ok(backup) => archive.verify_backup(&backup).await,
+                Ok(backup) => backup.verify(archive).await,
                 Err(error) => Err(error),
             };
             let (verdict, problem, unread) = match result {
@@ -208,12 +208,14 @@ async fn verify_other_backups(
 }
 
 async fn show_progress(archive: &Archive, name: &str, coordinator: Option<&Coordinator>) {
-    let before = archive.read_bytes();
+    let before = archive.store.read_bytes();
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         console::note(&match coordinator {
             Some(it) => format!("verifying {name} on the nodes: {:.0} %", it.share_done() * 100.0),
-            None => format!("verifying {name}: {} read", ByteSize(archive.read_bytes() - before)),
+            None => {
+                format!("verifying {name}: {} read", ByteSize(archive.store.read_bytes() - before))
+            }
         });
     }
 }

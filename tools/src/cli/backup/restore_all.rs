@@ -47,8 +47,8 @@ pub(super) async fn run(
             .update(done, 0);
     };
     let plan = selection.plan(&archive, &target, show).await?;
-    let keys = if skips_keys { Ok(None) } else { archive.access_keys(cluster).await };
-    let rights = if skips_keys { Ok(None) } else { archive.rights(cluster).await };
+    let keys = if skips_keys { Ok(None) } else { archive.folder(cluster).access_keys().await };
+    let rights = if skips_keys { Ok(None) } else { archive.folder(cluster).rights().await };
     let (keys, rights) = keys.and_then(|keys| Ok((keys, rights?))).map_err(|error| {
         let Failure { exit, message, .. } = Failure::from(error);
         Failure::new(exit, format!("{message}; to restore only the tables, add --skip-keys"))
@@ -71,7 +71,7 @@ pub(super) async fn run(
             ));
             continue;
         }
-        match archive.check_time_of_day(found.source.key, plan.time_micros).await {
+        match archive.table_folder(found.source.key).check_time_of_day(plan.time_micros).await {
             Err(forebay_archive::Error::Skipped(period)) => console::note(&format!(
                 "table {name} will lack writes since {}, which a wrong clock has stamped later, or have later writes if \
                  the clock had fallen. For an exact state, leave it out with --skip and restore it alone",
@@ -146,7 +146,7 @@ async fn lost_cluster(
     let mut clusters = Vec::new();
     for cluster in archive.clusters().await? {
         let is_meant = wanted.map_or(Some(cluster) != own, |wanted| wanted == cluster);
-        if is_meant && !archive.table_keys(cluster).await?.is_empty() {
+        if is_meant && !archive.folder(cluster).table_keys().await?.is_empty() {
             clusters.push(cluster);
         }
     }

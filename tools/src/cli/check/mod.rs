@@ -347,8 +347,9 @@ fn certificate(read: Result<Option<u64>, impl ToString>) -> Found {
 /// Writes, reads, lists and deletes an object, if the configuration names an archive.
 fn archive(config: &ArchiveConfig) -> Option<Point> {
     let settings = config.settings.as_ref()?;
-    let probe =
-        async { Ok(open(bucket(settings, config.credentials.as_deref(), false)?).probe().await?) };
+    let probe = async {
+        Ok(open(bucket(settings, config.credentials.as_deref(), false)?).store.probe().await?)
+    };
     let (verdict, words) = match block_on(probe) {
         Ok(()) => good(format!("{} accepts writes, reads, listings and deletions", settings.url)),
         Err(_) if settings.url.starts_with('/') && !Path::new(&settings.url).exists() => {

@@ -28,7 +28,7 @@ pub(super) async fn keep(target: &Target, archive: Archive, report: &Report) {
         .await
         {
             Ok(AdminAnswer::Keys(KeyList { revision, keys: Some(keys), .. })) => {
-                let result = archive.put_access_keys(id, revision, &keys).await;
+                let result = archive.folder(id).put_access_keys(revision, &keys).await;
                 stored = result.is_ok().then(|| (revision, Instant::now()));
                 result.err().map(|error| error.to_string())
             }

@@ -56,14 +56,13 @@ async fn copy(
 ) -> Result<usize, Error> {
     let after = match *last {
         Some(last) => last,
-        None => {
-            *last.insert(archive.audit_objects(id, log.name()).await?.pop().map_or(0, |it| it.0))
-        }
+        None => *last
+            .insert(archive.folder(id).audit_objects(log.name()).await?.pop().map_or(0, |it| it.0)),
     };
     // The cluster reports its own faults.
     let records = read(cluster, log, after, OBJECT_RECORDS).await.unwrap_or_default();
     if let Some(newest) = records.last() {
-        archive.put_audit_records(id, log.name(), newest.sequence, &records).await?;
+        archive.folder(id).put_audit_records(log.name(), newest.sequence, &records).await?;
         *last = Some(newest.sequence);
     }
     Ok(records.len())
@@ -78,7 +77,7 @@ async fn copy_rights(
 ) -> Result<(), Error> {
     let poll = AdminCommand::Rights(RightsCommand::Poll(*revision));
     if let Ok(AdminAnswer::Rights(policy)) = ask_leader(cluster, &poll).await {
-        archive.put_rights(id, policy.revision, &policy).await?;
+        archive.folder(id).put_rights(policy.revision, &policy).await?;
         *revision = policy.revision;
     }
     Ok(())

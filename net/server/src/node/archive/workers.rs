@@ -263,7 +263,7 @@ async fn verify(
     let verify = async |task: VerificationTask, job: Job| {
         let job = job.for_thread();
         let work = on_thread(&target.access, async move |archive: Archive| {
-            let job = job(&archive.runtime);
+            let job = job(archive.runtime());
             task.run(archive, job).await.map_err(of_archive)
         });
         work.await.map_err(|error| error.message)

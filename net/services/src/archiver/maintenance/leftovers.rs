@@ -20,19 +20,20 @@ impl Maintenance {
         silent: &mut BTreeMap<Owner, u32>,
     ) -> Result<(), Error> {
         let (archive, cluster) = (&self.archive, self.cluster.id());
-        let mut result = archive.finish_deletions(cluster).await.and(self.note_unexplained().await);
+        let mut result =
+            archive.backups_of(cluster).finish_deletions().await.and(self.note_unexplained().await);
         if !self.shares_tasks.get() {
             return result;
         }
-        let owners = archive.owners(cluster).await?;
-        let pins =
-            if owners.is_empty() { Ok(Vec::new()) } else { archive.pin_statuses(cluster).await };
+        let folder = archive.folder(cluster);
+        let owners = folder.owners().await?;
+        let pins = if owners.is_empty() { Ok(Vec::new()) } else { folder.pin_statuses().await };
         result = result.and(pins.map(|it| *self.pins.borrow_mut() = it));
         silent.retain(|owner, _| owners.contains(owner));
         for owner in owners {
             result = result.and(
                 match self.has_ended(&owner, silent.entry(owner.clone()).or_default()).await {
-                    Ok(true) => archive.end_work(cluster, &owner).await,
+                    Ok(true) => folder.end_work(&owner).await,
                     other => other.map(drop),
                 },
             );
@@ -42,7 +43,7 @@ impl Maintenance {
 
     /// **Rule (deletion intent).** Logs each backup once.
     async fn note_unexplained(&self) -> Result<(), Error> {
-        let ids = self.archive.unexplained_backups(self.cluster.id()).await?;
+        let ids = self.archive.backups_of(self.cluster.id()).unexplained().await?;
         for id in ids.iter().filter(|id| !self.unexplained.borrow().contains(id)) {
             tracing::warn!(
                 "the archive has objects of backup {id}, but no manifest; they stay until you put the manifest back, \
@@ -59,7 +60,9 @@ impl Maintenance {
         Ok(match owner {
             Owner::Backup(id) => {
                 let folders = self.adopted.iter().chain([&cluster]);
-                !try_join_all(folders.map(|it| archive.needs_pin(*it, id))).await?.contains(&true)
+                !try_join_all(folders.map(|it| archive.backups_of(*it).needs_pin(id)))
+                    .await?
+                    .contains(&true)
             }
             Owner::Restore(table) => {
                 self.cluster.closed_tables().await.is_some_and(|it| !it.contains(table))

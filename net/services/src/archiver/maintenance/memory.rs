@@ -109,7 +109,7 @@ impl Maintenance {
         {
             return Ok(());
         }
-        let keys = self.archive.table_keys(self.cluster.id()).await?;
+        let keys = self.archive.folder(self.cluster.id()).table_keys().await?;
         let is_copying = |it: &TableStatus| {
             it.windows.is_empty() && !it.archive_disabled && it.deleted_micros.is_none()
         };

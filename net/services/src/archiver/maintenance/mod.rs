@@ -120,7 +120,7 @@ pub struct Maintenance {
     abandoned: Queue,
     shares_tasks: Cell<bool>,
     pins: RefCell<Vec<PinStatus>>,
-    /// See [`Archive::unexplained_backups`].
+    /// See [`forebay_archive::Backups::unexplained`].
     unexplained: RefCell<Vec<String>>,
     /// The remembered tables that have no definition in the archive, with their earliest times.
     vanished: RefCell<BTreeMap<u64, u64>>,
@@ -175,7 +175,7 @@ impl Maintenance {
 
     /// Never returns. The future may be dropped at any time.
     pub async fn run(&self) {
-        let (runtime, interval) = (&self.archive.runtime, self.options.index_interval);
+        let (runtime, interval) = (self.archive.runtime(), self.options.index_interval);
         let rounds = async {
             loop {
                 note(&self.round_error, self.round().await);
@@ -251,7 +251,7 @@ impl Maintenance {
     #[must_use]
     pub fn overdue_micros(&self) -> u64 {
         let due_micros = self.known.borrow().values().filter_map(|it| it.due_micros).min();
-        due_micros.map_or(0, |it| self.archive.runtime.now_micros().saturating_sub(it))
+        due_micros.map_or(0, |it| self.archive.runtime().now_micros().saturating_sub(it))
     }
 
     /// Why the last round failed for some table.

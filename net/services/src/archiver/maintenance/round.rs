@@ -32,8 +32,8 @@ impl Maintenance {
         self.time.synchronize(&self.cluster).await?;
         let (now_micros, last_micros) = (self.time.now_micros(), self.round_micros.take());
         let nodes = timeout(&*self.time, LOOKUP_TIMEOUT, self.follow_catalog()).await.flatten();
-        let requests = archive.requests(cluster).await?;
-        let keys = archive.table_keys(cluster).await?;
+        let requests = archive.folder(cluster).requests().await?;
+        let keys = archive.folder(cluster).table_keys().await?;
         let heartbeats = archive.heartbeats(cluster, 0).await?;
         self.round_micros.set(now_micros);
 
@@ -48,12 +48,13 @@ impl Maintenance {
 
         // The pumps get a round to replace their heartbeats after an outage.
         let before_micros = last_micros.min(now_micros).saturating_sub(heartbeats.age_micros_max());
-        let pruned = archive.prune_heartbeats(cluster, &heartbeats, before_micros, |id, idle| {
-            self.known.borrow().get(&id).is_some_and(|it| it.view.proves(idle))
-        });
+        let pruned =
+            archive.folder(cluster).prune_heartbeats(&heartbeats, before_micros, |id, idle| {
+                self.known.borrow().get(&id).is_some_and(|it| it.view.proves(idle))
+            });
         result = result.and(pruned.await.map(|kept| self.outdated.borrow_mut().extend(kept)));
         for key in keys.into_iter().filter(|it| !self.known.borrow().contains_key(&it.id)) {
-            archive.delete_leftovers(key).await?;
+            archive.table_folder(key).delete_leftovers().await?;
         }
         self.abandoned.filled.notify_one();
         result
@@ -206,7 +207,7 @@ impl Maintenance {
                 }
             };
             if is_void {
-                archive.delete_request(cluster, request).await?;
+                archive.folder(cluster).delete_request(request).await?;
             }
         }
         for (table, is_large) in due {
@@ -215,7 +216,7 @@ impl Maintenance {
                 Some((&node, load)) => {
                     *load += 1;
                     self.delegated.borrow_mut().insert(table);
-                    archive.put_request(cluster, Request::Verify { table, node }).await?;
+                    archive.folder(cluster).put_request(Request::Verify { table, node }).await?;
                 }
                 None => {}
             }

@@ -115,7 +115,7 @@ impl Verifier {
         let search = async {
             loop {
                 // The pump reports a failing store.
-                if let Ok(requests) = self.archive.requests(self.cluster.id()).await {
+                if let Ok(requests) = self.archive.folder(self.cluster.id()).requests().await {
                     let own = requests.into_iter().filter_map(|request| match request {
                         Request::Verify { table, node } if node == self.node => Some(table),
                         _ => None,
@@ -166,7 +166,7 @@ impl Verifier {
                 }
             }
             let request = Request::Verify { table: id, node: self.node };
-            self.archive.delete_request(key.cluster, request).await.map_err(text)
+            self.archive.folder(key.cluster).delete_request(request).await.map_err(text)
         });
         step.await.map_err(|error| format!("cannot verify table {}: {error}", table.name()))
     }

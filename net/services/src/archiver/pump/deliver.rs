@@ -140,7 +140,7 @@ impl Pump {
         let mut lanes = Vec::from_iter((0..=permits.len()).map(|_| Vec::new()));
         if !permits.is_empty() {
             // The lanes end at different partitions, so chance keeps any from starving.
-            let first = self.archive.runtime.random() as usize % readings.len();
+            let first = self.archive.runtime().random() as usize % readings.len();
             readings.rotate_left(first);
         }
         for (at, reading) in readings.into_iter().enumerate() {
@@ -246,7 +246,7 @@ impl Pump {
         mut readings: Vec<Reading>,
         has_failed: &Cell<bool>,
     ) -> Result<(), Failure> {
-        let (mut body, mut micros) = (Vec::new(), self.archive.runtime.now_micros());
+        let (mut body, mut micros) = (Vec::new(), self.archive.runtime().now_micros());
         for reading in &mut readings {
             let records = std::mem::take(&mut reading.records);
             Section::encode(reading.run, &records, &mut body);
@@ -262,7 +262,7 @@ impl Pump {
             table.segment_micros
         })?;
         let (key, name) =
-            (TableKey { cluster: self.cluster.id(), id }, self.archive.name_at(micros));
+            (TableKey { cluster: self.cluster.id(), id }, self.archive.store.name_at(micros));
         let writes_outline = self.state.borrow().writes_outlines;
         // Without it, the index reads the segment.
         let outline =
@@ -273,7 +273,7 @@ impl Pump {
                 let runs = Vec::from_iter(readings.iter().filter_map(|it| it.checked.as_ref()));
                 self.note_fallen_clock(id, changed_micros, &body, &runs).await?;
             }
-            Ok(join(self.archive.put_verified(&key.segment(name), &body), outline).await.0?)
+            Ok(join(self.archive.store.put_verified(&key.segment(name), &body), outline).await.0?)
         };
         let stored: Result<u64, Failure> = stored.await;
         self.with_table(id, |table| {
@@ -297,7 +297,7 @@ impl Pump {
                     // A timestamp in the future would hide the lag.
                     partition.archived_micros = control
                         .map_or(partition.archived_micros, |(_, mark)| mark.closed_micros())
-                        .min(self.archive.runtime.now_micros());
+                        .min(self.archive.runtime().now_micros());
                     (partition.delivery.uploaded, partition.delivery.idle_micros) = (checked, None);
                 }
             }
@@ -307,7 +307,7 @@ impl Pump {
 
     /// Stores the table's definition, unless this pump has stored the same one within `age_max`.
     pub(super) async fn store_definition(&self, id: u64, age_max: Duration) -> Result<(), Failure> {
-        let now = self.archive.runtime.elapsed();
+        let now = self.archive.runtime().elapsed();
         let (definition, stored) =
             self.with_table(id, |it| (it.definition.clone(), it.stored.clone()))?;
         let definition = definition.ok_or(Failure::Stale)?;

@@ -138,11 +138,11 @@ impl State {
 impl Pump {
     pub(super) async fn heartbeat(&self) -> Result<(), Failure> {
         let (confirmed, random) =
-            (self.state.borrow().pulse.confirmed, self.archive.runtime.random());
+            (self.state.borrow().pulse.confirmed, self.archive.runtime().random());
         let (name, heartbeat) =
             self.state.borrow_mut().next_heartbeat(micros(self.options.interval), random);
         if !heartbeat.tables.is_empty() {
-            self.archive.put_heartbeat(self.cluster.id(), name, &heartbeat).await?;
+            self.archive.folder(self.cluster.id()).put_heartbeat(name, &heartbeat).await?;
         }
         let mut state = self.state.borrow_mut();
         state.pulse.stored = confirmed;
@@ -185,7 +185,7 @@ impl Pump {
             && let Some(mut period) = contradicted(&reaching, body)
         {
             period.until_micros += 1;
-            self.archive.put_skipped(table, period).await?;
+            self.archive.table_folder(table).put_skipped(period).await?;
             tracing::warn!(table = id, "{}", forebay_archive::Error::Skipped(period));
         }
         self.with_table(id, |it| it.old_claims = Some((since_micros, claims)))
@@ -195,7 +195,7 @@ impl Pump {
     /// fallen since.
     pub(super) async fn vouched_micros(&self, table: u64) -> Result<u64, Failure> {
         if self.state.borrow().pulse.ahead.is_none() {
-            let now_micros = self.archive.runtime.now_micros();
+            let now_micros = self.archive.runtime().now_micros();
             let ahead = self.archive.heartbeats(self.cluster.id(), now_micros).await?;
             self.state.borrow_mut().pulse.ahead = Some(ahead);
         }

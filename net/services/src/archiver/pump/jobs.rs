@@ -64,7 +64,8 @@ impl Pump {
                 self.end_foreign_runs(shard, std::mem::take(&mut reply.partitions)).await;
             survey.serial.take_if(|_| reply.partitions.len() < count);
         }
-        let (mut state, now_micros) = (self.state.borrow_mut(), self.archive.runtime.now_micros());
+        let (mut state, now_micros) =
+            (self.state.borrow_mut(), self.archive.runtime().now_micros());
         // A shard that stays silent loses its partitions, so that deliveries and heartbeats do not wait for it.
         if result.is_err() && state.listings[&shard].has_failed {
             state.retain_listed(shard, &BTreeSet::new());
@@ -90,7 +91,7 @@ impl Pump {
     }
 
     async fn list_requests(&self) -> Result<(), Failure> {
-        let listed = self.archive.requests(self.cluster.id()).await;
+        let listed = self.archive.folder(self.cluster.id()).requests().await;
         let mut state = self.state.borrow_mut();
         if state.requests.is_none() || state.requests.as_ref() != listed.as_ref().ok() {
             state.wake_all();
@@ -123,7 +124,7 @@ impl Pump {
         let began_round = self.state.borrow_mut().next_round();
         let lookup = self.cluster.table(&name, TableId(id));
         let definition =
-            timeout(&*self.archive.runtime, self.options.request_timeout, lookup).await;
+            timeout(&**self.archive.runtime(), self.options.request_timeout, lookup).await;
         let definition =
             definition.ok_or_else(|| Failure::Error("the table's lookup timed out".into()))??;
         if definition.is_none() {
@@ -146,7 +147,7 @@ impl Pump {
         if self.with_partition(id, |partition| partition.feed.is_some())? {
             self.store_definition(id.0, self.options.interval).await?;
         }
-        let incarnation = self.incarnation(self.archive.runtime.random()).max(1);
+        let incarnation = self.incarnation(self.archive.runtime().random()).max(1);
         let budget_bytes = self.options.budget_bytes;
         self.command(id, Some(incarnation), FeedCommand::Begin { budget_bytes }).await.map(drop)
     }
@@ -213,7 +214,7 @@ impl Pump {
     }
 
     async fn trim(&self, id: PartitionId) -> Result<(), Failure> {
-        let runtime = &self.archive.runtime;
+        let runtime = self.archive.runtime();
         let due = || self.with_partition(id, |it| it.feed.clone().filter(FeedStatus::is_trim_due));
         while let Some(feed) = due()? {
             let rows = feed.trimmable() - feed.state.trimmed;

@@ -161,7 +161,7 @@ impl Pump {
     /// It does nothing until [`Pump::run`] is polled.
     pub fn new(mut archive: Archive, cluster: Rc<Shards>, options: PumpOptions) -> Pump {
         let time = ClusterTime::install(&mut archive);
-        let started_at = archive.runtime.elapsed();
+        let started_at = archive.runtime().elapsed();
         let lanes = Semaphore::new(
             (archive.limits.sort_bytes / options.segment_bytes.max(1)).saturating_sub(1),
         );
@@ -170,7 +170,7 @@ impl Pump {
 
     /// Never returns. The future may be dropped at any time.
     pub async fn run(&self) {
-        let runtime = &*self.archive.runtime;
+        let runtime = &**self.archive.runtime();
         let (mut running, mut resting) = (BTreeSet::new(), BTreeMap::new());
         let mut jobs = FuturesUnordered::new();
         loop {
@@ -200,7 +200,7 @@ impl Pump {
     /// Waits until the archive has every write that the pump's partitions, of one table or all, acknowledged before
     /// this call. [`Pump::run`] must be polled meanwhile. The error names what is missing after `patience`.
     pub async fn flush(&self, table: Option<TableId>, patience: Duration) -> Result<(), Error> {
-        let runtime = &*self.archive.runtime;
+        let runtime = &**self.archive.runtime();
         let deadline = runtime.elapsed().saturating_add(patience);
         let round = self.state.borrow_mut().next_round();
         let began_micros = runtime.now_micros();
@@ -222,7 +222,7 @@ impl Pump {
     /// The statistics now.
     #[must_use]
     pub fn stats(&self) -> PumpStats {
-        let (state, now_micros) = (self.state.borrow(), self.archive.runtime.now_micros());
+        let (state, now_micros) = (self.state.borrow(), self.archive.runtime().now_micros());
         let tables = state.tables.keys().map(|id| state.table_stats(*id, now_micros)).collect();
         let last_error = state.error_of(None);
         PumpStats { tables, last_error }
@@ -231,7 +231,7 @@ impl Pump {
     /// How often the pump looks for work.
     fn turn(&self) -> Duration {
         if self.options.only_table.is_some()
-            && self.archive.runtime.elapsed() < self.started_at + HURRY
+            && self.archive.runtime().elapsed() < self.started_at + HURRY
         {
             return HURRIED_TURN;
         }
@@ -240,7 +240,7 @@ impl Pump {
 
     /// `resting` has the time from which each job may run again.
     fn due_jobs(&self, running: &BTreeSet<Job>, resting: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
-        let (runtime, mut state) = (&self.archive.runtime, self.state.borrow_mut());
+        let (runtime, mut state) = (self.archive.runtime(), self.state.borrow_mut());
         let now = runtime.elapsed();
         state.start_interval(now, self.options.interval);
         let mut wanted = BTreeSet::from_iter(state.jobs(&self.options, runtime.now_micros()));
@@ -297,7 +297,8 @@ impl Pump {
 
     /// Asks for the ticks that a flush needs, and returns what it still waits for.
     fn unflushed(&self, only: Option<TableId>, round: u64, began_micros: u64) -> Option<String> {
-        let (mut state, now_micros) = (self.state.borrow_mut(), self.archive.runtime.now_micros());
+        let (mut state, now_micros) =
+            (self.state.borrow_mut(), self.archive.runtime().now_micros());
         let ids = state.tables.keys().copied().filter(|id| only.is_none_or(|it| it.0 == *id));
         let mut ids: Vec<_> = ids.collect();
         let spares_idle = ids.len() > FLUSH_TICKS_MAX;
@@ -336,7 +337,7 @@ impl Pump {
         request: FeedRequest,
     ) -> Result<FeedReply, ClusterError> {
         let reply = self.cluster.feed(shard, request);
-        let reply = timeout(&*self.archive.runtime, self.options.request_timeout, reply).await;
+        let reply = timeout(&**self.archive.runtime(), self.options.request_timeout, reply).await;
         reply
             .ok_or_else(|| ClusterError::failed(format!("the shard at {shard} does not respond")))?
     }

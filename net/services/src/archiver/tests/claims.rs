@@ -70,7 +70,7 @@ fn cluster(
     let shards = Rc::new(Shards::new(FOLDER, system.clone(), world.clone()));
     let archive = claiming(Archive::new(world.clone(), world.clone()), shards);
     let path = format!("{FOLDER}/tables/1/log/1");
-    (system, move || world.block_on(archive.put_verified(&path, b"records")))
+    (system, move || world.block_on(archive.store.put_verified(&path, b"records")))
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_copy_overwrites_no_rights_and_ends_no_transfer_of_its_original() {
     let shards = Rc::new(Shards::new(FOLDER, copy, world.clone()));
     let archive = claiming(Archive::new(world.clone(), world.clone()), shards);
     let is_refused = |result| matches!(result, Err(Error::Unclaimed(_)));
-    assert!(is_refused(world.block_on(archive.put_rights(FOLDER, 1, &"rights"))));
+    assert!(is_refused(world.block_on(archive.folder(FOLDER).put_rights(1, &"rights"))));
     for kind in ["export", "import"] {
         let records = JobRecords::new(&archive, FOLDER, kind);
         assert!(is_refused(world.block_on(records.end("1", &"failed"))));
@@ -126,7 +126,8 @@ fn an_adopted_folder_expires_a_retention_after_its_last_claim_and_keeps_its_back
     world.block_on(async {
         world.sleep(2 * PATIENCE).await;
         archive
-            .put_claim(TABLE.cluster, Claim { micros: world.now_micros(), ..Claim::default() })
+            .folder(TABLE.cluster)
+            .put_claim(Claim { micros: world.now_micros(), ..Claim::default() })
             .await
             .unwrap();
         for expected in [setup.paths("/tables/"), Vec::new()] {
@@ -134,6 +135,6 @@ fn an_adopted_folder_expires_a_retention_after_its_last_claim_and_keeps_its_back
             assert_eq!(setup.paths("/tables/"), expected);
             world.sleep(2 * PATIENCE).await;
         }
-        archive.verify_backup(&archive.backups(None).await.unwrap()[0]).await.unwrap();
+        archive.backups(None).await.unwrap()[0].verify(archive).await.unwrap();
     });
 }

@@ -24,7 +24,7 @@ impl Setup {
 
     async fn backed_up(&self, begun: &Backup) -> Vec<(Vec<u8>, Vec<u8>)> {
         let backup = self.finish(begun).await.unwrap();
-        read(&self.archive.replay_backup(&backup).unwrap(), None).await.unwrap()
+        read(&backup.replay(&self.archive).unwrap(), None).await.unwrap()
     }
 
     /// The first round of a node that has just started.
@@ -101,8 +101,8 @@ fn the_latest_time_keeps_up_with_timestamps_in_the_future_and_skipped_times_are_
         let timeline = setup.archive.timeline(TABLE).await.unwrap();
         let latest = setup.archive.replay(&timeline, timeline.latest_micros().unwrap()).await;
         assert_eq!(read(&latest.unwrap(), None).await.unwrap(), setup.written());
-        setup.archive.check_time_of_day(TABLE, before).await.unwrap();
-        let refused = setup.archive.check_time_of_day(TABLE, during).await;
+        setup.archive.table_folder(TABLE).check_time_of_day(before).await.unwrap();
+        let refused = setup.archive.table_folder(TABLE).check_time_of_day(during).await;
         assert!(matches!(refused, Err(Error::Skipped(_))), "{refused:?}");
         let recorded = setup.paths("/skipped/");
         setup.write_for(3000).await;
@@ -138,9 +138,9 @@ fn times_that_were_skipped_before_a_restart_are_named_too() {
         let during = setup.write_for(2000).await;
         setup.write_for(2000).await;
         setup.watch().await;
-        setup.archive.check_time_of_day(TABLE, before).await.unwrap();
+        setup.archive.table_folder(TABLE).check_time_of_day(before).await.unwrap();
         for skipped in [during, during + DAY_MICROS] {
-            setup.archive.check_time_of_day(TABLE, skipped).await.unwrap_err();
+            setup.archive.table_folder(TABLE).check_time_of_day(skipped).await.unwrap_err();
         }
     });
 }
@@ -162,6 +162,7 @@ fn a_backup_is_proved_complete_only_if_this_release_has_finished_it() {
         backup.marked_micros = None;
         setup
             .archive
+            .store
             .put_verified(&setup.paths(".complete")[0], &serde_json::to_vec(&backup).unwrap())
             .await
             .unwrap();
@@ -177,7 +178,7 @@ fn a_start_with_a_clock_that_is_behind_leaves_the_past_restorable() {
         setup.write_for(2000).await;
         setup.model.skew_micros.set([-(DAY_MICROS as i64); 3]);
         setup.watch().await;
-        setup.archive.check_time_of_day(TABLE, past).await.unwrap();
+        setup.archive.table_folder(TABLE).check_time_of_day(past).await.unwrap();
     });
 }
 
@@ -189,7 +190,7 @@ fn marks_wait_for_a_partition_that_is_out_of_reach() {
         for (leader, partition) in (0..).zip(setup.model.partitions.borrow_mut().iter_mut()) {
             partition.leader = leader;
         }
-        let runtime = &*setup.archive.runtime;
+        let runtime = &**setup.archive.runtime();
         let error = mark(&setup.client(0..1), runtime, TABLE.id, PATIENCE).await.unwrap_err();
         assert!(error.to_string().contains("a partition has no leader"), "{error}");
         mark(&setup.client(0..NODES), runtime, TABLE.id, PATIENCE).await.unwrap();

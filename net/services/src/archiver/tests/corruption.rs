@@ -116,7 +116,7 @@ fn reading_everything_finds_a_loss_before_the_newest_snapshot_until_it_is_repair
         assert_eq!(setup.paths("/requests/"), [""; 0], "the snapshot is base enough");
 
         setup.world.objects.contents().insert(segment, object);
-        setup.archive.clear_findings(TABLE).await.unwrap();
+        setup.archive.table_folder(TABLE).clear_findings().await.unwrap();
         assert!(verify(&setup.archive, TABLE, EVERYTHING).await.unwrap().is_ok());
         setup.restore(after).await.unwrap();
         setup.restore(latest).await.unwrap();
@@ -218,7 +218,7 @@ fn an_item_that_all_replicas_lose_is_a_mismatch_which_suspends_deletion() {
         expire(&setup.archive, &table, Duration::ZERO, None).await.unwrap();
         assert_eq!(setup.paths(&oldest).len(), 1);
 
-        setup.archive.clear_findings(TABLE).await.unwrap();
+        setup.archive.table_folder(TABLE).clear_findings().await.unwrap();
         assert!(verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
         expire(&setup.archive, &table, Duration::ZERO, None).await.unwrap();
         assert_eq!(setup.paths(&oldest).len(), 0);

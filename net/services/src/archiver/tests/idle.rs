@@ -250,10 +250,10 @@ fn idle_times_that_a_fallen_clock_gives_to_later_writes_are_rejected() {
         setup.run(async |_| {
             world.pause(30_000).await;
             for time in [written, vouched] {
-                archive.check_time_of_day(TABLE, time).await.unwrap_err();
+                archive.table_folder(TABLE).check_time_of_day(time).await.unwrap_err();
             }
             for time in [idle, written - 1, vouched + 1_000_000] {
-                archive.check_time_of_day(TABLE, time).await.unwrap();
+                archive.table_folder(TABLE).check_time_of_day(time).await.unwrap();
                 setup.restore(time).await.unwrap();
             }
         });

@@ -19,8 +19,8 @@ fn a_backup_keeps_its_chunks_through_an_outage_of_seconds() {
             setup.world.pause(10_000).await;
             setup.world.is_store_down.set(false);
         };
-        let (backup, ()) = join(archive.write_backup(&begun, &recipe, None), outage).await;
-        setup.compare(&archive.replay_backup(&backup.unwrap()).unwrap()).await.unwrap();
+        let (backup, ()) = join(begun.write(archive, &recipe, None), outage).await;
+        setup.compare(&backup.unwrap().replay(archive).unwrap()).await.unwrap();
     });
 }
 

@@ -147,12 +147,12 @@ fn a_pin_holds_against_a_deposed_leader_deletion_and_adoption_until_its_backup_i
         archive.expire_before(&stale, later).await.unwrap();
         let (backup, _) = pinned.as_ref().unwrap();
         let work = setup.work(Owner::Command(1));
-        work.pinned("restore", archive.backup_recipe(backup)).await.unwrap();
+        work.pinned("restore", backup.recipe(archive)).await.unwrap();
         work.clear().await.unwrap();
         let second = archive.begin_backup(setup.table().await, "late", Some(time)).await.unwrap();
-        archive.pin_backup(&second, &stale.recipe(time).unwrap()).await.unwrap_err();
+        second.pin(archive, &stale.recipe(time).unwrap()).await.unwrap_err();
         assert_eq!(archive.backup(None, &second.id).await.unwrap().time_micros(), None);
-        archive.delete_backup(TABLE.cluster, &second.id).await.unwrap();
+        archive.backups_of(TABLE.cluster).delete(&second.id).await.unwrap();
     });
     let (backup, recipe) = pinned.unwrap();
     setup.model.definition.take();
@@ -172,7 +172,7 @@ fn a_pin_holds_against_a_deposed_leader_deletion_and_adoption_until_its_backup_i
         world.pause(60_000).await;
         assert_eq!(setup.paths(""), setup.paths("/backup"));
         assert!(maintenance.statuses().is_empty() && maintenance.pins().is_empty());
-        setup.compare(&archive.replay_backup(&backup).unwrap()).await.unwrap();
+        setup.compare(&backup.replay(archive).unwrap()).await.unwrap();
         assert!(
             serde_json::json!(backup)["contents"].is_null(),
             "released binaries must find no items"
@@ -193,10 +193,10 @@ fn two_leaders_that_pin_and_copy_at_once_leave_an_intact_backup() {
         setup.world.store_millis.set(200);
         let lead = async |recipe| {
             let (pinned, work) = (
-                archive.pin_backup(&begun, recipe).await.unwrap(),
+                begun.pin(archive, recipe).await.unwrap(),
                 setup.work(Owner::Backup(begun.id.clone())),
             );
-            archive.backup_recipe(&pinned).await.unwrap();
+            pinned.recipe(archive).await.unwrap();
             copy_backup(archive, &pinned, recipe, Some(&work)).await
         };
         assert!(
@@ -206,9 +206,7 @@ fn two_leaders_that_pin_and_copy_at_once_leave_an_intact_backup() {
                 .any(Result::is_ok)
         );
         setup
-            .compare(
-                &archive.replay_backup(&archive.backup(None, &begun.id).await.unwrap()).unwrap(),
-            )
+            .compare(&archive.backup(None, &begun.id).await.unwrap().replay(archive).unwrap())
             .await
             .unwrap();
     });
@@ -254,7 +252,7 @@ fn an_emptied_folder_is_a_gap_also_for_a_new_leader_and_a_deleted_table() {
         );
         assert!(problems.iter().any(|it| it.contains("vanished")), "{problems:?}");
         assert_eq!(setup.gap_causes().await, [GapCause::Lost]);
-        setup.archive.clear_findings(TABLE).await.unwrap();
+        setup.archive.table_folder(TABLE).clear_findings().await.unwrap();
         assert_eq!(lead().await.gaps, []);
     });
     setup.model.definition.take();

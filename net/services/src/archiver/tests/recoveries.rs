@@ -203,7 +203,7 @@ fn lost_members_stay_superseded_after_a_second_recovery_and_the_expiry_of_both()
             assert!(verify(archive, TABLE, SNAPSHOT).await.unwrap().is_ok());
             expire(archive, &setup.table().await, Duration::ZERO, None).await.unwrap();
             assert_eq!(setup.paths("/expired/").len(), 1);
-            archive.clear_findings(TABLE).await.unwrap();
+            archive.table_folder(TABLE).clear_findings().await.unwrap();
             for lost in [&first, &second] {
                 lost.model.partitions.borrow_mut()[0].stop(&setup.world, StopReason::Budget, false);
             }
@@ -237,7 +237,7 @@ fn heartbeats_of_lost_members_and_of_the_recovered_range_do_not_contradict_each_
             setup.world.pause(8000).await;
             setup.restore(idle_micros).await.unwrap();
             setup.restore(setup.world.now_micros() - 5_000_000).await.unwrap();
-            assert_eq!(setup.archive.skipped(TABLE).await.unwrap(), []);
+            assert_eq!(setup.archive.table_folder(TABLE).skipped().await.unwrap(), []);
         };
         beside(setup.pump_of(&lost), test).await;
     });
@@ -284,7 +284,7 @@ fn an_older_archive_that_does_not_show_the_right_history_needs_a_choice_until_a_
         );
         assert!(archive.timeline(TABLE).await.unwrap().check_latest().is_err());
         assert!(!verify(archive, TABLE, STORE).await.unwrap().is_ok());
-        assert_eq!(archive.requests(TABLE.cluster).await.unwrap(), []);
+        assert_eq!(archive.folder(TABLE.cluster).requests().await.unwrap(), []);
 
         let replay = async |choice| {
             let archive = archive.clone().choosing(Some(choice));

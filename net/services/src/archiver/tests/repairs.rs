@@ -145,7 +145,7 @@ fn killed_tasks_and_replaced_runs_leave_no_chunks_and_publish_none() {
         let bytes = chunks().iter().map(|it| world.objects.contents()[it].len() as u64).sum();
         assert_eq!(backup.stored_bytes(), Some(bytes));
         assert!(copy(1).await.unwrap_err().to_string().contains("has replaced this one"));
-        setup.compare(&archive.replay_backup(&backup).unwrap()).await.unwrap();
+        setup.compare(&backup.replay(archive).unwrap()).await.unwrap();
     });
 }
 

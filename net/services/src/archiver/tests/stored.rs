@@ -20,13 +20,14 @@ fn an_archive_with_ranges_pins_and_an_unfinished_job_opens() {
         }
         world.block_on(beside(setup.take_tasks(), async {
             let [complete, pinned] = &archive.backups(None).await.unwrap()[..] else { panic!() };
-            let recipe = archive.backup_recipe(pinned).await.unwrap();
-            assert_eq!(archive.pinned_micros(TABLE).await.unwrap(), recipe.start_micros());
+            let recipe = pinned.recipe(archive).await.unwrap();
+            let pinned_micros = archive.table_folder(TABLE).pinned_micros().await.unwrap();
+            assert_eq!(pinned_micros, recipe.start_micros());
             let work = setup.work(Owner::Backup(pinned.id.clone()));
             let copied = copy_backup(archive, pinned, &recipe, Some(&work)).await.unwrap();
             assert!(copied.is_complete() && copied.totals() == complete.totals());
             assert_eq!(world.result_puts.get() > 0, runs_tasks);
-            archive.clear_findings(TABLE).await.unwrap();
+            archive.table_folder(TABLE).clear_findings().await.unwrap();
             let result = verify(archive, TABLE, EVERYTHING).await.unwrap();
             assert!(result.is_ok() && Some(result.totals) == complete.totals(), "{result:?}");
         }));

@@ -35,7 +35,7 @@ fn a_restore_takes_a_transaction_by_its_commit_time() {
         }
         let backup = setup.archive.begin_backup(setup.table().await, "b", Some(commit_micros));
         let backup = setup.finish(&backup.await.unwrap()).await.unwrap();
-        setup.compare(&setup.archive.replay_backup(&backup).unwrap()).await.unwrap();
+        setup.compare(&backup.replay(&setup.archive).unwrap()).await.unwrap();
     });
 }
 

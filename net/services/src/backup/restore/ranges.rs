@@ -60,7 +60,7 @@ pub(super) async fn coordinate(
         lease.unshare();
         // A copy of the cluster from before this moment must not accept the digests of the original.
         let known = lease.job.borrow().by_ranges.as_ref().and_then(|it| it.check);
-        let check = known.unwrap_or_else(|| work.archive.runtime.random());
+        let check = known.unwrap_or_else(|| work.archive.runtime().random());
         update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
         let digests = hashes.map(|hashes| Task::Digest { table: table.clone(), hashes, check });
         let read = sum(work.map(&Vec::from_iter(digests), 0.9..1.0).await.map_err(of_job)?);
@@ -72,7 +72,7 @@ pub(super) async fn coordinate(
     let show = async {
         loop {
             update(&|it| it.permille = it.permille.max((coordinator.share_done() * 1e3) as u64));
-            work.archive.runtime.sleep(WATCH_INTERVAL).await;
+            work.archive.runtime().sleep(WATCH_INTERVAL).await;
         }
     };
     let both = async {

@@ -244,7 +244,7 @@ impl Runner {
             }
         }
         // Maintenance deletes what stays.
-        let _ = work.archive.end_work(all.cluster_id, &owner).await;
+        let _ = work.archive.folder(all.cluster_id).end_work(&owner).await;
         Ok(())
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn check(host: Rc<Host<History>>, archive: Archive) {
         for (folder, id, requested_micros) in backups {
             let read = async {
                 let backup = archive.backup(Some(folder), &id).await?;
-                let replay = archive.replay_recipe(&archive.backup_recipe(&backup).await?).await?;
+                let replay = archive.replay_recipe(&backup.recipe(&archive).await?).await?;
                 Ok::<_, Error>((
                     keys_of(&batches(&replay).await?),
                     replay.time_micros(),

@@ -53,7 +53,7 @@ fn a_young_tables_backup_completes_at_once_when_the_table_is_dropped_before_a_la
         let backup = finish_backup(&setup.archive, &cluster, &begun, 30 * PATIENCE).await.unwrap();
         assert!(backup.time_micros() > begun.marked_micros, "its first mark precedes the base");
         assert!(setup.world.elapsed() < began + Duration::from_secs(5));
-        setup.compare(&setup.archive.replay_backup(&backup).unwrap()).await.unwrap();
+        setup.compare(&backup.replay(&setup.archive).unwrap()).await.unwrap();
     }));
 }
 
@@ -95,7 +95,7 @@ fn a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs() {
         let mut copy = world.objects.contents().clone();
         copy.retain(|path, _| path.contains(&backup.id));
         for are_chunks_first in [true, false] {
-            archive.delete_backup(TABLE.cluster, &backup.id).await.unwrap();
+            archive.backups_of(TABLE.cluster).delete(&backup.id).await.unwrap();
             assert_eq!(setup.paths(&backup.id), [""; 0], "the intent has ended too");
             let (first, rest): (Vec<_>, Vec<_>) = copy
                 .clone()
@@ -112,10 +112,10 @@ fn a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs() {
             world.objects.contents().extend(rest);
             world.pause(ROUNDS_MILLIS).await;
             assert_eq!(setup.defect(&backup).await, None);
-            setup.compare(&archive.replay_backup(&backup).unwrap()).await.unwrap();
+            setup.compare(&backup.replay(archive).unwrap()).await.unwrap();
         }
         setup.take_objects("/backups/");
-        archive.delete_unexplained(TABLE.cluster, &backup.id).await.unwrap();
+        archive.backups_of(TABLE.cluster).delete_unexplained(&backup.id).await.unwrap();
         assert_eq!(setup.paths(&backup.id), [""; 0]);
     };
     setup.run(async |_| beside(maintenance.run(), test).await);
@@ -128,7 +128,7 @@ fn an_old_intent_that_is_put_back_after_its_backup_deletes_nothing() {
     setup.run(async |_| {
         let backup = setup.back_up().await;
         let (objects, copy) = (setup.paths(&backup.id), world.objects.contents().clone());
-        archive.forget_backup(TABLE.cluster, &backup.id).await.unwrap();
+        archive.backups_of(TABLE.cluster).forget(&backup.id).await.unwrap();
         world.objects.contents().extend(copy.into_iter().filter(|it| it.0.contains("/backups/")));
         beside(setup.maintenance(brisk()).run(), world.pause(7 * ROUNDS_MILLIS)).await;
         assert_eq!(setup.paths(&backup.id), objects);
@@ -142,9 +142,9 @@ fn maintenance_deletes_the_chunks_that_a_cancelled_backups_tasks_write_late() {
     setup.run(async |_| {
         let time_micros = setup.settle().await;
         let begun = archive.begin_backup(setup.table().await, "late", None).await.unwrap();
-        archive.delete_backup(TABLE.cluster, &begun.id).await.unwrap();
+        archive.backups_of(TABLE.cluster).delete(&begun.id).await.unwrap();
         let recipe = archive.timeline(TABLE).await.unwrap().recipe(time_micros).unwrap();
-        archive.write_backup(&begun, &recipe, None).await.unwrap_err();
+        begun.write(archive, &recipe, None).await.unwrap_err();
         assert!(!setup.paths("/backup-chunks/").is_empty());
         beside(setup.maintenance(brisk()).run(), world.pause(7 * ROUNDS_MILLIS)).await;
         assert_eq!(setup.paths(&begun.id), [""; 0]);

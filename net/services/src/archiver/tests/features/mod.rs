@@ -128,7 +128,7 @@ fn a_backup_outlives_its_table_which_expires_entirely() {
         setup.write_for(1000).await;
         for time in [Some(past), None] {
             let begun = archive.begin_backup(setup.table().await, "nightly", time).await.unwrap();
-            assert!(matches!(archive.replay_backup(&begun), Err(Error::IncompleteBackup(_))));
+            assert!(matches!(begun.replay(archive), Err(Error::IncompleteBackup(_))));
             let backup = setup.finish(&begun).await.unwrap();
             let allowed = time.map_or(begun.created_micros..=world.now_micros(), |it| it..=it);
             assert!(allowed.contains(&backup.time_micros().unwrap()));
@@ -158,17 +158,17 @@ fn a_backup_outlives_its_table_which_expires_entirely() {
         assert_eq!(archive.backups(None).await.unwrap(), backups);
         for backup in &backups {
             assert_eq!(backup.table.definition, model::definition());
-            setup.compare(&archive.replay_backup(backup).unwrap()).await.unwrap();
+            setup.compare(&backup.replay(archive).unwrap()).await.unwrap();
         }
         let chunk = setup.paths(&format!("chunks/{}", backups[0].id)).pop().unwrap();
         world.objects.contents().remove(&chunk);
-        assert!(archive.verify_backup(&backups[0]).await.unwrap_err().to_string().contains(&chunk));
-        archive.delete_backup(TABLE.cluster, &backups[0].id).await.unwrap();
+        assert!(backups[0].verify(archive).await.unwrap_err().to_string().contains(&chunk));
+        archive.backups_of(TABLE.cluster).delete(&backups[0].id).await.unwrap();
         for id in [&backups[0].id, "../tables"] {
             assert!(matches!(archive.backup(None, id).await, Err(Error::UnknownBackup(_))));
         }
         // A deletion that was interrupted after the manifests.
-        archive.forget_backup(TABLE.cluster, &backups[1].id).await.unwrap();
+        archive.backups_of(TABLE.cluster).forget(&backups[1].id).await.unwrap();
         world.pause(3000).await;
         assert_eq!(setup.paths(""), [""; 0]);
     }));
@@ -207,7 +207,7 @@ fn a_table_that_has_opted_out_is_archived_only_for_a_backup() {
                 ArchivedTable::new(TABLE.cluster, model.definition.borrow().clone().unwrap());
             let begun = archive.begin_backup(table, "once", None).await.unwrap();
             let backup = beside(setup.write_for(60_000), setup.finish(&begun)).await;
-            setup.compare(&archive.replay_backup(&backup.unwrap()).unwrap()).await.unwrap();
+            setup.compare(&backup.unwrap().replay(archive).unwrap()).await.unwrap();
             setup.write_for(2000).await;
             assert!(
                 model

@@ -116,7 +116,8 @@ fn run(ranges: u64, is_stormy: bool) -> [Cost; 4] {
     let snapshot = |digest| {
         rig.measure(async |cluster, archive| {
             // As a node does, it skips a verification that has ended.
-            if archive.last_verification(TABLE).await?.is_none_or(|it| it.totals.digest != digest) {
+            let last = archive.table_folder(TABLE).last_verification().await?;
+            if last.is_none_or(|it| it.totals.digest != digest) {
                 let work = work(cluster, archive, Owner::Verification(TABLE.id));
                 let result = verify_with(archive, TABLE, SNAPSHOT, Some(&work)).await?;
                 assert!(
@@ -125,7 +126,7 @@ fn run(ranges: u64, is_stormy: bool) -> [Cost; 4] {
                     "{result:?}"
                 );
             }
-            archive.end_work(TABLE.cluster, &Owner::Verification(TABLE.id)).await
+            archive.folder(TABLE.cluster).end_work(&Owner::Verification(TABLE.id)).await
         })
     };
     let (_, based, digest) = write(true);
@@ -157,7 +158,7 @@ fn run(ranges: u64, is_stormy: bool) -> [Cost; 4] {
             assert_eq!(Job::of(&rig.job.borrow()).unwrap().failure, None);
             world.pause(100).await;
         }
-        archive.end_work(TABLE.cluster, &Owner::Restore(TABLE.id)).await
+        archive.folder(TABLE.cluster).end_work(&Owner::Restore(TABLE.id)).await
     });
     assert!(rig.versions[0] == rig.versions[1]);
     let stored_bytes = logged.snapshot_bytes + logged.log_bytes - based.log_bytes;
@@ -176,7 +177,7 @@ fn run(ranges: u64, is_stormy: bool) -> [Cost; 4] {
         );
         Ok(())
     });
-    rig.measure(async |_, archive| archive.delete_backup(TABLE.cluster, &id).await);
+    rig.measure(async |_, archive| archive.backups_of(TABLE.cluster).delete(&id).await);
     let costs = [first, restore, copy, snapshot(digest)];
     costs.iter().for_each(|cost| println!("{cost:?}"));
     costs

@@ -176,7 +176,8 @@ impl Rig {
         }
         Section::encode(RunId { group, incarnation: 1 }, &records, &mut body);
         archive
-            .put_verified(&TABLE.segment(archive.name_at(self.world.now_micros())), &body)
+            .store
+            .put_verified(&TABLE.segment(archive.store.name_at(self.world.now_micros())), &body)
             .await
             .unwrap();
     }

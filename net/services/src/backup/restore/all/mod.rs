@@ -132,10 +132,10 @@ impl Selection {
             match table {
                 // Retention is deleting it.
                 Err(Error::UnknownTable(_)) if windows.is_empty() => Ok::<_, Error>(None),
-                table => Ok(Some((table?, windows, archive.skipped(key).await?))),
+                table => Ok(Some((table?, windows, archive.table_folder(key).skipped().await?))),
             }
         };
-        let keys = archive.table_keys(self.cluster).await.map_err(of_archive)?;
+        let keys = archive.folder(self.cluster).table_keys().await.map_err(of_archive)?;
         let (unread, keys): (Vec<_>, Vec<_>) =
             keys.into_iter().partition(|key| self.skipped.contains(&id_of(*key)));
         let mut reads = stream::iter(&keys).map(|key| read(*key)).buffered(READS_MAX);
@@ -151,7 +151,7 @@ impl Selection {
             show(done, keys.len() as u64);
         }
         // It is read last, so that it is newer than the records even if the cluster still runs.
-        let list = archive.table_list(self.cluster).await.map_err(of_archive)?;
+        let list = archive.folder(self.cluster).table_list().await.map_err(of_archive)?;
         let is_listed = list.as_ref().is_some_and(|it| !it.is_outdated);
         if let Some(list) = list {
             add_listed(self.cluster, list, &mut tables);

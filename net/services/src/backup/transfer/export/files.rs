@@ -102,8 +102,10 @@ impl Files {
         mut earlier: Option<Items>,
         progress: Progress,
     ) -> Result<Written> {
-        let (bucket, runtime) =
-            (&open_for_task(buckets, Direction::Export, &self.export.request)?, &*archive.runtime);
+        let (bucket, runtime) = (
+            &open_for_task(buckets, Direction::Export, &self.export.request)?,
+            &**archive.runtime(),
+        );
         let started = format!("{}/{STARTED}", self.export.folder());
         if bucket.download(runtime, &started, None).await == Err(ObjectError::NotFound) {
             let message =
