@@ -34,8 +34,8 @@ use super::condition::{
 };
 use super::path::Path;
 use super::update::{Action, ArchivedUpdate, OperandNode, Update, Verb};
-use super::values::Values;
-use super::{ExpressionError, IN_CHOICES_MAX, OPERANDS_MAX, ValueType};
+use super::values::{Values, check_count};
+use super::{ExpressionError, IN_CHOICES_MAX, ValueType};
 use crate::item::Value;
 use crate::limits;
 
@@ -494,13 +494,6 @@ impl Tables {
         }
         Ok((operands.len() - 1) as u16)
     }
-}
-
-fn check_count(found: usize) -> Result<(), ExpressionError> {
-    if found > OPERANDS_MAX {
-        return Err(ExpressionError::TooManyOperands { found, max: OPERANDS_MAX });
-    }
-    Ok(())
 }
 
 /// Runs the receiver's check on what was compiled: one set of rules, in one place.

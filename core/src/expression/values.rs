@@ -72,7 +72,7 @@ impl ArchivedValues {
     }
 }
 
-fn check_count(found: usize) -> Result<(), ExpressionError> {
+pub(super) fn check_count(found: usize) -> Result<(), ExpressionError> {
     if found > OPERANDS_MAX {
         return Err(ExpressionError::TooManyOperands { found, max: OPERANDS_MAX });
     }

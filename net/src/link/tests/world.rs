@@ -3,8 +3,7 @@
 //! A pipe keeps the order of its bytes and hands them out in pieces of any length. A blocked
 //! direction delays them (as TCP does) and lets no dial through; a reset loses what is under way.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use forebay_core::message::peer::{Authentication, Expected, Identity};
 use forebay_core::version::ClusterVersion;
@@ -87,29 +86,6 @@ enum What {
     Reset { wire: usize },
 }
 
-struct Event {
-    at: u64,
-    order: u64,
-    what: What,
-}
-
-impl PartialEq for Event {
-    fn eq(&self, other: &Event) -> bool {
-        (self.at, self.order) == (other.at, other.order)
-    }
-}
-impl Eq for Event {}
-impl PartialOrd for Event {
-    fn partial_cmp(&self, other: &Event) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Event {
-    fn cmp(&self, other: &Event) -> std::cmp::Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
-    }
-}
-
 pub(super) struct Node<S> {
     pub(super) links: Links,
     pub(super) shell: S,
@@ -133,7 +109,8 @@ pub(super) struct World<S> {
     pub(super) delay_nanos: u64,
     /// Of a dial; of a wire in each hundred deliveries.
     pub(super) dials_fail_percent: u64,
-    heap: BinaryHeap<Reverse<Event>>,
+    /// By time, and then in the order of scheduling.
+    events: BTreeMap<(u64, u64), What>,
     order: u64,
 }
 
@@ -148,7 +125,7 @@ impl<S: Shell> World<S> {
             blocked: Vec::new(),
             delay_nanos: 200_000,
             dials_fail_percent: 0,
-            heap: BinaryHeap::new(),
+            events: BTreeMap::new(),
             order: 0,
         };
         for (node, shell) in shells.into_iter().enumerate() {
@@ -171,7 +148,7 @@ impl<S: Shell> World<S> {
 
     fn at(&mut self, at: u64, what: What) {
         self.order += 1;
-        self.heap.push(Reverse(Event { at, order: self.order, what }));
+        self.events.insert((at, self.order), what);
     }
 
     fn delay(&mut self) -> u64 {
@@ -193,10 +170,10 @@ impl<S: Shell> World<S> {
 
     pub(super) fn run_for(&mut self, nanos: u64) {
         let until = self.now + nanos;
-        while self.heap.peek().is_some_and(|Reverse(event)| event.at <= until) {
-            let Reverse(event) = self.heap.pop().expect("it was peeked at");
-            self.now = event.at;
-            self.happen(event);
+        while let Some(event) = self.events.first_entry().filter(|it| it.key().0 <= until) {
+            let ((at, order), what) = event.remove_entry();
+            self.now = at;
+            self.happen(order, what);
         }
         self.now = until;
     }
@@ -214,15 +191,16 @@ impl<S: Shell> World<S> {
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn happen(&mut self, order: u64, what: What) {
         // A process that is stopped finds everything later, in the same order.
-        if let Some(node) = self.reached(&event.what)
+        if let Some(node) = self.reached(&what)
             && self.nodes[node].paused_until > self.now
         {
             let at = self.nodes[node].paused_until;
-            return self.heap.push(Reverse(Event { at, ..event }));
+            self.events.insert((at, order), what);
+            return;
         }
-        match event.what {
+        match what {
             What::Dial { node, start, token, to, since } => {
                 self.dial(node, start, token, to, since);
             }

@@ -17,8 +17,7 @@ mod faults;
 mod node;
 mod rng;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 
 use super::super::{
     Az, Change, Configuration, MemberId, MemberRole, Message, NotBegun, Offered, Payload, Settings,
@@ -115,29 +114,6 @@ pub(super) enum What {
     Fault,
 }
 
-struct Event {
-    at: u64,
-    order: u64,
-    what: What,
-}
-
-impl PartialEq for Event {
-    fn eq(&self, other: &Event) -> bool {
-        (self.at, self.order) == (other.at, other.order)
-    }
-}
-impl Eq for Event {}
-impl PartialOrd for Event {
-    fn partial_cmp(&self, other: &Event) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Event {
-    fn cmp(&self, other: &Event) -> std::cmp::Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
-    }
-}
-
 /// What a run did, to see that it did something.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stats {
@@ -187,7 +163,8 @@ pub(super) struct Sim {
     pub(super) rng: Rng,
     pub(super) plan: Plan,
     pub(super) nodes: Vec<Node>,
-    heap: BinaryHeap<Reverse<Event>>,
+    /// By time, and then in the order of scheduling.
+    events: BTreeMap<(u64, u64), What>,
     order: u64,
     pub(super) stats: Stats,
     /// Blocked directed links.
@@ -230,7 +207,7 @@ impl Sim {
             rng,
             plan,
             nodes,
-            heap: BinaryHeap::new(),
+            events: BTreeMap::new(),
             order: 0,
             stats: Stats::default(),
             cut: Vec::new(),
@@ -259,7 +236,7 @@ impl Sim {
 
     pub(super) fn at(&mut self, delay: u64, what: What) {
         self.order += 1;
-        self.heap.push(Reverse(Event { at: self.now + delay, order: self.order, what }));
+        self.events.insert((self.now + delay, self.order), what);
     }
 
     /// Runs to the end; the error names the property that failed.
@@ -285,11 +262,11 @@ impl Sim {
     }
 
     pub(super) fn run_until(&mut self, until: u64) -> Result<(), String> {
-        while self.heap.peek().is_some_and(|Reverse(event)| event.at <= until) {
-            let Reverse(event) = self.heap.pop().unwrap();
-            self.now = event.at;
+        while let Some(event) = self.events.first_entry().filter(|it| it.key().0 <= until) {
+            let ((at, _), what) = event.remove_entry();
+            self.now = at;
             self.stats.events += 1;
-            self.happen(event.what)?;
+            self.happen(what)?;
             self.check()?;
         }
         self.now = until;
@@ -523,7 +500,7 @@ impl Sim {
 
     /// Nobody writes or reads any more.
     pub(in crate::paxos::tests) fn silence(&mut self) {
-        self.heap.retain(|Reverse(event)| !matches!(event.what, What::Client));
+        self.events.retain(|_, what| !matches!(what, What::Client));
     }
 
     /// A node takes a checkpoint.
