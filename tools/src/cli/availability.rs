@@ -71,17 +71,17 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             progress.update(report.start.saturating_sub(since).min(args.since.into()), reports);
         };
         history.read(since, each).await.map_err(|error| {
-            let Failure { exit, message } = failed(error);
+            let Failure { exit, message, .. } = failed(error);
             let advice =
                 "`forebay status` shows a canary's alarms while the cluster is unavailable";
             Failure::new(exit, format!("cannot read the history: {message}; {advice}"))
         })
     })?;
     let all = summary.finish(args.goal);
-    console::print(&match args.json {
-        true => serde_json::to_string_pretty(&all).expect("plain data serializes") + "\n",
-        false => printable(&render(&all)),
-    });
+    match args.json {
+        true => console::print_json(&all),
+        false => console::print(&printable(&render(&all))),
+    }
     if all.service.is_empty() && all.global_tables.is_empty() {
         let of =
             args.table.as_ref().map_or_else(String::new, |table| format!(" for table {table}"));

@@ -21,6 +21,7 @@ use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
 use forebay_core::message::ErrorCode;
+use forebay_core::message::compat::TABLES_LOADING;
 use forebay_core::routing::KeyRange;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
@@ -35,7 +36,7 @@ use crate::cluster::{
 };
 use crate::partition::Mark;
 use crate::recover::is_unreleased_in;
-use crate::refusal::{NO_CLUSTER, Refusal};
+use crate::refusal::Refusal;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
@@ -211,7 +212,7 @@ impl System {
         self.propose_writes(groups, requests);
         let behind = self.last_write.filter(|last| groups.is_ahead(*last));
         let Some(lead) = self.leader_mut() else {
-            return Err(Refusal::constant(ErrorCode::Overloaded, crate::shard::TABLES_LOADING)
+            return Err(Refusal::constant(ErrorCode::Overloaded, TABLES_LOADING)
                 .retry_after(50 * Nanos::PER_MILLI));
         };
         if lead.context.has_writes() {
@@ -469,11 +470,11 @@ impl Groups {
         let leader = replication.and_then(|replication| {
             replication.topology()?.native(replication.mesh.roster.watcher()?)
         });
-        let words = match self.is_clustered() && self.cluster().is_none() {
-            true => NO_CLUSTER,
-            false => "this shard has no member of the system group",
+        let words = "this shard has no member of the system group";
+        let mut refusal = match self.is_clustered() && self.cluster().is_none() {
+            true => Refusal::no_cluster(),
+            false => Refusal::constant(ErrorCode::NotLeader, words),
         };
-        let mut refusal = Refusal::constant(ErrorCode::NotLeader, words);
         refusal.leader = leader;
         if leader.is_none() { refusal.retry_after(50 * Nanos::PER_MILLI) } else { refusal }
     }

@@ -66,7 +66,7 @@ impl Archive {
     ) -> Result<(), Error> {
         let name = Name { micros: recovered_micros, random: Standing::hash_of(range) };
         let body = Body { range: range.clone(), doubted_micros, pending_after_micros: None };
-        self.put_shared(&table.path(Folder::Recoveries, name), &body).await
+        self.store.put_shared(&table.path(Folder::Recoveries, name), &body).await
     }
 
     /// Keeps `doubted_micros` for the recovery of these keys that will follow the one at `previous_micros`, at about
@@ -81,7 +81,8 @@ impl Archive {
         let random = Standing::hash_of(range) ^ doubted_micros;
         let path = table.path(Folder::Recoveries, Name { micros: planned_micros, random });
         let (doubted_micros, pending_after_micros) = (Some(doubted_micros), Some(previous_micros));
-        self.put_shared(&path, &Body { range: range.clone(), doubted_micros, pending_after_micros })
+        self.store
+            .put_shared(&path, &Body { range: range.clone(), doubted_micros, pending_after_micros })
             .await
     }
 }
@@ -101,7 +102,7 @@ impl Index {
         table: TableKey,
     ) -> Result<(), Error> {
         let known = BTreeMap::from_iter(self.recoveries.iter().map(|it| (it.name, &it.body)));
-        let names = archive.names(&table.folder(Folder::Recoveries)).await?;
+        let names = archive.store.names(&table.folder(Folder::Recoveries)).await?;
         let body_of = |name| known.get(&name).and_then(|it| (*it).clone());
         let mut all =
             Vec::from_iter(names.into_iter().map(|name| Recovery { name, body: body_of(name) }));

@@ -55,7 +55,7 @@ pub(super) fn cluster_around(
     cluster_of(contact).map_err(|failure| {
         let hint = "; if that node is down, name another one with --node HOST:PORT";
         let hint = if contact == name && failure.exit == Exit::Unreachable { hint } else { "" };
-        Failure::new(failure.exit, format!("{}{hint}", failure.message))
+        Failure { message: format!("{}{hint}", failure.message), ..failure }
     })
 }
 
@@ -251,8 +251,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
     let mut moves = moves(&cluster)?;
     add_transfer_progress(&mut moves);
     if json {
-        let json = serde_json::to_string_pretty(&moves).expect("plain data serializes");
-        console::print(&(json + "\n"));
+        console::print_json(&moves);
         return Ok(());
     }
     let mut text = String::new();

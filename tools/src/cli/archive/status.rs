@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use super::clean::unexplained;
 use super::verify::{Verified, findings, unread_lines};
-use super::{FoundTable, Live, Reading, Source, name_of, print_json, verdict};
+use super::{FoundTable, Live, Reading, Source, name_of, verdict};
 use crate::cli::status::block;
 
 /// Nodes report every second, and a new leader of the system group starts without reports.
@@ -133,7 +133,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     .await;
     status.error = read.as_ref().err().map(|failure| failure.message.clone());
     match how.json {
-        true => print_json(&status),
+        true => console::print_json(&status),
         false => console::print(&render(&status, unix_seconds())),
     }
     read?;
@@ -163,7 +163,7 @@ async fn pins(source: &Source, tables: &[Table]) -> Result<Vec<Pin>, Failure> {
         tables.iter().find(|it| it.id == id).map_or(id, |it| it.name.clone())
     };
     for folder in folders {
-        pins.extend(archive.pin_statuses(folder).await?.into_iter().map(|pin| Pin {
+        pins.extend(archive.folder(folder).pin_statuses().await?.into_iter().map(|pin| Pin {
             table: name(pin.table),
             job: match pin.owner {
                 Owner::Restore(table) => format!("the restore to table {}", name(table)),
@@ -282,12 +282,12 @@ async fn stored(archive: &Archive, found: &FoundTable) -> Result<Table, Failure>
         until_unix_micros: it.until_micros,
     };
     let gaps = status.gaps.iter();
-    let future_micros = archive.runtime.now_micros() + SKEW_MICROS_MAX;
+    let future_micros = archive.runtime().now_micros() + SKEW_MICROS_MAX;
     let is_ahead = status.windows.last().is_some_and(|it| it.until_micros > future_micros);
     Ok(Table {
         state,
         windows: status.windows.iter().map(window).collect(),
-        skipped: archive.skipped(found.0).await?.iter().map(window).collect(),
+        skipped: archive.table_folder(found.0).skipped().await?.iter().map(window).collect(),
         gaps: gaps
             .map(|it| Gap {
                 from_unix_micros: it.from_micros,
