@@ -231,17 +231,7 @@ impl Recovery {
         if self.resynced.is_empty() {
             (self.host.observe)(Event::Interrupted(&self.report.borrow()));
         }
-        // The first release can end the locks that show the doubt, and the command may be interrupted after it.
-        if let Some(doubted) = self.doubted_micros {
-            let is_new =
-                |it: &&Piece| it.origin.recorded.doubted_micros.is_none_or(|it| doubted < it);
-            let pieces = tables.iter().flatten().filter(is_new);
-            all(
-                STEPS_AT_ONCE,
-                pieces.map(|it| self.put_record(view, it, Record::Pending(doubted))),
-            )
-            .await?;
-        }
+        self.store_doubt(view, &tables).await?;
         self.resync(view, &tables).await?;
         // A range with a survivor waits for no other range's refill.
         let copied = tables
@@ -562,6 +552,18 @@ impl Recovery {
         Ok(())
     }
 
+    /// The first release can end the locks that show the doubt, and the command may be interrupted after that.
+    async fn store_doubt(&self, view: &View, tables: &[Vec<Piece>]) -> Result<()> {
+        let Some(doubted) = self.doubted_micros else { return Ok(()) };
+        let is_new = |it: &&Piece| it.origin.recorded.doubted_micros.is_none_or(|it| doubted < it);
+        let put = |piece| self.put_record(view, piece, Record::Pending(doubted));
+        let was_unwritable = self.is_archive_unwritable.get();
+        all(STEPS_AT_ONCE, tables.iter().flatten().filter(is_new).map(put)).await?;
+        // The sealed ranges' records matter more, and get an attempt of their own.
+        self.is_archive_unwritable.set(was_unwritable);
+        Ok(())
+    }
+
     /// **Rule (one history).** Tells the archive's readers of a range's recovery, before it takes any write. A
     /// failure does not keep the range from serving, because its next run tells them too.
     async fn put_record(&self, view: &View, piece: &Piece, record: Record) -> Result<()> {
@@ -589,6 +591,8 @@ impl Recovery {
                         let times = (recorded.recovered_micros, floor_micros);
                         archive.put_pending_recovery(table, range, times, doubted).await
                     }
+                    // An interrupted run has stored this record, with a doubt that may have no other trace.
+                    Record::Sealed if recorded.recovered_micros == floor_micros => Ok(()),
                     Record::Sealed => {
                         let doubts = self.doubted_micros.into_iter().chain(recorded.doubted_micros);
                         archive.put_recovery(table, range, floor_micros, doubts.min()).await
