@@ -1,13 +1,18 @@
 //! Slows a partition's writes to the rate at which an index or a stream takes them.
 //!
 //! ```text
-//!   writes allowed for     1.25 ┤       ╷·.
-//!   each delivered record     1 ┤       │   ˙·.           unlimited below 1 s
-//!                           0.5 ┤       │       ˙·.____
+//!   writes allowed for     1.75 ┤·.
+//!   each delivered record  1.25 ┤  ˙ · .
+//!                             1 ┤        ˙ · .
+//!                           0.5 ┤              ˙ · .____
 //!                               └───────1───────2───────3──► seconds of lag
 //! ```
 //!
 //! Under overload, the lag settles at about 1.5 s. ScyllaDB delays base writes for its views in a similar way.
+//!
+//! The oldest record's age stays high long after the backlog has shrunk. A brake that followed only that age would empty
+//! the backlog, release itself, and let the next flood in. So it follows the time that the backlog needs at the recent
+//! delivery rate, if that is lower.
 //!
 //! Only an acknowledged delivery applies the brake, so a consumer that stands still slows nothing here. Lag is also
 //! *excused* if it arose while the consumer was throttled or unreachable, or before the pump began. The brake then acts
@@ -17,8 +22,10 @@
 const LAG_MICROS_MIN: u64 = 1_000_000;
 /// Each quarter of a write for each record costs this much more lag.
 const MICROS_PER_QUARTER: u64 = 500_000;
-/// Without a further delivery, the brake is released after as long as the lag, and at most this. On an overloaded shard
-/// a round of deliveries can take over a second, and a release in each round would let the lag grow without bound.
+/// An applied brake is released below this lag, if the writes have not used up its allowance.
+const RELEASE_MICROS: u64 = 500_000;
+/// Without a further delivery, the brake is released after the lag or three rounds of deliveries, and at most this. On an
+/// overloaded shard a round can take over a second, and a release in each round would let the lag grow without bound.
 const HOLD_MICROS_MAX: u64 = 3_000_000;
 
 /// What a brake allows until the next delivery.
@@ -71,7 +78,8 @@ impl Brake {
             lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
         let last = self.applied.take();
         let is_used_up = backlog > 0 && last.is_some_and(|it| head >= it.position);
-        if was_impeded || lag_micros - self.excused_micros < LAG_MICROS_MIN && !is_used_up {
+        let threshold_micros = if last.is_some() { RELEASE_MICROS } else { LAG_MICROS_MIN };
+        if was_impeded || lag_micros - self.excused_micros < threshold_micros && !is_used_up {
             return;
         }
         let round_micros = last.map_or(0, |it| now_micros.saturating_sub(it.from_micros));
@@ -154,6 +162,18 @@ mod tests {
                 assert!(lag_micros.abs_diff(3 * SECOND / 2) <= SECOND / 4, "{lag_micros} µs");
             }
         }
+    }
+
+    #[test]
+    fn after_a_flood_the_brake_stays_applied_until_the_overload_ends() {
+        let mut log = Log::default();
+        for round in 0..600 {
+            let (writes, lag_micros) = (log.write(1_000), log.deliver(false));
+            assert!(round < 12 || writes <= 175, "{writes} writes in round {round}");
+            assert!(round < 300 || lag_micros < 2 * SECOND, "{lag_micros} µs in round {round}");
+        }
+        (0..30).for_each(|_| _ = (log.write(40), log.deliver(false)));
+        assert_eq!(log.brake, Brake::default());
     }
 
     #[test]

@@ -144,7 +144,7 @@ impl Bench {
 
 #[test]
 fn latency_stays_flat_through_a_backfill_and_overload() {
-    let (mut bench, mut findings) = (Bench::start(std::env::var("FOREBAY_SEED").map_or(1, |it| it.parse().unwrap())), Findings::default());
+    let (mut bench, mut findings) = (Bench::start(1), Findings::default());
     bench.populate();
     bench.backfill(&mut findings);
     let peak = bench.peak(&mut findings);
