@@ -88,7 +88,8 @@ impl Request {
     }
 
     /// The access key that the request names, unverified.
-    pub(crate) fn key_id(&self) -> Option<String> {
+    #[must_use]
+    pub fn key_id(&self) -> Option<String> {
         let in_header = self.head.header("Authorization").and_then(after_credential);
         in_header.or(self.head.parameter("X-Amz-Credential"))?.split('/').next().map(str::to_owned)
     }

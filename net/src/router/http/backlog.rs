@@ -8,7 +8,13 @@
 //! The connections that carry such writes are *deferred*: each turn serves all others first, and then only a few of
 //! these. Turns therefore stay short, and other clients' requests do not wait in the backlog.
 //!
-//! A refused request is not authenticated. So it gets this response only if its connection has had one for the same table.
+//! A client that times out retries on a new connection. If those cost the full price, the thread would never catch up,
+//! and all further requests would time out too. So new connections are deferred as well while any table is throttled.
+//!
+//! A refused request is not authenticated. So it gets the response only if its connection has had one for the same
+//! table, or names an access key that has.
+
+use std::collections::BTreeSet;
 
 use forebay_client::availability::Outcome;
 use forebay_core::ids::IdMap;
@@ -22,12 +28,14 @@ use crate::router::Router;
 
 /// The thread has a backlog while more events of deferred connections wait for it.
 const BACKLOG_EVENTS: usize = 128;
-/// The events of deferred connections that one turn handles, besides half of those beyond [`BACKLOG_EVENTS`].
+/// The events of deferred connections that one turn handles, besides those beyond [`BACKLOG_EVENTS`].
 const DEFERRED_EVENTS: usize = 16;
 /// A response is repeated for so long after the last real throttle.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The bound of [`Throttle::excess`] in both directions, so that it reflects only recent writes.
 const EXCESS_MAX: i32 = 64;
+/// The access keys that are remembered for one table.
+const KEYS_MAX: usize = 64;
 
 /// A table's last throttling response to the write of a single item.
 #[derive(Debug)]
@@ -37,6 +45,8 @@ struct Throttle {
     at: Nanos,
     /// The table's throttled writes minus its accepted ones, among those that were read.
     excess: i32,
+    /// Of the connections that have had such a response.
+    key_hashes: BTreeSet<u64>,
 }
 
 /// The responses that may be repeated, by table id.
@@ -50,11 +60,16 @@ struct Named<'a> {
 }
 
 impl Http {
-    /// Whether the connection was throttled for a table whose writes still mostly are.
+    /// Whether the connection has written, or may be about to write, to a table whose writes are mostly throttled.
     #[inline]
     pub(super) fn is_deferred(&mut self, conn: ConnId) -> bool {
-        let table = self.get(conn).and_then(|it| it.throttled_table);
-        table.and_then(|it| self.last_throttles.0.get(&it)).is_some_and(|it| it.excess > 0)
+        match self.get(conn).map(|it| (it.throttled_table, it.is_new)) {
+            Some((Some(table), _)) => {
+                self.last_throttles.0.get(&table).is_some_and(|it| it.excess > 0)
+            }
+            Some((None, true)) => self.last_throttles.0.values().any(|it| it.excess > 0),
+            _ => false,
+        }
     }
 
     /// A shard or a token bucket has throttled a request of the connection's call.
@@ -83,9 +98,14 @@ impl Http {
         let Some(name) = connection.call().and_then(|(call, _)| call.table_name()) else { return };
         let (table_name, response) = (name.to_owned(), response.clone());
         connection.throttled_table = Some(table);
-        let excess =
-            self.last_throttles.0.get(&table).map_or(1, |it| EXCESS_MAX.min(it.excess + 1));
-        self.last_throttles.0.insert(table, Throttle { table_name, response, at: now, excess });
+        let key_hash = connection.key_hash;
+        let last = self.last_throttles.0.remove(&table).map(|it| (it.excess, it.key_hashes));
+        let (excess, mut key_hashes) = last.unwrap_or_default();
+        key_hashes.extend(key_hash.filter(|_| key_hashes.len() < KEYS_MAX));
+        let excess = EXCESS_MAX.min(excess + 1);
+        self.last_throttles
+            .0
+            .insert(table, Throttle { table_name, response, at: now, excess, key_hashes });
     }
 
     pub(in crate::router) fn expire_throttles(&mut self, now: Nanos) {
@@ -97,8 +117,7 @@ impl Router {
     /// Serves this turn's share of the deferred connections.
     pub(super) fn poll_deferred(&mut self, fx: &mut Effects) {
         self.http.turn_bytes = 0;
-        let mut events =
-            DEFERRED_EVENTS + self.http.deferred.len().saturating_sub(BACKLOG_EVENTS) / 2;
+        let mut events = DEFERRED_EVENTS + self.http.deferred.len().saturating_sub(BACKLOG_EVENTS);
         while events > 0
             && self.http.turn_bytes < TURN_BYTES
             && let Some(conn) = self.http.deferred.pop_front()
@@ -115,14 +134,22 @@ impl Router {
             return None;
         }
         let connection = self.http.get(conn)?;
-        let table =
-            connection.begun.filter(|it| it.writes_one_item()).and(connection.throttled_table)?;
-        let throttle = self.http.last_throttles.0.get(&table).filter(|it| it.excess > 0)?;
+        connection.begun.filter(|it| it.writes_one_item())?;
+        let (own_table, key_hash) = (connection.throttled_table, connection.key_hash);
+        let throttles = self.http.last_throttles.0.iter().filter(|(table, it)| {
+            let is_key_known = || key_hash.is_some_and(|key| it.key_hashes.contains(&key));
+            it.excess > 0 && (own_table == Some(**table) || is_key_known())
+        });
+        let mut throttles = throttles.peekable();
+        throttles.peek()?;
         let named: Named<'_> = serde_json::from_slice(&request.body).ok()?;
-        (named.table_name == throttle.table_name).then(|| {
-            self.context.metrics.throttled.add(1);
-            self.by_table.count(table, Kind::Put, Outcome::Throttled);
-            throttle.response.clone()
-        })
+        let (&table, throttle) = throttles.find(|(_, it)| it.table_name == named.table_name)?;
+        let response = throttle.response.clone();
+        self.http.get(conn)?.throttled_table = Some(table);
+        // Refusals must not use up the turn, or no write would be read at all.
+        self.http.turn_bytes = self.http.turn_bytes.saturating_sub(request.body.len());
+        self.context.metrics.throttled.add(1);
+        self.by_table.count(table, Kind::Put, Outcome::Throttled);
+        Some(response)
     }
 }

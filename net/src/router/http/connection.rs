@@ -1,5 +1,7 @@
 //! One HTTP connection: it reads a request, waits for the call, sends the response, and only then reads the next.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use forebay_core::time::Nanos;
 use forebay_dynamodb::Call;
 use forebay_dynamodb::http::{CONTINUE, Decoder, Event, Framing, Request, Response, Stamp};
@@ -51,6 +53,10 @@ pub(super) struct Connection {
     pub(super) begun: Option<Begun>,
     /// The last table that has throttled one of its writes.
     pub(super) throttled_table: Option<u64>,
+    /// It has sent no request yet.
+    pub(super) is_new: bool,
+    /// The hash of the access key id in its first request, unverified.
+    pub(super) key_hash: Option<u64>,
     is_paused: bool,
 }
 
@@ -68,6 +74,8 @@ impl Connection {
             has_input_ended: false,
             begun: None,
             throttled_table: None,
+            is_new: true,
+            key_hash: None,
             is_paused: false,
         }
     }
@@ -145,6 +153,10 @@ impl Connection {
         match self.decoder.next_event() {
             Some(Event::Request(request)) => {
                 self.begun = Begun::of(&request, now);
+                if std::mem::take(&mut self.is_new) {
+                    let hasher = BuildHasherDefault::<DefaultHasher>::new();
+                    self.key_hash = request.key_id().map(|id| hasher.hash_one(id));
+                }
                 return Some(Ok(request));
             }
             Some(Event::Invalid(response)) => return Some(Err(response)),

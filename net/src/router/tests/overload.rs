@@ -88,6 +88,29 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
 }
 
 #[test]
+fn writes_on_new_connections_are_refused_unread_only_if_their_access_key_was_throttled() {
+    let with_key = |id: &str, request: Vec<u8>| {
+        let header = format!("\r\nAuthorization: AWS4-HMAC-SHA256 Credential={id}/20270101/x\r\n");
+        String::from_utf8(request).unwrap().replacen("\r\n", &header, 1).into_bytes()
+    };
+    let mut world = World::new(1, 3, 1, None);
+    let first = world.connect_http();
+    let pools = [(); 2].map(|()| Vec::from_iter((0..200).map(|_| world.connect_http())));
+    world.overload = Some(Overload::Sheds);
+    world.send_http(first, with_key("WRITER", put("users", 1)));
+    world.run_for(50 * MILLI);
+    assert_eq!(world.take_statuses(first), [400]);
+    for (pool, (id, refused)) in pools.iter().zip([("STRANGER", 0), ("WRITER", 200 - 129)]) {
+        let invalid = with_key(id, post("PutItem", r#"{"TableName":"users"}"#));
+        let before = world.router.context.metrics.throttled.get();
+        world.send_http_at_once(&Vec::from_iter(pool.iter().map(|it| (*it, invalid.clone()))));
+        world.run_for(20 * MILLI);
+        assert_eq!(world.router.context.metrics.throttled.get() - before, refused, "{id}");
+        assert!(pool.iter().all(|it| world.take_statuses(*it) == [400]));
+    }
+}
+
+#[test]
 fn a_router_that_is_slow_itself_does_not_take_a_shard_for_dead() {
     let mut world = World::new(1, 3, 1, None);
     world.put(1, "first");
