@@ -274,6 +274,7 @@ impl Members {
 
     /// Stages buffered entries as far as the store admits them. Members take turns.
     pub(super) fn take_late(&mut self, store: &mut Store, now: Nanos) {
+        let mut first_served = None;
         for _ in 0..self.arrivals.late.len().min(LOOKS_MAX) {
             let Some(ordinal) = self.arrivals.late.pop_front() else { return };
             while let Some(member) = self.find(ordinal)
@@ -293,6 +294,7 @@ impl Members {
                 });
                 let from = (late.from, late.peer);
                 let staged = self.stage(store, ordinal, from, &late.message, entries, now);
+                first_served = first_served.or((staged.taken > 0).then_some(ordinal));
                 if staged.is_full
                     && let Some(member) = self.find(ordinal)
                     // On a full disk, an earlier leader's entries would wait forever.
@@ -306,6 +308,14 @@ impl Members {
                 }
                 self.arrivals.late_bytes -= late.bytes.len();
             }
+        }
+        // A full round keeps the order. A member whose buffer never empties would then get all the space for good, and
+        // an overloaded table would starve its own index.
+        let late = &mut self.arrivals.late;
+        if let Some(at) = first_served.and_then(|served| late.iter().rposition(|it| *it == served))
+        {
+            late.remove(at);
+            late.extend(first_served);
         }
     }
 

@@ -83,28 +83,56 @@ fn a_follower_whose_memory_is_full_of_unchosen_entries_accepts_their_replacement
     assert!(world.nodes[0].store.has_room(Tenant::default()));
 }
 
-#[test]
-fn a_group_within_its_share_writes_on_credit_while_slow_followers_pace_another() {
+/// Returns the node that leads both groups, and the second group, which belongs to `tenant`.
+fn world_with_two_groups(tenant: Tenant) -> (World, usize, GroupOrdinal) {
     let mut world = roomy_world();
     let leader = world.await_leader(false);
     let (quiet, members) = (GroupOrdinal(1), configuration([MemberRole::Storage; NODES]));
     for (index, Node { replication, store, .. }) in world.nodes.iter_mut().enumerate() {
         let created = replication.create(store, GroupId(8), member(index), members, b"");
         assert_eq!(created.unwrap().0, quiet);
-        store.groups.set_tenant(quiet, Tenant(1));
+        store.groups.set_tenant(quiet, tenant);
     }
     world.run(2_000, false);
     for Node { replication, store, .. } in &mut world.nodes {
         _ = replication.members.hand_over(store, quiet, peer_of(leader, ShardId(0)), world.now);
     }
     world.run(100, false);
-    let put = |world: &mut World, group| {
-        let key = world.random.bits().to_be_bytes();
-        let Node { replication, store, .. } = &mut world.nodes[leader];
-        let write = Proposal::Write(Write { key: &key, item: Some(&[7; 900]) });
-        (!replication.holds_writes_of(store, group))
-            .then(|| replication.propose(store, group, write).ok())?
-    };
+    (world, leader, quiet)
+}
+
+fn put_at(world: &mut World, leader: usize, group: GroupOrdinal) -> Option<Slot> {
+    let key = world.random.bits().to_be_bytes();
+    let Node { replication, store, .. } = &mut world.nodes[leader];
+    let write = Proposal::Write(Write { key: &key, item: Some(&[7; 900]) });
+    (!replication.holds_writes_of(store, group))
+        .then(|| replication.propose(store, group, write).ok())?
+}
+
+#[test]
+fn slow_followers_admit_an_indexs_entries_while_its_table_keeps_their_buffers_full() {
+    let (mut world, leader, index) = world_with_two_groups(Tenant::new(0, true));
+    let (table, mut pending, mut applied) = (world.nodes[leader].group, None, 0);
+    for turn in 0..20_000 {
+        world.now = world.now + Nanos::PER_MILLI / 4;
+        if turn > 12_000 {
+            pending = pending.or_else(|| put_at(&mut world, leader, index));
+        }
+        while put_at(&mut world, leader, table).is_some() {}
+        let applied_slot = world.nodes[leader].store.groups.applied_slot(index);
+        applied += usize::from(pending.take_if(|it| *it <= applied_slot).is_some());
+        for node in 0..NODES {
+            world.nodes[node].disk_ops = if node == leader { 32 } else { 1 };
+            world.turn(node, None);
+        }
+    }
+    assert!(applied >= 20, "{applied} entries, one after the other, in 2 s");
+}
+
+#[test]
+fn a_group_within_its_share_writes_on_credit_while_slow_followers_pace_another() {
+    let (mut world, leader, quiet) = world_with_two_groups(Tenant(1));
+    let put = |world: &mut World, group| put_at(world, leader, group);
     let (busy, mut pending, mut latencies, mut held) =
         (world.nodes[leader].group, None, Vec::new(), 0);
     for turn in 0..30_000 {

@@ -144,7 +144,8 @@ impl Bench {
 
 #[test]
 fn latency_stays_flat_through_a_backfill_and_overload() {
-    let (mut bench, mut findings) = (Bench::start(1), Findings::default());
+    let seed = std::env::var("FOREBAY_OVERLOAD_SEED").map_or(1, |it| it.parse().unwrap());
+    let (mut bench, mut findings) = (Bench::start(seed), Findings::default());
     bench.populate();
     bench.backfill(&mut findings);
     let peak = bench.peak(&mut findings);
