@@ -12,7 +12,8 @@
 //! holds twice the flow-control window ([`super::flow`]). Tables within their share get a quarter more, for
 //! their leaders' credit. Beyond that, messages are dropped. The link itself never waits.
 //!
-//! A member with buffered entries reports no gap to its leader.
+//! A member with buffered entries reports no gap to its leader. Entries after a gap are dropped, because the replica
+//! would reject them. They would fill the buffer and use up the checkpoint's pace, and so cause the next gap.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -80,6 +81,11 @@ fn ballot_of(message: &Message) -> Option<Ballot> {
     }
 }
 
+/// Whether the message is an Accept that does not continue the slots up to `last`.
+fn leaves_gap(message: &Message, last: Slot) -> bool {
+    matches!(message, Message::Accept { first, .. } if *first > last.next())
+}
+
 /// The rest of an Accept, of which so many entries were taken.
 fn after(message: &Message, taken: usize) -> Message {
     let mut rest = message.clone();
@@ -123,7 +129,8 @@ impl Members {
             Message::Chosen { chosen, last, trim, ask, .. } => (chosen, last.min(held), trim, ask),
             _ => unreachable!("it has a ballot"),
         };
-        if entries.len() > 0 {
+        let buffered = member.late.back().and_then(|late| late.entries.back()).map(|it| it.0);
+        if entries.len() > 0 && !leaves_gap(message, held.max(buffered.unwrap_or(held))) {
             self.keep(store, ordinal, (from, peer), message, entries);
         }
         let told = Message::Chosen { ballot, chosen, last, trim, ask };
@@ -140,6 +147,10 @@ impl Members {
         entries: impl ExactSizeIterator<Item = Entry<'a>> + Clone,
         now: Nanos,
     ) {
+        // One entry is enough for the replica to report a gap. Only the replica can judge a new leader's first message.
+        let held = ballot_of(message).map(|it| self.get(ordinal).replica.taken_upto(it));
+        let has_gap = held.is_some_and(|it| it > Slot(0) && leaves_gap(message, it));
+        let entries = entries.take(if has_gap { 1 } else { usize::MAX });
         let staged = self.stage(store, ordinal, from, message, entries.clone(), now);
         if let (true, Message::Accept { .. }) = (staged.is_full, message) {
             self.keep(

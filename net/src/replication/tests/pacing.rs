@@ -1,5 +1,6 @@
 //! Followers whose merges are slower than the leader's, or whose memory is full.
 
+use forebay_core::admission::Units;
 use forebay_core::message::peer::Entry;
 use forebay_core::paxos::EntryKind;
 use forebay_storage::store::Tenant;
@@ -163,4 +164,26 @@ fn a_group_within_its_share_writes_on_credit_while_slow_followers_pace_another()
     while put(&mut world, busy).is_some() {}
     let lent = std::iter::from_fn(|| put(&mut world, quiet)).count();
     assert!((100..150).contains(&lent), "{lent} writes");
+}
+
+#[test]
+fn entries_after_a_gap_do_not_use_up_a_followers_memory() {
+    let mut world = World::with_stores([MemberRole::Storage; NODES], 5, store_config());
+    let (ballot, mut bytes) = (Ballot((1 << 20) + 2), Vec::new());
+    let write = Write { key: b"key", item: Some(&[7; 8_000]) };
+    forebay_core::entry::Entry::Write(write).append_to_message(&mut bytes);
+    let entry = |slot: u32| Entry {
+        slot: Slot(slot.into()),
+        kind: EntryKind::Data,
+        origin: ballot,
+        bytes: &bytes,
+    };
+    let from = (member(1), peer_of(1, ShardId(0)));
+    let Node { replication, store, group, .. } = &mut world.nodes[0];
+    for slots in [1..2, 50..150] {
+        let first = Slot(u64::from(slots.start));
+        let message = Message::Accept { ballot, first, chosen: Slot(0), trim: Slot(0) };
+        replication.members.hand_in(store, *group, from, &message, slots.map(entry), world.now);
+        assert_eq!(replication.members.taken_in(), Units::write(0, 8_000), "one entry is staged");
+    }
 }
