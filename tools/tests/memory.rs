@@ -106,8 +106,13 @@ const DEPOSED: [u16; 2] = [ErrorCode::NotLeader as u16, ErrorCode::LeadershipLos
 
 /// Sends whole batches of the largest items, one behind the other, as clients of the released program do: ten
 /// megabytes each. What is refused as the node says is sent again. Fails if the node closes the connection
-/// or loses leadership.
-fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -> io::Result<()> {
+/// or loses leadership. `batches` counts those that are not acknowledged yet.
+fn send_whole_batches(
+    at: SocketAddr,
+    table: u64,
+    writer: u64,
+    batches: &mut usize,
+) -> io::Result<()> {
     let mut client = RawClient::connect(at).expect("the node listens");
     let value = "x".repeat(400_000);
     let item = |number: usize| {
@@ -115,7 +120,7 @@ fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -
         item.with("value", value.as_str()).to_bytes().expect("it is small enough")
     };
     let items: Vec<Vec<u8>> = (0..BATCH).map(item).collect();
-    let (mut left, mut under_way) = (batches, 0);
+    let (mut left, mut under_way) = (*batches, 0);
     while left + under_way > 0 {
         if left > 0 && under_way < AHEAD {
             let operations =
@@ -146,6 +151,7 @@ fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -
             other => panic!("{other:?}"),
         }
         under_way -= 1;
+        *batches = left + under_way;
     }
     Ok(())
 }
@@ -153,7 +159,8 @@ fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -
 /// Two connections of each client. Returns how often one failed.
 fn send_from_all(leader: impl Fn() -> SocketAddr + Copy + Send, table: u64) -> u64 {
     let send = move |writer| {
-        let is_done = |_: &u64| send_whole_batches(leader(), table, writer, AHEAD + 1).is_ok();
+        let mut batches = AHEAD + 1;
+        let is_done = |_: &u64| send_whole_batches(leader(), table, writer, &mut batches).is_ok();
         (0..10).find(is_done).expect("the node takes it, sooner or later")
     };
     std::thread::scope(|scope| {
