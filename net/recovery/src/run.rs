@@ -587,13 +587,12 @@ impl Recovery {
                 let table = TableKey { cluster: ClusterId(stored.cluster_id), id: loss.table_id.0 };
                 let (range, floor_micros) = (&loss.range, loss.seal.floor_micros);
                 let stored = match record {
-                    Record::Pending(doubted) => {
+                    Record::Pending(doubted) if recorded.recovered_micros < floor_micros => {
                         let times = (recorded.recovered_micros, floor_micros);
                         archive.put_pending_recovery(table, range, times, doubted).await
                     }
-                    // An interrupted run has stored this record, with a doubt that may have no other trace.
-                    Record::Sealed if recorded.recovered_micros == floor_micros => Ok(()),
-                    Record::Sealed => {
+                    // If an interrupted run has recorded this recovery, nothing would settle a pending record.
+                    Record::Pending(_) | Record::Sealed => {
                         let doubts = self.doubted_micros.into_iter().chain(recorded.doubted_micros);
                         archive.put_recovery(table, range, floor_micros, doubts.min()).await
                     }

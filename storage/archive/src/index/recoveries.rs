@@ -64,7 +64,9 @@ impl Archive {
         recovered_micros: u64,
         doubted_micros: Option<u64>,
     ) -> Result<(), Error> {
-        let name = Name { micros: recovered_micros, random: Standing::hash_of(range) };
+        // A later run of the command may know less, so a record never replaces one with another doubt.
+        let random = Standing::hash_of(range) ^ doubted_micros.unwrap_or(0);
+        let name = Name { micros: recovered_micros, random };
         let body = Body { range: range.clone(), doubted_micros, pending_after_micros: None };
         self.store.put_shared(&table.path(Folder::Recoveries, name), &body).await
     }
@@ -78,7 +80,7 @@ impl Archive {
         (previous_micros, planned_micros): (u64, u64),
         doubted_micros: u64,
     ) -> Result<(), Error> {
-        let random = Standing::hash_of(range) ^ doubted_micros;
+        let random = !Standing::hash_of(range) ^ doubted_micros;
         let path = table.path(Folder::Recoveries, Name { micros: planned_micros, random });
         let (doubted_micros, pending_after_micros) = (Some(doubted_micros), Some(previous_micros));
         self.store

@@ -135,6 +135,8 @@ fn times_after_a_doubted_commit_are_refused_and_earlier_ones_stay_restorable() {
     setup.run(async |_| {
         let (archive, range) = (&setup.archive, setup.range());
         archive.put_recovery(TABLE, &range, recovered_micros, Some(before + 1)).await.unwrap();
+        // The command's next run no longer sees the transaction.
+        archive.put_recovery(TABLE, &range, recovered_micros, None).await.unwrap();
         setup.write_for(3000).await;
         setup.restore(setup.settle().await).await.unwrap();
         setup.restore(before).await.unwrap();
@@ -155,7 +157,7 @@ fn a_pending_doubt_hides_no_time_and_lasts_until_the_ranges_next_recovery() {
         setup.restore(after).await.unwrap();
         assert_eq!(pending().await, Some(before));
     });
-    setup.recover(Kind::Named);
+    setup.recover(Kind::Recorded);
     assert_eq!(setup.world.block_on(pending()), None);
 }
 
