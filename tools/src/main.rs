@@ -4,14 +4,18 @@
 //! |---|---|
 //! | [`cli`] | the commands: `node`, `admin`, `get`, `import`, `status`, `check`, `inspect`, `recover`, … |
 //! | [`dev`] | `forebay dev`: a whole cluster in one process |
-//! | [`common`] | what both use: certificates, and the options that name an archive |
+//! | [`copy`], [`trigger`] | long-running clients of the DynamoDB API, which they call through [`api`] |
+//! | [`common`] | what several use: certificates, and the options that name an archive |
 //!
 //! The server itself is the crate [`forebay_server`]. Results go to standard output; progress and log messages go to
 //! standard error. [`exit`] lists the exit codes.
 
+mod api;
 mod cli;
 mod common;
+mod copy;
 mod dev;
+mod trigger;
 
 use std::process::ExitCode;
 
@@ -22,9 +26,8 @@ use forebay_server::exit::{self, Exit, Failure};
 use forebay_server::{console, identity, logging};
 
 use cli::{
-    admin, archive, audit, availability, backup, canary, certs, check, copy, data, generate, help,
+    admin, archive, audit, availability, backup, canary, certs, check, data, generate, help,
     inspect, jobs, node, probe_disk, recover, replace_drive, simulate, status, top, transfer,
-    trigger,
 };
 
 /// A durable, distributed key-value and document store with DynamoDB's data model.

@@ -439,7 +439,7 @@ fn arrows_between_crates_point_down() {
 
 #[test]
 fn imports_between_the_folders_of_the_binary_point_down() {
-    let layers = ["cli", "dev", "common"];
+    let layers = ["cli", "dev", "copy", "trigger", "api", "common"];
     let (sources, mut findings) = (sources(), Vec::new());
     for (index, layer) in layers.iter().enumerate() {
         let folder = format!("tools/src/{layer}/");
@@ -449,7 +449,7 @@ fn imports_between_the_folders_of_the_binary_point_down() {
             findings.extend(find_words(&files, Source::production, &[&format!("crate::{above}")]));
         }
     }
-    assert_none("cli → dev → common", findings);
+    assert_none(&layers.join(" → "), findings);
 }
 
 /// For each top-level module of each crate, as `CRATE/src/MODULE`, the others that its code names.

@@ -1,8 +1,7 @@
-//! The commands. Each module is named after its command, except for the helpers `api`, `connection`, `help` and
+//! The commands. Each module is named after its command, except for the helpers `connection`, `help` and
 //! `progress`, [`data`] (`get`, `put`, `delete`, `query`, `scan`, `tables`) and [`transfer`] (`export`, `import`).
 
 pub(crate) mod admin;
-mod api;
 pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod availability;
@@ -11,7 +10,6 @@ pub(crate) mod canary;
 pub(crate) mod certs;
 pub(crate) mod check;
 mod connection;
-pub(crate) mod copy;
 pub(crate) mod data;
 pub(crate) mod generate;
 pub(crate) mod help;
@@ -26,4 +24,3 @@ pub(crate) mod simulate;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod transfer;
-pub(crate) mod trigger;

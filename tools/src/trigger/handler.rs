@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use super::queue::{EVENT_BYTES_MAX, Pending};
 use super::response::{Fault, fault_in};
 use super::{Args, Result};
-use crate::cli::api::endpoint::{cause, client};
+use crate::api::endpoint::{cause, client};
 
 /// Of Lambda's runtime interface emulator, which fails on a second invocation at once.
 const EMULATOR_PATH: &str = "/2015-03-31/functions/function/invocations";

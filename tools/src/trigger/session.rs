@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::leases::{Beats, Rows};
 use super::store::{Definition, Store};
 use super::{Args, Result, Trigger, shard, usage};
-use crate::cli::api::stream::{Listed, PAGE_SHARDS, POLL_INTERVAL, Stream};
+use crate::api::stream::{Listed, PAGE_SHARDS, POLL_INTERVAL, Stream};
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// For each page of a listing and each process, so that a large stream costs no more requests a second.

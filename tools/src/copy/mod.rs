@@ -35,9 +35,9 @@ use forebay_server::console;
 use reqwest::Url;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::api::endpoint::{self, Endpoint};
-use super::api::stream::Stream;
-use super::api::{Result, elements, usage};
+use crate::api::endpoint::{self, Endpoint};
+use crate::api::stream::Stream;
+use crate::api::{Result, elements, usage};
 use crate::common::parse_seconds;
 use state::{State, StateDirectory};
 use table::Table;

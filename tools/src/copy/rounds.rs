@@ -16,8 +16,8 @@ use super::state::{State, StateDirectory};
 use super::stream::{self, CURRENT_LAG_SECONDS, EMPTY_PAGES, Follower, Polled, Reach};
 use super::table::Table;
 use super::{Args, Result, definition, differences};
-use crate::cli::api::stream::is_of_aws;
-use crate::cli::api::stream::{POLL_INTERVAL, Stream};
+use crate::api::stream::is_of_aws;
+use crate::api::stream::{POLL_INTERVAL, Stream};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// With so many, a verification waits for their verdict.

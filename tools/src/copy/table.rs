@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::{Result, elements};
-use crate::cli::api::endpoint::{Endpoint, Rejection, Sent};
+use crate::api::endpoint::{Endpoint, Rejection, Sent};
 
 const WRITES_MAX: usize = 25;
 /// A request may have 16 MB as sent.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::cli::api::stream::Listed;
+use crate::api::stream::Listed;
 
 /// A finished shard's row outlasts its listing, which ends after a day.
 const KEPT_SECONDS: u64 = 48 * 3600;

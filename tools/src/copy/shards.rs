@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::api::stream::{Listed, PAGE_SHARDS, RETAINED_SECONDS};
+use crate::api::stream::{Listed, PAGE_SHARDS, RETAINED_SECONDS};
 
 /// Why records may be missing.
 #[derive(Debug, PartialEq, Eq)]

@@ -14,8 +14,8 @@ use super::leases::ShardRow;
 use super::queue::{Pending, Queue};
 use super::session::Session;
 use super::{Result, Trigger};
-use crate::cli::api::endpoint::Rejection;
-use crate::cli::api::stream::{
+use crate::api::endpoint::Rejection;
+use crate::api::stream::{
     PAGE_RECORDS_MAX, POLL_INTERVAL, Position, RETAINED_SECONDS, retained_seconds,
 };
 

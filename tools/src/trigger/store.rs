@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 
 use super::Args;
 use super::leases::{ProcessRow, Rows, ShardRow};
-use crate::cli::api::endpoint::Endpoint;
-use crate::cli::api::stream::Listed;
-use crate::cli::api::{Result, elements, usage};
+use crate::api::endpoint::Endpoint;
+use crate::api::stream::Listed;
+use crate::api::{Result, elements, usage};
 
 const DEFINITION: &str = "definition";
 const SHARD: &str = "shard/";

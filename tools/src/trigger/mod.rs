@@ -39,9 +39,9 @@ use forebay_server::signals::listen_for_signals;
 use reqwest::Url;
 use serde_json::{Value, json};
 
-use super::api::endpoint::{self, Endpoint};
-use super::api::stream::{Stream, stream_labels};
-use super::api::{Result, usage};
+use crate::api::endpoint::{self, Endpoint};
+use crate::api::stream::{Stream, stream_labels};
+use crate::api::{Result, usage};
 use crate::common::parse_seconds;
 use filter::Pattern;
 use handler::Handler;

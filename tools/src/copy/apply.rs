@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Result;
 use super::table::{Table, delete, put};
-use crate::cli::api::endpoint::SKEW_SECONDS_MAX;
+use crate::api::endpoint::SKEW_SECONDS_MAX;
 
 /// Keys that share a slot cause only needless reads.
 const SLOTS: usize = 1 << 20;

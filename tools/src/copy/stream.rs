@@ -10,8 +10,8 @@ use super::Result;
 use super::apply::{Pair, Record};
 use super::shards::{Gap, Shard, Shards};
 use super::state::StateDirectory;
-use crate::cli::api::endpoint::Rejection;
-use crate::cli::api::stream::{
+use crate::api::endpoint::Rejection;
+use crate::api::stream::{
     Listing, PAGE_RECORDS_MAX, Page, Position, Stream, is_of_aws, retained_seconds,
 };
 

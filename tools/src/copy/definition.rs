@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::table::Table;
 use super::{Args, Result, elements, scan, usage};
-use crate::cli::api::endpoint::Endpoint;
+use crate::api::endpoint::Endpoint;
 
 const PROTECTION: &str = "DeletionProtectionEnabled";
 const INDEX_LISTS: [&str; 3] = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes", "VectorIndexes"];
