@@ -13,5 +13,11 @@ fn main() {
         println!("cargo::rerun-if-changed={}", lock.display());
         println!("cargo::rustc-env=FOREBAY_LOCK={}", lock.display());
     }
+    if std::env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
+        println!("cargo::rustc-cfg=unoptimised");
+    }
     revision::embed();
+    if option_env!("FOREBAY_SLOW_TESTS").is_none() {
+        println!("cargo::rustc-cfg=quick");
+    }
 }

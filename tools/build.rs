@@ -7,6 +7,9 @@ mod revision;
 
 fn main() {
     revision::embed();
+    if option_env!("FOREBAY_SLOW_TESTS").is_none() {
+        println!("cargo::rustc-cfg=quick");
+    }
     println!("cargo::rerun-if-changed=build.rs");
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     println!("cargo::rustc-env=RUST_TEST_THREADS={}", cores + 2);

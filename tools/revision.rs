@@ -1,6 +1,6 @@
 //! Part of the build scripts of both binaries: finds the commit that is being built.
 //!
-//! Debug builds get no commit, so that they are not compiled again after each one.
+//! Test builds get no commit, so that they are not compiled again after each one.
 
 use std::process::Command;
 

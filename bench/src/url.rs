@@ -3,25 +3,27 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Protocols by URL scheme.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scheme {
-    /// This project's native protocol.
-    Forebay,
-    /// The same over TLS, with a client's certificate.
-    ForebayTls,
-    /// RESP2.
-    Redis,
-    /// gRPC over HTTP/2 without TLS.
-    Etcd,
-    /// DynamoDB's JSON over HTTP/1.1, signed.
-    DynamoDb,
-    /// The same over TLS.
-    DynamoDbTls,
-    /// Memcached's text protocol.
-    Memcached,
-    /// The bare echo servers of `forebay-bench floor`.
-    Floor,
+forebay_core::listed_enum! {
+    /// Protocols by URL scheme.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum Scheme {
+        /// This project's native protocol.
+        Forebay,
+        /// The same over TLS, with a client's certificate.
+        ForebayTls,
+        /// RESP2.
+        Redis,
+        /// gRPC over HTTP/2 without TLS.
+        Etcd,
+        /// DynamoDB's JSON over HTTP/1.1, signed.
+        DynamoDb,
+        /// The same over TLS.
+        DynamoDbTls,
+        /// Memcached's text protocol.
+        Memcached,
+        /// The bare echo servers of `forebay-bench floor`.
+        Floor,
+    }
 }
 
 /// What is expected of a URL, for messages and help.
@@ -31,17 +33,6 @@ const EXPECTED: &str = "expected forebay://HOST:PORT[,HOST:PORT…], \
      floor://HOST:PORT";
 
 impl Scheme {
-    const ALL: [Scheme; 8] = [
-        Scheme::Forebay,
-        Scheme::ForebayTls,
-        Scheme::Redis,
-        Scheme::Etcd,
-        Scheme::DynamoDb,
-        Scheme::DynamoDbTls,
-        Scheme::Memcached,
-        Scheme::Floor,
-    ];
-
     /// As it stands in URLs.
     fn name(self) -> &'static str {
         match self {

@@ -22,6 +22,7 @@ pub mod item;
 pub mod key;
 pub mod keyring;
 pub mod limits;
+mod listed_enum;
 pub mod liveness;
 pub mod message;
 pub mod paxos;

@@ -22,7 +22,7 @@ mod extended;
 mod features;
 mod index_schema;
 mod record;
-mod recovery;
+mod salvage;
 mod settings;
 
 use crate::ids::{GroupId, ShardId, TableId};
@@ -43,7 +43,7 @@ pub use features::{
 };
 pub use index_schema::{IndexSchema, KEY_PART_ATTRIBUTES_MAX};
 pub use record::{RANGES_MAX, TableRecord, founded_by, partitions_a_range};
-pub use recovery::{LocalPartition, RecoveredTable, recover_tables};
+pub use salvage::{LocalPartition, SalvagedTable, salvage_tables};
 pub use settings::{Restore, SETTINGS_BYTES_MAX, SettingsHistory, TableSettings};
 
 /// Type of a key attribute.

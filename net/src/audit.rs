@@ -5,12 +5,9 @@
 //!   any other change, a denial, a failure ─► Queue of a shard or router ──►
 //! ```
 
-use core::net::SocketAddr;
-
 use serde::{Deserialize, Serialize};
 
-/// The identity of a sender without a certificate or a valid signature.
-pub const ANONYMOUS: &str = "anonymous";
+pub use crate::machine::{ANONYMOUS, Sender};
 /// The identity of a record that only counts what a full queue has left out.
 const OMITTED: &str = "omitted";
 /// The longest text in a record. A table's name fits.
@@ -57,23 +54,6 @@ pub enum Verdict {
     Failed,
 }
 
-/// The origin of a request.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sender {
-    /// A certificate's name such as `client.shop`, `key.` and an access key's name, or [`ANONYMOUS`].
-    pub identity: String,
-    /// Its address. io_uring does not report it for the connections of a port without TLS.
-    pub source: Option<SocketAddr>,
-    /// The identity of the router that vouches for both.
-    pub router: Option<String>,
-}
-
-impl Sender {
-    pub(crate) fn new(identity: impl Into<String>, source: Option<SocketAddr>) -> Sender {
-        Sender { identity: identity.into(), source, router: None }
-    }
-}
-
 /// One event. The system group and the archive store this JSON, from cluster version 13 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -104,12 +84,14 @@ fn bounded(text: &str) -> String {
 }
 
 impl Record {
-    pub(crate) fn new(action: &str, table: &str, detail: &str) -> Record {
+    /// A record without a sender.
+    pub fn new(action: &str, table: &str, detail: &str) -> Record {
         let [action, table, detail] = [action, table, detail].map(bounded);
         Record { action, table, detail, count: 1, ..Record::default() }
     }
 
-    pub(crate) fn refused(self, outcome: Verdict, reason: &str) -> Record {
+    /// The same record, of a request that was not carried out.
+    pub fn refused(self, outcome: Verdict, reason: &str) -> Record {
         Record { outcome, reason: bounded(reason), ..self }
     }
 
@@ -138,10 +120,11 @@ impl Record {
 
 /// Records of one log. Repetitions, and records beyond the limit, are only counted.
 #[derive(Debug, Default)]
-pub(crate) struct Queue(Vec<Record>);
+pub struct Queue(Vec<Record>);
 
 impl Queue {
-    pub(crate) fn push(&mut self, mut record: Record) {
+    /// Queues a record, or counts it with a similar one.
+    pub fn push(&mut self, mut record: Record) {
         let max = if record.log() == Log::Changes { CHANGES_MAX } else { REFUSALS_MAX };
         if self.0.len() >= max && !self.0.iter().any(|it| it.repeats(&record)) {
             let Record { unix_millis, outcome, count, .. } = record;
@@ -154,11 +137,13 @@ impl Queue {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether no record waits.
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn take(&mut self) -> Vec<Record> {
+    /// Empties the queue.
+    pub fn take(&mut self) -> Vec<Record> {
         std::mem::take(&mut self.0)
     }
 }

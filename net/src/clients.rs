@@ -22,7 +22,7 @@ const KEEP_BYTES: usize = 128 * 1024;
 const INBOXES_FULL: &str = "the server's memory for partly received requests is full";
 
 /// A server's own state for each client.
-pub(crate) trait Kept: Default {
+pub trait Kept: Default {
     /// The limit on bytes of incomplete frames over all clients.
     const INBOXES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -59,7 +59,7 @@ impl Kept for () {}
 /// If a frame is invalid or does not fit in memory, the client gets an error and its connection is closed. The
 /// function then returns that error's code.
 #[inline]
-pub(crate) fn receive<S, K: Kept>(
+pub fn receive<S, K: Kept>(
     server: &mut S,
     clients: impl Fn(&mut S) -> &mut Clients<K>,
     conn: ConnId,
@@ -128,7 +128,7 @@ impl<K: Kept> Client<K> {
 
 /// All client connections of one thread.
 #[derive(Debug, Default)]
-pub(crate) struct Clients<K = ()> {
+pub struct Clients<K = ()> {
     slots: Vec<Client<K>>,
     /// Connections to flush or check at the end of the turn.
     ready: Vec<ConnId>,
@@ -141,20 +141,23 @@ pub(crate) struct Clients<K = ()> {
 }
 
 impl<K: Kept> Clients<K> {
-    pub(crate) fn open_count(&self) -> usize {
+    /// The number of connections.
+    pub fn open_count(&self) -> usize {
         self.open
     }
 
-    pub(crate) fn paused_count(&self) -> usize {
+    /// The number of connections that are not being read.
+    pub fn paused_count(&self) -> usize {
         self.paused
     }
 
     /// Whether the outboxes have space for a reply of this size. If not, the caller rejects the request.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_room(&self, bytes: usize) -> bool {
         self.outbox_bytes + bytes <= OUTBOXES_BYTES_MAX
     }
 
-    pub(crate) fn opened(&mut self, conn: ConnId) {
+    /// A client has connected.
+    pub fn opened(&mut self, conn: ConnId) {
         let slot = conn.slot as usize;
         if self.slots.len() <= slot {
             self.slots.resize_with(slot + 1, Client::default);
@@ -172,7 +175,8 @@ impl<K: Kept> Clients<K> {
         self.open += 1;
     }
 
-    pub(crate) fn closed(&mut self, conn: ConnId) {
+    /// A connection has ended.
+    pub fn closed(&mut self, conn: ConnId) {
         let Some(client) = self.get(conn) else { return };
         client.open = false;
         client.kept = K::default();
@@ -196,18 +200,18 @@ impl<K: Kept> Clients<K> {
     }
 
     /// The server's state for a client, while the connection is open.
-    pub(crate) fn kept(&self, conn: ConnId) -> Option<&K> {
+    pub fn kept(&self, conn: ConnId) -> Option<&K> {
         let client = self.slots.get(conn.slot as usize)?;
         (client.open && client.generation == conn.generation).then_some(&client.kept)
     }
 
     /// Like [`Self::kept`], but mutable.
-    pub(crate) fn kept_mut(&mut self, conn: ConnId) -> Option<&mut K> {
+    pub fn kept_mut(&mut self, conn: ConnId) -> Option<&mut K> {
         self.get(conn).map(|client| &mut client.kept)
     }
 
     /// Finds an open, unpaused client whose state matches.
-    pub(crate) fn find(&self, is_it: impl Fn(&K) -> bool) -> Option<ConnId> {
+    pub fn find(&self, is_it: impl Fn(&K) -> bool) -> Option<ConnId> {
         let is_found = |client: &Client<K>| {
             client.open && !client.paused && !client.ending && is_it(&client.kept)
         };
@@ -215,17 +219,17 @@ impl<K: Kept> Clients<K> {
     }
 
     /// The largest number of simultaneous connections so far.
-    pub(crate) fn slots(&self) -> usize {
+    pub fn slots(&self) -> usize {
         self.slots.len()
     }
 
     /// The latest connection in a slot. It may have closed.
-    pub(crate) fn at(&self, slot: usize) -> ConnId {
+    pub fn at(&self, slot: usize) -> ConnId {
         ConnId { slot: slot as u32, generation: self.slots[slot].generation }
     }
 
     /// Takes the inbox out while its frames are handled; give it back with [`Self::restore_inbox`].
-    pub(crate) fn take_inbox(&mut self, conn: ConnId) -> Option<Inbox> {
+    pub fn take_inbox(&mut self, conn: ConnId) -> Option<Inbox> {
         let client = self.get(conn).filter(|client| !client.ending)?;
         let inbox = std::mem::take(&mut client.inbox);
         self.inbox_bytes -= inbox.pending_bytes();
@@ -234,7 +238,7 @@ impl<K: Kept> Clients<K> {
 
     /// Returns false if the incomplete frames of all clients now exceed their memory limit.
     #[must_use]
-    pub(crate) fn restore_inbox(&mut self, conn: ConnId, inbox: Inbox) -> bool {
+    pub fn restore_inbox(&mut self, conn: ConnId, inbox: Inbox) -> bool {
         let bytes = inbox.pending_bytes();
         let Some(client) = self.get(conn) else { return true };
         client.inbox = inbox;
@@ -244,7 +248,7 @@ impl<K: Kept> Clients<K> {
 
     /// Counts a request as in flight until its reply.
     #[inline]
-    pub(crate) fn asked(&mut self, conn: ConnId) {
+    pub fn asked(&mut self, conn: ConnId) {
         if let Some(client) = self.get(conn) {
             client.unanswered += 1;
         }
@@ -252,7 +256,7 @@ impl<K: Kept> Clients<K> {
 
     /// Whether the client's next request may be handled. If not, it is paused.
     #[inline]
-    pub(crate) fn wants_requests(&mut self, conn: ConnId) -> bool {
+    pub fn wants_requests(&mut self, conn: ConnId) -> bool {
         let outbox_bytes_max = K::outbox_bytes_max(self.outbox_bytes);
         let Some(client) = self.get(conn).filter(|client| !client.paused) else { return false };
         if !client.is_full(outbox_bytes_max) {
@@ -263,13 +267,13 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Whether the connection has closed, or its outbox was full before this turn and still cannot be sent.
-    pub(crate) fn is_backlogged(&mut self, conn: ConnId) -> bool {
+    pub fn is_backlogged(&mut self, conn: ConnId) -> bool {
         let outbox_bytes_max = K::outbox_bytes_max(self.outbox_bytes);
         self.get(conn).is_none_or(|client| client.backlog_bytes > outbox_bytes_max)
     }
 
     /// Stops handling the client's frames until it has drained.
-    pub(crate) fn pause(&mut self, conn: ConnId) {
+    pub fn pause(&mut self, conn: ConnId) {
         let Some(client) = self.get(conn) else { return };
         if !std::mem::replace(&mut client.paused, true) {
             self.paused += 1;
@@ -279,14 +283,14 @@ impl<K: Kept> Clients<K> {
 
     /// Adds a reply to the client's outbox, unless the client has disconnected.
     #[inline]
-    pub(crate) fn reply_by(&mut self, conn: ConnId, append: impl FnOnce(&mut SendBuf)) {
+    pub fn reply_by(&mut self, conn: ConnId, append: impl FnOnce(&mut SendBuf)) {
         self.reply_later(conn, append);
         self.queue(conn);
     }
 
     /// Like [`Self::reply_by`], but the reply is sent only with the next one, or after [`Self::queue`].
     #[inline]
-    pub(crate) fn reply_later(&mut self, conn: ConnId, append: impl FnOnce(&mut SendBuf)) {
+    pub fn reply_later(&mut self, conn: ConnId, append: impl FnOnce(&mut SendBuf)) {
         let Some(client) = self.get(conn).filter(|client| !client.closing) else { return };
         client.unanswered = client.unanswered.saturating_sub(1);
         let before = client.outbox.len();
@@ -297,14 +301,14 @@ impl<K: Kept> Clients<K> {
 
     /// Call it before a reply that may be large, so that the outbox can reuse a buffer.
     #[inline]
-    pub(crate) fn expect_reply(&mut self, conn: ConnId, bytes: usize) {
+    pub fn expect_reply(&mut self, conn: ConnId, bytes: usize) {
         if let Some(client) = self.get(conn) {
             large_buffers::prepare(&mut client.outbox, bytes);
         }
     }
 
     /// Serializes `message` into the client's outbox.
-    pub(crate) fn reply<M>(&mut self, conn: ConnId, correlation: u64, message: &M)
+    pub fn reply<M>(&mut self, conn: ConnId, correlation: u64, message: &M)
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
@@ -312,13 +316,13 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Sends `error` and closes the connection, because its stream is invalid or too large to buffer.
-    pub(crate) fn refuse(&mut self, conn: ConnId, error: &ErrorReply<'_>) {
+    pub fn refuse(&mut self, conn: ConnId, error: &ErrorReply<'_>) {
         self.reply(conn, 0, error);
         self.end(conn);
     }
 
     /// Responds to a client's [identity check](forebay_core::identity).
-    pub(crate) fn identify(&mut self, conn: ConnId, identity: &IdentityReply) {
+    pub fn identify(&mut self, conn: ConnId, identity: &IdentityReply) {
         if let Some(client) = self.get(conn) {
             client.checks_identity = true;
             self.reply(conn, frame::SIGN_OF_LIFE, identity);
@@ -326,7 +330,7 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Sends a changed identity to the clients that have checked the former one.
-    pub(crate) fn announce(&mut self, identity: &IdentityReply) {
+    pub fn announce(&mut self, identity: &IdentityReply) {
         for slot in 0..self.slots.len() {
             let conn = self.at(slot);
             if self.get(conn).is_some_and(|client| client.checks_identity) {
@@ -337,7 +341,7 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Closes the connection once its replies are sent.
-    pub(crate) fn end(&mut self, conn: ConnId) {
+    pub fn end(&mut self, conn: ConnId) {
         if let Some(client) = self.get(conn) {
             client.ending = true;
             self.queue(conn);
@@ -345,7 +349,7 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Ends every connection after its replies are sent.
-    pub(crate) fn end_all(&mut self) {
+    pub fn end_all(&mut self) {
         for slot in 0..self.slots.len() {
             self.end(self.at(slot));
         }
@@ -353,7 +357,7 @@ impl<K: Kept> Clients<K> {
 
     /// The same for a shard that stops. A last `ShuttingDown` with correlation id 0 proves to a router that its requests
     /// without a response were never read, so that it may send them elsewhere. Released clients do not get it.
-    pub(crate) fn end_all_with_notice(&mut self) {
+    pub fn end_all_with_notice(&mut self) {
         let (code, message) = (ErrorCode::ShuttingDown as u16, "the node has stopped");
         for slot in 0..self.slots.len() {
             let conn = self.at(slot);
@@ -373,7 +377,7 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Ends every connection that has replies to send, without sending them.
-    pub(crate) fn cut_unsent(&mut self) {
+    pub fn cut_unsent(&mut self) {
         for slot in 0..self.slots.len() {
             let conn = self.at(slot);
             let Some(client) = self.get(conn).filter(|client| !client.outbox.is_empty()) else {
@@ -387,17 +391,17 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Whether replies are still to be sent.
-    pub(crate) fn has_unsent(&self) -> bool {
+    pub fn has_unsent(&self) -> bool {
         self.slots.iter().any(|client| client.open && (client.sending || !client.outbox.is_empty()))
     }
 
     /// Whether [`Self::flush`] has work to do.
-    pub(crate) fn has_ready(&self) -> bool {
+    pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// If the client is paused, checks at the end of the turn whether it can resume.
-    pub(crate) fn may_go_on(&mut self, conn: ConnId) {
+    pub fn may_go_on(&mut self, conn: ConnId) {
         if self.get(conn).is_some_and(|client| client.paused) {
             self.queue(conn);
         }
@@ -405,7 +409,7 @@ impl<K: Kept> Clients<K> {
 
     /// Schedules the client for the next [`Self::flush`].
     #[inline]
-    pub(crate) fn queue(&mut self, conn: ConnId) {
+    pub fn queue(&mut self, conn: ConnId) {
         let Some(client) = self.get(conn) else { return };
         if !client.queued {
             client.queued = true;
@@ -414,7 +418,7 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Takes back a buffer whose send has finished.
-    pub(crate) fn sent(&mut self, conn: ConnId, mut buf: SendBuf) {
+    pub fn sent(&mut self, conn: ConnId, mut buf: SendBuf) {
         // The slot may have a new connection by now, which can reuse the buffer.
         let Some(client) = self.slots.get_mut(conn.slot as usize) else { return };
         buf.clear();
@@ -432,7 +436,7 @@ impl<K: Kept> Clients<K> {
     }
 
     /// Sends the outboxes, and pauses, resumes or closes connections. Called at the end of a turn.
-    pub(crate) fn flush(&mut self, fx: &mut Effects) {
+    pub fn flush(&mut self, fx: &mut Effects) {
         for index in 0..self.ready.len() {
             let conn = self.ready[index];
             let Some(client) = self.get(conn) else { continue };
@@ -473,7 +477,7 @@ impl<K: Kept> Clients<K> {
     }
 
     /// A client that is no longer paused.
-    pub(crate) fn next_resumed(&mut self) -> Option<ConnId> {
+    pub fn next_resumed(&mut self) -> Option<ConnId> {
         self.resumed.pop()
     }
 }

@@ -30,9 +30,9 @@ use forebay_core::message::peer::HelloRefusal;
 pub use histogram::{LatencyHistogram, LatencySum};
 pub use partition::PartitionStatus;
 pub use refusal_log::{Line, ShardsLog};
-pub(crate) use tables::{TableCounter, table_of};
+pub use tables::{TableCounter, table_of};
 pub use timings::{ApiLatency, Stage, Timings};
-pub(crate) use timings::{SlowLog, Slowest};
+pub use timings::{SlowLog, Slowest};
 
 use crate::admin::{MovesStatus, TableHeat};
 use crate::definitions::Definitions;

@@ -25,8 +25,7 @@ use crate::audit::Sender;
 /// The bit in a frame's version that marks a request with a router's tag. A node from before cluster version 13 responds with `UnsupportedVersion`.
 pub const TAGGED: u16 = 1 << 15;
 /// The error for a revoked certificate.
-pub(crate) const REVOKED: &str =
-    "the certificate is revoked; ask an operator for one with another name";
+pub const REVOKED: &str = "the certificate is revoked; ask an operator for one with another name";
 /// That of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
@@ -60,7 +59,8 @@ pub struct Policy {
 }
 
 impl Policy {
-    pub(crate) fn limit(&self, identity: &str) -> Option<&Limit> {
+    /// What restricts this identity, if anything does.
+    pub fn limit(&self, identity: &str) -> Option<&Limit> {
         self.certificates.get(identity)
     }
 
@@ -101,7 +101,7 @@ impl Policy {
 }
 
 /// Whether a policy can name this identity.
-pub(crate) fn is_revocable(identity: &str) -> bool {
+pub fn is_revocable(identity: &str) -> bool {
     [Role::Client.prefix(), Role::Operator.prefix(), REGION_PREFIX]
         .iter()
         .any(|prefix| identity.strip_prefix(prefix).is_some_and(|name| !name.is_empty()))
@@ -151,13 +151,13 @@ pub fn tag(sender: &Sender) -> Vec<u8> {
 
 /// A tag, read in place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Tag<'a> {
+pub struct Tag<'a> {
     pub(crate) identity: &'a str,
     pub(crate) source: &'a str,
 }
 
 /// Splits a tagged payload.
-pub(crate) fn untag(payload: &[u8]) -> Option<(&[u8], Tag<'_>)> {
+pub fn untag(payload: &[u8]) -> Option<(&[u8], Tag<'_>)> {
     let (rest, length) = payload.split_last_chunk()?;
     let (own, text) = rest.split_at(rest.len().checked_sub(u16::from_le_bytes(*length).into())?);
     let (identity, source) = str::from_utf8(text).ok()?.split_once(' ')?;

@@ -177,13 +177,13 @@ fn a_canary_probes_transactions_an_index_and_a_stream_and_sees_transactions_fail
 
 /// A load generator's own count of what it was told.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Ledger {
+struct Tally {
     /// Served and failed, for reads and for writes.
     requests: [(u64, u64); 2],
     conditions_failed: u64,
 }
 
-impl Ledger {
+impl Tally {
     fn note<T>(&mut self, operation: Operation, result: Result<T, &ClientError>) {
         match result {
             Ok(_) => self.requests[operation as usize].0 += 1,
@@ -192,10 +192,10 @@ impl Ledger {
         }
     }
 
-    fn reported(counts: RequestCounts) -> Ledger {
+    fn reported(counts: RequestCounts) -> Tally {
         let requests =
             [counts.reads, counts.writes].map(|counts| (counts.served(), counts.failed()));
-        Ledger { requests, conditions_failed: counts.writes[Outcome::Rejected] }
+        Tally { requests, conditions_failed: counts.writes[Outcome::Rejected] }
     }
 
     async fn load(&mut self, table: &Table, rounds: usize) {
@@ -226,39 +226,39 @@ async fn reports_agree_with_a_load_generators_count_and_survive_an_outage_of_eve
         (client.report_availability(Some(0)), client.table("orders").await.unwrap());
     let native = nodes.natives[0];
     let orders =
-        |view| Ledger::reported(service(&availability(native, &["--table", "orders"]), view));
+        |view| Tally::reported(service(&availability(native, &["--table", "orders"]), view));
 
-    let mut ledger = Ledger::default();
-    ledger.load(&table, 100).await;
-    wait_for("counted by the router", || orders("routers") == ledger);
+    let mut tally = Tally::default();
+    tally.load(&table, 100).await;
+    wait_for("counted by the router", || orders("routers") == tally);
     // A shard may have served a request whose response the router has given up.
-    let at_least = |shards: Ledger| (0..2).all(|at| shards.requests[at].0 >= ledger.requests[at].0);
+    let at_least = |shards: Tally| (0..2).all(|at| shards.requests[at].0 >= tally.requests[at].0);
     wait_for("counted by the shards", || at_least(orders("shards")));
     let puts: Vec<_> =
         (0..30).map(|it| BatchWrite::Put(Item::new().with("id", format!("b{it}")))).collect();
     for result in table.batch_write(&puts).await.unwrap() {
-        ledger.note(Operation::Write, result.as_ref().map_err(|error| &**error));
+        tally.note(Operation::Write, result.as_ref().map_err(|error| &**error));
     }
 
     (1..3).for_each(|place| nodes.kill(place));
     let hasty = table.with_request_timeout(Duration::from_millis(100));
-    ledger.load(&hasty, 4).await;
+    tally.load(&hasty, 4).await;
     let spool = nodes.data_dir(0).join("canary.json");
     wait_for("spooled", || {
         fs::read_to_string(&spool).is_ok_and(|it| it.contains("\"nodes_down\":[\"node"))
     });
     nodes.kill(0);
     // No server sees these.
-    ledger.load(&hasty, 4).await;
-    assert!(ledger.requests.iter().all(|(_, failed)| *failed >= 8), "{ledger:?}");
+    tally.load(&hasty, 4).await;
+    assert!(tally.requests.iter().all(|(_, failed)| *failed >= 8), "{tally:?}");
 
     (0..3).for_each(|place| nodes.restart(place));
     nodes.wait_until_whole(3);
     wait_for("routing", || http::get(nodes.node(0).http(), "/health").code == 200);
     let flushed = async { while reporter.flush().await.is_err() {} };
     tokio::time::timeout(PATIENCE, flushed).await.unwrap();
-    assert_eq!(orders("applications"), ledger);
-    let (served, failed) = ledger.requests[Operation::Write as usize];
+    assert_eq!(orders("applications"), tally);
+    let (served, failed) = tally.requests[Operation::Write as usize];
     let reported = &availability(native, &["--table", "orders"])["tables"][0]["write_availability"];
     assert!((reported.as_f64().unwrap() - served as f64 / (served + failed) as f64).abs() < 1e-9);
     wait_for("stored", || !spool.exists());

@@ -13,7 +13,7 @@ use forebay_core::routing::PartitionRecord;
 use forebay_net::client::Table;
 use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
 use forebay_net::machine::SendBuf;
-use forebay_net::memds::{MemdsConfig, MemdsServer};
+use forebay_router::memds::{MemdsConfig, MemdsServer};
 
 use crate::support::http::get;
 use crate::support::nodes::{Nodes, PATIENCE, wait_for};

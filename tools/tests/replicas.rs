@@ -33,17 +33,12 @@ fn forge(data: &Path) {
     log.segment_bytes = directory.geometry().log_segment_bytes;
     log.segments = directory.geometry().log_segments;
     let config = StoreConfig {
-        log,
         overlay_generation_bytes: 16 << 20,
         cache_bytes: 16 << 20,
         checkpoint_interval_nanos: Nanos::PER_SECOND,
         overlay_fill_percent: 75,
-        log_fill_percent: 50,
-        checkpoints_off: false,
-        log_has_reach: true,
-        merge_slice_micros: 200,
-        checkpoint_rest_nanos: 0,
         marker_nanos: Nanos::PER_MILLI,
+        ..StoreConfig::new(log)
     };
     let mut disk = directory.open_shard(ShardId(0)).unwrap();
     let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;

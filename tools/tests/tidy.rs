@@ -25,7 +25,7 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 14] = [
+const RANKS: [(&str, u8); 16] = [
     ("tools/features", 0),
     ("core", 1),
     ("bench/peers", 1),
@@ -33,13 +33,15 @@ const RANKS: [(&str, u8); 14] = [
     ("storage", 2),
     ("storage/archive", 2),
     ("net/services", 3),
-    ("net", 3),
-    ("net/recovery", 4),
-    ("net/server", 5),
-    ("tools/simulator", 5),
-    ("tools/launcher", 5),
-    ("bench", 6),
-    ("tools", 6),
+    ("net/ring", 3),
+    ("net", 4),
+    ("net/recovery", 5),
+    ("net/router", 5),
+    ("net/server", 6),
+    ("tools/simulator", 6),
+    ("tools/launcher", 6),
+    ("bench", 7),
+    ("tools", 7),
 ];
 
 /// The only files with unsafe code, and what for.
@@ -48,16 +50,16 @@ const UNSAFE: [(&str, &str); 19] = [
     ("bench/peers/src/lmdb.rs", "a memory map"),
     ("bench/src/figures/librocksdb.rs", "RocksDB's C API"),
     ("bench/src/sys.rs", "system calls of the load generator"),
-    ("net/src/lane/queue.rs", "single-producer queue"),
-    ("net/src/lane/tests.rs", "its tests"),
-    ("net/src/lane/wakeup.rs", "eventfd"),
-    ("net/src/ring/buffers.rs", "provided buffers that the kernel fills"),
-    ("net/src/ring/clock.rs", "CLOCK_BOOTTIME"),
-    ("net/src/ring/file.rs", "disk operations in flight"),
-    ("net/src/ring/queues.rs", "submission entries"),
-    ("net/src/ring/socket.rs", "sockets in flight"),
-    ("net/src/ring/system.rs", "limits, eventfd, pinning"),
-    ("net/tests/allocations/counting.rs", "counting allocator"),
+    ("net/ring/src/lane/queue.rs", "single-producer queue"),
+    ("net/ring/src/lane/tests.rs", "its tests"),
+    ("net/ring/src/lane/wakeup.rs", "eventfd"),
+    ("net/ring/src/ring/buffers.rs", "provided buffers that the kernel fills"),
+    ("net/ring/src/ring/clock.rs", "CLOCK_BOOTTIME"),
+    ("net/ring/src/ring/file.rs", "disk operations in flight"),
+    ("net/ring/src/ring/queues.rs", "submission entries"),
+    ("net/ring/src/ring/socket.rs", "sockets in flight"),
+    ("net/ring/src/ring/system.rs", "limits, eventfd, pinning"),
+    ("net/router/tests/allocations/counting.rs", "counting allocator"),
     ("storage/src/block.rs", "aligned buffers"),
     ("storage/src/directory/sys.rs", "fallocate, FIEMAP, statfs"),
     ("storage/src/maintenance/priority.rs", "scheduling policy"),
@@ -369,7 +371,7 @@ fn core_reads_no_clock_and_touches_nothing_outside() {
 #[test]
 fn the_shard_knows_no_ring_and_no_runtime() {
     let sources = sources();
-    let machines = ["net/src/shard/", "net/src/partition/", "net/src/link/"];
+    let machines = ["net/src/shard/", "net/src/partition/", "net/ring/src/link/"];
     let is_machine = |path: &str| machines.iter().any(|folder| path.starts_with(folder));
     let shard: Vec<_> = sources.iter().filter(|source| is_machine(&source.path)).collect();
     let words =
@@ -382,17 +384,9 @@ fn the_shard_knows_no_ring_and_no_runtime() {
 #[test]
 fn no_reader_can_end_or_delay_a_node() {
     let sources = sources();
-    let speaks = |source: &&Source| {
-        let folders = [
-            "net/src/",
-            "net/client/src/",
-            "net/server/src/",
-            "net/services/src/",
-            "storage/src/",
-            "tools/src/",
-            "tools/simulator/src/",
-        ];
-        folders.iter().any(|folder| source.path.starts_with(folder))
+    let folders = ["net/", "storage/src/", "tools/src/", "tools/simulator/src/"];
+    let speaks = |it: &&Source| {
+        it.path.contains("/src/") && folders.iter().any(|folder| it.path.starts_with(folder))
     };
     let long_running: Vec<_> = sources.iter().filter(speaks).collect();
     let words = ["eprintln!", "println!", "eprint!", "print!", "dbg!"];

@@ -256,7 +256,7 @@ impl Results {
     /// What limits the results' meaning, and the first errors.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if cfg!(debug_assertions) {
+        if cfg!(unoptimised) {
             warnings.push(
                 "this forebay-bench was compiled without optimisation: build it with --release"
                     .to_owned(),

@@ -202,7 +202,7 @@ pub(crate) fn engines(args: &EnginesArgs) -> Result<(), BenchError> {
         device: Device::below(&args.data_dir),
         hardware,
         busy_processes,
-        is_optimised_build: !cfg!(debug_assertions),
+        is_optimised_build: !cfg!(unoptimised),
         seed: args.seed,
         cache_bytes,
         counts: workload.counts,

@@ -57,73 +57,50 @@ pub(crate) enum Phase {
     Size,
 }
 
-/// A row of the table. The order is the table's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Row {
-    /// Items a second, until the last is durable.
-    BulkLoad,
-    /// Seconds until the engine had settled.
-    LoadSettle,
-    /// Commits a second.
-    SingleWrites,
-    /// Items a second.
-    Batches,
-    /// Bytes.
-    SizeFull,
-    /// Bytes of them that hold live data.
-    UsedFull,
-    /// Bytes of them that are log.
-    LogFull,
-    /// The rest of them.
-    ReserveFull,
-    /// Reads a second.
-    RandomReads,
-    /// Microseconds of the reading thread's CPU for each.
-    RandomReadCpu,
-    /// Ranges a second.
-    RangeReads,
-    /// Microseconds of the reading thread's CPU for each.
-    RangeReadCpu,
-    /// Items a second.
-    Removals,
-    /// Bytes.
-    SizeRemoved,
-    /// Bytes of them that hold live data.
-    UsedRemoved,
-    /// Bytes of them that are log.
-    LogRemoved,
-    /// The rest of them.
-    ReserveRemoved,
-    /// Bytes.
-    SizeCompacted,
-    /// Seconds.
-    Compaction,
-}
-
-impl Row {
-    /// All of them.
-    pub(crate) const ALL: [Row; 19] = [
-        Row::BulkLoad,
-        Row::LoadSettle,
-        Row::SingleWrites,
-        Row::Batches,
-        Row::SizeFull,
-        Row::UsedFull,
-        Row::LogFull,
-        Row::ReserveFull,
-        Row::RandomReads,
-        Row::RandomReadCpu,
-        Row::RangeReads,
-        Row::RangeReadCpu,
-        Row::Removals,
-        Row::SizeRemoved,
-        Row::UsedRemoved,
-        Row::LogRemoved,
-        Row::ReserveRemoved,
-        Row::SizeCompacted,
-        Row::Compaction,
-    ];
+forebay_core::listed_enum! {
+    /// A row of the table. The order is the table's.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+    #[serde(rename_all = "snake_case")]
+    pub(crate) enum Row {
+        /// Items a second, until the last is durable.
+        BulkLoad,
+        /// Seconds until the engine had settled.
+        LoadSettle,
+        /// Commits a second.
+        SingleWrites,
+        /// Items a second.
+        Batches,
+        /// Bytes.
+        SizeFull,
+        /// Bytes of them that hold live data.
+        UsedFull,
+        /// Bytes of them that are log.
+        LogFull,
+        /// The rest of them.
+        ReserveFull,
+        /// Reads a second.
+        RandomReads,
+        /// Microseconds of the reading thread's CPU for each.
+        RandomReadCpu,
+        /// Ranges a second.
+        RangeReads,
+        /// Microseconds of the reading thread's CPU for each.
+        RangeReadCpu,
+        /// Items a second.
+        Removals,
+        /// Bytes.
+        SizeRemoved,
+        /// Bytes of them that hold live data.
+        UsedRemoved,
+        /// Bytes of them that are log.
+        LogRemoved,
+        /// The rest of them.
+        ReserveRemoved,
+        /// Bytes.
+        SizeCompacted,
+        /// Seconds.
+        Compaction,
+    }
 }
 
 /// What one engine came to in one round.

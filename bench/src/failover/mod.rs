@@ -52,40 +52,31 @@ const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// A node that is back has what it missed within this time.
 const CATCH_UP_MAX: Duration = Duration::from_secs(120);
 
-/// What is done to the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum How {
-    /// Kill the leader with SIGKILL, and restart it later
-    Kill,
-    /// Pause the leader with SIGSTOP, and resume it later
-    Stop,
-    /// Transfer leadership to another node
-    HandOver,
-    /// Break links, but leave the leader one follower; expect no gap and no election
-    Gray,
-    /// Rolling restart with SIGTERM, with 3 s between nodes; expect no client error
-    Restart,
-    /// Fill the leader's disk while the data grows
-    Full,
-    /// Block all writes to the leader's disk
-    Freeze,
-    /// Inject no fault
-    Nothing,
+forebay_core::listed_enum! {
+    /// What is done to the leader.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub(crate) enum How {
+        /// Kill the leader with SIGKILL, and restart it later
+        Kill,
+        /// Pause the leader with SIGSTOP, and resume it later
+        Stop,
+        /// Transfer leadership to another node
+        HandOver,
+        /// Break links, but leave the leader one follower; expect no gap and no election
+        Gray,
+        /// Rolling restart with SIGTERM, with 3 s between nodes; expect no client error
+        Restart,
+        /// Fill the leader's disk while the data grows
+        Full,
+        /// Block all writes to the leader's disk
+        Freeze,
+        /// Inject no fault
+        Nothing,
+    }
 }
 
 impl How {
-    const ALL: [How; 8] = [
-        How::Kill,
-        How::Stop,
-        How::HandOver,
-        How::Gray,
-        How::Restart,
-        How::Full,
-        How::Freeze,
-        How::Nothing,
-    ];
-
     /// What the gap is to stay below, in every trial.
     fn aim(self) -> Duration {
         match self {

@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use forebay_net::router::{RouterConfig, RouterServer};
+use forebay_router::router::{RouterConfig, RouterServer};
 
 use crate::amount::millis;
 use crate::error::BenchError;
@@ -43,7 +43,7 @@ pub(crate) fn control_router(args: &ControlRouterArgs) -> Result<(), BenchError>
         ..RouterConfig::new(args.native, args.memds.clone())
     };
     let failed = |what| {
-        move |error: forebay_net::role::RoleError| BenchError::Io {
+        move |error: forebay_router::role::RoleError| BenchError::Io {
             what,
             source: std::io::Error::other(error),
         }

@@ -39,36 +39,28 @@ pub(crate) fn latency_histogram() -> Histogram<u64> {
         .expect("the bounds are constants that the type accepts")
 }
 
-/// Why an operation failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// The store answered with an error.
-    Refused,
-    /// No answer within the limit for one operation.
-    Timeout,
-    /// The connection ended before the answer.
-    ConnectionLost,
-    /// The store answered that it does not know what becomes of it.
-    Unknown,
-    /// No replica led within the limit for one operation; none has executed it.
-    NoLeader,
-    /// Open loop: intended within the run, but no connection was free until its end.
-    NotStarted,
-    /// There was no capacity for it within the limit for one operation, or throttles are ignored.
-    Throttled,
+forebay_core::listed_enum! {
+    /// Why an operation failed.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum Cause {
+        /// The store answered with an error.
+        Refused,
+        /// No answer within the limit for one operation.
+        Timeout,
+        /// The connection ended before the answer.
+        ConnectionLost,
+        /// The store answered that it does not know what becomes of it.
+        Unknown,
+        /// No replica led within the limit for one operation; none has executed it.
+        NoLeader,
+        /// Open loop: intended within the run, but no connection was free until its end.
+        NotStarted,
+        /// There was no capacity for it within the limit for one operation, or throttles are ignored.
+        Throttled,
+    }
 }
 
 impl Cause {
-    /// All of them.
-    pub(crate) const ALL: [Cause; 7] = [
-        Cause::Refused,
-        Cause::Timeout,
-        Cause::ConnectionLost,
-        Cause::Unknown,
-        Cause::NoLeader,
-        Cause::NotStarted,
-        Cause::Throttled,
-    ];
     /// How many there are.
     pub(crate) const COUNT: usize = Cause::ALL.len();
 

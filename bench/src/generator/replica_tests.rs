@@ -17,7 +17,6 @@ use super::Settings;
 use super::machine::Generator;
 use super::record::{Cause, Interval, Recorder, Sample, Shared};
 use super::schedule::{Pacing, Schedule};
-use super::slots::ThrottlePolicy;
 use crate::protocols::{Codec, Outcome, ProtocolError, Request, Target};
 use crate::workload::{LedgerKeys, Mixed, Part, Source, WorkloadName};
 
@@ -278,19 +277,7 @@ impl Sim {
 }
 
 fn settings(lanes: u32, pacing: Pacing) -> Settings {
-    Settings {
-        lanes,
-        depth: 1,
-        pacing,
-        phase_nanos: vec![3 * SECOND],
-        warmup_phases: 0,
-        interval_nanos: SECOND,
-        timeout_nanos: 5 * SECOND,
-        think_nanos: 0,
-        patience: ThrottlePolicy { is_ignored: false, seed: 1 },
-        reconnect: true,
-        key_bytes: 24,
-    }
+    super::tests::settings(lanes, 1, pacing)
 }
 
 fn open(rate: u64) -> Pacing {

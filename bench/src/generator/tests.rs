@@ -27,7 +27,7 @@ const MICRO: u64 = 1_000;
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 
-fn settings(lanes: u32, depth: u32, pacing: Pacing) -> Settings {
+pub(super) fn settings(lanes: u32, depth: u32, pacing: Pacing) -> Settings {
     Settings {
         lanes,
         depth,

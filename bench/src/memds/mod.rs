@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use forebay_core::message::{AnswerState, ArchivedLookupReply, LookupRequest, Question};
 use forebay_net::frame::{self, Inbox};
 use forebay_net::machine::SendBuf;
-use forebay_net::memds::{MemdsConfig, MemdsServer};
+use forebay_router::memds::{MemdsConfig, MemdsServer};
 use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

@@ -188,7 +188,7 @@ pub(crate) fn report(
         stamps: before.stamps,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         revision: option_env!("FOREBAY_REVISION").map(str::to_owned),
-        is_optimised_build: !cfg!(debug_assertions),
+        is_optimised_build: !cfg!(unoptimised),
         command: command(),
         began_unix_s: before
             .began

@@ -60,36 +60,28 @@ pub(crate) use value::{
     LEDGER_VALUE_BYTES_MIN, LedgerValueError, VALUES_MADE, Values, read_ledger_value,
 };
 
-/// The operations that latencies are reported for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OpKind {
-    /// Read one record (YCSB's read).
-    Get,
-    /// Write a whole record, there or not (YCSB's update).
-    Put,
-    /// Write a new record.
-    Insert,
-    /// Read some records in key order.
-    Scan,
-    /// Read a record, then write it; one latency for both.
-    ReadModifyWrite,
-    /// Write a whole record on the condition that it is there.
-    ConditionalPut,
-    /// Read some records of one partition key in the order of their sort keys.
-    Query,
+forebay_core::listed_enum! {
+    /// The operations that latencies are reported for.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum OpKind {
+        /// Read one record (YCSB's read).
+        Get,
+        /// Write a whole record, there or not (YCSB's update).
+        Put,
+        /// Write a new record.
+        Insert,
+        /// Read some records in key order.
+        Scan,
+        /// Read a record, then write it; one latency for both.
+        ReadModifyWrite,
+        /// Write a whole record on the condition that it is there.
+        ConditionalPut,
+        /// Read some records of one partition key in the order of their sort keys.
+        Query,
+    }
 }
 
 impl OpKind {
-    /// All of them, in the order of reports.
-    pub(crate) const ALL: [OpKind; 7] = [
-        OpKind::Get,
-        OpKind::Put,
-        OpKind::Insert,
-        OpKind::Scan,
-        OpKind::ReadModifyWrite,
-        OpKind::ConditionalPut,
-        OpKind::Query,
-    ];
     /// How many there are.
     pub(crate) const COUNT: usize = OpKind::ALL.len();
 

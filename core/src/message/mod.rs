@@ -98,140 +98,97 @@ pub use survey::{IDLE_MARGIN_MICROS, Standing, Survey, SurveyScope, survey_feeds
 
 use transact::{TransactReply, TransactRequest};
 
-/// What a frame carries. The numbers are the wire's; they are never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[repr(u16)]
-pub enum Kind {
-    /// [`PutRequest`]
-    Put = 1,
-    /// [`GetRequest`]
-    Get = 2,
-    /// [`DeleteRequest`]
-    Delete = 3,
-    /// [`UpdateRequest`]
-    Update = 4,
-    /// [`QueryRequest`]
-    Query = 5,
-    /// [`ScanRequest`]
-    Scan = 6,
-    /// [`BatchGetRequest`]
-    BatchGet = 7,
-    /// [`BatchWriteRequest`]
-    BatchWrite = 8,
-    /// [`CreateTableRequest`]
-    CreateTable = 9,
-    /// [`DescribeTableRequest`]
-    DescribeTable = 10,
-    /// [`ListTablesRequest`]
-    ListTables = 11,
-    /// [`DeleteTableRequest`]
-    DeleteTable = 12,
-    /// [`DescribeNodeRequest`]
-    DescribeNode = 13,
-    /// [`AdminRequest`]
-    Admin = 14,
-    /// [`LookupRequest`]
-    Lookup = 15,
-    /// [`RoutesRequest`]
-    Routes = 16,
-    /// [`GrantsRequest`]
-    Grants = 17,
-    /// [`DescribeSettingsRequest`]
-    DescribeSettings = 18,
-    /// [`ConfigureTableRequest`]
-    ConfigureTable = 19,
-    /// [`FeedRequest`]
-    Feed = 20,
-    /// [`RestoreRequest`]
-    Restore = 21,
-    /// [`ChangeRequest`]
-    Change = 22,
-    /// [`transact::TransactRequest`]
-    Transact = 23,
-    /// [`WriteReply`]
-    WriteReply = 0x8001,
-    /// [`GetReply`]
-    GetReply = 0x8002,
-    /// [`PageReply`]
-    PageReply = 0x8005,
-    /// [`BatchGetReply`]
-    BatchGetReply = 0x8007,
-    /// [`BatchWriteReply`]
-    BatchWriteReply = 0x8008,
-    /// [`TableReply`]
-    TableReply = 0x8009,
-    /// [`ListTablesReply`]
-    ListTablesReply = 0x800b,
-    /// [`DescribeNodeReply`]
-    DescribeNodeReply = 0x800d,
-    /// [`AdminReply`]
-    AdminReply = 0x800e,
-    /// [`LookupReply`]
-    LookupReply = 0x800f,
-    /// [`RoutesReply`]
-    RoutesReply = 0x8010,
-    /// [`GrantsReply`]
-    GrantsReply = 0x8011,
-    /// [`SettingsReply`]
-    SettingsReply = 0x8012,
-    /// [`FeedReply`]
-    FeedReply = 0x8014,
-    /// [`ChangeReply`]
-    ChangeReply = 0x8016,
-    /// [`transact::TransactReply`]
-    TransactReply = 0x8017,
-    /// [`NotLeaderReply`]
-    NotLeaderReply = 0xfffe,
-    /// [`ErrorReply`]
-    ErrorReply = 0xffff,
+crate::listed_enum! {
+    /// What a frame carries. The numbers are the wire's; they are never reused.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+    #[repr(u16)]
+    pub enum Kind {
+        /// [`PutRequest`]
+        Put = 1,
+        /// [`GetRequest`]
+        Get = 2,
+        /// [`DeleteRequest`]
+        Delete = 3,
+        /// [`UpdateRequest`]
+        Update = 4,
+        /// [`QueryRequest`]
+        Query = 5,
+        /// [`ScanRequest`]
+        Scan = 6,
+        /// [`BatchGetRequest`]
+        BatchGet = 7,
+        /// [`BatchWriteRequest`]
+        BatchWrite = 8,
+        /// [`CreateTableRequest`]
+        CreateTable = 9,
+        /// [`DescribeTableRequest`]
+        DescribeTable = 10,
+        /// [`ListTablesRequest`]
+        ListTables = 11,
+        /// [`DeleteTableRequest`]
+        DeleteTable = 12,
+        /// [`DescribeNodeRequest`]
+        DescribeNode = 13,
+        /// [`AdminRequest`]
+        Admin = 14,
+        /// [`LookupRequest`]
+        Lookup = 15,
+        /// [`RoutesRequest`]
+        Routes = 16,
+        /// [`GrantsRequest`]
+        Grants = 17,
+        /// [`DescribeSettingsRequest`]
+        DescribeSettings = 18,
+        /// [`ConfigureTableRequest`]
+        ConfigureTable = 19,
+        /// [`FeedRequest`]
+        Feed = 20,
+        /// [`RestoreRequest`]
+        Restore = 21,
+        /// [`ChangeRequest`]
+        Change = 22,
+        /// [`transact::TransactRequest`]
+        Transact = 23,
+        /// [`WriteReply`]
+        WriteReply = 0x8001,
+        /// [`GetReply`]
+        GetReply = 0x8002,
+        /// [`PageReply`]
+        PageReply = 0x8005,
+        /// [`BatchGetReply`]
+        BatchGetReply = 0x8007,
+        /// [`BatchWriteReply`]
+        BatchWriteReply = 0x8008,
+        /// [`TableReply`]
+        TableReply = 0x8009,
+        /// [`ListTablesReply`]
+        ListTablesReply = 0x800b,
+        /// [`DescribeNodeReply`]
+        DescribeNodeReply = 0x800d,
+        /// [`AdminReply`]
+        AdminReply = 0x800e,
+        /// [`LookupReply`]
+        LookupReply = 0x800f,
+        /// [`RoutesReply`]
+        RoutesReply = 0x8010,
+        /// [`GrantsReply`]
+        GrantsReply = 0x8011,
+        /// [`SettingsReply`]
+        SettingsReply = 0x8012,
+        /// [`FeedReply`]
+        FeedReply = 0x8014,
+        /// [`ChangeReply`]
+        ChangeReply = 0x8016,
+        /// [`transact::TransactReply`]
+        TransactReply = 0x8017,
+        /// [`NotLeaderReply`]
+        NotLeaderReply = 0xfffe,
+        /// [`ErrorReply`]
+        ErrorReply = 0xffff,
+    }
 }
 
 impl Kind {
-    /// Every kind, for tables of counters and for tests.
-    pub const ALL: [Kind; 41] = [
-        Kind::Put,
-        Kind::Get,
-        Kind::Delete,
-        Kind::Update,
-        Kind::Query,
-        Kind::Scan,
-        Kind::BatchGet,
-        Kind::BatchWrite,
-        Kind::CreateTable,
-        Kind::DescribeTable,
-        Kind::ListTables,
-        Kind::DeleteTable,
-        Kind::DescribeNode,
-        Kind::Admin,
-        Kind::Lookup,
-        Kind::Routes,
-        Kind::Grants,
-        Kind::WriteReply,
-        Kind::GetReply,
-        Kind::PageReply,
-        Kind::BatchGetReply,
-        Kind::BatchWriteReply,
-        Kind::TableReply,
-        Kind::ListTablesReply,
-        Kind::DescribeNodeReply,
-        Kind::AdminReply,
-        Kind::LookupReply,
-        Kind::RoutesReply,
-        Kind::GrantsReply,
-        Kind::NotLeaderReply,
-        Kind::ErrorReply,
-        Kind::DescribeSettings,
-        Kind::ConfigureTable,
-        Kind::SettingsReply,
-        Kind::Feed,
-        Kind::FeedReply,
-        Kind::Restore,
-        Kind::Change,
-        Kind::ChangeReply,
-        Kind::Transact,
-        Kind::TransactReply,
-    ];
-
     /// The kind with this number, if there is one.
     #[must_use]
     pub fn from_wire(number: u16) -> Option<Kind> {

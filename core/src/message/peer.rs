@@ -93,87 +93,62 @@ pub const PEER_PROTOCOL_NEWEST: u16 = ClusterVersion::NEWEST.protocol();
 /// A frame of the handshake is no longer than this; nobody need hold more for a stranger.
 pub const HANDSHAKE_FRAME_BYTES_MAX: usize = 512;
 
-/// What a peer's frame carries. The numbers are the wire's; they are never reused, and differ from
-/// those of [`super::Kind`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[repr(u16)]
-pub enum PeerKind {
-    /// [`Hello`]
-    Hello = 0x4001,
-    /// [`Welcome`]
-    Welcome = 0x4002,
-    /// [`HelloRefused`]
-    HelloRefused = 0x4003,
-    /// [`KeepAlive`]
-    KeepAlive = 0x4004,
-    /// [`Heartbeat`]
-    Heartbeat = 0x4011,
-    /// [`Ack`]
-    Ack = 0x4012,
-    /// [`Ask`]
-    Ask = 0x4013,
-    /// [`Answer`]
-    Answer = 0x4014,
-    /// Made by [`BatchBuilder`], read by [`BatchReader`].
-    GroupBatch = 0x4021,
-    /// [`TableStep`]
-    TableStep = 0x4031,
-    /// [`MemberStep`]
-    MemberStep = 0x4032,
-    /// [`SnapshotAsk`]
-    SnapshotAsk = 0x4041,
-    /// [`SnapshotPart`]
-    SnapshotPart = 0x4042,
-    /// [`SnapshotNote`]
-    SnapshotNote = 0x4043,
-    /// [`RangeRequest`]
-    RangeRequest = 0x4044,
-    /// [`RangeResponse`]
-    RangeResponse = 0x4045,
-    /// [`DigestStep`]
-    DigestStep = 0x4061,
-    /// [`Standing`]
-    Standing = 0x4051,
-    /// [`Remembered`]
-    Remembered = 0x4052,
-    /// [`LeaveStep`]
-    LeaveStep = 0x4071,
-    /// [`ClockStep`]
-    ClockStep = 0x4081,
-    /// [`MeshStep`]
-    MeshStep = 0x4091,
-    /// [`Relay`]
-    Relay = 0x4092,
+crate::listed_enum! {
+    /// What a peer's frame carries. The numbers are the wire's; they are never reused, and differ from
+    /// those of [`super::Kind`].
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+    #[repr(u16)]
+    pub enum PeerKind {
+        /// [`Hello`]
+        Hello = 0x4001,
+        /// [`Welcome`]
+        Welcome = 0x4002,
+        /// [`HelloRefused`]
+        HelloRefused = 0x4003,
+        /// [`KeepAlive`]
+        KeepAlive = 0x4004,
+        /// [`Heartbeat`]
+        Heartbeat = 0x4011,
+        /// [`Ack`]
+        Ack = 0x4012,
+        /// [`Ask`]
+        Ask = 0x4013,
+        /// [`Answer`]
+        Answer = 0x4014,
+        /// Made by [`BatchBuilder`], read by [`BatchReader`].
+        GroupBatch = 0x4021,
+        /// [`TableStep`]
+        TableStep = 0x4031,
+        /// [`MemberStep`]
+        MemberStep = 0x4032,
+        /// [`SnapshotAsk`]
+        SnapshotAsk = 0x4041,
+        /// [`SnapshotPart`]
+        SnapshotPart = 0x4042,
+        /// [`SnapshotNote`]
+        SnapshotNote = 0x4043,
+        /// [`RangeRequest`]
+        RangeRequest = 0x4044,
+        /// [`RangeResponse`]
+        RangeResponse = 0x4045,
+        /// [`DigestStep`]
+        DigestStep = 0x4061,
+        /// [`Standing`]
+        Standing = 0x4051,
+        /// [`Remembered`]
+        Remembered = 0x4052,
+        /// [`LeaveStep`]
+        LeaveStep = 0x4071,
+        /// [`ClockStep`]
+        ClockStep = 0x4081,
+        /// [`MeshStep`]
+        MeshStep = 0x4091,
+        /// [`Relay`]
+        Relay = 0x4092,
+    }
 }
 
 impl PeerKind {
-    /// Every kind.
-    pub const ALL: [PeerKind; 23] = [
-        PeerKind::Hello,
-        PeerKind::Welcome,
-        PeerKind::HelloRefused,
-        PeerKind::KeepAlive,
-        PeerKind::Heartbeat,
-        PeerKind::Ack,
-        PeerKind::Ask,
-        PeerKind::Answer,
-        PeerKind::GroupBatch,
-        PeerKind::TableStep,
-        PeerKind::MemberStep,
-        PeerKind::SnapshotAsk,
-        PeerKind::SnapshotPart,
-        PeerKind::SnapshotNote,
-        PeerKind::RangeRequest,
-        PeerKind::RangeResponse,
-        PeerKind::DigestStep,
-        PeerKind::Standing,
-        PeerKind::Remembered,
-        PeerKind::LeaveStep,
-        PeerKind::ClockStep,
-        PeerKind::MeshStep,
-        PeerKind::Relay,
-    ];
-
     /// The kind with this number, if there is one.
     #[must_use]
     pub fn from_wire(number: u16) -> Option<PeerKind> {

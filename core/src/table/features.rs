@@ -132,29 +132,23 @@ impl Projected {
     }
 }
 
-/// Which images a stream's records hold besides the key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum StreamView {
-    /// None.
-    KeysOnly = 1,
-    /// The item after the change.
-    NewImage = 2,
-    /// The item before it.
-    OldImage = 3,
-    /// Both.
-    NewAndOldImages = 4,
+crate::listed_enum! {
+    /// Which images a stream's records hold besides the key.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub enum StreamView {
+        /// None.
+        KeysOnly = 1,
+        /// The item after the change.
+        NewImage = 2,
+        /// The item before it.
+        OldImage = 3,
+        /// Both.
+        NewAndOldImages = 4,
+    }
 }
 
 impl StreamView {
-    /// Every view.
-    pub const ALL: [StreamView; 4] = [
-        StreamView::KeysOnly,
-        StreamView::NewImage,
-        StreamView::OldImage,
-        StreamView::NewAndOldImages,
-    ];
-
     /// Whether its records have the item that a write replaced.
     #[must_use]
     pub fn has_old_image(self) -> bool {

@@ -1,7 +1,7 @@
 //! The client in one page: connect to a cluster, create a table, write, read, query, scan, delete.
 //!
-//! Start nodes with `cargo run --release -- dev`, then run
-//! `cargo run --release -p forebay-example --bin quickstart [HOST:PORT,HOST:PORT,HOST:PORT]`.
+//! Start nodes with `cargo run -- dev`, then run
+//! `cargo run -p forebay-example --bin quickstart [HOST:PORT,HOST:PORT,HOST:PORT]`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `forebay admin recover`: continues the key ranges that have lost their quorum, while all others keep serving.
+//! Quorum recovery (`forebay admin recover`): continues key ranges without a quorum, while all others keep serving.
 //!
 //! ```text
 //!   check ─► plan ─► bar ─► survey ─► force ─┬─ the survivor has the range ──────────┬─► seal ─► release

@@ -205,7 +205,7 @@ pub enum KeyCommand {
 }
 
 /// The error of a [`KeyCommand::Fetch`] with any other certificate.
-pub(crate) const SECRETS_DENIED: &str = "secret keys are sent only to a node's certificate";
+pub const SECRETS_DENIED: &str = "secret keys are sent only to a node's certificate";
 
 /// The response to [`KeyCommand::Fetch`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -227,7 +227,7 @@ pub struct KeyList {
 
 impl KeyList {
     /// The current list, for a caller that has the revision `known`.
-    pub(crate) fn since(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
+    pub fn since(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
         KeyList {
             revision,
             age_millis: 0,
@@ -238,18 +238,14 @@ impl KeyList {
     }
 
     /// Like [`KeyList::since`], for keys whose secrets are wrapped.
-    pub(crate) fn without_secrets(
-        known: Option<u64>,
-        revision: u64,
-        keys: &[AccessKey],
-    ) -> KeyList {
+    pub fn without_secrets(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
         let ids = keys.iter().map(|key| key.info.id.clone());
         let remaining = (known != Some(revision)).then(|| (revision, ids.collect()));
         KeyList { remaining, ..KeyList::since(Some(revision), revision, keys) }
     }
 
     /// None if the frame is anything else, such as an error.
-    pub(crate) fn in_frame(frame: &Frame<'_>) -> Option<KeyList> {
+    pub fn in_frame(frame: &Frame<'_>) -> Option<KeyList> {
         let is_answer = frame.kind == Kind::AdminReply as u16;
         let reply = frame.message::<ArchivedAdminReply<'_>>().filter(|_| is_answer)?;
         match AdminAnswer::from_json(&reply.answer) {

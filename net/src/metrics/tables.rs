@@ -24,7 +24,7 @@ const IDS_MAX: usize = 16 * 1024;
 /// It is read without validation, at its offset in the archive's root, which is at the payload's end: the handler
 /// validates the message later, and an overloaded server never does. A malformed request yields an arbitrary id.
 #[inline]
-pub(crate) fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
+pub fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
     macro_rules! from_end {
         ($request:ty, $($field:ident).+) => {
             size_of::<Archived<$request>>() - offset_of!(Archived<$request>, $($field).+)
@@ -52,14 +52,14 @@ pub(crate) fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
 
 /// The responses of one thread since it last published them.
 #[derive(Debug, Default)]
-pub(crate) struct TableCounter {
+pub struct TableCounter {
     by_id: BTreeMap<u64, RequestCounts>,
 }
 
 impl TableCounter {
     /// Counts the response to a request of this kind for the table that [`table_of`] found.
     #[inline]
-    pub(crate) fn count(&mut self, table: u64, kind: Kind, outcome: Outcome) {
+    pub fn count(&mut self, table: u64, kind: Kind, outcome: Outcome) {
         if table == 0 || (self.by_id.len() >= IDS_MAX && !self.by_id.contains_key(&table)) {
             return;
         }
@@ -74,7 +74,7 @@ impl TableCounter {
 
     /// Adds the counts to `totals`. Never blocks: while a reader holds the totals, the counts wait for the next call.
     /// The counts of a table without a name are dropped. `names` lists the tables that exist.
-    pub(crate) fn publish<'a>(
+    pub fn publish<'a>(
         &mut self,
         totals: &Mutex<TableCounts>,
         name_of: impl Fn(u64) -> Option<&'a str>,

@@ -65,18 +65,20 @@ impl Timings {
 
 /// Keeps the slowest of the slow requests until a log line is due.
 #[derive(Debug)]
-pub(crate) struct SlowLog<T> {
+pub struct SlowLog<T> {
     slowest: Option<Slowest<T>>,
     due_at: Nanos,
 }
 
 /// The slowest request since the last line.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Slowest<T> {
-    pub(crate) request: T,
-    pub(crate) nanos: u64,
+pub struct Slowest<T> {
+    /// What the log line describes.
+    pub request: T,
+    /// Its latency.
+    pub nanos: u64,
     /// All slow requests since that line.
-    pub(crate) count: u64,
+    pub count: u64,
 }
 
 impl<T> Default for SlowLog<T> {
@@ -88,7 +90,7 @@ impl<T> Default for SlowLog<T> {
 impl<T> SlowLog<T> {
     /// Takes a request that has ended after `nanos`.
     #[inline]
-    pub(crate) fn note(&mut self, nanos: u64, request: impl FnOnce() -> T) {
+    pub fn note(&mut self, nanos: u64, request: impl FnOnce() -> T) {
         if nanos < SLOW_NANOS {
             return;
         }
@@ -100,7 +102,7 @@ impl<T> SlowLog<T> {
     }
 
     /// What to log now, if anything.
-    pub(crate) fn take_due(&mut self, now: Nanos) -> Option<Slowest<T>> {
+    pub fn take_due(&mut self, now: Nanos) -> Option<Slowest<T>> {
         let slowest = self.slowest.take_if(|_| now >= self.due_at)?;
         self.due_at = now + SLOW_LOG_INTERVAL_NANOS;
         Some(slowest)

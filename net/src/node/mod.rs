@@ -22,9 +22,10 @@ pub mod hardware;
 mod maintenance;
 pub mod memlock;
 pub mod plan;
-pub mod recover;
 mod rights_file;
+pub mod salvage;
 mod shard_thread;
+mod shard_tls;
 mod standalone;
 
 use std::collections::VecDeque;

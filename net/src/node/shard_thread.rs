@@ -21,6 +21,7 @@ use forebay_storage::store::{self, INCARNATION_STEP_MAX, StoreConfig, StoreFailu
 
 use super::config::{DurableMode, NodeConfig};
 use super::maintenance::{Maintenance, VERIFY_BYTES_PER_SECOND, VERIFY_JOBS};
+use super::shard_tls::ShardTls;
 use super::standalone::{self, Unopened};
 use super::{Incoming, NodeError, Outgoing, log_span};
 use super::{driveless, memlock, rights_file};
@@ -35,7 +36,7 @@ use crate::ring::{self, Driver, RingConfig, since_boot, skipped_nanos};
 use crate::shard::{
     Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };
-use crate::tls::{Arrival, Dial, NodeTls, ShardTls};
+use crate::tls::{Arrival, Dial, NodeTls};
 
 /// An idle WAL gets its marker after this long.
 const MARKER_NANOS: u64 = 5 * Nanos::PER_MILLI;

@@ -58,7 +58,7 @@ pub struct Family {
 
 impl Family {
     /// A server's responses by table.
-    pub(crate) fn of_tables(tables: &TableCounts) -> Family {
+    pub fn of_tables(tables: &TableCounts) -> Family {
         let values = |(table, counts)| Labelled::of_requests(&[("table", table)], &counts);
         Family {
             name: "table_requests",

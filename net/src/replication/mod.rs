@@ -127,7 +127,7 @@ pub use member::NotProposed;
 pub use membership::MemberState;
 pub use names::NameError;
 pub use proposal::Proposal;
-pub(crate) use reachability::REPORTED_SHARDS_MAX;
+pub use reachability::REPORTED_SHARDS_MAX;
 pub use risks::{Cause, Risk};
 pub use shutdown::Leave;
 pub use splitting::{NotDivided, SplitOrder};

@@ -19,7 +19,7 @@ use super::member::Members;
 use super::mesh::Mesh;
 
 /// The most shards in one report.
-pub(crate) const REPORTED_SHARDS_MAX: usize = 1024;
+pub const REPORTED_SHARDS_MAX: usize = 1024;
 const ROUTERS_MIN: usize = 2;
 const ROUTERS_MAX: usize = 1024;
 /// A router counts from this report on. It needs up to two seconds to reconnect after a restart or a stall.

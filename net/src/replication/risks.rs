@@ -39,37 +39,28 @@ impl ChosenEarlier {
     }
 }
 
-/// What is wrong with a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
-    /// Its heartbeats fail in at least one direction.
-    Away,
-    /// Its log takes nothing.
-    Stuck,
-    /// Its log is far slower than the others.
-    Slow,
-    /// What it needs has left the logs: it gets a copy of the state.
-    Copying,
-    /// It has much to catch up with.
-    Behind,
-    /// The group has too few members.
-    Few,
-    /// Its shard responds, but does not have it.
-    Missing,
+forebay_core::listed_enum! {
+    /// What is wrong with a member.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Cause {
+        /// Its heartbeats fail in at least one direction.
+        Away,
+        /// Its log takes nothing.
+        Stuck,
+        /// Its log is far slower than the others.
+        Slow,
+        /// What it needs has left the logs: it gets a copy of the state.
+        Copying,
+        /// It has much to catch up with.
+        Behind,
+        /// The group has too few members.
+        Few,
+        /// Its shard responds, but does not have it.
+        Missing,
+    }
 }
 
 impl Cause {
-    /// In the order of their numbers, from 1 on.
-    const ALL: [Cause; 7] = [
-        Cause::Away,
-        Cause::Stuck,
-        Cause::Slow,
-        Cause::Copying,
-        Cause::Behind,
-        Cause::Few,
-        Cause::Missing,
-    ];
-
     /// Its number in messages.
     pub(super) fn number(self) -> u8 {
         1 + Cause::ALL.iter().position(|cause| *cause == self).expect("all of them") as u8

@@ -46,17 +46,10 @@ pub(crate) fn store_config() -> StoreConfig {
         in_flight_max: 4,
     };
     StoreConfig {
-        log,
         overlay_generation_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         checkpoint_interval_nanos: 300 * Nanos::PER_MILLI,
-        overlay_fill_percent: 50,
-        log_fill_percent: 50,
-        checkpoints_off: false,
-        log_has_reach: true,
-        merge_slice_micros: 200,
-        checkpoint_rest_nanos: 0,
-        marker_nanos: 5 * Nanos::PER_MILLI,
+        ..StoreConfig::new(log)
     }
 }
 

@@ -61,8 +61,7 @@ use observe::Observer;
 use request::Requests;
 use request::caller::Caller;
 
-/// The index of the listener for peers. The other listener is for clients.
-pub const PEER_LISTENER: usize = 1;
+pub use crate::machine::PEER_LISTENER;
 
 /// What a shard needs to know about its node.
 #[derive(Clone, Debug)]

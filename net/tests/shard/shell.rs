@@ -138,17 +138,10 @@ impl SimConfig {
         log.reserve_bytes = self.segment_bytes;
         log.validate().expect("a valid log");
         StoreConfig {
-            log,
             overlay_generation_bytes: self.generation_bytes,
             cache_bytes: self.cache_bytes,
             checkpoint_interval_nanos: self.checkpoint_interval_nanos,
-            overlay_fill_percent: 50,
-            log_fill_percent: 50,
-            checkpoints_off: false,
-            log_has_reach: true,
-            merge_slice_micros: 200,
-            checkpoint_rest_nanos: 0,
-            marker_nanos: 5 * Nanos::PER_MILLI,
+            ..StoreConfig::new(log)
         }
     }
 }

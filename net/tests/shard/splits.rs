@@ -79,31 +79,31 @@ struct Row {
 }
 
 /// A table of three partition keys, and what is in it, in its order.
-struct Ledger {
+struct Fixture {
     sim: Sim,
     client: Client,
     table: TableDescription,
     items: BTreeMap<KeyBuf, Row>,
 }
 
-impl Ledger {
-    fn new(seed: u64) -> Ledger {
+impl Fixture {
+    fn new(seed: u64) -> Fixture {
         let mut sim = Sim::new(SimConfig::SMALL, seed);
         let table = sim.create_table("ledger", Some(b'S'), 1);
         let client = sim.connect(0);
-        let mut ledger = Ledger { sim, client, table, items: BTreeMap::new() };
+        let mut fixture = Fixture { sim, client, table, items: BTreeMap::new() };
         for pk in PARTITION_KEYS {
             for n in (0..60).step_by(2) {
                 let sk = sort_key(n);
                 let item = Item::new().with("pk", pk).with("sk", sk.as_str());
                 let item = if n % 3 == 0 { item.with("third", 1) } else { item };
-                let written = ledger.sim.call(client, &put(ledger.table.id.0, &bytes(&item)));
+                let written = fixture.sim.call(client, &put(fixture.table.id.0, &bytes(&item)));
                 assert_eq!(written, Reply::Written(None));
-                let key = encoded(&ledger.table, pk, &sk);
-                ledger.items.insert(key, Row { key: key_with(pk, sk), item, third: n % 3 == 0 });
+                let key = encoded(&fixture.table, pk, &sk);
+                fixture.items.insert(key, Row { key: key_with(pk, sk), item, third: n % 3 == 0 });
             }
         }
-        ledger
+        fixture
     }
 
     /// Most often inside a partition key: behind one that is there, or none.
@@ -232,22 +232,22 @@ fn third() -> Condition {
 #[test]
 fn every_item_comes_once_and_in_order_wherever_partitions_divide_meanwhile() {
     for seed in 0..or_soak(4, 12) {
-        let mut ledger = Ledger::new(seed);
+        let mut fixture = Fixture::new(seed);
         for _ in 0..25 {
-            ledger.query();
-            ledger.query();
-            ledger.scan();
+            fixture.query();
+            fixture.query();
+            fixture.scan();
         }
-        assert!(ledger.sim.hosts[0].shard.store().groups.list().count() > 4, "it was divided");
+        assert!(fixture.sim.hosts[0].shard.store().groups.list().count() > 4, "it was divided");
     }
 }
 
 #[test]
 fn a_table_grows_from_one_partition_to_many_and_no_request_fails() {
     const BYTES_MAX: u64 = 100 << 10;
-    let mut ledger = Ledger::new(60);
-    let (id, client) = (ledger.table.id.0, ledger.client);
-    let sim = &mut ledger.sim;
+    let mut fixture = Fixture::new(60);
+    let (id, client) = (fixture.table.id.0, fixture.client);
+    let sim = &mut fixture.sim;
     sim.hosts[0].shard.set_split_bytes(Some(BYTES_MAX));
     let row = |n: usize| {
         // Every third item has the same partition key.
@@ -300,16 +300,16 @@ fn a_table_grows_from_one_partition_to_many_and_no_request_fails() {
 
 #[test]
 fn keys_that_change_groups_wait_beside_all_others() {
-    let mut ledger = Ledger::new(40);
-    let (id, client) = (ledger.table.id.0, ledger.client);
-    let rows: Vec<Row> = ledger.items.values().cloned().collect();
+    let mut fixture = Fixture::new(40);
+    let (id, client) = (fixture.table.id.0, fixture.client);
+    let rows: Vec<Row> = fixture.items.values().cloned().collect();
     let [lower, .., upper] = &rows[..] else { panic!("there are many") };
-    let middle = ledger.items.keys().nth(45).expect("ninety").clone();
+    let middle = fixture.items.keys().nth(45).expect("ninety").clone();
     let cut = Separator::behind_key(middle.as_key()).expect("a short key");
-    ledger.sim.steps(2_000);
-    ledger.sim.hosts[0].hold_log = true;
-    ledger.sim.divide(&cut);
-    let sim = &mut ledger.sim;
+    fixture.sim.steps(2_000);
+    fixture.sim.hosts[0].hold_log = true;
+    fixture.sim.divide(&cut);
+    let sim = &mut fixture.sim;
     let read = sim.ask(client, &get(id, &upper.key));
     let written = sim.ask(client, &put(id, &bytes(&upper.item.clone().with("new", 1))));
     let both = vec![
@@ -576,7 +576,7 @@ fn a_clusters_table_grows_from_one_partition_to_several_and_all_of_them_stay() {
 
 #[test]
 fn a_divided_table_whose_pages_are_damaged_is_deleted_and_its_shard_goes_on() {
-    let Ledger { mut sim, table, .. } = Ledger::new(95);
+    let Fixture { mut sim, table, .. } = Fixture::new(95);
     sim.stop();
     let mut sim = sim.after_kill();
     let client = sim.connect(0);

@@ -143,6 +143,26 @@ pub struct StoreConfig {
     pub marker_nanos: u64,
 }
 
+impl StoreConfig {
+    /// Settings for a store that no earlier release has opened, as in tests and simulations.
+    #[must_use]
+    pub fn new(log: LogConfig) -> StoreConfig {
+        StoreConfig {
+            log,
+            overlay_generation_bytes: 8 << 20,
+            cache_bytes: 64 << 20,
+            checkpoint_interval_nanos: 30 * Nanos::PER_SECOND,
+            overlay_fill_percent: 50,
+            log_fill_percent: 50,
+            checkpoints_off: false,
+            log_has_reach: true,
+            merge_slice_micros: 200,
+            checkpoint_rest_nanos: 0,
+            marker_nanos: 5 * Nanos::PER_MILLI,
+        }
+    }
+}
+
 /// The advice in every error about a full disk.
 pub const HOW_TO_FREE_SPACE: &str = "add disk space, or delete items, an index or a table, or disable a stream, which keeps deleted items";
 

@@ -138,17 +138,12 @@ fn store_config(shard: ShardId, node_id: u128, variant: Variant) -> StoreConfig 
     };
     debug_assert!(log.validate().is_ok());
     let small = StoreConfig {
-        log,
         overlay_generation_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         checkpoint_interval_nanos: CHECKPOINT_NANOS,
-        overlay_fill_percent: 50,
-        log_fill_percent: 50,
-        checkpoints_off: false,
-        log_has_reach: true,
-        merge_slice_micros: 200,
         checkpoint_rest_nanos: 4 * Nanos::PER_MILLI,
         marker_nanos: variant.marker_nanos,
+        ..StoreConfig::new(log)
     };
     if !variant.is_under_load {
         return small;

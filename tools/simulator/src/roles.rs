@@ -22,10 +22,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use forebay_core::planted::{self, Bug};
-use forebay_net::gac::{Gac, GacMetrics};
 use forebay_net::machine::Machine;
-use forebay_net::memds::{Memds, MemdsMetrics};
-use forebay_net::router::{Router, RouterContext, RouterMetrics};
+use forebay_router::gac::{Gac, GacMetrics};
+use forebay_router::memds::{Memds, MemdsMetrics};
+use forebay_router::router::{Router, RouterContext, RouterMetrics};
 use forebay_storage::sim_disk::SimRandom;
 
 use super::archive::Archiving;

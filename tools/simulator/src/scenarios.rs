@@ -40,34 +40,26 @@ pub(super) const PLOT_NANOS: (u64, u64) = (1_600 * MILLI, 3_500 * MILLI);
 /// Until a member that hears its leader no more misses it: a lease, and a little.
 const MISSED_NANOS: (u64, u64) = (410 * MILLI, 700 * MILLI);
 
-/// A targeted fault scenario.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plot {
-    /// One that lags behind may be elected.
-    Succession,
-    /// A promise is told of, and forgotten if it was not durable.
-    Coup,
-    /// A supporter restarts and knows nothing of its support.
-    Amnesia,
-    /// A member stands for election before its time.
-    Usurper,
-    /// Power is lost inside a checkpoint.
-    TornCheckpoint,
-    /// Power is lost while the log is behind what a checkpoint contains.
-    LogBehind,
+forebay_core::listed_enum! {
+    /// A targeted fault scenario.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Plot {
+        /// One that lags behind may be elected.
+        Succession,
+        /// A promise is told of, and forgotten if it was not durable.
+        Coup,
+        /// A supporter restarts and knows nothing of its support.
+        Amnesia,
+        /// A member stands for election before its time.
+        Usurper,
+        /// Power is lost inside a checkpoint.
+        TornCheckpoint,
+        /// Power is lost while the log is behind what a checkpoint contains.
+        LogBehind,
+    }
 }
 
 impl Plot {
-    /// All of them.
-    pub(super) const ALL: [Plot; 6] = [
-        Plot::Succession,
-        Plot::Coup,
-        Plot::Amnesia,
-        Plot::Usurper,
-        Plot::TornCheckpoint,
-        Plot::LogBehind,
-    ];
-
     /// In words.
     pub(super) fn describe(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! `recover`: disaster recovery from one data directory.
+//! `recover`: salvages one data directory.
 //!
 //! ```text
 //!   recover DIR         ─► scan ─► report                        changes nothing
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 
 use forebay_core::ids::GroupId;
 use forebay_core::plural::counted;
-use forebay_net::node::recover::{self, Found, Stage};
+use forebay_net::node::salvage::{self, Found, Stage};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::node::cluster_node;
 use forebay_server::{console, superseded};
@@ -124,7 +124,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, message));
     }
     let mut bars = Bars::default();
-    let found = recover::look(&remaking, &mut |stage, done, total| bars.show(stage, done, total))?;
+    let found = salvage::look(&remaking, &mut |stage, done, total| bars.show(stage, done, total))?;
     bars.end();
     let report = report(&found);
     console::print(&report);
@@ -151,7 +151,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if remaking.plan().is_none() || !directory.join(REPORT).exists() {
         replace_file(&directory, REPORT_NEW, REPORT, report.as_bytes())?;
     }
-    let plan = recover::make(remaking, &found, args.replace, &mut |stage, done, total| {
+    let plan = salvage::make(remaking, &found, args.replace, &mut |stage, done, total| {
         bars.show(stage, done, total)
     })?;
     bars.end();

@@ -5,14 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_net::gac::GacServer;
-use forebay_net::memds::MemdsServer;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
 use forebay_net::ring::RingError;
-use forebay_net::role::{RoleConfig, RoleError};
-use forebay_net::router::{DynamoDbConfig, DynamoDbEndpoint, RouterConfig, RouterServer};
 use forebay_net::tls::TlsFiles;
+use forebay_router::gac::GacServer;
+use forebay_router::memds::MemdsServer;
+use forebay_router::role::{RoleConfig, RoleError};
+use forebay_router::router::{DynamoDbConfig, DynamoDbEndpoint, RouterConfig, RouterServer};
 use forebay_server::exit::Failure;
 use forebay_server::node::lifecycle::Running;
 

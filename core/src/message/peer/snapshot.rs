@@ -56,35 +56,25 @@ const ORIGIN_TAG: u8 = 255;
 const _: () = assert!(PART_BYTES_MAX + 4096 < FRAME_BYTES_MAX);
 const _: () = assert!(ENCODED_KEY_BYTES_MAX <= u16::MAX as usize);
 
-/// What a [`SnapshotNote`] says. The numbers are the wire's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[repr(u8)]
-pub enum NoteKind {
-    /// A leader to a log replica: keep state from now on; ask me, or another, for a snapshot at
-    /// `slot` or later.
-    Offer = 1,
-    /// A receiver to its source: let go of what you hold for this transfer.
-    Done = 2,
-    /// A source: my checkpoint does not reach that slot yet; ask again in a while.
-    NotYet = 3,
-    /// A source: this transfer is not known here (any more); begin anew.
-    Unknown = 4,
-    /// A source: enough others are being served; ask again in a while.
-    Busy = 5,
-    /// A source: nothing is to be had here; ask another.
-    NotHere = 6,
-}
-
-impl NoteKind {
-    /// Every kind.
-    pub const ALL: [NoteKind; 6] = [
-        NoteKind::Offer,
-        NoteKind::Done,
-        NoteKind::NotYet,
-        NoteKind::Unknown,
-        NoteKind::Busy,
-        NoteKind::NotHere,
-    ];
+crate::listed_enum! {
+    /// What a [`SnapshotNote`] says. The numbers are the wire's.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+    #[repr(u8)]
+    pub enum NoteKind {
+        /// A leader to a log replica: keep state from now on; ask me, or another, for a snapshot at
+        /// `slot` or later.
+        Offer = 1,
+        /// A receiver to its source: let go of what you hold for this transfer.
+        Done = 2,
+        /// A source: my checkpoint does not reach that slot yet; ask again in a while.
+        NotYet = 3,
+        /// A source: this transfer is not known here (any more); begin anew.
+        Unknown = 4,
+        /// A source: enough others are being served; ask again in a while.
+        Busy = 5,
+        /// A source: nothing is to be had here; ask another.
+        NotHere = 6,
+    }
 }
 
 /// "Give me the part that begins after this key."

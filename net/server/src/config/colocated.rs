@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::plan::Auto;
-use forebay_net::router::{RouterConfig, THREADS_MAX};
+use forebay_router::router::{RouterConfig, THREADS_MAX};
 use serde::Deserialize;
 
 use crate::address;

@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use forebay_net::router::DynamoDbConfig;
 use forebay_net::tls::{HttpsFiles, TlsFiles};
+use forebay_router::router::DynamoDbConfig;
 use serde::Deserialize;
 
 use crate::address;

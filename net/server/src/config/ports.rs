@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use forebay_core::plural::counted;
 use forebay_net::node::config::NodeConfig;
-use forebay_net::router::RouterConfig;
+use forebay_router::router::RouterConfig;
 
 use super::colocated::ColocatedConfig;
 

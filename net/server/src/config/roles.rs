@@ -9,9 +9,9 @@ use forebay_core::identity::{ClusterId, Guard};
 use forebay_net::client::guard::SharedGuard;
 use forebay_net::node::hardware::Hardware;
 use forebay_net::node::plan::{Auto, threads_alone};
-use forebay_net::role::RoleConfig;
-use forebay_net::router::RouterConfig;
 use forebay_net::tls::TlsFiles;
+use forebay_router::role::RoleConfig;
+use forebay_router::router::RouterConfig;
 use serde::Deserialize;
 
 use crate::address;

@@ -14,15 +14,15 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_net::gac::GacServer;
-use forebay_net::memds::MemdsServer;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, log_span};
 use forebay_net::replication::Topology;
-use forebay_net::role::RoleConfig;
-use forebay_net::router::{DynamoDbEndpoint, RouterConfig, RouterServer};
 use forebay_net::tls::NodeTls;
+use forebay_router::gac::GacServer;
+use forebay_router::memds::MemdsServer;
+use forebay_router::role::RoleConfig;
+use forebay_router::router::{DynamoDbEndpoint, RouterConfig, RouterServer};
 
 use crate::address::{local, shifted};
 use crate::config::canary::Targets;

@@ -23,7 +23,7 @@ use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, cores, log_span};
 use forebay_net::replication::Topology;
 use forebay_net::ring;
-use forebay_net::router::DynamoDbEndpoint;
+use forebay_router::router::DynamoDbEndpoint;
 use forebay_services::host;
 use forebay_storage::directory::DataDirectory;
 

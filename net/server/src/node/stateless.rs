@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use forebay_net::gac::GacServer;
-use forebay_net::memds::MemdsServer;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
-use forebay_net::role::{RoleError, RoleServer};
-use forebay_net::router::{DynamoDbEndpoint, RouterServer};
+use forebay_router::gac::GacServer;
+use forebay_router::memds::MemdsServer;
+use forebay_router::role::{RoleError, RoleServer};
+use forebay_router::router::{DynamoDbEndpoint, RouterServer};
 
 use crate::config::roles::Role;
 use crate::exit::{Exit, Failure};
@@ -50,7 +50,7 @@ impl From<RoleError> for Failure {
     }
 }
 
-impl<R: forebay_net::role::Role> Running for RoleServer<R> {
+impl<R: forebay_router::role::Role> Running for RoleServer<R> {
     fn native_addrs(&self) -> Vec<SocketAddr> {
         vec![self.addr()]
     }

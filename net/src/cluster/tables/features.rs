@@ -21,8 +21,8 @@ use forebay_core::table::{
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
+use crate::change_order::ChangeOrder;
 use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
-use crate::journal::Journal;
 
 const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// A derived table begins with its base table's number of partitions, up to this. It splits as it grows.
@@ -41,14 +41,14 @@ pub(crate) struct Deriving {
     retry_at: Option<Nanos>,
     /// Odd, so that it is never 0.
     generation: u64,
-    journal: Journal<TableId>,
+    journal: ChangeOrder<TableId>,
 }
 
 impl Deriving {
     pub(crate) fn new(random_seed: u64) -> Deriving {
         Deriving {
             generation: random_seed | 1,
-            journal: Journal::new(random_seed),
+            journal: ChangeOrder::new(random_seed),
             ..Deriving::default()
         }
     }
@@ -112,7 +112,7 @@ impl Deriving {
     }
 
     /// The changes of derived tables, and of tables that have or had features.
-    pub(crate) fn journal(&self) -> &Journal<TableId> {
+    pub(crate) fn journal(&self) -> &ChangeOrder<TableId> {
         &self.journal
     }
 }

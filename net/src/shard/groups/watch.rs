@@ -14,7 +14,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Groups;
-use crate::journal::Journal;
+use crate::change_order::ChangeOrder;
 use crate::partition::{LocalTables, Partition};
 
 /// How often the status of a busy queue is reported.
@@ -39,7 +39,7 @@ struct Tombstones {
 /// What the services that follow this shard's queues have yet to learn.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Watch {
-    pub(in crate::shard) journal: Journal<News>,
+    pub(in crate::shard) journal: ChangeOrder<News>,
     /// The groups that are in the journal, with their ids.
     listed: BTreeMap<GroupOrdinal, u64>,
     /// The groups whose status is reported at `report_at`.
@@ -55,7 +55,7 @@ pub(in crate::shard) struct Watch {
 
 impl Watch {
     pub(super) fn new(random_seed: u64) -> Watch {
-        Watch { journal: Journal::new(random_seed), ..Watch::default() }
+        Watch { journal: ChangeOrder::new(random_seed), ..Watch::default() }
     }
 
     /// Orders the responses, which may overtake each other.

@@ -59,27 +59,21 @@ const NODE: u128 = 0xfeed;
 
 /// So little of everything that log, memory and cache run out all the time.
 fn tiny() -> StoreConfig {
+    let log = LogConfig {
+        shard: ShardId(3),
+        log_id: 0x1122_3344_5566_7788,
+        segment_bytes: 96 << 10,
+        segments: 4,
+        record_bytes_max: 40 << 10,
+        reserve_bytes: 16 << 10,
+        batch_bytes_max: 16 << 10,
+        in_flight_max: 3,
+    };
     StoreConfig {
-        log: LogConfig {
-            shard: ShardId(3),
-            log_id: 0x1122_3344_5566_7788,
-            segment_bytes: 96 << 10,
-            segments: 4,
-            record_bytes_max: 40 << 10,
-            reserve_bytes: 16 << 10,
-            batch_bytes_max: 16 << 10,
-            in_flight_max: 3,
-        },
         overlay_generation_bytes: 128 << 10,
         cache_bytes: crate::cache::BUDGET_BYTES_MIN,
         checkpoint_interval_nanos: Nanos::PER_SECOND,
-        overlay_fill_percent: 50,
-        log_fill_percent: 50,
-        checkpoints_off: false,
-        log_has_reach: true,
-        merge_slice_micros: 200,
-        checkpoint_rest_nanos: 0,
-        marker_nanos: 5 * Nanos::PER_MILLI,
+        ..StoreConfig::new(log)
     }
 }
 

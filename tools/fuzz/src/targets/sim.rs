@@ -50,17 +50,11 @@ fn config(record_bytes_max: u32) -> StoreConfig {
         in_flight_max: 2,
     };
     StoreConfig {
-        log,
         overlay_generation_bytes: 2 << 20,
         cache_bytes: 1 << 20,
         checkpoint_interval_nanos: CHECKPOINT_NANOS,
-        overlay_fill_percent: 50,
-        log_fill_percent: 50,
-        checkpoints_off: false,
-        log_has_reach: true,
-        merge_slice_micros: 200,
-        checkpoint_rest_nanos: 0,
         marker_nanos: Nanos::PER_MILLI,
+        ..StoreConfig::new(log)
     }
 }
 

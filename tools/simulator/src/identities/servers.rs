@@ -12,15 +12,15 @@ use forebay_core::identity::{ClusterId, Guard};
 use forebay_core::version::ClusterVersion;
 use forebay_net::admin::AdminCommand;
 use forebay_net::client::guard::SharedGuard;
-use forebay_net::gac::Gac;
 use forebay_net::locator::{Locator, Obstacle, Outcome, Setup, Surroundings};
 use forebay_net::machine::Machine;
-use forebay_net::memds::Memds;
-use forebay_net::node::recover::recover_shard;
+use forebay_net::node::salvage::salvage_shard;
 use forebay_net::replication::{Lineage, Topology, TopologyNode};
-use forebay_net::role::AddressList;
-use forebay_net::router::{Router, RouterContext};
 use forebay_net::shard::ShardMessage;
+use forebay_router::gac::Gac;
+use forebay_router::memds::Memds;
+use forebay_router::role::AddressList;
+use forebay_router::router::{Router, RouterContext};
 use forebay_storage::directory::Plan;
 use forebay_storage::sim_disk::SimRandom;
 
@@ -150,7 +150,7 @@ impl Servers<'_> {
         let [node_id, cluster_id] = [(); 2].map(|()| draw_id(&mut self.random));
         let (old_id, node) = (self.world.site(server).id, &mut self.world.nodes[server]);
         let (plan, now) = (Plan { node_id, cluster_id }, node.shell.clock.local(self.world.now));
-        recover_shard(node.store_config(), old_id, &plan, &mut node.disk, now)
+        salvage_shard(node.store_config(), old_id, &plan, &mut node.disk, now)
             .expect("the disk is intact");
         let lineage = node.topology.as_deref().filter(|_| replaces).map(Lineage::replacing);
         self.world.site_mut(server).id = node_id;

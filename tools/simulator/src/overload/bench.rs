@@ -12,7 +12,7 @@ use forebay_core::table::{Features, Index, KeySchema, KeyType, Projected, from_j
 use forebay_core::time::Nanos;
 use forebay_net::machine::Machine;
 use forebay_net::metrics::ShardMetrics;
-use forebay_net::router::{DynamoDbConfig, Router, RouterContext};
+use forebay_router::router::{DynamoDbConfig, Router, RouterContext};
 use forebay_services::{CallError, Coordinator, Pump, PumpOptions, Reply, Request, Transport};
 
 use super::clients::{Clients, Load};

@@ -1,0 +1,15 @@
+//! The io_uring event loop, the links between shards, and TLS. Nothing here knows a shard or a router.
+//!
+//! A server's logic is a [`machine::Machine`]: it takes events, returns effects, and makes no system calls. [`ring`]
+//! drives it in production, and the simulator drives the same code.
+#![allow(missing_docs, reason = "this is no API: an item is public only for the servers' crates")]
+
+pub mod lane;
+pub mod large_buffers;
+pub mod link;
+pub mod machine;
+pub mod rejections;
+pub mod ring;
+pub mod tls;
+
+use forebay_client::frame;
