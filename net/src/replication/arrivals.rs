@@ -147,10 +147,10 @@ impl Members {
         entries: impl ExactSizeIterator<Item = Entry<'a>> + Clone,
         now: Nanos,
     ) {
-        // One entry is enough for the replica to report a gap. Only the replica can judge a new leader's first message.
+        // The replica reports a gap without any entry. Only the replica can judge a new leader's first message.
         let held = ballot_of(message).map(|it| self.get(ordinal).replica.taken_upto(it));
         let has_gap = held.is_some_and(|it| it > Slot(0) && leaves_gap(message, it));
-        let entries = entries.take(if has_gap { 1 } else { usize::MAX });
+        let entries = entries.take(if has_gap { 0 } else { usize::MAX });
         let staged = self.stage(store, ordinal, from, message, entries.clone(), now);
         if let (true, Message::Accept { .. }) = (staged.is_full, message) {
             self.keep(

@@ -180,10 +180,10 @@ fn entries_after_a_gap_do_not_use_up_a_followers_memory() {
     };
     let from = (member(1), peer_of(1, ShardId(0)));
     let Node { replication, store, group, .. } = &mut world.nodes[0];
-    for slots in [1..2, 50..150] {
+    for (slots, staged) in [(1..2, Units::write(0, 8_000)), (50..150, Units::default())] {
         let first = Slot(u64::from(slots.start));
         let message = Message::Accept { ballot, first, chosen: Slot(0), trim: Slot(0) };
         replication.members.hand_in(store, *group, from, &message, slots.map(entry), world.now);
-        assert_eq!(replication.members.taken_in(), Units::write(0, 8_000), "one entry is staged");
+        assert_eq!(replication.members.taken_in(), staged);
     }
 }
