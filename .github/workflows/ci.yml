@@ -32,7 +32,7 @@ jobs:
           init-shell: none
       - run: git config --system --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
-      - run: bash .ci/policy
+      - run: bash .ci/policy advisories
       - run: bash .ci/run
       - name: Build and try the release files
         if: github.ref_type == 'tag'
