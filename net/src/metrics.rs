@@ -484,6 +484,10 @@ shard_metrics! {
     Counter consumed_read_half_units;
     /// Capacity used by writes, in units.
     Counter consumed_write_units;
+    /// Bytes read by vector searches.
+    Counter consumed_search_bytes;
+    /// Pages of vector searches that had to wait because of their partition's limit.
+    Counter searches_delayed;
     /// Reads throttled by their table's capacity.
     Counter reads_throttled;
     /// Writes throttled by their table's capacity.

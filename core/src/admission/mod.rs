@@ -14,6 +14,7 @@
 //! | `capacity` | a table's capacity mode |
 //! | `width` | how wide partitions may be for a capacity, and their weights |
 //! | `bucket` | the token bucket; a partition's allocated and burst capacity |
+//! | `searches` | the limit of vector searches, which are metered in bytes |
 //! | `reservations` | retry delays, and the units reserved for throttled requests |
 //! | `share` | one shard's share of a table's capacity |
 //! | `grants` | how a GAC server distributes a table's capacity |
@@ -27,6 +28,7 @@ mod capacity;
 mod grants;
 mod load_split;
 mod reservations;
+mod searches;
 mod shard;
 mod share;
 #[cfg(test)]
@@ -53,6 +55,8 @@ pub struct Caps {
     pub partition_read_units: u64,
     /// Write units a second of one partition of a table that has a limit.
     pub partition_write_units: u64,
+    /// Bytes a second that vector searches may read from one replica of such a partition.
+    pub partition_search_bytes: u64,
     /// Read units a second of all partitions of a shard together; a write unit counts as three.
     /// Below this, a partition may spend its burst capacity.
     pub shard_units: u64,
@@ -61,7 +65,7 @@ pub struct Caps {
 impl Default for Caps {
     /// The partition limits are DynamoDB's, and a shard can serve ten such partitions.
     fn default() -> Caps {
-        Caps { partition_read_units: 3_000, partition_write_units: 1_000, shard_units: 30_000 }
+        Caps { partition_read_units: 3_000, partition_write_units: 1_000, partition_search_bytes: 1_000_000_000, shard_units: 30_000 }
     }
 }
 

@@ -20,8 +20,9 @@ use std::collections::BTreeSet;
 
 use super::bucket::{Bucket, Partition, UNIT, UNIT_A_SECOND, amount};
 use super::reservations::{BucketState, Reservations, WAIT_NANOS_MAX};
+use super::searches::SearchBucket;
 use super::share::{GRANT_NANOS, Share, WHOLE};
-use super::{BURST_SECONDS, Capacity, Caps, Grant, Operation, Report, Units, Used};
+use super::{BURST_SECONDS, Capacity, Caps, Grant, Operation, READ_UNIT_BYTES, Report, Units, Used};
 use crate::ids::{IdMap, TableId};
 use crate::liveness::Peer;
 use crate::time::Nanos;
@@ -72,7 +73,7 @@ pub struct Throttle {
     pub cause: Cause,
     /// Reads or writes.
     pub operation: Operation,
-    /// The limit, in units a second.
+    /// The limit, in units a second, or in bytes for a vector search.
     pub limit: u64,
     /// The retry delay.
     pub retry_after_nanos: u64,
@@ -113,6 +114,12 @@ pub struct Consumed {
     pub throttled: [u64; 2],
     /// The requests among them that exceeded the partition's limit.
     pub throttled_by_partition: [u64; 2],
+    /// The bytes that vector searches have read.
+    pub search_bytes: u64,
+    /// Pages of searches that exceeded the partition's limit. Their routers wait, and send them again.
+    pub searches_delayed: u64,
+    /// Requests that were queued for their share of the shard, or behind a lagging index or stream.
+    pub queued: u64,
 }
 
 #[derive(Debug)]
@@ -137,6 +144,20 @@ impl Consumed {
         all.into_iter().flatten().filter(|(_, count)| *count > 0)
     }
 
+    /// Requests that had to wait for capacity.
+    #[must_use]
+    pub fn waited(&self) -> u64 {
+        self.searches_delayed + self.queued
+    }
+
+    /// The work for the shard, in half read units. A search counts like an eventually consistent Scan.
+    #[inline]
+    #[must_use]
+    pub fn work_halves(&self) -> u64 {
+        let [reads, writes] = self.units;
+        reads.halves + READS_A_WRITE * writes.halves + self.search_bytes.div_ceil(READ_UNIT_BYTES as u64)
+    }
+
     fn since(&self, before: &Consumed) -> Consumed {
         let units = |at: usize| Units { halves: self.units[at].halves - before.units[at].halves };
         let count = |now: [u64; 2], before: [u64; 2]| [now[0] - before[0], now[1] - before[1]];
@@ -147,6 +168,9 @@ impl Consumed {
                 self.throttled_by_partition,
                 before.throttled_by_partition,
             ),
+            search_bytes: self.search_bytes - before.search_bytes,
+            searches_delayed: self.searches_delayed - before.searches_delayed,
+            queued: self.queued - before.queued,
         }
     }
 }
@@ -171,6 +195,29 @@ struct Limits {
     /// The table's index in [`Admission::metered`].
     index: usize,
     by_operation: [Limited; 2],
+    searches: SearchBucket,
+}
+
+impl Limits {
+    fn new(table: TableId, index: usize, caps: &Caps, now: Nanos) -> Box<Limits> {
+        let by_operation = caps.of_partition().map(|limit| Limited {
+            partition: Partition::new(limit, BURST_SECONDS, now),
+            reservations: Reservations::default(),
+            refilled_at: Nanos(u64::MAX),
+        });
+        let searches = SearchBucket::new(caps.partition_search_bytes, now);
+        Box::new(Limits { table, index, by_operation, searches })
+    }
+}
+
+/// The state of the group with this ordinal, which is added if necessary.
+#[inline]
+fn group_at(groups: &mut Vec<Group>, ordinal: u32) -> &mut Group {
+    let number = ordinal as usize;
+    if groups.len() <= number {
+        groups.resize_with(number + 1, Group::default);
+    }
+    &mut groups[number]
 }
 
 #[derive(Debug)]
@@ -354,19 +401,8 @@ impl Admission {
         let metered = &mut self.metered[index];
         let (cost, at) = (amount(minimum), operation as usize);
         let limits = self.caps.of_partition();
-        let new = || {
-            let by_operation = limits.map(|limit| Limited {
-                partition: Partition::new(limit, BURST_SECONDS, now),
-                reservations: Reservations::default(),
-                refilled_at: Nanos(u64::MAX),
-            });
-            Box::new(Limits { table, index, by_operation })
-        };
-        let number = group as usize;
-        if self.groups.len() <= number {
-            self.groups.resize_with(number + 1, Group::default);
-        }
-        let Group { consumed, limits: known, .. } = &mut self.groups[number];
+        let new = || Limits::new(table, index, &self.caps, now);
+        let Group { consumed, limits: known, .. } = group_at(&mut self.groups, group);
         let Limited { partition, reservations, refilled_at } =
             &mut known.get_or_insert_with(new).by_operation[at];
         self.shard.refill(now);
@@ -451,11 +487,8 @@ impl Admission {
         paid: Units,
         total: Option<Units>,
     ) {
-        let (number, at) = (group as usize, operation as usize);
-        if self.groups.len() <= number {
-            self.groups.resize_with(number + 1, Group::default);
-        }
-        let Group { consumed, limits, .. } = &mut self.groups[number];
+        let at = operation as usize;
+        let Group { consumed, limits, .. } = group_at(&mut self.groups, group);
         consumed.units[at] += part;
         self.all.units[at] += part;
         let cost = amount(part);
@@ -477,6 +510,38 @@ impl Admission {
                 share.settle(cost - amount(paid));
             }
         }
+    }
+
+    /// Admits a page of a vector search, which is a later one if the search `has_begun`.
+    ///
+    /// # Errors
+    /// The partition's searches have exceeded their limit.
+    pub fn admit_search(&mut self, (table, group): (TableId, u32), has_begun: bool, now: Nanos) -> Result<(), Throttle> {
+        let Group { consumed, limits, .. } = group_at(&mut self.groups, group);
+        limits.take_if(|limits| limits.table != table);
+        let Some(&index) = self.indexes.get(&table) else { return Ok(()) };
+        let limits = limits.get_or_insert_with(|| Limits::new(table, index, &self.caps, now));
+        let Err(retry_after_nanos) = limits.searches.admit(has_begun, now) else { return Ok(()) };
+        consumed.searches_delayed += 1;
+        self.all.searches_delayed += 1;
+        let limit = self.caps.partition_search_bytes;
+        Err(Throttle { cause: Cause::KeyRange, operation: Operation::Read, limit, retry_after_nanos })
+    }
+
+    /// Charges for the bytes that a slice of a vector search has read.
+    pub fn charge_search(&mut self, group: u32, bytes: usize) {
+        let Group { consumed, limits, .. } = group_at(&mut self.groups, group);
+        consumed.search_bytes += bytes as u64;
+        self.all.search_bytes += bytes as u64;
+        if let Some(limits) = limits {
+            limits.searches.take(bytes);
+        }
+    }
+
+    /// See [`Consumed::queued`].
+    pub fn count_queued(&mut self, group: u32) {
+        group_at(&mut self.groups, group).consumed.queued += 1;
+        self.all.queued += 1;
     }
 
     /// Whether a write should look for the size of the item that it replaces.
@@ -571,14 +636,14 @@ impl Admission {
     }
 
     fn used_of(&self, group: &Group) -> Used {
-        let Consumed { units: [reads, writes], throttled_by_partition, .. } = group.last_second;
+        let Consumed { units: [reads, writes], throttled_by_partition, search_bytes, searches_delayed, .. } = group.last_second;
         let percent = |halves: u64, cap: u64| halves * 50 / cap.max(1);
         let [reads_max, writes_max] = self.caps.of_partition();
         let capacity = group.limits.as_ref().map(|limits| self.metered[limits.index].capacity);
         let of_partition = match capacity {
             None => 0,
-            Some(_) if throttled_by_partition != [0; 2] => 100,
-            Some(_) => percent(reads.halves, reads_max).max(percent(writes.halves, writes_max)),
+            Some(_) if throttled_by_partition != [0; 2] || searches_delayed > 0 => 100,
+            Some(_) => percent(reads.halves, reads_max).max(percent(writes.halves, writes_max)).max(search_bytes * 100 / self.caps.partition_search_bytes.max(1)),
         };
         Used {
             of_partition,
@@ -595,7 +660,7 @@ impl Admission {
 
     /// Partitions that were used during the last whole second.
     pub fn active(&self) -> impl Iterator<Item = u32> {
-        let is_used = |group: &Group| group.last_second.units.iter().any(|units| units.halves > 0);
+        let is_used = |group: &Group| group.last_second.work_halves() > 0;
         let groups = (0..).zip(&self.groups);
         groups.filter(move |(_, group)| is_used(group)).map(|(number, _)| number)
     }
@@ -610,8 +675,7 @@ impl Admission {
     #[inline]
     #[must_use]
     pub fn served_halves(&self) -> u64 {
-        let [reads, writes] = self.all.units;
-        reads.halves + READS_A_WRITE * writes.halves
+        self.all.work_halves()
     }
 
     /// The usage of all partitions since the shard started, including those that have left.

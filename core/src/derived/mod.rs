@@ -51,6 +51,15 @@ pub fn index_table_name(table: &str, index: &str) -> String {
     name(INDEX_PREFIX, &[table, index])
 }
 
+/// The name of the index that the table `derived` holds, if that is an index of `table`. A long name is shortened.
+#[must_use]
+pub fn index_name_in<'n>(derived: &'n str, table: &str) -> Option<&'n str> {
+    let short = &table[..table.floor_char_boundary(NAME_BYTES_MAX)];
+    let rest = derived.strip_prefix(INDEX_PREFIX)?.strip_prefix(short)?.strip_prefix('.')?;
+    let (index, _) = rest.rsplit_once('.')?;
+    (index.len() == NAME_BYTES_MAX || index_table_name(table, index) == derived).then_some(index)
+}
+
 /// The name of the table that holds a table's streams.
 #[must_use]
 pub fn stream_table_name(table: &str) -> String {

@@ -606,6 +606,9 @@ pub struct TableHeat {
     pub capacity: Capacity,
     /// Of its partitions here the most used ones.
     pub partitions: Vec<PartitionHeat>,
+    /// The same for its indexes, under their own names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<TableHeat>,
     /// What became of those that used more than their part, the newest first.
     #[serde(default)]
     pub splits: Vec<SplitNote>,
@@ -626,6 +629,12 @@ pub struct PartitionHeat {
     pub read_half_units: u64,
     /// Write units.
     pub write_units: u64,
+    /// Bytes that vector searches have read.
+    #[serde(default)]
+    pub search_bytes: u64,
+    /// Requests that had to wait for capacity.
+    #[serde(default)]
+    pub waited: u64,
     /// Reads that were refused because of the table's capacity.
     pub reads_throttled: u64,
     /// Writes that were.
@@ -686,6 +695,12 @@ pub struct TableLoad {
     pub read_half_units: u64,
     /// Write units.
     pub write_units: u64,
+    /// Bytes that vector searches have read.
+    #[serde(default)]
+    pub search_bytes: u64,
+    /// Requests that had to wait for capacity.
+    #[serde(default)]
+    pub waited: u64,
     /// Requests that the table's limit refused, and those that a partition's did.
     pub throttled: (u64, u64),
     /// The partition key that most requests of a partition were for, if one stands out, and how many of a hundred.

@@ -189,6 +189,8 @@ pub struct NodeConfig {
     pub starts_light: bool,
     /// For `dev --throttle`: see [`Shard::set_start_allowance`](crate::shard::Shard::set_start_allowance).
     pub has_start_allowance: bool,
+    /// For `dev --like-dynamodb-local`: see [`Shard::set_hash_seed`](crate::shard::Shard::set_hash_seed).
+    pub hash_seed: Option<[u8; 16]>,
     /// For `dev`: the process starts an archive when a call first needs one.
     pub archives_on_demand: bool,
     /// Of it, for each shard's overlay (both generations). None: a quarter of the shard's share, 4 GiB at
@@ -293,6 +295,7 @@ impl NodeConfig {
             memory_bytes: 512 << 20,
             starts_light: false,
             has_start_allowance: false,
+            hash_seed: None,
             scratch_dir: None,
             scratch_bytes: 64 << 30,
             archives_on_demand: false,
@@ -428,6 +431,7 @@ impl NodeConfig {
         }
         within("partition_read_units", self.caps.partition_read_units, 1, CAP_MAX)?;
         within("partition_write_units", self.caps.partition_write_units, 1, CAP_MAX)?;
+        within("partition_search_bytes", self.caps.partition_search_bytes, 1 << 20, 1 << 40)?;
         within("shard_units", self.caps.shard_units, 1, 100 * CAP_MAX)?;
         // Less than a restart takes would copy for nothing; a month is for ever.
         let seconds = self.replace_after_seconds.into();

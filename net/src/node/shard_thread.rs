@@ -376,6 +376,7 @@ fn open_shard(
     shard.set_write_queue_nanos(u64::from(config.write_queue_millis) * Nanos::PER_MILLI);
     shard.set_archives_on_demand(config.archives_on_demand);
     shard.set_start_allowance(config.has_start_allowance);
+    shard.set_hash_seed(config.hash_seed);
     shard.set_caps(config.caps);
     shard.set_replace_after(u64::from(config.replace_after_seconds) * Nanos::PER_SECOND);
     shard.set_rebuild_after(

@@ -148,6 +148,12 @@ impl Shard {
         self.items.metering.has_start_allowance = has_it;
     }
 
+    /// Gives all new tables this hash seed, and so the same Scan order. It is only for tests: with a known seed, a
+    /// client can choose keys that all fall into one partition.
+    pub fn set_hash_seed(&mut self, seed: Option<[u8; 16]>) {
+        self.control.system.hash_seed = seed;
+    }
+
     /// Sets whether hot partitions are split, or only reported.
     pub fn set_split_by_load(&mut self, splits: bool) {
         self.items.metering.hot.splits = splits;

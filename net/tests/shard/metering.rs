@@ -2,11 +2,13 @@
 
 use forebay_core::admission::{Capacity, Caps, Grant, Operation};
 use forebay_core::expression::UpdateExpression;
+use forebay_core::item::Value;
 use forebay_core::message::{
     AdminRequest, ArchivedGrantsReply, BatchGetRequest, BatchOperation, ErrorCode, GetRequest,
     GrantsRequest, Kind, PageBudget, PageContent, PutRequest, ReturnValues,
 };
 use forebay_core::time::Nanos;
+use forebay_core::vector::{Distance, Probe};
 use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription, SplitNote, TableCapacity};
 use forebay_net::machine::SendBuf;
 use forebay_net::operator::outages;
@@ -584,4 +586,35 @@ fn only_requests_for_items_are_load() {
     };
     let Ok(AdminAnswer::Load(load)) = serde_json::from_slice(&answer) else { panic!("no load") };
     assert_eq!(load.answered.iter().sum::<u64>(), 2);
+}
+
+#[test]
+fn searches_use_no_read_units_wait_at_their_own_limit_and_split_their_partition() {
+    let mut sim = Sim::new(SimConfig::LARGE, 7);
+    sim.hosts[0].shard.set_caps(Caps { partition_search_bytes: 1_000_000, ..Caps::default() });
+    sim.hosts[0].shard.set_split_by_load(true);
+    let (table, client) = (sim.create_table("docs", None, 1).id.0, sim.connect(0));
+    let vector = 1_f32.to_le_bytes().repeat(256);
+    for number in 0..100 {
+        let row = item(&number.to_string(), 0).with("v", Value::B(vector.clone()));
+        sim.call(client, &put(table, &bytes(&row)));
+    }
+    capacity(&mut sim, client, "docs", Some(provisioned(1, 1)));
+    let probe = Probe { attribute: "v".to_owned(), vector, distance: Distance::Euclidean, top_k: 1, rank_bound: 0.0 };
+    let budget = PageBudget { content: PageContent::Nearest, ..PageBudget::default() };
+    let preamble = [&budget.preamble()[..], &probe.to_bytes()].concat();
+    let served = [(); 10].map(|()| {
+        sim.now = sim.now + Nanos::PER_SECOND;
+        sim.steps(4);
+        let is_served = |_: &u32| {
+            let asked = sim.ask_within(client, &preamble, &scan(table));
+            matches!(sim.wait(client, asked), Reply::Counted(..))
+        };
+        (0..14).filter(is_served).count()
+    });
+    // A search reads a tenth of the limit. After the split, this page of it reads half as much.
+    assert!((9..=11).contains(&served[1]) && served[9] == 14, "{served:?}");
+    let metrics = &sim.hosts[0].metrics;
+    assert!(metrics.searches_delayed.get() > 0 && metrics.consumed_search_bytes.get() > 5_000_000);
+    assert_eq!(metrics.consumed_read_half_units.get(), 0);
 }

@@ -1,7 +1,7 @@
 //! The rounds of SearchVectors.
 
 use forebay_core::item::Item;
-use forebay_core::message::{ArchivedEventual, PageReply, ScanRequest};
+use forebay_core::message::{ArchivedScanRequest, PageReply};
 use forebay_core::table::Index;
 use forebay_core::vector::{Distance, Probe, VectorSchema};
 
@@ -44,14 +44,14 @@ fn throttle() -> NativeReply {
 }
 
 #[test]
-fn a_throttled_search_continues_where_it_was_with_the_rank_to_beat() {
+fn a_throttled_search_continues_at_the_leader_with_the_rank_to_beat() {
     let mut script = search();
     script.reply(1, throttle()).reply(0, page(&[2.0, 4.0], None)).complete(0, Completion::Slept);
     for (first, bound, page) in
         [(1 << 63, 4.0, page(&[3.0], Some(3 << 62))), (3 << 62, 3.0, page(&[1.0], None))]
     {
         let payload = &script.sent().payload;
-        let scan = &access::<ArchivedEventual<ScanRequest<'_>>>(payload).unwrap().read;
+        let scan = access::<ArchivedScanRequest<'_>>(payload).unwrap();
         assert_eq!((scan.hash_first.to_native(), scan.hash_last.to_native()), (first, u64::MAX));
         assert_eq!(Probe::parse(&payload[16..]).unwrap().rank_bound, bound);
         script.reply(0, page);
@@ -70,5 +70,15 @@ fn a_search_never_responds_without_one_of_its_partitions() {
         search().reply(0, error(ErrorCode::NotLeader, "")).reply(1, page(&[1.0], None)).error().0,
         503
     );
-    assert_eq!(search().reply(0, throttle()).reply(1, throttle()).error().1, "ThrottlingException");
+}
+
+#[test]
+fn a_search_that_gets_no_page_for_a_second_is_throttled() {
+    let (mut script, mut waited_nanos) = (search(), 0);
+    while let Step::Submit(tasks) = &script.reply(0, throttle()).reply(1, throttle()).step {
+        let [Task::Sleep(nanos)] = tasks[..] else { panic!("{tasks:?}") };
+        waited_nanos += nanos;
+        script.complete(0, Completion::Slept);
+    }
+    assert_eq!((waited_nanos / 100_000_000, &*script.error().1), (10, "ThrottlingException"));
 }

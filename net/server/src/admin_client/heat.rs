@@ -23,6 +23,9 @@ pub struct Heat {
     pub partitions: Vec<Partition>,
     /// Split decisions for hot partitions, newest first.
     pub splits: Vec<SplitNote>,
+    /// The same for its indexes, under their own names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<Heat>,
 }
 
 /// Sums the shards' reports for each partition.
@@ -30,7 +33,11 @@ pub fn merge_reports(table: &str, told: Vec<(SocketAddr, TableHeat)>) -> Heat {
     let mut capacity = Capacity::Unmetered;
     let mut partitions: BTreeMap<u64, Partition> = BTreeMap::new();
     let mut splits = Vec::new();
+    let mut indexes = BTreeMap::<String, Vec<_>>::new();
     for (shard, heat) in told {
+        for index in heat.indexes {
+            indexes.entry(index.table.clone()).or_default().push((shard, index));
+        }
         splits.extend(heat.splits);
         if heat.capacity != Capacity::Unmetered {
             capacity = heat.capacity;
@@ -46,6 +53,8 @@ pub fn merge_reports(table: &str, told: Vec<(SocketAddr, TableHeat)>) -> Heat {
             sum.leads |= heat.leads;
             sum.read_half_units += heat.read_half_units;
             sum.write_units += heat.write_units;
+            sum.search_bytes += heat.search_bytes;
+            sum.waited += heat.waited;
             sum.reads_throttled += heat.reads_throttled;
             sum.writes_throttled += heat.writes_throttled;
             for (cause, count) in heat.causes {
@@ -61,8 +70,9 @@ pub fn merge_reports(table: &str, told: Vec<(SocketAddr, TableHeat)>) -> Heat {
     let mut partitions: Vec<Partition> = partitions.into_values().collect();
     partitions.sort_by_key(|Partition { heat, .. }| {
         let hindered = heat.reads_throttled + heat.writes_throttled + heat.lock_conflicts;
-        std::cmp::Reverse((hindered, heat.read_half_units + 6 * heat.write_units))
+        std::cmp::Reverse((hindered + heat.waited, heat.work_halves()))
     });
     splits.sort_by_key(|note| note.seconds_ago);
-    Heat { table: table.to_owned(), capacity, partitions, splits }
+    let indexes = indexes.into_iter().map(|(name, told)| merge_reports(&name, told)).collect();
+    Heat { table: table.to_owned(), capacity, partitions, splits, indexes }
 }

@@ -87,6 +87,7 @@ struct FileConfig {
     index_linger_milliseconds: Option<u32>,
     partition_read_units: Option<u64>,
     partition_write_units: Option<u64>,
+    partition_search_bytes: Option<ByteSize>,
     shard_units: Option<u64>,
     #[serde(default)]
     insecure: bool,
@@ -346,6 +347,7 @@ impl FileConfig {
         set(&mut config.index_linger_millis, self.index_linger_milliseconds);
         set(&mut config.caps.partition_read_units, self.partition_read_units);
         set(&mut config.caps.partition_write_units, self.partition_write_units);
+        set(&mut config.caps.partition_search_bytes, bytes(self.partition_search_bytes));
         set(&mut config.caps.shard_units, self.shard_units);
         if let Some(FileTls { certificate, key, authority, plain_text }) = self.tls {
             config.tls = Some(TlsFiles { certificate, key, authority });

@@ -121,6 +121,9 @@ split_by_load = true
 # partition_read_units = 3000
 # partition_write_units = 1000
 
+# The bytes per second that vector searches may read from each replica of a partition, unless its table is unmetered.
+# partition_search_bytes = 1000000000
+
 # Partitions may use their saved burst capacity while their shard serves fewer read units per second than this.
 # A write unit counts as three.
 # shard_units = 30000

@@ -77,6 +77,8 @@ impl Creation {
 #[derive(Debug, Default)]
 pub(crate) struct Creations {
     pub(in crate::cluster) queue: VecDeque<Creation>,
+    /// Of new tables. None gives each a random one.
+    pub(crate) hash_seed: Option<[u8; 16]>,
 }
 
 impl Creations {
@@ -91,7 +93,7 @@ impl Creations {
             id,
             name: new.name,
             schema: new.schema,
-            hash_seed,
+            hash_seed: self.hash_seed.unwrap_or(hash_seed),
             status: TableStatus::Creating,
             created_unix_millis: new.created_unix_millis,
             founded: false,

@@ -88,6 +88,12 @@ fn is_free(caller: Caller, payload: &[u8]) -> bool {
             .is_some_and(|it| matches!(it.content, PageContent::Totals | PageContent::Delivered))
 }
 
+/// Whether the request is a page of a vector search.
+pub(super) fn is_search(caller: Caller, payload: &[u8]) -> bool {
+    caller.trailer == Trailer::BytesRead
+        && PageBudget::from_payload(payload).is_some_and(|it| it.content == PageContent::Nearest)
+}
+
 /// Whether a router asks for the rest of a page whose first part was admitted.
 pub(super) fn continues_page(caller: Caller, payload: &[u8]) -> bool {
     caller.trailer == Trailer::BytesRead

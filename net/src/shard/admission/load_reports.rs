@@ -4,7 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::admission::{Capacity, Consumed};
+use forebay_core::admission::{Capacity, Consumed, Units};
+use forebay_core::derived::index_name_in;
 use forebay_core::item::ValueRef;
 use forebay_core::key::KeyRef;
 use forebay_core::routing::KeyRange;
@@ -23,12 +24,35 @@ const PERCENT_MIN: u8 = 25;
 const SHOWN_BYTES_MAX: usize = 64;
 /// Partitions that are published every second, the hottest ones.
 const PUBLISHED_MAX: usize = 64;
+/// The same for each index in the response about its table, which can have 30 of them.
+const INDEX_HEAT_MAX: usize = 64;
 
 /// The sort key that puts the hottest partitions first.
 fn rank(consumed: &Consumed, lock_conflicts: u64) -> Reverse<(u64, u64)> {
-    let [reads, writes] = consumed.units;
-    let hindered = consumed.throttled.iter().sum::<u64>() + lock_conflicts;
-    Reverse((hindered, reads.halves + 6 * (writes.halves / 2)))
+    let hindered = consumed.throttled.iter().sum::<u64>() + consumed.waited() + lock_conflicts;
+    Reverse((hindered, consumed.work_halves()))
+}
+
+/// As [`Consumed::work_halves`], from the fields of a report.
+fn work_halves(read_half_units: u64, write_units: u64, search_bytes: u64) -> u64 {
+    let units = [read_half_units, 2 * write_units].map(|halves| Units { halves });
+    Consumed { units, search_bytes, ..Consumed::default() }.work_halves()
+}
+
+impl TableLoad {
+    /// Its reads, writes and searches together, in half read units.
+    #[must_use]
+    pub fn work_halves(&self) -> u64 {
+        work_halves(self.read_half_units, self.write_units, self.search_bytes)
+    }
+}
+
+impl PartitionHeat {
+    /// Its reads, writes and searches together, in half read units.
+    #[must_use]
+    pub fn work_halves(&self) -> u64 {
+        work_halves(self.read_half_units, self.write_units, self.search_bytes)
+    }
 }
 
 /// The lock conflicts of the last second, and the encoded key with the most.
@@ -105,10 +129,10 @@ impl Metering {
             );
         let tables = groups.tables.iter().map(|table| self.table_load(groups, table));
         let is_shown = |load: &TableLoad| {
-            load.capacity != Capacity::Unmetered || load.read_half_units + load.write_units > 0
+            load.capacity != Capacity::Unmetered || load.work_halves() + load.waited > 0
         };
         let mut tables: Vec<TableLoad> = tables.filter(is_shown).collect();
-        tables.sort_by_key(|load| std::cmp::Reverse(load.read_half_units + 6 * load.write_units));
+        tables.sort_by_key(|load| std::cmp::Reverse(load.work_halves()));
         tables.truncate(HEAT_MAX);
         ShardLoad {
             peers: longest_lags(peer_loads(groups)),
@@ -134,6 +158,8 @@ impl Metering {
             let consumed = self.admission.in_last_second(group.0);
             load.read_half_units += consumed.units[0].halves;
             load.write_units += consumed.units[1].halves / 2;
+            load.search_bytes += consumed.search_bytes;
+            load.waited += consumed.waited();
             let by_partition: u64 = consumed.throttled_by_partition.iter().sum();
             load.throttled.0 += consumed.throttled.iter().sum::<u64>() - by_partition;
             load.throttled.1 += by_partition;
@@ -146,16 +172,23 @@ impl Metering {
         load
     }
 
-    /// A table's load on this shard during the last second, for operators.
+    /// The load of a table and its indexes on this shard during the last second, for operators.
     pub(in crate::shard) fn table_heat(&self, groups: &Groups, name: &str) -> TableHeat {
-        let Some(table) = groups.tables.iter().find(|table| table.description.name == name) else {
-            return TableHeat::default();
-        };
+        let indexes = groups.tables.iter().filter_map(|table| {
+            let index = index_name_in(&table.description.name, name)?;
+            Some(self.heat_of(groups, table, index, INDEX_HEAT_MAX))
+        });
+        let table = groups.tables.iter().find(|table| table.description.name == name);
+        let own = table.map(|table| self.heat_of(groups, table, name, HEAT_MAX));
+        TableHeat { indexes: indexes.collect(), ..own.unwrap_or_default() }
+    }
+
+    fn heat_of(&self, groups: &Groups, table: &Table, name: &str, partitions_max: usize) -> TableHeat {
         let mut partitions: Vec<(GroupOrdinal, &KeyRange)> = table.partitions().collect();
         partitions.sort_by_key(|(group, _)| {
             rank(&self.admission.in_last_second(group.0), contention(groups, *group).0)
         });
-        partitions.truncate(HEAT_MAX);
+        partitions.truncate(partitions_max);
         TableHeat {
             table: name.to_owned(),
             capacity: self.admission.capacity(table.description.id).unwrap_or_default(),
@@ -163,7 +196,8 @@ impl Metering {
                 .into_iter()
                 .map(|(group, range)| self.partition_heat(groups, group, range))
                 .collect(),
-            splits: self.split_notes(groups, Some(name)),
+            indexes: Vec::new(),
+            splits: self.split_notes(groups, Some(&table.description.name)),
         }
     }
 
@@ -182,6 +216,8 @@ impl Metering {
             leads: groups.leads(group),
             read_half_units: consumed.units[0].halves,
             write_units: consumed.units[1].halves / 2,
+            search_bytes: consumed.search_bytes,
+            waited: consumed.waited(),
             reads_throttled: consumed.throttled[0],
             writes_throttled: consumed.throttled[1],
             causes: consumed.by_cause().map(|(name, count)| (name.to_owned(), count)).collect(),

@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use forebay_core::admission::{Used, Verdict, Watch, even_cut};
+use forebay_core::random;
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
@@ -25,6 +26,9 @@ use crate::shard::groups::Groups;
 
 /// Verdicts that are kept, the newest ones.
 const NOTES_MAX: usize = 16;
+/// The rows that are sampled in a second of searches at the partition's limit. Each weighs one half unit, so that they
+/// count about as much as the sampled reads or writes at their limits.
+const SEARCH_SAMPLES: u64 = 512;
 
 #[derive(Debug)]
 struct Note {
@@ -44,6 +48,7 @@ pub(in crate::shard) struct HotPartitions {
     /// To be split in the next turn for their tables' capacity, and where.
     too_wide: Vec<(GroupOrdinal, Separator)>,
     notes: VecDeque<Note>,
+    random: u64,
 }
 
 impl HotPartitions {
@@ -69,6 +74,17 @@ impl HotPartitions {
 }
 
 impl Metering {
+    /// Samples the rows that searches read from a watched partition, in proportion to their size. A search has no key of
+    /// its own that could show where the load is.
+    #[inline]
+    pub(in crate::shard) fn sample_searched(&mut self, group: GroupOrdinal, key: &[u8], bytes: usize) {
+        let Some(watch) = self.hot.watched.get_mut(&group) else { return };
+        let interval_bytes = self.admission.caps().partition_search_bytes.div_ceil(SEARCH_SAMPLES);
+        if random::next(&mut self.hot.random) % interval_bytes < bytes as u64 {
+            watch.take(key, 1);
+        }
+    }
+
     /// Updates the watched partitions with the samples of the second that just ended.
     pub(super) fn watch_hot(&mut self, groups: &Groups, drawn: &SampleBatch) {
         // Unless another node can lead one half, a split cannot relieve the shard, so sampling for

@@ -12,14 +12,14 @@
 //! [`Admission::admit`](forebay_core::admission::Admission::admit).
 
 use forebay_core::admission::{Arrival, Capacity, Cause, Operation, Throttle, Units};
-use forebay_core::ids::GroupId;
+use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-use super::cost::{RequestCost, Target, continues_page};
+use super::cost::{RequestCost, Target, continues_page, is_search};
 use super::metering::Metering;
 use crate::refusal::Refusal;
 use crate::replication::Replication;
@@ -39,7 +39,8 @@ impl Items {
         caller: Caller,
         payload: &[u8],
     ) -> Result<Option<Target>, Refusal> {
-        if !self.metering.inspects_requests() {
+        // A search is admitted by its handler, which knows the partition in which the page begins.
+        if !self.metering.inspects_requests() || is_search(caller, payload) {
             return Ok(None);
         }
         // The handler rejects a request that is invalid or belongs to another shard.
@@ -128,6 +129,16 @@ impl Items {
 }
 
 impl Metering {
+    /// Admits a page of a vector search, or rejects it with `Overloaded`.
+    pub(in crate::shard) fn admit_search(&mut self, (table, group): (u64, GroupOrdinal), has_begun: bool, now: Nanos) -> Result<(), Refusal> {
+        let admitted = self.admission.admit_search((TableId(table), group.0), has_begun, now);
+        admitted.map_err(|Throttle { cause, operation, limit, retry_after_nanos }| {
+            let name = cause.name(operation);
+            let message = format!("{name}: a partition's searches are limited to {limit} bytes a second");
+            Refusal::throttled(message).retry_after(retry_after_nanos)
+        })
+    }
+
     /// Whether arriving requests need to be inspected: a table has a limit, or a hot partition is
     /// being sampled.
     #[inline]

@@ -75,6 +75,8 @@ pub(in crate::shard) struct System {
     pub(in crate::shard) rebuild_after_nanos: Option<u64>,
     /// Whether replicas and leaders are rebalanced automatically.
     pub(in crate::shard) balances: bool,
+    /// Of new tables. None gives each a random one.
+    pub(in crate::shard) hash_seed: Option<[u8; 16]>,
     /// Divides the delays before rebalancing.
     pub(in crate::shard) haste: u64,
     pub(in crate::shard) encryption: crate::replication::NodeEncryption,
@@ -138,6 +140,7 @@ impl System {
         self.random_seed = self.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
         let mut lead = SystemState::new(begin);
         lead.placement.hasten(self.haste);
+        lead.creations.hash_seed = self.hash_seed;
         lead.credentials.node = self.encryption.clone();
         if let Some(replication) = replication {
             let peers = replication.members_of(group).map(|member| member.peer);

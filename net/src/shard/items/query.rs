@@ -74,7 +74,7 @@ pub(in crate::shard) struct PageBuilder {
     error: Option<Refusal>,
     /// The largest lag among the replica states that were read.
     lag: Lag,
-    /// The last group that was read, and whether the read was strongly consistent.
+    /// The last group that was read, and whether the read was strongly consistent. None if it costs no read units.
     read_from: Option<(GroupOrdinal, bool)>,
     /// The tombstones that were skipped.
     tombstones: u32,
@@ -475,7 +475,13 @@ impl Items {
         let (group, range) = table.partition_at(&groups.store, place, walk.epoch)?;
         let (first, mut end) = (range.first().clone(), range.end().cloned());
         page.lag = page.lag.max(groups.readable_as(group, walk.consistency)?);
+        let (is_search, earlier_bytes) = (page.search.is_some(), page.item_bytes);
+        if !is_search {
         page.read_from = Some((group, walk.consistency == Consistency::Strong));
+        } else if !page.is_started() {
+            let has_begun = page.budget.item_bytes_max < PageBudget::default().item_bytes_max;
+            self.metering.admit_search((walk.table, group), has_begun, groups.now)?;
+        }
         if groups.is_strong(walk.consistency)
             && let Some(cut) = groups.replication.as_deref().and_then(|known| known.fence(group))
         {
@@ -521,7 +527,7 @@ impl Items {
             }
         }
         let ends_with_row =
-            caller.trailer == Trailer::BytesRead && totals.is_none() && page.search.is_none();
+            caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search;
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,
@@ -547,6 +553,9 @@ impl Items {
                             page.yields = true;
                             return Visit::Stop;
                         }
+                        if is_search {
+                            self.metering.sample_searched(group, key, bytes);
+                        }
                         match derived {
                             None => match item_of(item) {
                                 Some(item) => {
@@ -560,6 +569,9 @@ impl Items {
                 )
             }
         };
+        if is_search {
+            self.metering.admission.charge_search(group.0, page.item_bytes - earlier_bytes);
+        }
         if let Some(totals) = &totals {
             // Totals are not charged.
             page.read_from = None;

@@ -169,6 +169,8 @@ impl Shard {
         let consumed = self.items.metering.admission.consumed_by_all();
         metrics.consumed_read_half_units.set_total(consumed.units[0].halves);
         metrics.consumed_write_units.set_total(consumed.units[1].halves / 2);
+        metrics.consumed_search_bytes.set_total(consumed.search_bytes);
+        metrics.searches_delayed.set_total(consumed.searches_delayed);
         metrics.reads_throttled.set_total(consumed.throttled[0]);
         metrics.writes_throttled.set_total(consumed.throttled[1]);
         let gac_lost_since = self.items.metering.gac_lost_since(self.groups.now);

@@ -312,6 +312,7 @@ impl Shard {
             Err(refusal) => return self.requests.refuse(caller, &refusal),
         };
         if let Some(group) = self.braked_by(caller, payload) {
+            self.items.metering.admission.count_queued(group.0);
             return self.suspend(Wait::Brake(group), caller, Payload::Arrived(payload), None);
         }
         if is_saturated
@@ -322,6 +323,7 @@ impl Shard {
             let can_queue = self.requests.waiting.can_queue(wait, payload.len());
             if can_queue {
                 self.requests.fair.push(target);
+                self.items.metering.admission.count_queued(target.group.0);
             }
             // If the queue is full, a table with less than its share of the queue is served at
             // once.

@@ -1,4 +1,4 @@
-//! `admin heat`: a table's load per partition during the last second.
+//! `admin heat`: the load of a table and its indexes per partition during the last second.
 
 use std::net::SocketAddr;
 
@@ -48,13 +48,25 @@ fn halves(units: u64) -> String {
     format!("{}{}", units / 2, if units % 2 == 1 { ".5" } else { "" })
 }
 
-/// One line per partition, hottest first, each followed by its throttling causes, hot keys and lock conflicts.
 fn render(heat: &Heat) -> String {
+    let indexes = heat.indexes.iter().map(|index| format!("\n{}", section("index", index)));
+    section("table", heat) + &String::from_iter(indexes)
+}
+
+/// What the columns lack, if there is any of it.
+pub(in crate::cli) fn searches_and_waits(search_bytes: u64, waited: u64) -> impl Iterator<Item = String> {
+    let searches = (search_bytes > 0).then(|| format!("vector searches read {:.1} MB", search_bytes as f64 / 1e6));
+    let waits = (waited > 0).then(|| format!("{} waited for capacity", counted(waited, "request")));
+    searches.into_iter().chain(waits)
+}
+
+/// One line per partition, hottest first, each followed by its throttling causes, hot keys and lock conflicts.
+fn section(kind: &str, heat: &Heat) -> String {
     let sum = |of: fn(&PartitionHeat) -> u64| {
         heat.partitions.iter().map(|partition| of(&partition.heat)).sum::<u64>()
     };
     let mut text = format!(
-        "table {}: {}\nin the last second: {} read units, {} write units; {} reads and {} writes throttled\n\n",
+        "{kind} {}: {}\nin the last second: {} read units, {} write units; {} reads and {} writes throttled",
         heat.table,
         heat.capacity,
         halves(sum(|heat| heat.read_half_units)),
@@ -62,8 +74,10 @@ fn render(heat: &Heat) -> String {
         sum(|heat| heat.reads_throttled),
         sum(|heat| heat.writes_throttled),
     );
+    let more = searches_and_waits(sum(|heat| heat.search_bytes), sum(|heat| heat.waited));
+    text.extend(more.map(|words| format!("; {words}")));
     text.push_str(&format!(
-        "{:<16} {:<21} {:>9} {:>9} {:>9}\n",
+        "\n\n{:<16} {:<21} {:>9} {:>9} {:>9}\n",
         "from", "leader", "reads", "writes", "throttled"
     ));
     for Partition { leader, heat } in heat.partitions.iter().take(SHOWN) {
@@ -75,6 +89,7 @@ fn render(heat: &Heat) -> String {
             heat.write_units,
             heat.reads_throttled + heat.writes_throttled,
         ));
+        text.extend(searches_and_waits(heat.search_bytes, heat.waited).map(|words| format!("  {words}\n")));
         for (cause, count) in &heat.causes {
             text.push_str(&format!("  {count} {cause}\n"));
         }
@@ -136,7 +151,7 @@ mod tests {
         };
         let splits = vec![note(70, "divided")];
         let (table, partitions) = ("users".to_owned(), vec![one(1, true, 41), hot]);
-        let first = TableHeat { table, capacity, partitions, splits };
+        let first = TableHeat { table, capacity, partitions, splits, indexes: Vec::new() };
         let (partitions, splits) = (vec![one(1, false, 10)], vec![note(3, "one item has it")]);
         let second = TableHeat { partitions, splits, ..TableHeat::default() };
         let text = render(&merge_reports("users", vec![(at(1), first), (at(2), second)]));
@@ -148,5 +163,15 @@ mod tests {
         assert!(text.contains("27.5 read units, 0 write units; 0 reads and 3 writes"), "{text}");
         let notes = "    3 s ago, group 0: one item has it\n   70 s ago, group 0: divided\n";
         assert!(text.ends_with(notes), "{text}");
+    }
+
+    #[test]
+    fn an_index_shows_the_searches_and_waits_of_all_its_replicas() {
+        let partitions = vec![PartitionHeat { search_bytes: 4_000_000, waited: 3, ..Default::default() }];
+        let index = TableHeat { table: "similar".to_owned(), partitions, ..Default::default() };
+        let report = (SocketAddr::from(([10, 0, 0, 1], 1)), TableHeat { indexes: vec![index], ..Default::default() });
+        let text = render(&merge_reports("docs", vec![report; 2]));
+        let (_, index) = text.split_once("\nindex similar: ").unwrap();
+        assert!(index.ends_with("  vector searches read 8.0 MB\n  6 requests waited for capacity\n"), "{text}");
     }
 }

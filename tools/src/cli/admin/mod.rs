@@ -21,7 +21,7 @@ mod cluster_changes;
 mod drain;
 mod encryption;
 mod groups;
-mod heat;
+pub(super) mod heat;
 mod id;
 mod init;
 mod keys;

@@ -21,6 +21,7 @@ use forebay_server::exit::Failure;
 use forebay_server::latencies::{self, Histogram, Loads};
 use forebay_server::signals::listen_for_signals;
 
+use crate::cli::admin::heat::searches_and_waits;
 use crate::cli::connection::{Connection, NodeArgument};
 use alarms::AlarmReader;
 use keyboard::Keyboard;
@@ -228,7 +229,7 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
     let head = format!("{:<20} {:>10} {:>10} {:>10}", "table", "reads/s", "writes/s", "throttled");
     lines.push((head, Style::Head));
     let mut tables: Vec<TableLoad> = tables.into_values().collect();
-    tables.sort_by_key(|table| std::cmp::Reverse(table.read_half_units + 6 * table.write_units));
+    tables.sort_by_key(|table| std::cmp::Reverse(table.work_halves()));
     lines.extend(cut(tables.iter().map(table_lines).collect::<Vec<_>>()).into_iter().flatten());
     lines.extend(region_lines(now));
     lines.extend(split_lines(now));
@@ -324,6 +325,8 @@ fn add(sum: &mut TableLoad, load: &TableLoad) {
     }
     sum.read_half_units += load.read_half_units;
     sum.write_units += load.write_units;
+    sum.search_bytes += load.search_bytes;
+    sum.waited += load.waited;
     sum.throttled.0 += load.throttled.0;
     sum.throttled.1 += load.throttled.1;
     if load.hottest.as_ref().map(|hottest| hottest.1)
@@ -352,6 +355,8 @@ fn table_lines(table: &TableLoad) -> Vec<(String, Style)> {
     let name = name_cell(&table.name, style, &mut lines);
     let line = format!("{name:<20} {reads:>10} {:>10} {throttled:>10}", table.write_units);
     lines.push((line, style));
+    let more = searches_and_waits(table.search_bytes, table.waited);
+    lines.extend(more.map(|words| (format!("  {words}"), style)));
     if by_table > 0 {
         lines.push((format!("  the table's limit: {}", table.capacity), Style::Alarm));
     }
@@ -408,6 +413,8 @@ mod tests {
             capacity: Capacity::Provisioned { read_units: 1_000_000, write_units: 1_000_000 },
             read_half_units: 3,
             write_units: 7,
+            search_bytes: 1_500_000,
+            waited: 4,
             throttled: (5, 2),
             hottest: Some(("\"a long key that goes on and on and on\"".to_owned(), 90)),
         };
@@ -431,6 +438,7 @@ mod tests {
             "API: BatchExecuteStatement                     60      none      8 us",
             "          3         14         14",
             "the table's limit: 1000000 read units",
+            "  vector searches read 3.0 MB\n  8 requests waited for capacity",
             "a partition is at its limit",
             "\n   12 s ago, users: divided where its load halves",
             "halves:\n             divided where its load halves: divided where",

@@ -36,9 +36,12 @@ use request::{Bound, Request};
 
 /// At most so many pages of one search are under way.
 const SLICES: u64 = 64;
-/// A search that has begun waits for capacity, because a retry would pay for the same rows again.
-const THROTTLE_PAUSE_NANOS: u64 = 100 * Nanos::PER_MILLI;
-const THROTTLE_PAUSES_MAX: u32 = 200;
+/// How long a search waits for the capacity for its first page.
+const FIRST_WAIT_MILLIS_MAX: u32 = 1_000;
+/// It waits longer for the later pages, because a retry would pay for the same rows again.
+const LATER_WAIT_MILLIS_MAX: u32 = 20_000;
+const PAUSE_MILLIS_MIN: u32 = 5;
+const PAUSE_MILLIS_MAX: u32 = 100;
 
 /// Rows by the hash of their partition key or, within one partition key, by their sort key, which is a hash too.
 #[derive(Debug, Default)]
@@ -47,6 +50,9 @@ struct Range {
     hashes: (u64, u64),
     resume: Option<Vec<u8>>,
     is_done: bool,
+    /// Each throttle switches between the nearest replica and the leader. Only the leader can split the partition, and
+    /// it would not see the load otherwise.
+    asks_leader: bool,
 }
 
 /// A search of one derived table.
@@ -61,7 +67,7 @@ struct Progress {
     /// Of this round.
     error: Option<Error>,
     /// Since the last page.
-    pauses: u32,
+    waited_millis: u32,
 }
 
 #[derive(Debug)]
@@ -180,7 +186,7 @@ impl SearchVectors {
             read_bytes: 0,
             outstanding: 0,
             error: None,
-            pauses: 0,
+            waited_millis: 0,
         });
         if context.options.consistent_indexes {
             Ok(self.barrier(index, 0, None))
@@ -202,7 +208,7 @@ impl SearchVectors {
         // Shards know a read that was admitted before by its smaller budget.
         let item_bytes_max = PAGE_ITEM_BYTES_MAX as u32 - u32::from(*read_bytes > 0);
         let probe = bound.probe.to_bytes();
-        let requests = ranges.iter().map(|&Range { hashes: (first, last), ref resume, .. }| {
+        let requests = ranges.iter().map(|&Range { hashes: (first, last), ref resume, asks_leader, .. }| {
             let request = PageRequest {
                 table: *table,
                 budget: PageBudget { item_bytes_max, content: PageContent::Nearest },
@@ -211,7 +217,7 @@ impl SearchVectors {
                 filter: bound.filter.clone(),
                 projection: bound.projection.clone(),
                 resume: resume.as_deref(),
-                is_eventual: !context.options.consistent_indexes,
+                is_eventual: !context.options.consistent_indexes && !asks_leader,
             };
             let Some(key) = &bound.partition_key else { return request.scan(first, last) };
             let range = SortKeyCondition::Between(sort_key(first, 0), sort_key(last, u64::MAX));
@@ -235,17 +241,17 @@ impl SearchVectors {
         progress.ranges.retain(|it| !it.is_done);
         match progress.error.take() {
             Some(error) if !is_throttle(&error) => Err(error),
-            Some(_) if progress.read_bytes > 0 && progress.pauses < THROTTLE_PAUSES_MAX => {
-                progress.pauses += 1;
-                Ok(Next::StartAfter { nanos: THROTTLE_PAUSE_NANOS })
+            Some(error) if progress.may_wait() => {
+                let millis = error.retry_after_millis.max(progress.waited_millis / 4);
+                let millis = millis.clamp(PAUSE_MILLIS_MIN, PAUSE_MILLIS_MAX);
+                progress.waited_millis += millis;
+                Ok(Next::StartAfter { nanos: u64::from(millis) * Nanos::PER_MILLI })
             }
             // The operation's model has no other throttle.
-            Some(Error { member, .. }) => Err(Error {
+            Some(Error { member, retry_after_millis, .. }) => Err(Error {
                 member: member.map(|(_, reasons)| ("throttlingReasons", reasons)),
-                ..Error::new(
-                    Exception::Throttling,
-                    "The searches exceed the vector index's read capacity",
-                )
+                retry_after_millis,
+                ..Error::new(Exception::Throttling, "The searches exceed the vector index's limit of bytes a second")
             }),
             None if !progress.ranges.is_empty() => Ok(self.send_round(context)),
             None => {
@@ -264,6 +270,10 @@ impl SearchVectors {
 }
 
 impl Progress {
+    fn may_wait(&self) -> bool {
+        self.waited_millis < if self.read_bytes > 0 { LATER_WAIT_MILLIS_MAX } else { FIRST_WAIT_MILLIS_MAX }
+    }
+
     /// Asks for the partition of each slice's middle.
     fn locate(&self, context: &Context) -> Result<Next> {
         let address = |slice| {
@@ -285,10 +295,11 @@ impl Progress {
         reply: &NativeReply,
         arn: impl FnOnce() -> String,
     ) -> Result<()> {
-        let ((page, read_bytes), range) = (reply.read_page(arn)?, &mut self.ranges[at]);
+        let range = &mut self.ranges[at];
+        let (page, read_bytes) = reply.read_page(arn).inspect_err(|error| range.asks_leader ^= is_throttle(error))?;
         self.nearest.merge(&page.items).ok_or_else(unreadable)?;
         self.read_bytes = self.read_bytes.saturating_add(read_bytes);
-        self.pauses = 0;
+        self.waited_millis = 0;
         range.resume = page.resume.as_ref().map(|key| key.to_vec());
         match page.next_hash.as_ref().filter(|_| self.bound.partition_key.is_none()) {
             Some(hash) => range.hashes.0 = hash.to_native(),
