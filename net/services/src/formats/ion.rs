@@ -20,6 +20,7 @@ const RECORD_BYTES_MAX: usize = 4 << 20;
 const COMMAS_MAX: usize = 205_000;
 /// `ion-rs` keeps a decimal's length in 16 bits.
 const NUMBER_BYTES_MAX: usize = 1000;
+const NOT_AN_ITEM: &str = "an item must be written as {Item:{…}}";
 const SETS: [&str; 3] = ["$dynamodb_SS", "$dynamodb_NS", "$dynamodb_BS"];
 
 /// A line of an export, with one field.
@@ -62,7 +63,7 @@ fn decimal(number: &Number) -> Decimal {
 
 /// Parses one of [`Records`].
 pub fn item(record: &str) -> Result<Item, String> {
-    let wrong = || "an item must be written as {Item:{…}}".to_owned();
+    let wrong = || NOT_AN_ITEM.to_owned();
     let record = record.trim_start().trim_start_matches(MARKER).trim_start();
     if !record.starts_with('{') {
         return Err(wrong());
@@ -131,13 +132,22 @@ pub fn is_ion(start: &str) -> bool {
     start.trim_start().starts_with(MARKER)
 }
 
-/// The top-level values of a file, without comments.
+/// Where [`Records`] is, relative to a top-level list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Outside,
+    BeforeElement,
+    AfterElement,
+}
+
+/// The top-level values of a file, without comments. A top-level list stands for its elements, and may have any size.
 pub struct Records {
     text: Text,
     buffer: String,
     consumed: usize,
     lines: Lines,
     record: Vec<u8>,
+    place: Place,
 }
 
 impl Records {
@@ -148,6 +158,7 @@ impl Records {
             consumed: 0,
             lines: Lines::FIRST,
             record: Vec::new(),
+            place: Place::Outside,
         }
     }
 
@@ -156,10 +167,12 @@ impl Records {
         self.record.clear();
         let (mut depth, mut line, mut is_in_blob, mut commas) = (0, None, false, 0);
         while line.is_none() || depth > 0 {
+            if depth == 0 && self.skip_list_syntax()? {
+                continue;
+            }
             match self.ahead()? {
                 [] => {
-                    let is_complete = [b"", MARKER.as_bytes()].contains(&self.record.trim_ascii());
-                    return if is_complete {
+                    return if self.is_blank() && self.place == Place::Outside {
                         Ok(None)
                     } else {
                         Err(self.invalid("the last item does not end"))
@@ -195,7 +208,31 @@ impl Records {
                 _ => self.take(1),
             }
         }
+        if self.place == Place::BeforeElement {
+            self.place = Place::AfterElement;
+        }
         Ok(line.zip(Some(str::from_utf8(&self.record).expect("UTF-8 is cut at ASCII characters"))))
+    }
+
+    fn is_blank(&self) -> bool {
+        [b"", MARKER.as_bytes()].contains(&self.record.trim_ascii())
+    }
+
+    /// Between two records, skips a bracket or a comma of a top-level list. Returns whether there was one.
+    fn skip_list_syntax(&mut self) -> Result<bool, BackupError> {
+        let next = match (self.ahead()?.first().copied(), self.place) {
+            (Some(b'['), Place::Outside) | (Some(b','), Place::AfterElement) => Place::BeforeElement,
+            (Some(b']'), Place::BeforeElement | Place::AfterElement) => Place::Outside,
+            (Some(b'{'), Place::AfterElement) => return Err(self.invalid("the items of a list need commas between them")),
+            _ => return Ok(false),
+        };
+        if !self.is_blank() {
+            return Err(self.invalid(NOT_AN_ITEM));
+        }
+        self.take(1);
+        self.record.clear();
+        self.place = next;
+        Ok(true)
     }
 
     /// At least three bytes, unless the file ends before.
@@ -329,6 +366,10 @@ mod tests {
             ("{Item:{a:1}} /*/", "does not end"),
             ("{Item:{a:1}} /* {Item:{a:2}}", "does not end"),
             ("{Item:{a:1}} ' {Item:{a:2}}", "does not end"),
+            ("[{Item:{a:1}},", "does not end"),
+            ("[{Item:{a:1}} {Item:{a:2}}]", "need commas"),
+            ("[{Item:{a:1}}, 2]", "must be written as"),
+            ("[[{Item:{a:1}}]]", "must be written as"),
             ("{Item:{a:1},Item:{a:2}}", "must be written as"),
         ] {
             assert!(read(file).unwrap_err().contains(words), "{file}");
@@ -356,5 +397,12 @@ mod tests {
             let error = read(&format!("{{Item:{{a:{value}}}}}")).unwrap_err();
             assert!(error.contains(words), "{error}");
         }
+    }
+
+    #[test]
+    fn the_elements_of_a_top_level_list_are_items() {
+        let file = "$ion_1_0\n[ {Item:{a:1}}, // ]\n{Item:{a:2}},\n] [] $ion_1_0 {Item:{a:3}} [{Item:{a:4}}]";
+        let expected = [(2, 1_u64), (3, 2), (4, 3), (4, 4)].map(|(at, a)| (at, Item::new().with("a", a)));
+        assert_eq!(read(file), Ok(expected.into()));
     }
 }
