@@ -14,6 +14,7 @@
 use std::sync::Arc;
 
 use forebay_core::message::transact::Address;
+use forebay_core::routing::Separator;
 use forebay_core::table::{Derived, IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
@@ -58,6 +59,13 @@ pub enum Task {
     Sleep(u64),
     /// Find these keys in the route cache, without a lookup.
     Locate(Vec<Address>),
+    /// Find where a partition begins, in the route cache.
+    FindPartition {
+        /// Its table's id.
+        table: u64,
+        /// Its group.
+        group: u64,
+    },
 }
 
 /// The result of [`Task::Locate`]: all that a transaction needs from the router before it begins.
@@ -86,6 +94,8 @@ pub enum Completion {
     Slept,
     /// See [`Task::Locate`].
     Located(Placement),
+    /// See [`Task::FindPartition`]. None if the route is not cached.
+    Partition(Option<Separator>),
 }
 
 /// What the router does next for a call.
@@ -234,6 +244,10 @@ impl Call {
                 let next = self.operation.located(&self.context, placement);
                 return self.step(next, false);
             }
+            Completion::Partition(first) => {
+                let next = self.operation.partition_found(&self.context, first);
+                return self.step(Ok(next), false);
+            }
             Completion::Reply(reply) if self.resolving.is_empty() => {
                 let next = self.operation.reply(&self.context, index, &reply);
                 // A transaction's digest covers its tables' ids, so a stale id can also cause a mismatch.
@@ -288,6 +302,7 @@ impl Call {
                 self.begin()
             }
             Ok(Next::Locate(addresses)) => Step::Submit(vec![Task::Locate(addresses)]),
+            Ok(Next::FindPartition { table, group }) => Step::Submit(vec![Task::FindPartition { table, group }]),
             Ok(Next::Wait) => Step::Wait,
             Ok(Next::StartAfter { nanos }) => Step::Submit(vec![Task::Sleep(nanos)]),
             Ok(Next::Done(body)) => {

@@ -52,6 +52,7 @@ use std::sync::Arc;
 
 use forebay_core::ids::TableId;
 use forebay_core::message::transact::Address;
+use forebay_core::routing::Separator;
 use forebay_core::table::{IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
@@ -101,6 +102,8 @@ pub(crate) enum Next {
     Resolve,
     /// Call [`Operation::located`] for these keys.
     Locate(Vec<Address>),
+    /// Call [`Operation::partition_found`] for this group.
+    FindPartition { table: u64, group: u64 },
     /// Replies are outstanding.
     Wait,
     /// Call [`Operation::start`] again after a pause. An operation on an index gets fresh records first.
@@ -169,6 +172,16 @@ pub(crate) trait Operation: Debug + Send {
     /// Takes the result of a [`Next::Locate`].
     fn located(&mut self, _context: &Context, _placement: Placement) -> Result<Next> {
         unreachable!("only transactions locate their keys")
+    }
+
+    /// The group of the partition whose stream shard it reads.
+    fn stream_group(&self) -> Option<u64> {
+        None
+    }
+
+    /// Takes the result of a [`Next::FindPartition`].
+    fn partition_found(&mut self, _context: &Context, _first: Option<Separator>) -> Next {
+        unreachable!("only the barrier of a stream looks for a partition")
     }
 
     /// See [`Call::must_finish`](crate::Call::must_finish).

@@ -1,6 +1,10 @@
-//! Delays GetShardIterator or GetRecords until the stream has all earlier writes to its table.
+//! Delays GetShardIterator or GetRecords until the stream has the earlier writes to its table.
+//!
+//! `dev` waits only for the partition of the shard that is read. If that partition's route is not cached, it waits for
+//! all of them, which fills the cache. A request with the header [`AWAIT_STREAM`] always waits for all.
 
 use forebay_core::changes::Consumer;
+use forebay_core::routing::Separator;
 
 use super::page_request::PageRequest;
 use super::{Context, Next, Operation};
@@ -16,6 +20,8 @@ struct Barrier {
     hash_first: Option<u64>,
     /// Otherwise a stream that cannot catch up is read as it is.
     is_required: bool,
+    /// The awaited partition is the shard's own, so no other follows.
+    is_own_partition: bool,
 }
 
 /// Adds the barrier, if the request reads a stream and it or the router wants one.
@@ -24,12 +30,12 @@ pub(crate) fn await_stream(
     request: &Request,
     options: Options,
 ) -> Box<dyn Operation> {
-    if !request.target.ends_with(".GetShardIterator") && !request.target.ends_with(".GetRecords") {
+    if read.stream_group().is_none() {
         return read;
     }
     let is_required = request.has_header(AWAIT_STREAM);
     match is_required || options.consistent_indexes {
-        true => Box::new(Barrier { read, hash_first: Some(0), is_required }),
+        true => Box::new(Barrier { read, hash_first: Some(0), is_required, is_own_partition: false }),
         false => read,
     }
 }
@@ -67,10 +73,19 @@ impl Operation for Barrier {
     }
 
     fn start(&mut self, context: &Context) -> Result<Next> {
-        match self.hash_first {
-            Some(_) => Ok(self.wait(context, 0, None)),
-            None => self.read.start(context),
+        if self.hash_first.is_none() {
+            return self.read.start(context);
         }
+        Ok(match context.tables.first().zip(self.read.stream_group()) {
+            Some((table, group)) if !self.is_required => Next::FindPartition { table: table.id.0, group },
+            _ => self.wait(context, 0, None),
+        })
+    }
+
+    fn partition_found(&mut self, context: &Context, first: Option<Separator>) -> Next {
+        self.is_own_partition = first.is_some();
+        let Some(first) = first else { return self.wait(context, 0, None) };
+        self.wait(context, first.hash(), first.key_before().map(|key| key.as_bytes()))
     }
 
     fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
@@ -86,6 +101,7 @@ impl Operation for Barrier {
         };
         let resume = page.resume.as_ref().map(|key| key.get());
         Ok(match page.next_hash.as_ref().map(|hash| hash.to_native()) {
+            _ if self.is_own_partition => self.pass(),
             None if resume.is_none() => self.pass(),
             next_hash => self.wait(context, next_hash.unwrap_or(hash_first), resume),
         })

@@ -163,6 +163,10 @@ impl Operation for GetShardIterator {
         std::slice::from_ref(&self.name.table)
     }
 
+    fn stream_group(&self) -> Option<u64> {
+        Some(self.shard_id.group)
+    }
+
     fn start(&mut self, context: &Context) -> Result<Next> {
         let Some((_, stream)) = &self.found else { return Ok(describe_request(&self.name.table)) };
         let partition_key = &shards_key(stream.created);

@@ -112,6 +112,10 @@ impl Operation for GetRecords {
         &self.table_names[..1]
     }
 
+    fn stream_group(&self) -> Option<u64> {
+        Some(self.iterator.shard.group)
+    }
+
     fn start(&mut self, context: &Context) -> Result<Next> {
         // An iterator from the future has another clock's offset.
         if context.now_micros.abs_diff(self.iterator.issued_micros)

@@ -23,7 +23,7 @@ use rkyv::ser::allocator::ArenaHandle;
 use rkyv::util::AlignedVec;
 use serde_json::{Value, json};
 
-use crate::http::Request;
+use crate::http::{Request, Response};
 use crate::{Call, Completion, NativeReply, NativeRequest, Options, Step, Task};
 
 /// Partition key `pk`, a string; sort key `sk`, a number.
@@ -82,8 +82,15 @@ impl Script {
     }
 
     fn with_tables(operation: &str, body: &[u8], tables: [Option<TableRecord>; 2]) -> Script {
-        let request = Request::unsigned(operation, body);
-        let (step, call) = match Call::new(request, Options::default()) {
+        Script::begin(Call::new(Request::unsigned(operation, body), Options::default()), tables)
+    }
+
+    fn of_call(call: Result<Call, Response>) -> Script {
+        Script::begin(call, [Some(table(1)), Some(table(1))])
+    }
+
+    fn begin(call: Result<Call, Response>, tables: [Option<TableRecord>; 2]) -> Script {
+        let (step, call) = match call {
             Ok(mut call) => (call.begin(), Some(call)),
             Err(response) => (Step::Respond(response), None),
         };

@@ -166,6 +166,11 @@ impl Routes {
         route.record.range.contains(key).then_some(route)
     }
 
+    /// The cached route of a table's partition, by a linear search.
+    pub(super) fn find_group(&self, table: u64, group: u64) -> Option<&Arc<Route>> {
+        self.ranges.get(&table)?.values().find(|route| route.record.group.0 == group)
+    }
+
     /// Up to `count` partitions of tables, spread evenly over the cache.
     pub(super) fn sample(&self, count: usize, random: u64) -> Vec<Address> {
         let stride = self.count.div_ceil(count).max(1);

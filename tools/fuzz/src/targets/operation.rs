@@ -121,6 +121,9 @@ pub(super) fn translate(operation: &str, body: &[u8]) -> bool {
             for (index, task) in tasks.iter().enumerate() {
                 match task {
                     Task::Send(request) => check(request),
+                    Task::FindPartition { .. } => {
+                        step = call.complete(index, Completion::Partition(None));
+                    }
                     Task::Locate(keys) => {
                         let partitions = vec![None; keys.len()];
                         let placement = Placement { partitions, unix_micros: 1, random: 1 };

@@ -397,6 +397,11 @@ impl Router {
                 }
                 Task::Send(request) => self.send(sender, &request),
                 Task::Sleep(nanos) => self.http.sleeps.push((self.now + nanos, conn, index)),
+                Task::FindPartition { table, group } => {
+                    let route = self.routes.find_group(table, group);
+                    let first = route.map(|it| it.record().range.first().clone());
+                    self.http.completions.push_back((conn, index, Completion::Partition(first)));
+                }
                 Task::Locate(addresses) => {
                     let located = Completion::Located(self.placement(&addresses));
                     self.http.completions.push_back((conn, index, located));
