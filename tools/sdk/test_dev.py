@@ -1,10 +1,12 @@
 """What tests that were written for DynamoDB Local, or for a production table, expect of `forebay dev`."""
 
+import json
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
+from urllib.request import urlopen
 
 import boto3
-from support import PATIENT, Case, Dev, definition, eventually, forebay
+from support import ONCE, PATIENT, Case, Dev, definition, eventually, forebay, until_processed
 
 STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}}
 
@@ -88,6 +90,45 @@ class Habits(Case):
         self.start("--nodes", "1", "--shared-db")
         self.connect("preset", "us-east-1").create_table(**definition("files"))
         self.assertEqual((self.status_of_get(), self.connect().list_tables()["TableNames"]), (400, ["files"]))
+
+    def test_with_locals_flags_scans_have_one_order_and_unused_definitions_are_accepted(self):
+        table, orders = definition("people", "S"), set()
+        table["AttributeDefinitions"].append({"AttributeName": "unused", "AttributeType": "S"})
+        table["GlobalSecondaryIndexes"] = [{"IndexName": "again", "KeySchema": table["KeySchema"], "Projection": {"ProjectionType": "ALL"}}]
+        self.fails("ValidationException", "not used", self.client.create_table, **table)
+        for _ in range(2):
+            self.start("-sharedDb", "-port", "0")
+            self.dev.client.create_table(**table)
+            letters = self.create()
+            for letter in "abcdefghijkl":
+                letters.put_item(Item={"pk": letter})
+            orders.add("".join(it["pk"] for it in letters.scan()["Items"]))
+        self.assertEqual(len(orders), 1, orders)
+
+    def test_injected_faults_have_the_effects_that_their_errors_promise(self):
+        self.start("--nodes", "1", "--like-dynamodb-local")
+        table, client = self.create(), self.dev.connect(ONCE)
+        stored = lambda: {it["pk"] for it in table.scan()["Items"]}
+
+        def faults(*rules):
+            with urlopen(f"{self.dev.url}/faults", json.dumps({"rules": rules}).encode() if rules else None) as response:
+                return json.load(response)["rules"]
+
+        codes = {"throttle": "ProvisionedThroughputExceededException", "conflict": "TransactionConflictException"}
+        for fault in [*codes, "error-before", "error-after"]:
+            faults({"fault": fault, "table": table.name, "times": 1}, {"fault": "latency", "milliseconds": 1})
+            self.fails(codes.get(fault, "InternalServerError"), "", client.put_item, TableName=table.name, Item={"pk": {"S": fault}})
+            self.assertEqual([it["injected"] for it in faults()], [1, 1])
+        self.assertEqual(stored(), {"error-after"})
+        faults({"fault": "unprocessed"})
+        keys = [{"pk": {"S": it}} for it in "abcdefgh"]
+        # A body of this size moves to the router's worker thread.
+        puts = [{"PutRequest": {"Item": it | {"text": {"S": "x" * 20_000}}}} for it in keys]
+        left = client.batch_write_item(RequestItems={table.name: puts})["UnprocessedItems"]
+        self.assertEqual({it["PutRequest"]["Item"]["pk"]["S"] for it in left[table.name]}, set("abcdefgh") - stored())
+        until_processed(client.batch_write_item, left)
+        reads = until_processed(client.batch_get_item, {table.name: {"Keys": keys}})
+        self.assertEqual([len(it["Responses"][table.name]) for it in reads], [4, 2, 1, 1])
 
     def test_like_dynamodb_local_each_key_and_region_has_its_own_tables(self):
         self.connect("other", "us-east-1").describe_table(TableName=self.create().name)

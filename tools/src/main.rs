@@ -114,7 +114,7 @@ fn main() -> ExitCode {
     if let Some(commit) = option_env!("FOREBAY_REVISION") {
         forebay_net::operator::set_commit(commit);
     }
-    let matches = program().get_matches();
+    let matches = program().get_matches_from(dev::translate_local_flags(std::env::args_os()));
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
         Err(error) => error.exit(),

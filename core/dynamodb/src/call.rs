@@ -20,6 +20,7 @@ use forebay_core::time::Nanos;
 
 use crate::auth::{KeyInfo, Right};
 use crate::error::{Error, Exception, Result};
+use crate::faults::{Injection, Subject};
 use crate::http::{Request, Response};
 use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
@@ -33,7 +34,7 @@ pub struct Options {
     /// Enabling recovery starts an archive, if the cluster has never had one, and a new table's recovery is described
     /// as off. Only `dev` without `--archive` sets it.
     pub starts_archive: bool,
-    /// As in DynamoDB Local, `GET /` gets status 400.
+    /// As in DynamoDB Local, `GET /` gets status 400, and a table with indexes may define unused attributes.
     pub is_like_local: bool,
     /// Each access key and region has its own tables.
     pub separates_tables: bool,
@@ -119,6 +120,11 @@ pub struct Call {
     is_fresh: bool,
     ignored: Vec<String>,
     administrator: Option<String>,
+    /// `X-Amz-Target`.
+    target: String,
+    right: Option<Right>,
+    /// Only `dev` injects faults.
+    pub(crate) injection: Option<Box<Injection>>,
 }
 
 impl Call {
@@ -146,7 +152,7 @@ impl Call {
     ) -> std::result::Result<Call, Response> {
         let mut ignored = Vec::new();
         let (operation, right) =
-            operations::parse(&request.target, &request.body, namespace, &mut ignored)
+            operations::parse(&request.target, &request.body, options, namespace, &mut ignored)
                 .map_err(|error| error.response())?;
         let operation = operations::await_stream(operation, &request, options);
         let context = Context {
@@ -178,6 +184,9 @@ impl Call {
             is_fresh: false,
             ignored,
             administrator,
+            target: request.target,
+            right,
+            injection: None,
         })
     }
 
@@ -199,8 +208,18 @@ impl Call {
         &self.ignored
     }
 
+    pub(crate) fn subject(&self) -> Subject<'_> {
+        let name = self.target.rsplit('.').next().unwrap_or_default();
+        Subject { name, right: self.right, operation: &*self.operation, context: &self.context }
+    }
+
     /// The first step.
     pub fn begin(&mut self) -> Step {
+        match self.injection.as_deref() {
+            Some(it) if it.delay_nanos > 0 => return Step::Submit(vec![Task::Sleep(it.delay_nanos)]),
+            Some(Injection { before: Some(error), .. }) => return self.respond(error.response()),
+            _ => {}
+        }
         let resolve = |name: &String| Task::Resolve { name: name.clone(), is_fresh: self.is_fresh };
         let names = self.operation.table_names().iter().chain(self.operation.index_table_name());
         let tasks: Vec<Task> = names.map(resolve).collect();
@@ -234,6 +253,15 @@ impl Call {
     /// # Panics
     /// If no such task is outstanding.
     pub fn complete(&mut self, index: usize, completion: Completion) -> Step {
+        if let (Some(injection), Completion::Slept) = (&mut self.injection, &completion) {
+            if std::mem::take(&mut injection.delay_nanos) > 0 {
+                return self.begin();
+            }
+            // A batch pauses only in place of a withheld request.
+            if let Some(reply) = injection.unprocessed.as_ref().map(|it| it.reply.clone()) {
+                return self.complete(index, Completion::Reply(reply));
+            }
+        }
         let table = match completion {
             Completion::Slept if self.operation.index_table_name().is_some() => {
                 self.is_fresh = true;
@@ -276,11 +304,11 @@ impl Call {
         // The operation finds out why an index is missing.
         self.resolving.truncate(self.operation.table_names().len());
         self.context.tables.clear();
-        for table in self.resolving.drain(..).flatten() {
+        for table in std::mem::take(&mut self.resolving).into_iter().flatten() {
             let tables = &mut self.context.tables;
             let found = table.map(|table| tables.push(table));
             if let Err(error) = found.or_else(|it| self.operation.lookup_failed(tables.len(), it)) {
-                return Step::Respond(self.context.namespace.hide(error.response()));
+                return self.respond(error.response());
             }
         }
         self.start()
@@ -289,7 +317,18 @@ impl Call {
     fn start(&mut self) -> Step {
         let next = self.operation.start(&self.context);
         let is_stale = next.is_err();
-        self.step(next, is_stale)
+        let mut step = self.step(next, is_stale);
+        if let Some(Injection { unprocessed: Some(unprocessed), .. }) = self.injection.as_deref()
+            && let Step::Submit(tasks) = &mut step
+        {
+            unprocessed.withhold(tasks, &self.operation.member_tables());
+        }
+        step
+    }
+
+    fn respond(&self, response: Response) -> Step {
+        let injected = self.injection.as_ref().and_then(|it| it.after.as_ref());
+        Step::Respond(self.context.namespace.hide(injected.map_or(response, Error::response)))
     }
 
     fn step(&mut self, next: Result<Next>, may_be_stale: bool) -> Step {
@@ -306,7 +345,7 @@ impl Call {
             Ok(Next::Wait) => Step::Wait,
             Ok(Next::StartAfter { nanos }) => Step::Submit(vec![Task::Sleep(nanos)]),
             Ok(Next::Done(body)) => {
-                Step::Respond(self.context.namespace.hide(Response::json(200, body)))
+                self.respond(Response::json(200, body))
             }
             Err(_)
                 if may_be_stale && !self.is_fresh && !self.operation.table_names().is_empty() =>
@@ -314,7 +353,7 @@ impl Call {
                 self.is_fresh = true;
                 self.begin()
             }
-            Err(error) => Step::Respond(self.context.namespace.hide(error.response())),
+            Err(error) => self.respond(error.response()),
         }
     }
 }

@@ -16,6 +16,7 @@
 //! | [`transfer`] | the calls about exports and imports |
 //! | `index_choice` | the indexes that a restore keeps |
 //! | `namespace` | separate tables for each access key, in `dev` |
+//! | `faults` | injected errors and latency, in `dev` |
 //! | `json` | request parameters, and attribute values to and from the item encoding |
 //! | `expression` | the five expression grammars |
 //! | `legacy` | the parameters that expressions replaced |
@@ -35,6 +36,7 @@ pub mod backup;
 mod call;
 mod error;
 mod expression;
+mod faults;
 pub mod http;
 mod index_choice;
 mod json;
@@ -49,5 +51,6 @@ mod tests;
 pub mod transfer;
 
 pub use call::{Call, Completion, Options, Placement, Step, Task};
+pub use faults::Faults;
 pub use json::{item_from_json, item_to_json, value_from_json, value_to_json};
 pub use native::{NativeReply, NativeRequest};

@@ -5,12 +5,14 @@
 //! | `cluster` | runs several nodes, each in its own directory and zone |
 //! | `driver` | chooses between io_uring and the portable driver |
 //! | `ephemeral` | creates and removes the directory of `--ephemeral` |
+//! | `local_flags` | translates DynamoDB Local's command line |
 //! | `regions` | runs several clusters, and pairs them |
 //! | `routers` | adds routers, MemDS and GAC servers, and the DynamoDB API |
 
 mod cluster;
 mod driver;
 mod ephemeral;
+mod local_flags;
 mod regions;
 mod routers;
 
@@ -38,6 +40,8 @@ use forebay_storage::log::SEGMENTS_MIN;
 
 use crate::common::{ArchiveArgs, certs};
 use cluster::{Found, NODES_MAX};
+use local_flags::LocalFlags;
+pub(crate) use local_flags::translate_local_flags;
 
 const EXAMPLES: &str = "When it is ready, `dev` prints one line on standard output: 'ready native=ADDR,…' lists the nodes, 'router=ADDR,…'
 the routers, and 'dynamodb=URL' the endpoint for AWS SDKs, which accepts any credentials. Native clients can use
@@ -50,10 +54,15 @@ To simulate a failure, send SIGUSR1, which stops the third node (then the second
 With a spare node, `forebay admin groups` shows log replicas replacing the lost replicas after five seconds, and
 then being rebuilt as storage replicas.
 
+`dev` also takes DynamoDB Local's flags: -port N, -inMemory, -dbPath DIR, -sharedDb and -cors ORIGINS. They imply
+--like-dynamodb-local, one node, and free ports except for the DynamoDB API. To inject throttles, errors or latency,
+post rules to /faults on that API's port; see docs/guides/test-suites.md.
+
 Examples:
   forebay dev                                        three nodes on ports 4700 to 4702, two routers on
                                                      4500 and 4501, the DynamoDB API on 8000
   forebay dev --ephemeral --native 127.0.0.1:0       for tests: take free ports, and keep no data
+  forebay dev -inMemory -sharedDb -port 8001         in place of DynamoDB Local
   forebay dev --throttle                             throttle tables at their declared capacity
   forebay dev --archive ./archive                    archive every table, for backups and restores;
                                                      later starts keep that archive
@@ -66,6 +75,8 @@ Examples:
 
 /// The lifetime of the certificates that `--tls` creates.
 const CERTIFICATE_DAYS: u64 = 3650;
+/// The hash seed of `--like-dynamodb-local`. Users' tests depend on the Scan order that it gives, so it never changes.
+const LOCAL_HASH_SEED: [u8; 16] = *b"forebay-dev-seed";
 
 /// Run a development cluster in one process, without configuration
 #[derive(Clone, Debug, clap::Args)]
@@ -107,10 +118,11 @@ pub(crate) struct Args {
     /// Enforce the capacity that CreateTable and UpdateTable declare
     #[arg(long)]
     throttle: bool,
-    /// Keep separate tables for each access key and region, and respond to `GET /` with status 400
+    /// Keep separate tables for each access key and region, scan equal tables in equal order, accept unused attribute
+    /// definitions beside indexes, and respond to `GET /` with status 400
     #[arg(long, conflicts_with = "regions")]
     like_dynamodb_local: bool,
-    /// As DynamoDB Local's -sharedDb: respond to `GET /` with status 400, but keep one set of tables
+    /// As DynamoDB Local's -sharedDb: the same, but keep one set of tables
     #[arg(long)]
     shared_db: bool,
     /// Let the DynamoDB API export to and import from s3://BUCKET/PREFIX, or a directory as the bucket of its name
@@ -146,6 +158,10 @@ pub(crate) struct Args {
     /// A partition's limit in write units per second, unless its table is unmetered
     #[arg(long, value_name = "N", default_value_t = Caps::default().partition_write_units)]
     partition_write_units: u64,
+    /// The bytes per second that vector searches may read from a partition, unless its table is unmetered [default:
+    /// 1000000000]
+    #[arg(long, value_name = "BYTES")]
+    partition_search_bytes: Option<ByteSize>,
     /// For benchmarks only: with 'off', the WAL fills up and writes then fail
     #[arg(long, value_name = "on|off", default_value = "on", hide = true)]
     checkpoint: Switch,
@@ -163,6 +179,8 @@ pub(crate) struct Args {
     /// The format of the log on standard error
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     log_format: Format,
+    #[command(flatten)]
+    local_flags: LocalFlags,
 }
 
 /// Where the certificates of `--tls` are.
@@ -186,6 +204,7 @@ fn make_certificates(data: &Path, nodes: u32) -> Result<(), Failure> {
 /// Runs the command.
 pub(crate) fn run(mut args: Args) -> Result<(), Failure> {
     logging::begin(args.log_format)?;
+    args.apply_local_flags()?;
     let ephemeral = args.ephemeral.then(ephemeral::Ephemeral::create).transpose()?;
     if let Some(ephemeral) = &ephemeral {
         args.data = ephemeral.data();
@@ -465,6 +484,7 @@ impl Args {
         config.encryption.keys = self.archive.keys()?.keyring;
         apply_profile(&mut config, profile.as_ref());
         config.has_start_allowance = self.throttle;
+        config.hash_seed = (self.like_dynamodb_local || self.shared_db).then_some(LOCAL_HASH_SEED);
         config.shards = self.shards;
         config.native = native;
         config.http = http;
@@ -485,6 +505,9 @@ impl Args {
         config.index_linger_millis = 0;
         config.caps.partition_read_units = self.partition_read_units;
         config.caps.partition_write_units = self.partition_write_units;
+        if let Some(ByteSize(bytes)) = self.partition_search_bytes {
+            config.caps.partition_search_bytes = bytes;
+        }
         config.busy_poll_microseconds = self.busy_poll_microseconds;
         if let Some(ByteSize(bytes)) = self.log {
             let segment_bytes = NodeConfig::NEW_DIRECTORY.log_segment_bytes;

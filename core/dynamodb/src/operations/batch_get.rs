@@ -105,6 +105,10 @@ impl Operation for BatchGet {
         &self.tables.names
     }
 
+    fn member_tables(&self) -> Vec<&String> {
+        self.reads.iter().map(|it| &self.tables.names[it.table]).collect()
+    }
+
     fn start(&mut self, context: &Context) -> Result<Next> {
         let key = |read: &Read| {
             let table = &context.tables[read.table];

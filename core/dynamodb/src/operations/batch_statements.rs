@@ -95,6 +95,10 @@ impl Operation for BatchStatements {
         &self.table_names
     }
 
+    fn member_tables(&self) -> Vec<&String> {
+        self.pending.iter().map(|it| it.prepared.table_name()).collect()
+    }
+
     fn right(&self, _: Option<Right>) -> Option<Right> {
         self.right
     }

@@ -96,6 +96,10 @@ impl Operation for BatchWrite {
         &self.tables.names
     }
 
+    fn member_tables(&self) -> Vec<&String> {
+        self.writes.iter().map(|it| &self.tables.names[it.table]).collect()
+    }
+
     fn start(&mut self, context: &Context) -> Result<Next> {
         let key = |write: &Write| {
             let table = &context.tables[write.table];

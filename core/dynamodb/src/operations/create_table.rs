@@ -188,7 +188,16 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     Ok(Box::new(read(params)?))
 }
 
+/// DynamoDB Local accepts unused attribute definitions beside secondary indexes, and some libraries rely on that.
+pub(super) fn parse_like_local(params: &mut Params<'_>) -> Parsed {
+    Ok(Box::new(read_with(params, true)?))
+}
+
 pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
+    read_with(params, false)
+}
+
+fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
     if params.peek("TableName").is_none() {
         return Err(Error::validation(
             "The parameter 'TableName' is required but was not present in the request",
@@ -218,7 +227,9 @@ pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
     for vector in &vectors {
         indexes.push(vector.index(&definitions, capacity)?);
     }
+    if !allows_unused {
     check_all_used(&definitions, &schema, &indexes)?;
+}
     let features =
         Features { indexes, stream_view: declared.first_stream_view()?, ttl_attribute: None };
     features.validate(&schema).map_err(Error::invalid_parameter)?;

@@ -65,7 +65,9 @@ use crate::native::{NativeReply, NativeRequest};
 use crate::transfer::Direction::{Export, Import};
 pub(crate) use index_read::IndexTable;
 pub(crate) use key::check_key_bytes;
+pub(crate) use names::is_internal;
 pub(crate) use stream_barrier::await_stream;
+pub(crate) use transaction::cancelled;
 
 /// What an operation knows besides its parameters.
 #[derive(Debug)]
@@ -141,6 +143,11 @@ pub(crate) trait Operation: Debug + Send {
         self.table_names()
     }
 
+    /// The table of each member of a batch or a transaction. A batch starts with one request for each.
+    fn member_tables(&self) -> Vec<&String> {
+        Vec::new()
+    }
+
     /// A table whose items end up in another one. The caller needs the right to read it.
     fn copied_table(&self) -> Option<&String> {
         None
@@ -214,6 +221,7 @@ fn streams_operation(target: &str) -> Option<(Parser, Option<Right>)> {
 pub(crate) fn parse(
     target: &str,
     body: &[u8],
+    options: Options,
     namespace: Namespace,
     ignored: &mut Vec<String>,
 ) -> Result<(Box<dyn Operation>, Option<Right>)> {
@@ -233,6 +241,7 @@ pub(crate) fn parse(
             "TransactGetItems" => (transaction::get_items, Some(Right::Read)),
             "TransactWriteItems" => (transaction::write_items, Some(Right::Write)),
             "ExecuteTransaction" => (transaction::execute, Some(Right::Write)),
+            "CreateTable" if options.is_like_local => (create_table::parse_like_local, Some(Right::Admin)),
             "CreateTable" => (create_table::parse, Some(Right::Admin)),
             "UpdateTable" => (update_table::parse, Some(Right::Admin)),
             "DescribeTable" => (table::describe, Some(Right::Describe)),

@@ -136,7 +136,7 @@ fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
 }
 
 /// Whether the API hides the table with this name.
-pub(super) fn is_internal(name: &str) -> bool {
+pub(crate) fn is_internal(name: &str) -> bool {
     name == HOME_TABLE || derived::kind_of(name).is_some()
 }
 

@@ -20,21 +20,23 @@ use super::table_description::{Table, Totals, describe_request};
 use crate::error::Result;
 use crate::native::NativeReply;
 
-/// How often and how many times an operation checks whether its change of features has taken effect.
-const SETTLE_POLL_NANOS: u64 = 20 * Nanos::PER_MILLI;
-const SETTLE_POLLS_MAX: u32 = 250;
+/// The pauses between an operation's checks whether its change of features has taken effect. They start short, because
+/// a test suite creates many small tables.
+const SETTLE_PAUSE_NANOS_MIN: u64 = Nanos::PER_MILLI;
+const SETTLE_PAUSE_NANOS_MAX: u64 = 20 * Nanos::PER_MILLI;
+const SETTLE_NANOS_MAX: u64 = 5 * Nanos::PER_SECOND;
 
 /// Waits a few seconds at most until a table [is settled](Table::is_settled). The operation must send a
 /// [`describe_request`] whenever it starts.
 #[derive(Debug)]
 pub(super) struct Settling {
     table: Table,
-    polls: u32,
+    waited_nanos: u64,
 }
 
 impl Settling {
     pub(super) fn new(table: Table) -> Settling {
-        Settling { table, polls: 0 }
+        Settling { table, waited_nanos: 0 }
     }
 
     /// The pause before the next poll, or None when the wait is over. A failed poll ends it, but is no error: the
@@ -42,9 +44,10 @@ impl Settling {
     pub(super) fn reply(&mut self, reply: &NativeReply) -> Option<Next> {
         let table = Table::from_reply(reply, &self.table.record.name).ok();
         self.table = table.filter(|it| it.record.id == self.table.record.id)?;
-        self.polls += 1;
-        (!self.table.is_settled() && self.polls < SETTLE_POLLS_MAX)
-            .then_some(Next::StartAfter { nanos: SETTLE_POLL_NANOS })
+        let nanos = (self.waited_nanos / 8).clamp(SETTLE_PAUSE_NANOS_MIN, SETTLE_PAUSE_NANOS_MAX);
+        self.waited_nanos += nanos;
+        (!self.table.is_settled() && self.waited_nanos < SETTLE_NANOS_MAX)
+            .then_some(Next::StartAfter { nanos })
     }
 
     /// The latest description.

@@ -1,6 +1,7 @@
 //! Calls with scripted replies.
 
 mod expressions;
+mod faults;
 mod indexed_writes;
 mod indexes;
 mod partiql;

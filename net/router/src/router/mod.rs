@@ -213,6 +213,7 @@ impl Router {
             enforce_capacity: config.enforce_capacity,
             consistent_indexes: config.is_dev,
         };
+        self.http.faults = config.is_dev.then(Default::default);
         self.http.allowed_origins.clone_from(&config.allowed_origins);
         self.http.unix_micros = Some(api::unix_micros);
         match config.is_dev {

@@ -30,11 +30,13 @@ use crate::runtime::led::Inbox;
 
 /// Tables in one round.
 const TABLES_MAX: usize = 128;
+/// The first looks at a change follow each other so quickly, because CreateTable's response waits for them.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The pace and limits of a [`Coordinator`].
 #[derive(Clone, Copy, Debug)]
 pub struct CoordinatorOptions {
-    /// How often it first looks at a table whose features are changing.
+    /// How often it looks at a table whose features have been changing for about half a second.
     pub poll_interval: Duration,
     /// How often it looks at a table that is written to.
     pub check_interval: Duration,
@@ -323,7 +325,7 @@ impl Coordinator {
             let pause = match table.is_changing() {
                 true => Duration::from_micros(age_micros / 16)
                     .min(check_interval / 2)
-                    .max(poll_interval),
+                    .max(poll_interval.min(Duration::from_micros(age_micros / 8).max(POLL_INTERVAL_MIN))),
                 false => result.unwrap_or(Some(check_interval))?,
             };
             Some((table.record.id.0, pause))

@@ -8,7 +8,7 @@ use crate::json::ObjectWriter;
 use crate::native;
 
 /// The exception for these errors, by position.
-pub(super) fn error(reasons: Vec<Option<Error>>) -> Error {
+pub(crate) fn error(reasons: Vec<Option<Error>>) -> Error {
     let code = |reason: &Option<Error>| reason.as_ref().map_or("None".to_owned(), Error::code);
     let codes: Vec<String> = reasons.iter().map(code).collect();
     let json = |reason: &Option<Error>| match reason {

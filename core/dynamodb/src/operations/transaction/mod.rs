@@ -38,6 +38,7 @@ use crate::call::Placement;
 use crate::error::{Error, Exception, Result};
 use crate::json::ObjectWriter;
 use crate::native::{self, NativeReply, NativeRequest};
+pub(crate) use cancellation::error as cancelled;
 use home::Home;
 use member::{Member, Size};
 pub(super) use parse::{execute, get_items, write_items};
@@ -84,6 +85,10 @@ impl Operation for Transaction {
 
     fn needed_rights(&self, _: Right) -> Vec<(Right, &String)> {
         self.targets.iter().map(|(table, right)| (*right, &self.table_names[*table])).collect()
+    }
+
+    fn member_tables(&self) -> Vec<&String> {
+        self.targets.iter().map(|(table, _)| &self.table_names[*table]).collect()
     }
 
     fn lookup_failed(&mut self, index: usize, error: Error) -> Result<()> {

@@ -25,7 +25,7 @@ use forebay_core::message::transact::Address;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::http::{self, Framing, Method, Request, Response, Stamp, cors_headers};
 use forebay_dynamodb::{
-    Call, Completion, NativeReply, NativeRequest, Options, Placement, Step, Task,
+    Call, Completion, Faults, NativeReply, NativeRequest, Options, Placement, Step, Task,
 };
 
 use super::Router;
@@ -62,6 +62,8 @@ pub(super) struct Http {
     pub(super) options: Options,
     /// None in `dev`, which accepts any credentials.
     pub(super) access: Option<Access>,
+    /// Only `dev` has them. It serves the API on one thread.
+    pub(super) faults: Option<Faults>,
     /// The wall clock. None while the API is not served.
     pub(super) unix_micros: Option<fn() -> u64>,
     pub(super) health: health::Health,
@@ -333,6 +335,8 @@ impl Router {
             .is_some();
         let call = match request.method {
             Method::Options => Err(Response::preflight(is_allowed_origin)),
+            _ if let Some(faults) = &mut self.http.faults
+                && let Some(response) = faults.serve(&request, is_allowed_origin) => Err(response),
             _ if is_rejected => Err(Response::unavailable("The router is stopping")),
             _ if self.http.access.as_ref().is_some_and(|access| !access.has_keys()) => {
                 Err(Response::unavailable("The router has not received the access keys yet"))
@@ -367,6 +371,9 @@ impl Router {
         };
         self.http.log_ignored_members(&call);
         self.senders.sign(conn, call.administrator());
+        if let Some(faults) = &mut self.http.faults {
+            faults.inject(&mut call);
+        }
         let step = call.begin();
         self.http.update(conn, |connection| {
             connection.begin_call(call, framing);
