@@ -139,6 +139,12 @@ class Access(Case):
             ]:
                 self.assertEqual(error_of(client.list_tables), code)
 
+    def test_no_faults_can_be_injected(self):
+        connection = http.client.HTTPConnection(self.cluster.http.ready["dynamodb"].removeprefix("http://"))
+        self.addCleanup(connection.close)
+        connection.request("POST", "/faults", "{}")
+        self.assertIn(b"MissingAuthenticationToken", connection.getresponse().read())
+
     def test_nothing_starts_an_archive_and_an_export_needs_two_rights(self):
         arn = self.client.create_table(**definition("unarchived"))["TableDescription"]["TableArn"]
         fails = functools.partial(self.fails, "ContinuousBackupsUnavailableException", "has no archive", TableName=arn)

@@ -1,18 +1,27 @@
 """`forebay trigger`, with a handler that uses the batch processor of Powertools for AWS Lambda."""
 
 import json
+import os
+import platform
 import re
 import signal
+import socket
 import subprocess
+import sys
+import tempfile
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib.metadata import distribution
+from pathlib import Path
 from urllib.request import urlopen
 
+import boto3
 from aws_lambda_powertools.utilities.batch import BatchProcessor, EventType, process_partial_response
-from support import FOREBAY, Case, eventually, forebay
+from support import FOREBAY, Case, definition, eventually, forebay
 
 KEYS = 24
+STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}}
 
 
 class Runtime(BaseHTTPRequestHandler):
@@ -21,7 +30,9 @@ class Runtime(BaseHTTPRequestHandler):
     def do_POST(self):
         event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         status, result = self.server.status, None
-        if self.server.refusals:
+        if any(self.headers[name] != value for name, value in self.server.needed_headers.items()):
+            status = 401
+        elif self.server.refusals:
             status, self.server.refusals = 503, self.server.refusals - 1
         elif "crash" in str(event) or self.server.needs_records and not event["Records"]:
             self.server.refusals = self.server.restart_requests
@@ -45,6 +56,7 @@ class Runtime(BaseHTTPRequestHandler):
 class Function(ThreadingHTTPServer):
     request_queue_size = 64
     needs_records = False
+    needed_headers = {}
     # After a crash, so many requests find it unavailable.
     restart_requests = refusals = 0
 
@@ -66,10 +78,15 @@ def metric(process, name):
         return int(re.search(rf"(?m)^forebay_trigger_{name}{{.*}} (\d+)", page.read().decode())[1])
 
 
+def free_address():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return f"127.0.0.1:{server.getsockname()[1]}"
+
+
 class Triggers(Case):
     def setUp(self):
         super().setUp()
-        self.table = self.create(StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"})
+        self.table = self.create(**STREAM)
         self.function = self.enterContext(Function())
         threading.Thread(target=self.function.serve_forever).start()
         self.addCleanup(self.function.shutdown)
@@ -92,6 +109,15 @@ class Triggers(Case):
         rows = self.client.scan(TableName="forebay-trigger-failures", ConsistentRead=True)["Items"]
         return [it for it in rows if it["trigger"]["S"] == self.trigger]
 
+    def is_stream_empty(self):
+        """Records expire by the cluster's time, which falls behind the test's when the machine stalls."""
+        time.sleep(0.5)
+        streams, stream = boto3.client("dynamodbstreams", endpoint_url=self.dev.url), {"StreamArn": self.table.latest_stream_arn}
+        self.addCleanup(streams.close)
+        [shard] = streams.describe_stream(**stream)["StreamDescription"]["Shards"]
+        start = streams.get_shard_iterator(**stream, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
+        return not streams.get_records(ShardIterator=start["ShardIterator"])["Records"]
+
     def test_every_change_arrives_in_order_through_a_split_a_poison_record_and_a_kill(self):
         def write(*versions):
             for version in versions:
@@ -100,7 +126,7 @@ class Triggers(Case):
 
         split = lambda key: forebay("admin", "split", self.dev.node, "--table", self.table.name, "--at", key).check_returncode()
         split("k0")
-        doomed, survivor = both = [self.start("--lease", "3s", "--retries", "2", "--batch-size", "7") for _ in range(2)]
+        doomed, survivor = both = [self.start("--lease", "3s", "--retries", "2", "--batch-size", "3", "--parallelization-factor", it) for it in ("10", "3")]
         write(0, 1)
         eventually(lambda: all(metric(it, "held_shards") for it in both))
         write(2)
@@ -119,10 +145,83 @@ class Triggers(Case):
             self.assertLessEqual(max(b - a for a, b in zip([-1, *versions], versions)), 1, versions)
         [failure] = self.failures()
         self.assertIn("poison", json.loads(failure["record"]["S"])["dynamodb"]["NewImage"])
-        self.assertEqual((failure["attempts"]["N"], max(map(len, self.function.events))), ("3", 7))
+        self.assertEqual((failure["attempts"]["N"], max(map(len, self.function.events))), ("3", 3))
         eventually(lambda: metric(survivor, "lag_seconds") == 0)
         self.table.update(StreamSpecification={"StreamEnabled": False})
         self.assertEqual(survivor.wait(120), 0)
+
+    def test_one_shard_has_parallel_invocations_with_headers_and_a_rotated_secret(self):
+        secrets = Path(self.enterContext(tempfile.TemporaryDirectory()), "headers")
+        secrets.write_text("Authorization: old")
+        self.function.needed_headers = {"Authorization": "new", "X-Source": "test"}
+        release = threading.Event()
+        self.addCleanup(release.set)
+        self.function.handle_record = lambda record: release.wait()
+        for key in range(KEYS):
+            self.put(f"k{key}", 0)
+        process = self.start("--parallelization-factor", "4", "--header", "X-Source: test", "--header-file", secrets)
+        eventually(lambda: metric(process, "errors_total"))
+        secrets.write_text("Authorization: new")
+        eventually(lambda: len(self.function.events) == 4)
+        release.set()
+        eventually(lambda: metric(process, "delivered_records_total") == KEYS)
+
+    def test_an_outage_costs_three_records_and_one_command_delivers_them_again(self):
+        self.function.status = 500
+        for key in "abcde":
+            self.put(key, 0)
+        exact = self.start("--name", "exact", "--retries", "0")
+        eventually(lambda: len(self.failures()) == 5)
+        exact.terminate()
+        exact.wait(120)
+        process = self.start("--retries", "0", "--outage", "1h", "--batch-size", "1")
+        eventually(lambda: metric(process, "errors_total") > 5)
+        self.assertEqual((len(self.failures()), metric(process, "handler_outage")), (3, 1))
+        for name in re.findall(r"forebay_trigger_(\w+)", forebay("generate", "alerts").stdout):
+            metric(process, name)
+        redeliver = lambda: forebay(*self.command, self.function.url, "--redeliver")
+        self.assertEqual((redeliver().returncode, len(self.failures())), (1, 3))
+        self.function.status = 200
+        eventually(lambda: metric(process, "delivered_records_total") == 2)
+        self.assertEqual((redeliver().stdout, metric(process, "handler_outage")), ("redelivered=3 kept=0 gaps=0\n", 0))
+        self.assertEqual((list(self.function.seen), self.failures()), (list("deabc"), []))
+
+    def test_lambdas_emulator_gets_no_second_invocation_after_a_timeout_a_lost_lease_or_a_recreated_table(self):
+        directory, address = Path(self.enterContext(tempfile.TemporaryDirectory())), free_address()
+        program = distribution("aws-sam-cli").locate_file(f"samcli/local/rapid/aws-lambda-rie-{platform.machine().replace('aarch', 'arm')}")
+        program.chmod(0o755)
+        command = [program, "--runtime-interface-emulator-address", address, "--runtime-api-address", free_address()]
+        command += [sys.executable, "-m", "awslambdaric", "lambda_function.handler"]
+        variables = os.environ | {"RELEASE_FILE": str(directory / "release"), "PYTHONPATH": os.path.dirname(__file__), "PYTHONDONTWRITEBYTECODE": "1"}
+        with open(directory / "log", "w") as log:
+            emulator = self.enterContext(subprocess.Popen(command, stdout=log, stderr=log, env=variables))
+        self.addCleanup(emulator.terminate)
+        self.addCleanup((directory / "release").touch)
+
+        def has_logged(words):
+            text = (directory / "log").read_text()
+            self.assertIsNone(emulator.poll(), text)
+            return words in text
+
+        self.function.url = f"http://{address}/2015-03-31/functions/function/invocations"
+        for key in ["raises", "exits", *"abcdef"]:
+            self.put(key, 0)
+        process = self.start("--timeout", "1s", "--lease", "3s", "--retries", "1", "--concurrency", "8", "--parallelization-factor", "4")
+        eventually(lambda: all(has_logged(f"ended {it}.") for it in "abcdef") and len(self.failures()) == 2)
+        self.put("slow", 0)
+        eventually(lambda: has_logged("began slow."))
+        rows = lambda: [it for it in self.client.scan(TableName="forebay-triggers")["Items"] if it["trigger"]["S"].startswith(self.trigger)]
+        [lease] = [it for it in rows() if "beat" in it]
+        self.client.delete_item(TableName="forebay-triggers", Key={it: lease[it] for it in ["trigger", "id"]})
+        # The new lease is 1.5 s old at its fourth beat.
+        eventually(lambda: any(int(it["beat"]["N"]) > 3 for it in rows() if "beat" in it))
+        self.table.delete()
+        eventually(lambda: metric(process, "gaps_total"))
+        self.table.wait_until_not_exists(WaiterConfig={"Delay": 1, "MaxAttempts": 120})
+        self.client.create_table(**definition(self.table.name, **STREAM))
+        self.put("later", 0)
+        (directory / "release").touch()
+        eventually(lambda: has_logged("ended later."))
 
     def test_filters_a_window_and_a_clean_restart(self):
         self.put("a", 0)
@@ -215,7 +314,7 @@ class Triggers(Case):
         other.wait(120)
         forebay("tail", self.table.name, "--set-retention", "10s", "--node", self.dev.node).check_returncode()
         self.put("a", 2)
-        time.sleep(12)
+        eventually(self.is_stream_empty)
         frozen.send_signal(signal.SIGCONT)
         eventually(lambda: metric(frozen, "gaps_total") or 2 in self.function.seen["a"])
         self.assertEqual(self.function.seen, {"a": [0, 1]}, "the record had not expired")

@@ -108,7 +108,9 @@ pub(crate) fn all_metrics(dir: &Path) -> String {
 fn every_metric_that_is_asked_for_is_there() {
     let Some(dir) = scratch() else { return };
     let there = names(&all_metrics(dir.path()));
-    let asked = names(&(queries().join("\n") + &generated(&["alerts"])));
+    let mut asked = names(&(queries().join("\n") + &generated(&["alerts"])));
+    // tools/sdk/test_trigger.py checks these.
+    asked.retain(|name| !name.starts_with("forebay_trigger_"));
     // The job's rules are in a file of this name.
     assert!(asked.len() > 30, "{asked:?}");
     // A family without values, such as that of applications' reports, appears only by its name without `_total`.
@@ -207,6 +209,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ("ForebayServiceRestarted", "forebay_shard_services_restarted{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexerFailing", "forebay_indexer_problems{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexLag", "forebay_indexer_lag_milliseconds{instance=\"a\"}", "5x30 60000x30"),
+    ("ForebayTriggerOutage", "forebay_trigger_handler_outage{instance=\"a\"}", "0x30 1x30"),
+    ("ForebayTriggerLag", "forebay_trigger_lag_seconds{instance=\"a\"}", "1x30 600x30"),
     (
         "ForebayClockWrong",
         "forebay_shard_clock_error_nanoseconds{instance=\"a\"}",

@@ -216,7 +216,9 @@ impl Call {
     /// The first step.
     pub fn begin(&mut self) -> Step {
         match self.injection.as_deref() {
-            Some(it) if it.delay_nanos > 0 => return Step::Submit(vec![Task::Sleep(it.delay_nanos)]),
+            Some(it) if it.delay_nanos > 0 => {
+                return Step::Submit(vec![Task::Sleep(it.delay_nanos)]);
+            }
             Some(Injection { before: Some(error), .. }) => return self.respond(error.response()),
             _ => {}
         }
@@ -341,12 +343,12 @@ impl Call {
                 self.begin()
             }
             Ok(Next::Locate(addresses)) => Step::Submit(vec![Task::Locate(addresses)]),
-            Ok(Next::FindPartition { table, group }) => Step::Submit(vec![Task::FindPartition { table, group }]),
+            Ok(Next::FindPartition { table, group }) => {
+                Step::Submit(vec![Task::FindPartition { table, group }])
+            }
             Ok(Next::Wait) => Step::Wait,
             Ok(Next::StartAfter { nanos }) => Step::Submit(vec![Task::Sleep(nanos)]),
-            Ok(Next::Done(body)) => {
-                self.respond(Response::json(200, body))
-            }
+            Ok(Next::Done(body)) => self.respond(Response::json(200, body)),
             Err(_)
                 if may_be_stale && !self.is_fresh && !self.operation.table_names().is_empty() =>
             {

@@ -65,7 +65,12 @@ pub struct Caps {
 impl Default for Caps {
     /// The partition limits are DynamoDB's, and a shard can serve ten such partitions.
     fn default() -> Caps {
-        Caps { partition_read_units: 3_000, partition_write_units: 1_000, partition_search_bytes: 1_000_000_000, shard_units: 30_000 }
+        Caps {
+            partition_read_units: 3_000,
+            partition_write_units: 1_000,
+            partition_search_bytes: 1_000_000_000,
+            shard_units: 30_000,
+        }
     }
 }
 

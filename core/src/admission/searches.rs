@@ -58,7 +58,10 @@ mod tests {
             let (mut admission, mut served) = (shard(capacity), 0);
             // Ten seconds, and the one that a new bucket holds.
             for millis in 0..10_000 {
-                if admission.admit_search(PARTITION, false, Nanos(millis * Nanos::PER_MILLI)).is_ok() {
+                if admission
+                    .admit_search(PARTITION, false, Nanos(millis * Nanos::PER_MILLI))
+                    .is_ok()
+                {
                     admission.charge_search(0, 25_000_000);
                     served += 1;
                 }

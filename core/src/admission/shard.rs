@@ -22,7 +22,9 @@ use super::bucket::{Bucket, Partition, UNIT, UNIT_A_SECOND, amount};
 use super::reservations::{BucketState, Reservations, WAIT_NANOS_MAX};
 use super::searches::SearchBucket;
 use super::share::{GRANT_NANOS, Share, WHOLE};
-use super::{BURST_SECONDS, Capacity, Caps, Grant, Operation, READ_UNIT_BYTES, Report, Units, Used};
+use super::{
+    BURST_SECONDS, Capacity, Caps, Grant, Operation, READ_UNIT_BYTES, Report, Units, Used,
+};
 use crate::ids::{IdMap, TableId};
 use crate::liveness::Peer;
 use crate::time::Nanos;
@@ -155,7 +157,9 @@ impl Consumed {
     #[must_use]
     pub fn work_halves(&self) -> u64 {
         let [reads, writes] = self.units;
-        reads.halves + READS_A_WRITE * writes.halves + self.search_bytes.div_ceil(READ_UNIT_BYTES as u64)
+        reads.halves
+            + READS_A_WRITE * writes.halves
+            + self.search_bytes.div_ceil(READ_UNIT_BYTES as u64)
     }
 
     fn since(&self, before: &Consumed) -> Consumed {
@@ -516,7 +520,12 @@ impl Admission {
     ///
     /// # Errors
     /// The partition's searches have exceeded their limit.
-    pub fn admit_search(&mut self, (table, group): (TableId, u32), has_begun: bool, now: Nanos) -> Result<(), Throttle> {
+    pub fn admit_search(
+        &mut self,
+        (table, group): (TableId, u32),
+        has_begun: bool,
+        now: Nanos,
+    ) -> Result<(), Throttle> {
         let Group { consumed, limits, .. } = group_at(&mut self.groups, group);
         limits.take_if(|limits| limits.table != table);
         let Some(&index) = self.indexes.get(&table) else { return Ok(()) };
@@ -525,7 +534,12 @@ impl Admission {
         consumed.searches_delayed += 1;
         self.all.searches_delayed += 1;
         let limit = self.caps.partition_search_bytes;
-        Err(Throttle { cause: Cause::KeyRange, operation: Operation::Read, limit, retry_after_nanos })
+        Err(Throttle {
+            cause: Cause::KeyRange,
+            operation: Operation::Read,
+            limit,
+            retry_after_nanos,
+        })
     }
 
     /// Charges for the bytes that a slice of a vector search has read.
@@ -636,14 +650,22 @@ impl Admission {
     }
 
     fn used_of(&self, group: &Group) -> Used {
-        let Consumed { units: [reads, writes], throttled_by_partition, search_bytes, searches_delayed, .. } = group.last_second;
+        let Consumed {
+            units: [reads, writes],
+            throttled_by_partition,
+            search_bytes,
+            searches_delayed,
+            ..
+        } = group.last_second;
         let percent = |halves: u64, cap: u64| halves * 50 / cap.max(1);
         let [reads_max, writes_max] = self.caps.of_partition();
         let capacity = group.limits.as_ref().map(|limits| self.metered[limits.index].capacity);
         let of_partition = match capacity {
             None => 0,
             Some(_) if throttled_by_partition != [0; 2] || searches_delayed > 0 => 100,
-            Some(_) => percent(reads.halves, reads_max).max(percent(writes.halves, writes_max)).max(search_bytes * 100 / self.caps.partition_search_bytes.max(1)),
+            Some(_) => percent(reads.halves, reads_max)
+                .max(percent(writes.halves, writes_max))
+                .max(search_bytes * 100 / self.caps.partition_search_bytes.max(1)),
         };
         Used {
             of_partition,

@@ -220,6 +220,7 @@ fn a_derived_tables_name_gives_its_base_table_whatever_periods_the_names_have() 
 #[test]
 fn an_index_is_found_only_under_its_own_table_although_names_may_have_dots() {
     let derived = super::index_table_name("shop.orders", "by.day");
-    let found = ["shop.orders", "shop", "shop.orders.by"].map(|it| super::index_name_in(&derived, it));
+    let found =
+        ["shop.orders", "shop", "shop.orders.by"].map(|it| super::index_name_in(&derived, it));
     assert_eq!(found, [Some("by.day"), None, None]);
 }

@@ -600,7 +600,13 @@ fn searches_use_no_read_units_wait_at_their_own_limit_and_split_their_partition(
         sim.call(client, &put(table, &bytes(&row)));
     }
     capacity(&mut sim, client, "docs", Some(provisioned(1, 1)));
-    let probe = Probe { attribute: "v".to_owned(), vector, distance: Distance::Euclidean, top_k: 1, rank_bound: 0.0 };
+    let probe = Probe {
+        attribute: "v".to_owned(),
+        vector,
+        distance: Distance::Euclidean,
+        top_k: 1,
+        rank_bound: 0.0,
+    };
     let budget = PageBudget { content: PageContent::Nearest, ..PageBudget::default() };
     let preamble = [&budget.preamble()[..], &probe.to_bytes()].concat();
     let served = [(); 10].map(|()| {

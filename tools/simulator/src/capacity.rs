@@ -18,8 +18,12 @@ use forebay_core::admission::{BURST_SECONDS, Capacity, Caps, Operation};
 const SECOND: f64 = 1e9;
 
 /// What a partition and a shard give.
-pub(super) const CAPS: Caps =
-    Caps { partition_read_units: 60, partition_write_units: 40, partition_search_bytes: 1_000_000, shard_units: 1_000 };
+pub(super) const CAPS: Caps = Caps {
+    partition_read_units: 60,
+    partition_write_units: 40,
+    partition_search_bytes: 1_000_000,
+    shard_units: 1_000,
+};
 /// What the table has a second: two partitions can give it, one cannot.
 const READ_UNITS: u64 = 20;
 const WRITE_UNITS: u64 = 60;

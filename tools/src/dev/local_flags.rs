@@ -11,7 +11,18 @@ use forebay_server::exit::Failure;
 use super::cluster::{self, Found};
 use super::{Args, local};
 
-const NAMES: [&str; 10] = ["port", "inMemory", "dbPath", "sharedDb", "cors", "jar", "delayTransientStatuses", "optimizeDbBeforeStartup", "disableTelemetry", "help"];
+const NAMES: [&str; 10] = [
+    "port",
+    "inMemory",
+    "dbPath",
+    "sharedDb",
+    "cors",
+    "jar",
+    "delayTransientStatuses",
+    "optimizeDbBeforeStartup",
+    "disableTelemetry",
+    "help",
+];
 
 // The help lists these in its text, because clap would show them with two dashes.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
@@ -94,18 +105,26 @@ mod tests {
     }
 
     fn parsed(options: &str) -> Option<String> {
-        let words = translate_local_flags(format!("forebay dev {options}").split(' ').map(Into::into));
+        let words =
+            translate_local_flags(format!("forebay dev {options}").split(' ').map(Into::into));
         let Line::Dev(mut args) = Line::try_parse_from(words).ok()?;
         args.apply_local_flags().ok().map(|()| format!("{args:?}"))
     }
 
     #[test]
     fn locals_command_lines_stand_for_options_of_dev() {
-        let implied = "--like-dynamodb-local --nodes 1 --no-pin --native 127.0.0.1:0 --http 127.0.0.1:0";
+        let implied =
+            "--like-dynamodb-local --nodes 1 --no-pin --native 127.0.0.1:0 --http 127.0.0.1:0";
         for (of_local, of_dev) in [
             ("-inMemory -port 8001 -sharedDb", "--ephemeral --shared-db --dynamodb 127.0.0.1:8001"),
-            ("-Xmx1g -Djava.library.path=lib -jar DynamoDBLocal.jar -dbPath absent -cors *", "--data absent/forebay-data --allow-origin * --dynamodb 127.0.0.1:8000"),
-            ("-inMemory -disableTelemetry -delayTransientStatuses -port=9", "--ephemeral --dynamodb 127.0.0.1:9"),
+            (
+                "-Xmx1g -Djava.library.path=lib -jar DynamoDBLocal.jar -dbPath absent -cors *",
+                "--data absent/forebay-data --allow-origin * --dynamodb 127.0.0.1:8000",
+            ),
+            (
+                "-inMemory -disableTelemetry -delayTransientStatuses -port=9",
+                "--ephemeral --dynamodb 127.0.0.1:9",
+            ),
         ] {
             assert_eq!(parsed(of_local).unwrap(), parsed(&format!("{implied} {of_dev}")).unwrap());
         }

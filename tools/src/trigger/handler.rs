@@ -1,17 +1,22 @@
 //! Invokes the handler, and tells a handler that is down from one that a record has crashed.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use forebay_server::console;
+use reqwest::header::HeaderMap;
 use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
 
 use super::queue::{EVENT_BYTES_MAX, Pending};
 use super::response::{Fault, fault_in};
-use super::{Args, Result};
+use super::{Args, OUTAGE_SECONDS, Result, headers, usage};
 use crate::api::endpoint::{cause, client};
 
-/// Of Lambda's runtime interface emulator, which fails on a second invocation at once.
+/// Of Lambda's runtime interface emulator, which crashes on a second invocation at once.
 const EMULATOR_PATH: &str = "/2015-03-31/functions/function/invocations";
+/// The emulator goes on when its client hangs up, so the trigger waits for longer than any Lambda function may run.
+const EMULATOR_TIMEOUT_SECONDS_MIN: u32 = 16 * 60;
 const CONCURRENCY: u16 = 64;
 
 /// The text is for people.
@@ -41,6 +46,9 @@ impl Doubt {
 pub(super) struct Handler {
     client: Client,
     url: Url,
+    is_emulator: bool,
+    headers: HeaderMap,
+    header_file: Option<PathBuf>,
     timeout: Duration,
     outage_max: Duration,
     /// One for each invocation under way.
@@ -54,14 +62,34 @@ pub(super) fn parse_url(text: &str) -> std::result::Result<Url, &'static str> {
 
 impl Handler {
     pub(super) fn new(args: &Args) -> Result<Handler> {
-        let usual = if args.url.path() == EMULATOR_PATH { 1 } else { CONCURRENCY };
+        let is_emulator = args.url.path().trim_end_matches('/').ends_with(EMULATOR_PATH);
+        let (concurrency, timeout_seconds) = match is_emulator {
+            true => (1, args.timeout.max(EMULATOR_TIMEOUT_SECONDS_MIN)),
+            false => (args.concurrency.unwrap_or(CONCURRENCY), args.timeout),
+        };
+        if is_emulator && (args.concurrency > Some(1) || args.parallelization_factor > 1) {
+            console::note(
+                "warning: --url has the path of Lambda's emulator, which gets only one invocation at a time",
+            );
+        }
+        args.header_file.as_deref().map(headers::read).transpose().map_err(usage)?;
         Ok(Handler {
             client: client(std::env::var("AWS_CA_BUNDLE").ok().filter(|it| !it.is_empty()))?,
             url: args.url.clone(),
-            timeout: Duration::from_secs(args.timeout.into()),
-            outage_max: Duration::from_secs(args.outage.into()),
-            permits: Semaphore::new(args.concurrency.unwrap_or(usual).into()),
+            is_emulator,
+            headers: args.header.iter().cloned().collect(),
+            header_file: args.header_file.clone(),
+            timeout: Duration::from_secs(timeout_seconds.into()),
+            outage_max: Duration::from_secs(args.outage.unwrap_or(OUTAGE_SECONDS).into()),
+            permits: Semaphore::new(concurrency.into()),
         })
+    }
+
+    /// Waits for the emulator's running invocation, with which a restarted trigger would otherwise overlap.
+    pub(super) async fn close(&self) {
+        if self.is_emulator {
+            drop(self.permits.acquire().await);
+        }
     }
 
     /// A proxy reports a handler that is down like one that a record has crashed. So the batch is blamed only if the
@@ -93,13 +121,18 @@ impl Handler {
         invoked
     }
 
-    async fn post(&self, batch: &[Pending]) -> Invoked {
+    pub(super) async fn post(&self, batch: &[Pending]) -> Invoked {
+        // The file is read every time, so that a secret can be rotated without a restart.
+        let secrets = self.header_file.as_deref().map(headers::read).transpose();
+        let secrets = secrets.map_err(|problem| (Fault::Unavailable, problem))?;
         let records = Vec::from_iter(batch.iter().map(|it| it.json.as_str())).join(",");
         let request = self
             .client
             .post(self.url.clone())
             .timeout(self.timeout)
-            .header("content-type", "application/json");
+            .header("content-type", "application/json")
+            .headers(self.headers.clone())
+            .headers(secrets.unwrap_or_default());
         let failed = |it: reqwest::Error| {
             (
                 if it.is_connect() { Fault::Unavailable } else { Fault::NoResponse },

@@ -46,6 +46,11 @@ impl Rows {
         self.shards.get(id).is_some_and(|it| it.done_unix_seconds.is_some())
     }
 
+    /// Whether there are shards, and all are finished.
+    pub(super) fn is_delivered(&self) -> bool {
+        !self.shards.is_empty() && self.shards.keys().all(|id| self.is_done(id))
+    }
+
     /// The unfinished shards whose parents are finished.
     fn readable(&self) -> impl Iterator<Item = (&String, &ShardRow)> {
         self.shards.iter().filter(|(id, it)| {

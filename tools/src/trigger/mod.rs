@@ -1,7 +1,7 @@
 //! `trigger`: posts a table's changes to an HTTP endpoint, as Lambda's DynamoDB events.
 //!
 //! ```text
-//!   stream ─► one task for each leased shard: filter ─► batch ─► POST ─► checkpoint, or retry, or the failure table
+//!   stream ─► one task for each leased shard: filter ─► lanes ─► POST ─► checkpoint, or retry, or the failure table
 //! ```
 //!
 //! *Invariant*: a checkpoint passes a record only once it is delivered, filtered out or in the failure table. A shard is
@@ -10,26 +10,37 @@
 //! | module | job |
 //! |---|---|
 //! | `leases`, `session` | which shards a process takes and gives up; acting on that |
-//! | `queue`, `shard` | a shard's next batch, and what follows a failure; acting on that |
+//! | `lanes`, `queue` | which of a shard's records go in parallel; a lane's next batch, and what follows a failure |
+//! | `outage` | whether the handler fails on everything |
+//! | `shard` | reads and delivers a shard, as those three decide |
+//! | `succession` | moves on to the table's next stream |
+//! | `redeliver` | delivers the failure table again |
 //! | `store` | the state table and the failure table |
 //! | `filter`, `filter_check` | Lambda's patterns; finding those that no record can match |
-//! | `handler`, `response` | invocations; what a response confirms |
+//! | `handler`, `headers`, `response` | invocations; their headers; what a response confirms |
 //! | `report` | health, status and metrics |
 
 mod filter;
 mod filter_check;
 mod handler;
+mod headers;
+mod lanes;
 mod leases;
+mod outage;
 mod queue;
+mod redeliver;
 mod report;
 mod response;
 mod session;
 mod shard;
 mod store;
+mod succession;
 
 use std::cell::Cell;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use forebay_net::operator::{ControlConfig, ControlServer};
 use forebay_server::archive::block_on;
@@ -40,7 +51,7 @@ use reqwest::Url;
 use serde_json::{Value, json};
 
 use crate::api::endpoint::{self, Endpoint};
-use crate::api::stream::{Stream, stream_labels};
+use crate::api::stream::{POLL_INTERVAL, Stream};
 use crate::api::{Result, usage};
 use crate::common::parse_seconds;
 use filter::Pattern;
@@ -51,9 +62,13 @@ use store::Store;
 const EXAMPLES: &str = r#"Examples:
   forebay trigger orders --url http://127.0.0.1:9000/2015-03-31/functions/function/invocations
   forebay trigger orders --name mail --url https://mail.example.com/orders --filter '{"eventName":["INSERT"]}'
+  forebay trigger orders --name mail --url https://mail.example.com/orders --redeliver
 
 Run the same command on several machines, and they share the stream's shards. Credentials come from --profile, or
 from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."#;
+
+const RETRIES: i32 = 10;
+const OUTAGE_SECONDS: u32 = 3_600;
 
 /// Post a table's changes to an HTTP handler, as Lambda's DynamoDB events
 #[derive(Debug, clap::Args)]
@@ -64,6 +79,12 @@ pub(crate) struct Args {
     /// The handler
     #[arg(long, value_name = "URL", value_parser = handler::parse_url)]
     url: Url,
+    /// A header for the handler; may be repeated
+    #[arg(long, value_name = "NAME: VALUE", value_parser = headers::parse)]
+    header: Vec<headers::Header>,
+    /// A file with one such header on each line, for secrets; it is read again for each invocation
+    #[arg(long, value_name = "FILE")]
+    header_file: Option<PathBuf>,
     /// Tells the table's triggers apart; processes with one name share the work [default: default]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -83,25 +104,36 @@ pub(crate) struct Args {
     /// How long a record may wait for its batch to fill [default: not at all]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     batch_window: Option<u32>,
+    /// The most invocations at once for one shard; each item's changes stay in order
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=100))]
+    parallelization_factor: u8,
     /// Deliver only records that match one of these patterns of Lambda; may be repeated
     #[arg(long, value_name = "JSON", value_parser = Pattern::parse)]
     filter: Vec<Pattern>,
-    /// How often a record is retried before it goes to the failure table; -1 is without end
-    #[arg(long, value_name = "N", default_value_t = 10, allow_negative_numbers = true)]
+    /// How often a record is retried before it goes to the failure table; -1 is without end [default: 10]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..=10_000))]
-    retries: i32,
-    /// How long the handler may take
+    retries: Option<i32>,
+    /// How long the handler may take; Lambda's emulator gets at least 16min
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = seconds)]
     timeout: u32,
-    /// How long a handler that does not respond even to an empty event counts as down; then its records use attempts
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
-    outage: u32,
-    /// The most invocations at once [default: 64, or 1 for Lambda's runtime emulator]
+    /// While the handler does not respond, or fails on all items, a shard gives up one record in this time. With
+    /// --retries, the second case needs an explicit --outage [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    outage: Option<u32>,
+    /// The most invocations at once in this process; always 1 for Lambda's emulator [default: 64]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     concurrency: Option<u16>,
     /// How long this process may be silent before others take its shards
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = seconds)]
     lease: u32,
+    /// How long to wait for a deleted table to be created again
+    #[arg(long, value_name = "TIME", default_value = "1min", value_parser = seconds)]
+    wait_for_table: u32,
+    /// Post this trigger's records in the failure table again, remove those that succeed, and exit
+    #[arg(long)]
+    redeliver: bool,
     /// The table for checkpoints and leases; it is created if necessary
     #[arg(long, value_name = "NAME", default_value = "forebay-triggers")]
     state_table: String,
@@ -111,6 +143,19 @@ pub(crate) struct Args {
     /// The address for health, metrics and status
     #[arg(long, value_name = "ADDR", default_value = "off")]
     http: HttpAt,
+}
+
+impl Args {
+    /// None: without end.
+    fn retries_max(&self) -> Option<u32> {
+        self.retries.unwrap_or(RETRIES).try_into().ok()
+    }
+
+    /// The least time between two records that a shard gives up during an outage. An explicit `--retries` alone is exact.
+    fn outage_interval(&self) -> Duration {
+        let usual = if self.retries.is_some() { 0 } else { OUTAGE_SECONDS };
+        Duration::from_secs(self.outage.unwrap_or(usual).into())
+    }
 }
 
 fn seconds(text: &str) -> std::result::Result<u32, String> {
@@ -140,24 +185,6 @@ impl Trigger {
         self.report.stats().gaps += 1;
         Ok(())
     }
-
-    /// After a stream's end, moves on to the table's next one. False if there is no other.
-    async fn advance(&self) -> Result<bool> {
-        let described = describe(&self.store.endpoint, &self.args.table).await?;
-        let (_, label) = latest_stream(&described, &self.args.table)?;
-        if label == self.store.stream {
-            console::note("the stream is disabled, and has no more records");
-            return Ok(false);
-        }
-        self.report_gap(
-            &self.store.stream,
-            "this stream has ended or is gone; changes before the next one may be missing",
-        )
-        .await?;
-        let labels = stream_labels(&self.store.endpoint, &self.args.table).await?;
-        let next = labels.into_iter().filter(|it| *it > self.store.stream).min();
-        self.store.advance(&next.unwrap_or(label)).await.map(|()| true)
-    }
 }
 
 fn default_endpoint() -> Result<Url> {
@@ -176,19 +203,28 @@ pub(crate) fn run(args: Args) -> Result<()> {
     }
     let report = Arc::new(Report::new(&table, &name));
     let serve = |at| ControlServer::start_role(ControlConfig::at(at), report.clone());
-    let control = args.http.0.map(serve).transpose()?;
+    let control = args.http.0.filter(|_| !args.redeliver).map(serve).transpose()?;
     block_on(async {
         let url = args.endpoint.clone().map_or_else(default_endpoint, Ok)?;
         let (endpoint, handler) =
             (Endpoint::new(&url, "", args.profile.as_deref())?, Handler::new(&args)?);
-        let described = describe(&endpoint, &table).await?;
+        let id = format!("{table}/{name}");
+        if args.redeliver {
+            let store = Store::open(endpoint, id, String::new(), &args).await?;
+            let definition = session::stored_definition(&store, &args).await?;
+            definition
+                .ok_or_else(|| usage(format!("table {table} has no trigger named {name}")))?;
+            return redeliver::run(&store, &handler).await;
+        }
+        let described = endpoint.describe(&table).await?;
+        let described = described.ok_or_else(|| usage(format!("{url} has no table {table}")))?;
         let (prefix, label) = latest_stream(&described, &table)?;
         let view = described["StreamSpecification"]["StreamViewType"].as_str();
         for warning in filter_check::check(&args.filter, view).map_err(usage)? {
             console::note(&format!("warning: {warning}"));
         }
         let arn = format!("{prefix}/{label}");
-        let store = Store::open(endpoint, format!("{table}/{name}"), label, &args).await?;
+        let store = Store::open(endpoint, id, label, &args).await?;
         session::define(&store, &arn, &args).await?;
         let (signals, is_stopping) = (listen_for_signals()?, Cell::new(false));
         let should_stop = || {
@@ -201,25 +237,23 @@ pub(crate) fn run(args: Args) -> Result<()> {
         let mut trigger =
             Rc::new(Trigger { args, store, arn, start_unix_seconds: 0, handler, report });
         loop {
-            let it = Rc::get_mut(&mut trigger).expect("the shards' tasks have ended");
+            // Invocations for a deleted table may still be running.
+            let Some(it) = Rc::get_mut(&mut trigger) else {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
             let definition = session::define(&it.store, &it.arn, &it.args).await?;
             it.arn = format!("{prefix}/{}", definition.stream);
             (it.store.stream, it.start_unix_seconds) =
                 (definition.stream, definition.start_unix_seconds);
             console::note(&format!("reading {} at {url}", it.arn));
-            if !it.stream().list().await.is_err_and(|error| error.is_gap()) {
-                session::run(&trigger, &should_stop).await?;
-            }
-            if should_stop() || !trigger.advance().await? {
-                return Ok(());
+            let has_next = succession::deliver_stream(&trigger, &should_stop).await;
+            if !matches!(has_next, Ok(true)) {
+                trigger.handler.close().await;
+                return has_next.map(drop);
             }
         }
     })
-}
-
-async fn describe(endpoint: &Endpoint, table: &str) -> Result<Value> {
-    let described = endpoint.describe(table).await?;
-    described.ok_or_else(|| usage(format!("{} has no table {table}", endpoint.url)))
 }
 
 /// The parts of its ARN before and after the last slash.

@@ -1,6 +1,9 @@
-//! A shard's undelivered records: which form the next batch, and what follows a failure. It does no I/O.
+//! A lane's undelivered records: which form the next batch, and what follows a failure. It does no I/O.
 
 use std::time::Duration;
+
+use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::response::Fault;
 
@@ -10,12 +13,35 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A record that has passed the filters.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Pending {
     pub(super) sequence_number: String,
     pub(super) created_unix_seconds: u64,
     /// As the event has it.
     pub(super) json: String,
+    /// A hash of its item's key.
+    pub(super) item: u64,
+    /// Counts the shard's queued records.
+    pub(super) ordinal: u64,
+    /// The checkpoint while this is the shard's oldest undelivered record.
+    pub(super) previous: Option<String>,
+}
+
+impl Pending {
+    /// None if the record lacks its sequence number or its time.
+    pub(super) fn new(record: &Value) -> Option<Pending> {
+        let change = &record["dynamodb"];
+        // The sum does not depend on the order of the key's attributes.
+        let keys = change["Keys"].as_object().into_iter().flatten();
+        let hashes = keys.map(|(name, value)| xxh3_64(format!("{name}{value}").as_bytes()));
+        Some(Pending {
+            sequence_number: change["SequenceNumber"].as_str()?.to_owned(),
+            created_unix_seconds: change["ApproximateCreationDateTime"].as_f64()? as u64,
+            json: record.to_string(),
+            item: hashes.fold(0, u64::wrapping_add),
+            ..Pending::default()
+        })
+    }
 }
 
 #[derive(Default)]
@@ -50,9 +76,8 @@ impl Queue {
         self.records.len() >= self.limit || self.batch().len() < self.records.len()
     }
 
-    /// Takes the outcome of [`Queue::batch`], and returns the delivered records.
-    pub(super) fn settle(&mut self, fault: Option<Fault>) -> Vec<Pending> {
-        let sent = self.batch().len();
+    /// Takes the outcome of a batch of `sent` records, and returns the delivered records.
+    pub(super) fn settle(&mut self, sent: usize, fault: Option<Fault>) -> Vec<Pending> {
         let (delivered, is_blamed) = match fault {
             None => {
                 self.limit = self.batch_size.min(2 * self.limit);
@@ -108,13 +133,13 @@ mod tests {
         for (poison, is_named) in (0..25).flat_map(|it| [(it, false), (it, true)]) {
             let (mut queue, mut delivered) = (queue(25, 1), Vec::new());
             while !queue.records.is_empty() {
-                assert!(queue.settle(Some(Fault::Unavailable)).is_empty());
+                let sent = queue.batch().len();
+                assert!(queue.settle(sent, Some(Fault::Unavailable)).is_empty());
                 let at = queue.batch().iter().position(|it| it.created_unix_seconds == poison);
-                delivered.extend(
-                    queue.settle(
-                        at.map(|at| if is_named { Fault::Record(at) } else { Fault::Batch }),
-                    ),
-                );
+                delivered.extend(queue.settle(
+                    sent,
+                    at.map(|at| if is_named { Fault::Record(at) } else { Fault::Batch }),
+                ));
                 queue.remove((queue.attempts > 0).into());
             }
             assert!(

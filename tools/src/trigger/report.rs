@@ -10,6 +10,8 @@ use forebay_net::tls::NodeTls;
 use forebay_server::console;
 use serde_json::{Value, json};
 
+use super::outage::Outage;
+
 /// A handler that is down fails for every shard.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -22,6 +24,7 @@ pub(super) struct Stats {
     pub(super) filtered: u64,
     pub(super) failed: u64,
     pub(super) gaps: u64,
+    pub(super) outage: Outage,
     delivered: u64,
     invocations: u64,
     errors: u64,
@@ -50,7 +53,10 @@ impl Report {
         stats.invocations += 1;
         stats.delivered += delivered as u64;
         stats.errors += u64::from(problem.is_some());
-        if let Some(problem) =
+        if delivered > 0 && std::mem::take(&mut stats.outage).has_begun() {
+            drop(stats);
+            console::note("the handler's outage is over");
+        } else if let Some(problem) =
             problem.filter(|_| stats.noted_at.is_none_or(|at| at.elapsed() >= NOTE_INTERVAL))
         {
             stats.noted_at = Some(Instant::now());
@@ -110,6 +116,12 @@ impl RoleSource for Report {
                 "Readable stream shards that no process holds",
                 false,
                 stats.unclaimed,
+            ),
+            (
+                "handler_outage",
+                "1 while the handler fails on the records of all items",
+                false,
+                stats.outage.has_begun().into(),
             ),
             ("invocations", "Events that were posted", true, stats.invocations),
             ("errors", "Invocations that failed entirely or in part", true, stats.errors),

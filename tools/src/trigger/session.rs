@@ -33,20 +33,28 @@ pub(super) struct Session {
     has_lapsed: Cell<bool>,
 }
 
+fn handler_hash(args: &Args) -> u64 {
+    xxh3_64(args.url.as_str().as_bytes())
+}
+
+/// The stored definition, unless the trigger is new.
+pub(super) async fn stored_definition(store: &Store, args: &Args) -> Result<Option<Definition>> {
+    match store.definition().await? {
+        // Each handler would get only a part of the records.
+        Some(it) if it.handler != handler_hash(args) && args.name.is_none() => Err(usage(
+            "the table's default trigger began with another --url: add --name NAME for a second trigger, or \
+             --name default to continue that one",
+        )),
+        found => Ok(found),
+    }
+}
+
 /// Stores where a new trigger starts, and returns the stored definition.
 pub(super) async fn define(store: &Store, arn: &str, args: &Args) -> Result<Definition> {
-    let (endpoint, handler) = (&store.endpoint, xxh3_64(args.url.as_str().as_bytes()));
+    let endpoint = &store.endpoint;
     loop {
-        match store.definition().await? {
-            Some(it) if it.handler == handler || args.name.is_some() => return Ok(it),
-            // Each handler would get only a part of the records.
-            Some(_) => {
-                return Err(usage(
-                    "the table's default trigger began with another --url: add --name NAME for a second trigger, or \
-                     --name default to continue that one",
-                ));
-            }
-            None => {}
+        if let Some(definition) = stored_definition(store, args).await? {
+            return Ok(definition);
         }
         let stream = Stream { endpoint, arn };
         let listed = stream.list().await?.shards;
@@ -73,7 +81,7 @@ pub(super) async fn define(store: &Store, arn: &str, args: &Args) -> Result<Defi
         {
             store.add_shard(&Listed { id: parent.clone(), ..Listed::default() }, true).await?;
         }
-        store.define(start, handler).await?;
+        store.define(start, handler_hash(args)).await?;
     }
 }
 
@@ -162,6 +170,9 @@ impl Tasks {
                 if Instant::now() >= list_at {
                     if self.discover(trigger, &rows).await? {
                         break;
+                    }
+                    if rows.shards.is_empty() {
+                        review_at = Instant::now();
                     }
                     list_at = Instant::now() + LIST_INTERVAL * pages * rows.processes.len() as u32;
                 }

@@ -1,4 +1,4 @@
-//! Delivers one shard's records, a batch at a time.
+//! Delivers one shard's records, a batch at a time in each of its [lanes](super::lanes).
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -6,14 +6,20 @@ use std::time::{Duration, Instant};
 use forebay_core::limits::ITEM_BYTES_MAX;
 use forebay_core::plural::counted;
 use forebay_server::console;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep_until;
 
-use super::handler::Doubt;
+use super::handler::{Doubt, Invoked};
+use super::lanes::Lanes;
 use super::leases::ShardRow;
 use super::queue::{Pending, Queue};
+use super::response::Fault;
 use super::session::Session;
-use super::{Result, Trigger};
+use super::{Args, Result, Trigger};
 use crate::api::endpoint::Rejection;
 use crate::api::stream::{
     PAGE_RECORDS_MAX, POLL_INTERVAL, Position, RETAINED_SECONDS, retained_seconds,
@@ -25,23 +31,24 @@ const STORED_BYTES_MAX: usize = ITEM_BYTES_MAX - 8 * 1024;
 const SEEN_SECONDS: u64 = 3600;
 const EXPIRED: &str = "records may have expired before their delivery";
 
+/// An invocation's lane, that lane's doubt, and the result. None if the handler was not invoked.
+type Ended = (usize, Doubt, Option<Invoked>);
+
 struct Delivery<'a> {
-    session: &'a Session,
+    session: &'a Rc<Session>,
     trigger: &'a Trigger,
     id: &'a str,
     stopped: watch::Receiver<bool>,
     iterator: Option<String>,
-    /// The sequence numbers of the last record that was read, and of the last one that is dealt with.
-    read: Option<String>,
-    handled: Option<String>,
+    /// When the next page may be read.
+    fetch_at: Instant,
     has_ended: bool,
-    queue: Queue,
+    lanes: Lanes,
+    /// These tasks outlive a delivery that is dropped, so a handler that is still working keeps its permit.
+    running: FuturesUnordered<JoinHandle<Ended>>,
     row: ShardRow,
     /// A gap is reported, and the read has not continued yet.
     is_in_gap: bool,
-    doubt: Doubt,
-    /// When the batch window of the queued records ends.
-    due_at: Instant,
 }
 
 /// Returns the id when the shard is finished, given up or lost.
@@ -51,21 +58,23 @@ pub(super) async fn run(
     row: ShardRow,
     stopped: watch::Receiver<bool>,
 ) -> Result<String> {
-    let trigger = &*session.trigger;
+    let (trigger, now) = (&*session.trigger, Instant::now());
+    let Args { parallelization_factor, batch_size, batch_window, .. } = trigger.args;
+    let window = Duration::from_secs(batch_window.unwrap_or(0).into());
+    let mut lanes = Lanes::new(parallelization_factor.into(), batch_size.into(), window, now);
+    lanes.read.clone_from(&row.checkpoint);
     let mut delivery = Delivery {
         session: &session,
         trigger,
         id: &id,
         stopped,
         iterator: None,
-        read: row.checkpoint.clone(),
-        handled: row.checkpoint.clone(),
+        fetch_at: now,
+        has_ended: false,
+        lanes,
+        running: FuturesUnordered::new(),
         row,
         is_in_gap: false,
-        doubt: Doubt::default(),
-        has_ended: false,
-        queue: Queue::new(trigger.args.batch_size.into()),
-        due_at: Instant::now(),
     };
     delivery.note_lag(None);
     delivery.run().await?;
@@ -76,25 +85,14 @@ pub(super) async fn run(
 impl Delivery<'_> {
     async fn run(&mut self) -> Result<()> {
         let (store, id, own) = (&self.trigger.store, self.id, &self.session.id);
-        let mut checkpoint = self.handled.clone();
-        while !*self.stopped.borrow() {
-            let is_idle = !self.has_ended && !self.queue.is_full() && !self.fetch().await?;
-            let mut pause = if is_idle { POLL_INTERVAL } else { Duration::ZERO };
-            if !self.queue.records.is_empty()
-                && (self.queue.is_full() || self.has_ended || Instant::now() >= self.due_at)
-            {
-                pause = self.deliver().await?;
-            }
-            if self.queue.records.is_empty() {
-                self.handled.clone_from(&self.read);
-            }
-            if checkpoint != self.handled {
-                checkpoint.clone_from(&self.handled);
-                if !store.set(id, own, "checkpoint", json!(checkpoint)).await? {
+        loop {
+            if self.row.checkpoint != *self.lanes.checkpoint() {
+                self.row.checkpoint.clone_from(self.lanes.checkpoint());
+                if !store.set(id, own, "checkpoint", json!(self.row.checkpoint)).await? {
                     return Ok(());
                 }
             }
-            if self.has_ended && self.queue.records.is_empty() {
+            if self.has_ended && self.lanes.oldest().is_none() {
                 for child in self.trigger.stream().children(id).await? {
                     store.add_shard(&child, false).await?;
                 }
@@ -103,17 +101,48 @@ impl Delivery<'_> {
                     .await
                     .map(drop);
             }
-            if !pause.is_zero() {
-                let _ = tokio::time::timeout(pause, self.stopped.changed()).await;
+            let is_stopped = *self.stopped.borrow();
+            if is_stopped && self.running.is_empty() {
+                return store.set(id, own, "owner", Value::Null).await.map(drop);
+            }
+            let wake_at = if is_stopped { None } else { self.start_work().await? };
+            let mut ended = tokio::select! {
+                biased;
+                Some(ended) = self.running.next() => Some(ended),
+                () = sleep_until(wake_at.unwrap_or(self.fetch_at).into()), if wake_at.is_some() => None,
+                _ = self.stopped.changed(), if !is_stopped => None,
+            };
+            while let Some(invocation) = ended {
+                self.settle(invocation.expect("an invocation's task has panicked")).await?;
+                ended = self.running.next().now_or_never().flatten();
             }
         }
-        store.set(id, own, "owner", Value::Null).await.map(drop)
+    }
+
+    /// Reads a page and starts invocations, as far as they are due. Returns when there is more to do, unless that
+    /// depends on a running invocation.
+    async fn start_work(&mut self) -> Result<Option<Instant>> {
+        let fetches = self.next_fetch().is_some_and(|at| at <= Instant::now());
+        if fetches && !self.fetch().await? {
+            self.fetch_at = Instant::now() + POLL_INTERVAL;
+        }
+        let now = Instant::now();
+        while let Some((_, index)) = self.lanes.next_due(self.has_ended).filter(|it| it.0 <= now) {
+            self.invoke(index);
+        }
+        let due_at = self.lanes.next_due(self.has_ended).map(|(at, _)| at);
+        let finish_at = (self.has_ended && self.lanes.oldest().is_none()).then_some(now);
+        Ok([due_at, self.next_fetch(), finish_at].into_iter().flatten().min())
+    }
+
+    fn next_fetch(&self) -> Option<Instant> {
+        (!self.has_ended && self.lanes.wants_records()).then_some(self.fetch_at)
     }
 
     /// Queues a page's records, and returns whether it had any.
     async fn fetch(&mut self) -> Result<bool> {
-        let Trigger { args, arn, report, start_unix_seconds, .. } = self.trigger;
-        if self.read.is_none() && self.iterator.is_none() {
+        let Trigger { args, arn, report, store, start_unix_seconds, .. } = self.trigger;
+        if self.lanes.read.is_none() && self.iterator.is_none() {
             let found = match self.trigger.stream().after_expired(self.id).await {
                 Err(error) if error.is_gap() => return self.pass_gap(error).await.map(|()| false),
                 found => found?,
@@ -126,14 +155,15 @@ impl Delivery<'_> {
         let position = Position {
             shard: self.id,
             iterator: self.iterator.as_deref(),
-            after: self.read.as_deref(),
+            after: self.lanes.read.as_deref(),
         };
-        let limit = usize::from(args.batch_size).clamp(100, PAGE_RECORDS_MAX);
+        let limit =
+            (usize::from(args.batch_size) * self.lanes.all.len()).clamp(100, PAGE_RECORDS_MAX);
         let page = match self.trigger.stream().read::<Value>(position, limit).await {
             Err(error) if error.is_gap() => return self.pass_gap(error).await.map(|()| false),
             page => page?,
         };
-        if self.read.is_none() {
+        if self.lanes.read.is_none() {
             // The new iterator has skipped whatever has expired meanwhile.
             if page.has_expired {
                 self.iterator = None;
@@ -144,21 +174,12 @@ impl Delivery<'_> {
         self.is_in_gap = false;
         (self.has_ended, self.iterator) =
             (page.next_shard_iterator.is_none(), page.next_shard_iterator);
-        if self.queue.records.is_empty() {
-            self.due_at =
-                Instant::now() + Duration::from_secs(args.batch_window.unwrap_or(0).into());
-        }
-        let mut newest = None;
+        let malformed =
+            || store.endpoint.malformed("a stream record lacks its sequence number or its time");
+        let (mut newest, now) = (None, Instant::now());
         for mut record in page.records {
-            let change = &record["dynamodb"];
-            let (Some(sequence_number), Some(created_unix_seconds)) = (
-                change["SequenceNumber"].as_str().map(str::to_owned),
-                change["ApproximateCreationDateTime"].as_f64().map(|it| it as u64),
-            ) else {
-                let problem = "a stream record lacks its sequence number or its time";
-                return Err(self.trigger.store.endpoint.malformed(problem).into());
-            };
-            (self.read, newest) = (Some(sequence_number.clone()), Some(created_unix_seconds));
+            // Indexing any other value would panic.
+            record.as_object().ok_or_else(malformed)?;
             // In these two members, Lambda's event differs from the Streams API.
             record["eventSourceARN"] = json!(arn);
             if let Some(identity) = record.get_mut("userIdentity") {
@@ -167,13 +188,12 @@ impl Delivery<'_> {
             }
             let is_wanted =
                 args.filter.is_empty() || args.filter.iter().any(|it| it.matches(Some(&record)));
-            if is_wanted && created_unix_seconds >= *start_unix_seconds {
-                self.queue.records.push(Pending {
-                    sequence_number,
-                    created_unix_seconds,
-                    json: record.to_string(),
-                });
+            let record = Pending::new(&record).ok_or_else(malformed)?;
+            newest = Some(record.created_unix_seconds);
+            if is_wanted && record.created_unix_seconds >= *start_unix_seconds {
+                self.lanes.push(record, now);
             } else {
+                self.lanes.read = Some(record.sequence_number);
                 report.stats().filtered += 1;
             }
         }
@@ -249,7 +269,7 @@ impl Delivery<'_> {
 
     /// As in Lambda, delivery goes on with the oldest record that is left.
     async fn pass_gap(&mut self, error: Rejection) -> Result<()> {
-        if !self.queue.records.is_empty() {
+        if self.lanes.oldest().is_some() {
             return Ok(());
         }
         // This fails if the whole stream is gone.
@@ -260,39 +280,84 @@ impl Delivery<'_> {
             return Ok(());
         }
         let now = self.trigger.store.endpoint.unix_seconds();
-        let place = self.read.clone().unwrap_or_else(|| now.to_string());
+        let place = self.lanes.read.clone().unwrap_or_else(|| now.to_string());
         self.report_gap(&place, &format!("{EXPIRED} ({})", error.message)).await?;
-        (self.read, self.has_ended) = (None, !is_listed);
+        (self.lanes.read, self.has_ended) = (None, !is_listed);
         Ok(())
     }
 
-    /// Invokes the handler once, and returns the pause that follows.
-    async fn deliver(&mut self) -> Result<Duration> {
-        let Trigger { args, handler, report, .. } = self.trigger;
-        let permit = handler.permits.acquire().await;
-        if *self.stopped.borrow() || Instant::now() >= self.session.valid_until.get() {
-            return Ok(POLL_INTERVAL);
-        }
-        let (fault, problem) =
-            handler.invoke(self.queue.batch(), &mut self.doubt).await.err().unzip();
-        drop(permit);
-        let mut settled = self.queue.settle(fault);
-        self.doubt.note_delivered(settled.len());
-        report.invoked(settled.len(), problem.as_deref());
-        if u32::try_from(args.retries).is_ok_and(|retries| self.queue.attempts > retries) {
-            self.give_up(&self.queue.records[0], &problem.unwrap_or_default()).await?;
-            (settled, self.doubt) = (self.queue.remove(1), Doubt::default());
-        }
-        if let Some(last) = settled.pop() {
-            self.note_lag(Some(last.created_unix_seconds));
-            self.handled = Some(last.sequence_number);
-        }
-        Ok(self.queue.pause())
+    /// Starts the invocation of a lane's next batch.
+    fn invoke(&mut self, index: usize) {
+        let (session, stopped) = (Rc::clone(self.session), self.stopped.clone());
+        let lane = &mut self.lanes.all[index];
+        let (batch, mut doubt) = (lane.queue.batch().to_vec(), std::mem::take(&mut lane.doubt));
+        lane.sent = batch.len();
+        self.running.push(spawn_local(async move {
+            let handler = &session.trigger.handler;
+            let _permit = handler.permits.acquire().await;
+            // The channel closes when the session drops the shard.
+            let is_held = stopped.has_changed().is_ok()
+                && !*stopped.borrow()
+                && Instant::now() < session.valid_until.get();
+            let invoked =
+                if is_held { Some(handler.invoke(&batch, &mut doubt).await) } else { None };
+            (index, doubt, invoked)
+        }));
     }
 
-    async fn give_up(&self, record: &Pending, problem: &str) -> Result<()> {
-        let (id, attempts) =
-            (format!("{}/{}", self.id, record.sequence_number), self.queue.attempts);
+    /// Takes an invocation's result.
+    async fn settle(&mut self, (index, doubt, invoked): Ended) -> Result<()> {
+        let (lane, report) = (&mut self.lanes.all[index], &self.trigger.report);
+        let sent = std::mem::take(&mut lane.sent);
+        lane.doubt = doubt;
+        let Some(invoked) = invoked else {
+            lane.retry_at = Instant::now() + POLL_INTERVAL;
+            return Ok(());
+        };
+        let (fault, problem) = invoked.err().unzip();
+        let mut settled = lane.queue.settle(sent, fault);
+        lane.doubt.note_delivered(settled.len());
+        lane.is_spared &= settled.is_empty();
+        report.invoked(settled.len(), problem.as_deref());
+        if lane.is_spared && !report.stats().outage.has_begun() {
+            // The failures during the outage were not this record's fault.
+            (lane.is_spared, lane.queue.attempts) = (false, 0);
+        }
+        if matches!(fault, Some(Fault::Batch | Fault::Record(_))) && self.should_give_up(index) {
+            self.give_up(&self.lanes.all[index].queue, &problem.unwrap_or_default()).await?;
+            let lane = &mut self.lanes.all[index];
+            (settled, lane.doubt) = (lane.queue.remove(1), Doubt::default());
+        }
+        let lane = &mut self.lanes.all[index];
+        lane.retry_at = Instant::now() + lane.queue.pause();
+        if let Some(last) = settled.last() {
+            self.fetch_at = Instant::now();
+            self.note_lag(Some(last.created_unix_seconds));
+        }
+        Ok(())
+    }
+
+    /// Whether the lane's first record has no attempts left, and no outage spares it.
+    fn should_give_up(&mut self, index: usize) -> bool {
+        let (Trigger { args, report, .. }, lane) = (self.trigger, &mut self.lanes.all[index]);
+        if args.retries_max().is_none_or(|retries| lane.queue.attempts <= retries) {
+            return false;
+        }
+        let (mut stats, item) = (report.stats(), lane.queue.records[0].item);
+        let had_begun = stats.outage.has_begun();
+        lane.is_spared =
+            !stats.outage.gives_up(self.id, item, args.outage_interval(), Instant::now());
+        if stats.outage.has_begun() && !had_begun {
+            drop(stats);
+            console::note("the handler has an outage: it has failed on three items in a row");
+        }
+        !lane.is_spared
+    }
+
+    /// Writes the queue's first record to the failure table.
+    async fn give_up(&self, queue: &Queue, problem: &str) -> Result<()> {
+        let (record, attempts) = (&queue.records[0], queue.attempts);
+        let id = format!("{}/{}", self.id, record.sequence_number);
         let mut stored: Value = self.trigger.store.endpoint.parse(&record.json)?;
         let is_cut = record.json.len() > STORED_BYTES_MAX;
         if let Some(change) = stored["dynamodb"].as_object_mut().filter(|_| is_cut) {
@@ -310,9 +375,9 @@ impl Delivery<'_> {
         Ok(())
     }
 
-    /// The lag is the age of the first queued record, or else of the last one that was `seen`.
+    /// The lag is the age of the oldest queued record, or else of the last one that was `seen`.
     fn note_lag(&self, seen: Option<u64>) {
-        let oldest = self.queue.records.first().map(|it| it.created_unix_seconds).or(seen);
+        let oldest = self.lanes.oldest().map(|it| it.created_unix_seconds).or(seen);
         let seconds =
             oldest.map_or(0, |it| self.trigger.store.endpoint.unix_seconds().saturating_sub(it));
         self.trigger.report.stats().reached.insert(self.id.to_owned(), (seconds, Instant::now()));

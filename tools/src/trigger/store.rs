@@ -34,6 +34,15 @@ pub(super) struct Definition {
     pub(super) handler: u64,
 }
 
+/// A row of the failure table.
+pub(super) struct FailureRow {
+    pub(super) id: String,
+    /// Its JSON. None for a gap.
+    pub(super) record: Option<String>,
+    /// The record lacks its images.
+    pub(super) is_cut: bool,
+}
+
 pub(super) struct Store {
     pub(super) endpoint: Endpoint,
     /// `TABLE/NAME`.
@@ -77,6 +86,16 @@ fn shard_row(row: &Value) -> ShardRow {
         seen_unix_seconds,
         expired_micros,
     }
+}
+
+/// A Query of all rows with this partition key.
+fn query_of(trigger: &str) -> Value {
+    json!({
+        "KeyConditionExpression": "#trigger = :own",
+        "ExpressionAttributeNames": { "#trigger": "trigger" },
+        "ExpressionAttributeValues": { ":own": { "S": trigger } },
+        "ConsistentRead": true,
+    })
 }
 
 async fn ensure_table(endpoint: &Endpoint, name: &str) -> Result<()> {
@@ -195,12 +214,7 @@ impl Store {
 
     pub(super) async fn rows(&self) -> Result<Rows> {
         let mut rows = Rows::default();
-        let mut request = json!({
-            "KeyConditionExpression": "#trigger = :own",
-            "ExpressionAttributeNames": { "#trigger": "trigger" },
-            "ExpressionAttributeValues": { ":own": { "S": self.stream_key() } },
-            "ConsistentRead": true,
-        });
+        let mut request = query_of(&self.stream_key());
         loop {
             let page = self.ask("Query", request.clone()).await?.unwrap_or_default();
             for row in elements(&page["Items"]) {
@@ -310,5 +324,31 @@ impl Store {
         attributes["failed"] = json!(self.endpoint.unix_seconds());
         let request = json!({ "TableName": self.failure_table, "Item": self.row(id, attributes) });
         Ok(self.endpoint.ask("PutItem", &request).await.map(drop)?)
+    }
+
+    /// Visits the trigger's rows in the failure table, by ascending id.
+    pub(super) async fn for_each_failure(
+        &self,
+        mut visit: impl AsyncFnMut(FailureRow) -> Result<()>,
+    ) -> Result<()> {
+        let mut request = query_of(&self.id);
+        request["TableName"] = json!(self.failure_table);
+        loop {
+            let page = self.endpoint.ask("Query", &request).await?;
+            for row in elements(&page["Items"]) {
+                let [id, record, omitted] = ["id", "record", "omitted"].map(|it| text(row, it));
+                visit(FailureRow { id: id.unwrap_or_default(), record, is_cut: omitted.is_some() })
+                    .await?;
+            }
+            if page["LastEvaluatedKey"].is_null() {
+                return Ok(());
+            }
+            request["ExclusiveStartKey"] = page["LastEvaluatedKey"].clone();
+        }
+    }
+
+    pub(super) async fn remove_failure(&self, id: &str) -> Result<()> {
+        let request = json!({ "TableName": self.failure_table, "Key": self.row(id, json!({})) });
+        Ok(self.endpoint.ask("DeleteItem", &request).await.map(drop)?)
     }
 }

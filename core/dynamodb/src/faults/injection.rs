@@ -49,7 +49,9 @@ impl Injection {
             Fault::Conflict => self.before = Some(conflict(call, &tables, seed)),
             Fault::ErrorBefore => self.before = internal("before"),
             Fault::ErrorAfter => self.after = internal("after"),
-            Fault::Unprocessed => self.unprocessed = Some(Unprocessed { tables, seed, reply: shards_throttle(call) }),
+            Fault::Unprocessed => {
+                self.unprocessed = Some(Unprocessed { tables, seed, reply: shards_throttle(call) })
+            }
             Fault::Latency => {}
         }
     }
@@ -82,16 +84,24 @@ fn shards_throttle(call: &Subject<'_>) -> NativeReply {
         Some(Right::Write) => admission::Operation::Write,
         _ => admission::Operation::Read,
     });
-    let reply = ErrorReply { code: ErrorCode::Overloaded as u16, retry_after_micros: 0, message, item: None };
+    let reply = ErrorReply {
+        code: ErrorCode::Overloaded as u16,
+        retry_after_micros: 0,
+        message,
+        item: None,
+    };
     let NativeRequest { kind, version, payload } = NativeRequest::new(&reply);
     NativeReply { kind: kind as u16, version, payload }
 }
 
 fn throttle(call: &Subject<'_>, table: Option<&String>) -> Error {
-    let uses_units = matches!(call.right, Some(Right::Read | Right::Write)) && !matches!(call.name, "SearchVectors" | "GetShardIterator");
+    let uses_units = matches!(call.right, Some(Right::Read | Right::Write))
+        && !matches!(call.name, "SearchVectors" | "GetShardIterator");
     match table {
         _ if call.name == "GetRecords" => Error::new(Exception::LimitExceeded, "Rate exceeded"),
-        Some(table) if uses_units => shards_throttle(call).exception(|| call.context.table_arn(table)),
+        Some(table) if uses_units => {
+            shards_throttle(call).exception(|| call.context.table_arn(table))
+        }
         _ => Error::new(Exception::Throttling, "Rate of requests exceeds the allowed throughput"),
     }
 }

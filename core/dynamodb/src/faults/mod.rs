@@ -110,7 +110,8 @@ impl Faults {
     }
 
     pub(crate) fn parse(json: &[u8]) -> Result<Faults> {
-        let mut faults: Faults = serde_json::from_slice(json).map_err(|error| Error::validation(format!("Invalid faults: {error}")))?;
+        let mut faults: Faults = serde_json::from_slice(json)
+            .map_err(|error| Error::validation(format!("Invalid faults: {error}")))?;
         if faults.rules.len() > RULES_MAX {
             return Err(Error::validation(format!("There may be at most {RULES_MAX} rules")));
         }
@@ -147,10 +148,18 @@ impl Rule {
     fn problem(&self) -> Option<&'static str> {
         Some(match self.operation.as_deref() {
             Some(name) if !is_operation(name) => "operation must be a name such as PutItem",
-            Some(name) if !self.fault.suits(name) => "DynamoDB does not have this fault for this operation",
-            _ if self.probability.is_some_and(|it| !(0.0..=1.0).contains(&it)) => "probability must be from 0 to 1",
-            _ if self.milliseconds.is_some() != (self.fault == Fault::Latency) => "latency needs milliseconds, and no other fault takes them",
-            _ if self.milliseconds > Some(LATENCY_MILLIS_MAX) => "the longest latency is ten minutes",
+            Some(name) if !self.fault.suits(name) => {
+                "DynamoDB does not have this fault for this operation"
+            }
+            _ if self.probability.is_some_and(|it| !(0.0..=1.0).contains(&it)) => {
+                "probability must be from 0 to 1"
+            }
+            _ if self.milliseconds.is_some() != (self.fault == Fault::Latency) => {
+                "latency needs milliseconds, and no other fault takes them"
+            }
+            _ if self.milliseconds > Some(LATENCY_MILLIS_MAX) => {
+                "the longest latency is ten minutes"
+            }
             _ => return None,
         })
     }
@@ -164,7 +173,9 @@ impl Rule {
         let is_possible = match self.fault {
             // DynamoDB processes at least one item, so an application's loop always ends.
             Fault::Unprocessed => call.operation.member_tables().len() > 1,
-            Fault::Conflict => TRANSACTIONS.contains(&call.name) || call.right == Some(Right::Write),
+            Fault::Conflict => {
+                TRANSACTIONS.contains(&call.name) || call.right == Some(Right::Write)
+            }
             _ => true,
         };
         if !(is_meant && is_possible && self.fault.suits(call.name)) {
@@ -178,7 +189,8 @@ impl Rule {
 
     fn fires(&mut self) -> bool {
         let drawn = (random::next(&mut self.random) >> 11) as f64 / (1_u64 << 53) as f64;
-        let fires = drawn < self.probability.unwrap_or(1.0) && self.times.is_none_or(|it| self.injected < it);
+        let fires = drawn < self.probability.unwrap_or(1.0)
+            && self.times.is_none_or(|it| self.injected < it);
         self.injected += u64::from(fires);
         fires
     }
@@ -187,7 +199,13 @@ impl Rule {
 fn is_operation(name: &str) -> bool {
     ["DynamoDB", "DynamoDBStreams"].iter().any(|service| {
         let target = format!("{service}_20120810.{name}");
-        let parsed = operations::parse(&target, b"{}", Options::default(), Namespace::default(), &mut Vec::new());
+        let parsed = operations::parse(
+            &target,
+            b"{}",
+            Options::default(),
+            Namespace::default(),
+            &mut Vec::new(),
+        );
         !parsed.is_err_and(|error| error.exception == Exception::UnknownOperation)
     })
 }

@@ -228,8 +228,8 @@ fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
         indexes.push(vector.index(&definitions, capacity)?);
     }
     if !allows_unused {
-    check_all_used(&definitions, &schema, &indexes)?;
-}
+        check_all_used(&definitions, &schema, &indexes)?;
+    }
     let features =
         Features { indexes, stream_view: declared.first_stream_view()?, ttl_attribute: None };
     features.validate(&schema).map_err(Error::invalid_parameter)?;

@@ -105,7 +105,10 @@ pub(crate) enum Next {
     /// Call [`Operation::located`] for these keys.
     Locate(Vec<Address>),
     /// Call [`Operation::partition_found`] for this group.
-    FindPartition { table: u64, group: u64 },
+    FindPartition {
+        table: u64,
+        group: u64,
+    },
     /// Replies are outstanding.
     Wait,
     /// Call [`Operation::start`] again after a pause. An operation on an index gets fresh records first.
@@ -241,7 +244,9 @@ pub(crate) fn parse(
             "TransactGetItems" => (transaction::get_items, Some(Right::Read)),
             "TransactWriteItems" => (transaction::write_items, Some(Right::Write)),
             "ExecuteTransaction" => (transaction::execute, Some(Right::Write)),
-            "CreateTable" if options.is_like_local => (create_table::parse_like_local, Some(Right::Admin)),
+            "CreateTable" if options.is_like_local => {
+                (create_table::parse_like_local, Some(Right::Admin))
+            }
             "CreateTable" => (create_table::parse, Some(Right::Admin)),
             "UpdateTable" => (update_table::parse, Some(Right::Admin)),
             "DescribeTable" => (table::describe, Some(Right::Describe)),

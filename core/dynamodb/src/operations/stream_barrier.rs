@@ -35,7 +35,9 @@ pub(crate) fn await_stream(
     }
     let is_required = request.has_header(AWAIT_STREAM);
     match is_required || options.consistent_indexes {
-        true => Box::new(Barrier { read, hash_first: Some(0), is_required, is_own_partition: false }),
+        true => {
+            Box::new(Barrier { read, hash_first: Some(0), is_required, is_own_partition: false })
+        }
         false => read,
     }
 }
@@ -77,7 +79,9 @@ impl Operation for Barrier {
             return self.read.start(context);
         }
         Ok(match context.tables.first().zip(self.read.stream_group()) {
-            Some((table, group)) if !self.is_required => Next::FindPartition { table: table.id.0, group },
+            Some((table, group)) if !self.is_required => {
+                Next::FindPartition { table: table.id.0, group }
+            }
             _ => self.wait(context, 0, None),
         })
     }

@@ -15,7 +15,10 @@ fn begin(faults: &mut Faults, operation: &str, body: &Value) -> Script {
 }
 
 fn fails(faults: &mut Faults, operation: &str, table: &str) -> bool {
-    matches!(begin(faults, operation, &json!({ "TableName": table, "Key": key(1) })).step, Step::Respond(_))
+    matches!(
+        begin(faults, operation, &json!({ "TableName": table, "Key": key(1) })).step,
+        Step::Respond(_)
+    )
 }
 
 #[test]
@@ -25,7 +28,9 @@ fn a_seed_repeats_its_faults_whatever_other_calls_come_between() {
         let faults = &mut faults(seed, json!([rule]));
         Vec::from_iter((0..400).filter(|_| {
             for _ in 0..others {
-                assert!(!fails(faults, "GetItem", "others") && !fails(faults, "DeleteItem", "things"));
+                assert!(
+                    !fails(faults, "GetItem", "others") && !fails(faults, "DeleteItem", "things")
+                );
             }
             fails(faults, "GetItem", "things")
         }))
@@ -38,17 +43,23 @@ fn a_seed_repeats_its_faults_whatever_other_calls_come_between() {
 #[test]
 fn a_rule_without_an_operation_spares_table_operations_and_ends_after_its_times() {
     let faults = &mut faults(0, json!([{ "fault": "error-before", "times": 2 }]));
-    let failed = ["DescribeTable", "GetItem", "DeleteItem", "GetItem"].map(|it| fails(faults, it, "things"));
+    let failed =
+        ["DescribeTable", "GetItem", "DeleteItem", "GetItem"].map(|it| fails(faults, it, "things"));
     assert_eq!(failed, [false, true, true, false]);
 }
 
 #[test]
 fn latencies_add_up_and_precede_the_first_other_fault() {
     let latency = json!({ "fault": "latency", "milliseconds": 20 });
-    let faults = &mut faults(0, json!([latency, { "fault": "conflict" }, { "fault": "throttle" }, latency]));
-    for (operation, expected) in [("DeleteItem", "TransactionConflict"), ("GetItem", "ProvisionedThroughputExceeded")] {
+    let faults =
+        &mut faults(0, json!([latency, { "fault": "conflict" }, { "fault": "throttle" }, latency]));
+    for (operation, expected) in
+        [("DeleteItem", "TransactionConflict"), ("GetItem", "ProvisionedThroughputExceeded")]
+    {
         let mut script = begin(faults, operation, &json!({ "TableName": "things", "Key": key(1) }));
-        assert!(matches!(&script.step, Step::Submit(it) if matches!(it[..], [Task::Sleep(40_000_000)])));
+        assert!(
+            matches!(&script.step, Step::Submit(it) if matches!(it[..], [Task::Sleep(40_000_000)]))
+        );
         assert_eq!(script.complete(0, Completion::Slept).error().1, format!("{expected}Exception"));
     }
 }
@@ -56,8 +67,10 @@ fn latencies_add_up_and_precede_the_first_other_fault() {
 #[test]
 fn a_conflict_cancels_a_transaction_at_a_member_of_the_rules_table() {
     let faults = &mut faults(0, json!([{ "fault": "conflict", "table": "second" }]));
-    let members = ["first", "second", "third"].map(|it| json!({ "Delete": { "TableName": it, "Key": key(1) } }));
-    let (_, _, message) = begin(faults, "TransactWriteItems", &json!({ "TransactItems": members })).error();
+    let members = ["first", "second", "third"]
+        .map(|it| json!({ "Delete": { "TableName": it, "Key": key(1) } }));
+    let (_, _, message) =
+        begin(faults, "TransactWriteItems", &json!({ "TransactItems": members })).error();
     assert!(message.ends_with("[None, TransactionConflict, None]"), "{message}");
 }
 

@@ -10,8 +10,9 @@ use forebay_core::derived::stream_table_name;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
-    ArchivedDescribeSettingsRequest, ArchivedListTablesRequest, ArchivedQueryRequest, ArchivedScanRequest, ErrorCode,
-    Kind, ListTablesReply, PageBudget, PageContent, PageReply, SettingsReply,
+    ArchivedDescribeSettingsRequest, ArchivedListTablesRequest, ArchivedQueryRequest,
+    ArchivedScanRequest, ErrorCode, Kind, ListTablesReply, PageBudget, PageContent, PageReply,
+    SettingsReply,
 };
 use forebay_core::routing::Separator;
 use forebay_core::table::{Stream, StreamView, TableRecord, TableSettings, to_json};
@@ -183,7 +184,9 @@ impl World {
                         let id = self.table_id + u64::from(*name == stream_table_name("things"));
                         Completion::Table(Arc::new(table(id)))
                     }
-                    Task::Locate(_) | Task::FindPartition { .. } => unreachable!("there is no barrier"),
+                    Task::Locate(_) | Task::FindPartition { .. } => {
+                        unreachable!("there is no barrier")
+                    }
                     Task::Sleep(_) => Completion::Slept,
                 };
                 step = call.complete(index, completion);
@@ -595,14 +598,27 @@ fn an_unknown_shard_is_not_found_but_a_list_can_start_after_it() {
 fn in_dev_a_read_waits_only_for_its_shards_partition_if_that_route_is_cached() {
     let world = World::new();
     let body = world.iterator("TRIM_HORIZON", &Value::Null).to_string();
-    for (cached, hash_first, next) in [(Some(Separator::before_hash(1 << 62)), 1 << 62, false), (None, 0, true)] {
+    for (cached, hash_first, next) in
+        [(Some(Separator::before_hash(1 << 62)), 1 << 62, false), (None, 0, true)]
+    {
         let request = Request::unsigned("DynamoDBStreams_20120810.GetRecords", body.as_bytes());
         let options = Options { consistent_indexes: true, ..Options::default() };
         let mut script = Script::of_call(Call::new(request, options));
-        assert!(matches!(&script.step, Step::Submit(it) if matches!(it[..], [Task::FindPartition { table: 1, group: 7 }])));
+        assert!(
+            matches!(&script.step, Step::Submit(it) if matches!(it[..], [Task::FindPartition { table: 1, group: 7 }]))
+        );
         let payload = &script.complete(0, Completion::Partition(cached)).sent().payload;
-        assert_eq!(access::<ArchivedScanRequest<'_>>(payload).unwrap().hash_first.to_native(), hash_first);
-        let mut page = reply(&PageReply { items: &[], count: 0, scanned_count: 0, resume: None, next_hash: Some(1 << 63) });
+        assert_eq!(
+            access::<ArchivedScanRequest<'_>>(payload).unwrap().hash_first.to_native(),
+            hash_first
+        );
+        let mut page = reply(&PageReply {
+            items: &[],
+            count: 0,
+            scanned_count: 0,
+            resume: None,
+            next_hash: Some(1 << 63),
+        });
         page.payload.extend_from_slice(&[0; 8]);
         let step = &script.reply(0, page).step;
         let waits_again = matches!(step, Step::Submit(it) if matches!(&it[..], [Task::Send(it)] if it.kind == Kind::Scan));

@@ -221,9 +221,13 @@ impl Records {
     /// Between two records, skips a bracket or a comma of a top-level list. Returns whether there was one.
     fn skip_list_syntax(&mut self) -> Result<bool, BackupError> {
         let next = match (self.ahead()?.first().copied(), self.place) {
-            (Some(b'['), Place::Outside) | (Some(b','), Place::AfterElement) => Place::BeforeElement,
+            (Some(b'['), Place::Outside) | (Some(b','), Place::AfterElement) => {
+                Place::BeforeElement
+            }
             (Some(b']'), Place::BeforeElement | Place::AfterElement) => Place::Outside,
-            (Some(b'{'), Place::AfterElement) => return Err(self.invalid("the items of a list need commas between them")),
+            (Some(b'{'), Place::AfterElement) => {
+                return Err(self.invalid("the items of a list need commas between them"));
+            }
             _ => return Ok(false),
         };
         if !self.is_blank() {
@@ -402,7 +406,8 @@ mod tests {
     #[test]
     fn the_elements_of_a_top_level_list_are_items() {
         let file = "$ion_1_0\n[ {Item:{a:1}}, // ]\n{Item:{a:2}},\n] [] $ion_1_0 {Item:{a:3}} [{Item:{a:4}}]";
-        let expected = [(2, 1_u64), (3, 2), (4, 3), (4, 4)].map(|(at, a)| (at, Item::new().with("a", a)));
+        let expected =
+            [(2, 1_u64), (3, 2), (4, 3), (4, 4)].map(|(at, a)| (at, Item::new().with("a", a)));
         assert_eq!(read(file), Ok(expected.into()));
     }
 }

@@ -323,9 +323,9 @@ impl Coordinator {
             let age_micros =
                 self.client.runtime.now_micros().abs_diff(table.settings.feature_state.revision);
             let pause = match table.is_changing() {
-                true => Duration::from_micros(age_micros / 16)
-                    .min(check_interval / 2)
-                    .max(poll_interval.min(Duration::from_micros(age_micros / 8).max(POLL_INTERVAL_MIN))),
+                true => Duration::from_micros(age_micros / 16).min(check_interval / 2).max(
+                    poll_interval.min(Duration::from_micros(age_micros / 8).max(POLL_INTERVAL_MIN)),
+                ),
                 false => result.unwrap_or(Some(check_interval))?,
             };
             Some((table.record.id.0, pause))

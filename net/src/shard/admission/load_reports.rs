@@ -183,7 +183,13 @@ impl Metering {
         TableHeat { indexes: indexes.collect(), ..own.unwrap_or_default() }
     }
 
-    fn heat_of(&self, groups: &Groups, table: &Table, name: &str, partitions_max: usize) -> TableHeat {
+    fn heat_of(
+        &self,
+        groups: &Groups,
+        table: &Table,
+        name: &str,
+        partitions_max: usize,
+    ) -> TableHeat {
         let mut partitions: Vec<(GroupOrdinal, &KeyRange)> = table.partitions().collect();
         partitions.sort_by_key(|(group, _)| {
             rank(&self.admission.in_last_second(group.0), contention(groups, *group).0)

@@ -77,7 +77,12 @@ impl Metering {
     /// Samples the rows that searches read from a watched partition, in proportion to their size. A search has no key of
     /// its own that could show where the load is.
     #[inline]
-    pub(in crate::shard) fn sample_searched(&mut self, group: GroupOrdinal, key: &[u8], bytes: usize) {
+    pub(in crate::shard) fn sample_searched(
+        &mut self,
+        group: GroupOrdinal,
+        key: &[u8],
+        bytes: usize,
+    ) {
         let Some(watch) = self.hot.watched.get_mut(&group) else { return };
         let interval_bytes = self.admission.caps().partition_search_bytes.div_ceil(SEARCH_SAMPLES);
         if random::next(&mut self.hot.random) % interval_bytes < bytes as u64 {

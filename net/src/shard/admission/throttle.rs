@@ -130,11 +130,17 @@ impl Items {
 
 impl Metering {
     /// Admits a page of a vector search, or rejects it with `Overloaded`.
-    pub(in crate::shard) fn admit_search(&mut self, (table, group): (u64, GroupOrdinal), has_begun: bool, now: Nanos) -> Result<(), Refusal> {
+    pub(in crate::shard) fn admit_search(
+        &mut self,
+        (table, group): (u64, GroupOrdinal),
+        has_begun: bool,
+        now: Nanos,
+    ) -> Result<(), Refusal> {
         let admitted = self.admission.admit_search((TableId(table), group.0), has_begun, now);
         admitted.map_err(|Throttle { cause, operation, limit, retry_after_nanos }| {
             let name = cause.name(operation);
-            let message = format!("{name}: a partition's searches are limited to {limit} bytes a second");
+            let message =
+                format!("{name}: a partition's searches are limited to {limit} bytes a second");
             Refusal::throttled(message).retry_after(retry_after_nanos)
         })
     }

@@ -477,7 +477,7 @@ impl Items {
         page.lag = page.lag.max(groups.readable_as(group, walk.consistency)?);
         let (is_search, earlier_bytes) = (page.search.is_some(), page.item_bytes);
         if !is_search {
-        page.read_from = Some((group, walk.consistency == Consistency::Strong));
+            page.read_from = Some((group, walk.consistency == Consistency::Strong));
         } else if !page.is_started() {
             let has_begun = page.budget.item_bytes_max < PageBudget::default().item_bytes_max;
             self.metering.admit_search((walk.table, group), has_begun, groups.now)?;
@@ -526,8 +526,7 @@ impl Items {
                     .retry_after(50 * Nanos::PER_MILLI));
             }
         }
-        let ends_with_row =
-            caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search;
+        let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search;
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,

@@ -54,8 +54,12 @@ fn render(heat: &Heat) -> String {
 }
 
 /// What the columns lack, if there is any of it.
-pub(in crate::cli) fn searches_and_waits(search_bytes: u64, waited: u64) -> impl Iterator<Item = String> {
-    let searches = (search_bytes > 0).then(|| format!("vector searches read {:.1} MB", search_bytes as f64 / 1e6));
+pub(in crate::cli) fn searches_and_waits(
+    search_bytes: u64,
+    waited: u64,
+) -> impl Iterator<Item = String> {
+    let searches = (search_bytes > 0)
+        .then(|| format!("vector searches read {:.1} MB", search_bytes as f64 / 1e6));
     let waits = (waited > 0).then(|| format!("{} waited for capacity", counted(waited, "request")));
     searches.into_iter().chain(waits)
 }
@@ -89,7 +93,9 @@ fn section(kind: &str, heat: &Heat) -> String {
             heat.write_units,
             heat.reads_throttled + heat.writes_throttled,
         ));
-        text.extend(searches_and_waits(heat.search_bytes, heat.waited).map(|words| format!("  {words}\n")));
+        text.extend(
+            searches_and_waits(heat.search_bytes, heat.waited).map(|words| format!("  {words}\n")),
+        );
         for (cause, count) in &heat.causes {
             text.push_str(&format!("  {count} {cause}\n"));
         }
@@ -167,11 +173,18 @@ mod tests {
 
     #[test]
     fn an_index_shows_the_searches_and_waits_of_all_its_replicas() {
-        let partitions = vec![PartitionHeat { search_bytes: 4_000_000, waited: 3, ..Default::default() }];
+        let partitions =
+            vec![PartitionHeat { search_bytes: 4_000_000, waited: 3, ..Default::default() }];
         let index = TableHeat { table: "similar".to_owned(), partitions, ..Default::default() };
-        let report = (SocketAddr::from(([10, 0, 0, 1], 1)), TableHeat { indexes: vec![index], ..Default::default() });
+        let report = (
+            SocketAddr::from(([10, 0, 0, 1], 1)),
+            TableHeat { indexes: vec![index], ..Default::default() },
+        );
         let text = render(&merge_reports("docs", vec![report; 2]));
         let (_, index) = text.split_once("\nindex similar: ").unwrap();
-        assert!(index.ends_with("  vector searches read 8.0 MB\n  6 requests waited for capacity\n"), "{text}");
+        assert!(
+            index.ends_with("  vector searches read 8.0 MB\n  6 requests waited for capacity\n"),
+            "{text}"
+        );
     }
 }

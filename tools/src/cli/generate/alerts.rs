@@ -355,6 +355,18 @@ const ALERTS: &[Alert] = &[
         "forebay_indexer_lag_milliseconds > 10000",
         "has a table whose indexes or stream lag, which will throttle its writes. Check the indexes' capacity.",
     ),
+    urgent(
+        "ForebayTriggerOutage",
+        "0m",
+        "forebay_trigger_handler_outage > 0",
+        "is a trigger whose handler fails on all items. Repair the handler, then run `forebay trigger --redeliver`.",
+    ),
+    soon(
+        "ForebayTriggerLag",
+        "5m",
+        "forebay_trigger_lag_seconds > 300",
+        "is a trigger that is five minutes behind, and its records will expire. Its log has the handler's errors.",
+    ),
     soon(
         "ForebayClockWrong",
         "5m",

@@ -208,21 +208,23 @@ impl SearchVectors {
         // Shards know a read that was admitted before by its smaller budget.
         let item_bytes_max = PAGE_ITEM_BYTES_MAX as u32 - u32::from(*read_bytes > 0);
         let probe = bound.probe.to_bytes();
-        let requests = ranges.iter().map(|&Range { hashes: (first, last), ref resume, asks_leader, .. }| {
-            let request = PageRequest {
-                table: *table,
-                budget: PageBudget { item_bytes_max, content: PageContent::Nearest },
-                probe: &probe,
-                limit: 0,
-                filter: bound.filter.clone(),
-                projection: bound.projection.clone(),
-                resume: resume.as_deref(),
-                is_eventual: !context.options.consistent_indexes && !asks_leader,
-            };
-            let Some(key) = &bound.partition_key else { return request.scan(first, last) };
-            let range = SortKeyCondition::Between(sort_key(first, 0), sort_key(last, u64::MAX));
-            request.query(key, Some(range), false)
-        });
+        let requests = ranges.iter().map(
+            |&Range { hashes: (first, last), ref resume, asks_leader, .. }| {
+                let request = PageRequest {
+                    table: *table,
+                    budget: PageBudget { item_bytes_max, content: PageContent::Nearest },
+                    probe: &probe,
+                    limit: 0,
+                    filter: bound.filter.clone(),
+                    projection: bound.projection.clone(),
+                    resume: resume.as_deref(),
+                    is_eventual: !context.options.consistent_indexes && !asks_leader,
+                };
+                let Some(key) = &bound.partition_key else { return request.scan(first, last) };
+                let range = SortKeyCondition::Between(sort_key(first, 0), sort_key(last, u64::MAX));
+                request.query(key, Some(range), false)
+            },
+        );
         Next::Send(requests.collect())
     }
 
@@ -251,7 +253,10 @@ impl SearchVectors {
             Some(Error { member, retry_after_millis, .. }) => Err(Error {
                 member: member.map(|(_, reasons)| ("throttlingReasons", reasons)),
                 retry_after_millis,
-                ..Error::new(Exception::Throttling, "The searches exceed the vector index's limit of bytes a second")
+                ..Error::new(
+                    Exception::Throttling,
+                    "The searches exceed the vector index's limit of bytes a second",
+                )
             }),
             None if !progress.ranges.is_empty() => Ok(self.send_round(context)),
             None => {
@@ -271,7 +276,8 @@ impl SearchVectors {
 
 impl Progress {
     fn may_wait(&self) -> bool {
-        self.waited_millis < if self.read_bytes > 0 { LATER_WAIT_MILLIS_MAX } else { FIRST_WAIT_MILLIS_MAX }
+        self.waited_millis
+            < if self.read_bytes > 0 { LATER_WAIT_MILLIS_MAX } else { FIRST_WAIT_MILLIS_MAX }
     }
 
     /// Asks for the partition of each slice's middle.
@@ -296,7 +302,8 @@ impl Progress {
         arn: impl FnOnce() -> String,
     ) -> Result<()> {
         let range = &mut self.ranges[at];
-        let (page, read_bytes) = reply.read_page(arn).inspect_err(|error| range.asks_leader ^= is_throttle(error))?;
+        let (page, read_bytes) =
+            reply.read_page(arn).inspect_err(|error| range.asks_leader ^= is_throttle(error))?;
         self.nearest.merge(&page.items).ok_or_else(unreadable)?;
         self.read_bytes = self.read_bytes.saturating_add(read_bytes);
         self.waited_millis = 0;

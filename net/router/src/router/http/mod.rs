@@ -336,7 +336,10 @@ impl Router {
         let call = match request.method {
             Method::Options => Err(Response::preflight(is_allowed_origin)),
             _ if let Some(faults) = &mut self.http.faults
-                && let Some(response) = faults.serve(&request, is_allowed_origin) => Err(response),
+                && let Some(response) = faults.serve(&request, is_allowed_origin) =>
+            {
+                Err(response)
+            }
             _ if is_rejected => Err(Response::unavailable("The router is stopping")),
             _ if self.http.access.as_ref().is_some_and(|access| !access.has_keys()) => {
                 Err(Response::unavailable("The router has not received the access keys yet"))

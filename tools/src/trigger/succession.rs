@@ -1,0 +1,80 @@
+//! What follows a stream that was disabled, has expired, or was deleted with its table.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
+
+use super::{Result, Trigger, latest_stream, session};
+use crate::api::stream::{POLL_INTERVAL, stream_labels};
+
+/// Delivers the current stream, and then stores the table's next one. False at a signal, or if there is no other.
+pub(super) async fn deliver_stream(
+    trigger: &Rc<Trigger>,
+    should_stop: &impl Fn() -> bool,
+) -> Result<bool> {
+    let Trigger { args, store, report, .. } = &**trigger;
+    let is_gone = async || trigger.stream().list().await.is_err_and(|error| error.is_gap());
+    let is_delivered = match is_gone().await {
+        true => store.rows().await?.is_delivered(),
+        false => match session::run(trigger, should_stop).await {
+            Ok(()) if should_stop() => return Ok(false),
+            Ok(()) => true,
+            Err(failure) if failure.exit != Exit::Unreachable && is_gone().await => false,
+            Err(failure) => return Err(failure),
+        },
+    };
+    report.stats().reached.clear();
+    if !is_delivered {
+        trigger
+            .report_gap(
+                &store.stream,
+                "this stream is gone, and its last records may be undelivered",
+            )
+            .await?;
+    }
+    let Some(latest) = await_table(trigger, should_stop).await? else { return Ok(false) };
+    if latest == store.stream {
+        console::note("the stream is disabled, and has no more records");
+        return Ok(false);
+    }
+    if is_delivered {
+        trigger
+            .report_gap(
+                &store.stream,
+                "this stream has ended; changes before the next one may be missing",
+            )
+            .await?;
+    }
+    let labels = match stream_labels(&store.endpoint, &args.table).await {
+        // The table was deleted once more.
+        Err(error) if error.is_gap() => Vec::new(),
+        labels => labels?,
+    };
+    let next = labels.into_iter().filter(|it| *it > store.stream).min();
+    store.advance(&next.unwrap_or(latest)).await.map(|()| true)
+}
+
+/// The label of the table's latest stream, once the table exists and has one. None at a signal.
+async fn await_table(trigger: &Trigger, should_stop: &impl Fn() -> bool) -> Result<Option<String>> {
+    let (Trigger { args, store, .. }, began) = (trigger, Instant::now());
+    let (table, seconds) = (&args.table, args.wait_for_table);
+    let mut notice = Some(format!("waiting up to {seconds} s for table {table} and its stream"));
+    while !should_stop() {
+        let described = store.endpoint.describe(table).await?.unwrap_or_default();
+        if let Ok((_, label)) = latest_stream(&described, table) {
+            return Ok(Some(label));
+        }
+        if began.elapsed().as_secs() >= seconds.into() {
+            let message =
+                format!("table {table} or its stream is still gone after --wait-for-table");
+            return Err(Failure::new(Exit::Other, message));
+        }
+        if let Some(notice) = notice.take() {
+            console::note(&notice);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(None)
+}
