@@ -206,7 +206,7 @@ class Triggers(Case):
         self.function.url = f"http://{address}/2015-03-31/functions/function/invocations"
         for key in ["raises", "exits", *"abcdef"]:
             self.put(key, 0)
-        process = self.start("--timeout", "1s", "--lease", "3s", "--retries", "1", "--concurrency", "8", "--parallelization-factor", "4")
+        self.start("--timeout", "1s", "--lease", "3s", "--retries", "1", "--concurrency", "8", "--parallelization-factor", "4")
         eventually(lambda: all(has_logged(f"ended {it}.") for it in "abcdef") and len(self.failures()) == 2)
         self.put("slow", 0)
         eventually(lambda: has_logged("began slow."))
@@ -216,12 +216,20 @@ class Triggers(Case):
         # The new lease is 1.5 s old at its fourth beat.
         eventually(lambda: any(int(it["beat"]["N"]) > 3 for it in rows() if "beat" in it))
         self.table.delete()
-        eventually(lambda: metric(process, "gaps_total"))
         self.table.wait_until_not_exists(WaiterConfig={"Delay": 1, "MaxAttempts": 120})
         self.client.create_table(**definition(self.table.name, **STREAM))
         self.put("later", 0)
+        label = self.client.describe_table(TableName=self.table.name)["Table"]["LatestStreamLabel"]
+        eventually(lambda: any(it.get("stream") == {"S": label} for it in rows()))
+        # This is time for the trigger to make its mistake.
+        time.sleep(1.5)
         (directory / "release").touch()
         eventually(lambda: has_logged("ended later."))
+
+    def test_a_deleted_table_is_a_gap_and_ends_the_trigger_unless_it_returns(self):
+        process = self.start("--wait-for-table", "1s")
+        self.table.delete()
+        self.assertEqual((process.wait(120), len(self.failures())), (1, 1))
 
     def test_filters_a_window_and_a_clean_restart(self):
         self.put("a", 0)

@@ -116,6 +116,8 @@ class Vectors(Case):
                 other.put_item(Item={"pk": "a"})
         for it in searches:
             it.result()
+        heat = lambda: forebay("admin", "heat", name, "--node", self.dev.node).stdout.partition("index COSINE:")[2]
+        eventually(lambda: [search(1)] and "vector searches read" in heat())
 
     def test_projections_costs_errors_and_copies(self):
         index = vector_index("EUCLIDEAN", 2, "KEYS_ONLY", shop="HASH")

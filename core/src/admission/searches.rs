@@ -93,4 +93,12 @@ mod tests {
         }
         assert_eq!(admission.served_halves(), 225_000);
     }
+
+    #[test]
+    fn searches_make_a_partition_of_an_unmetered_index_hot_too() {
+        let mut admission = shard(Capacity::Unmetered);
+        admission.charge_search(0, 600_000_000);
+        admission.end_second();
+        assert!(admission.used(0).is_hot());
+    }
 }

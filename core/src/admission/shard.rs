@@ -658,6 +658,7 @@ impl Admission {
             ..
         } = group.last_second;
         let percent = |halves: u64, cap: u64| halves * 50 / cap.max(1);
+        let of_searches = search_bytes * 100 / self.caps.partition_search_bytes.max(1);
         let [reads_max, writes_max] = self.caps.of_partition();
         let capacity = group.limits.as_ref().map(|limits| self.metered[limits.index].capacity);
         let of_partition = match capacity {
@@ -665,11 +666,13 @@ impl Admission {
             Some(_) if throttled_by_partition != [0; 2] || searches_delayed > 0 => 100,
             Some(_) => percent(reads.halves, reads_max)
                 .max(percent(writes.halves, writes_max))
-                .max(search_bytes * 100 / self.caps.partition_search_bytes.max(1)),
+                .max(of_searches),
         };
         Used {
             of_partition,
-            of_shard: percent(reads.halves + READS_A_WRITE * writes.halves, self.caps.shard_units),
+            // Searches at their limit count as a whole shard, so that an unmetered index splits too.
+            of_shard: percent(reads.halves + READS_A_WRITE * writes.halves, self.caps.shard_units)
+                + of_searches,
             is_on_demand: capacity == Some(Capacity::OnDemand),
         }
     }

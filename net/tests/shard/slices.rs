@@ -145,7 +145,7 @@ fn a_turn_is_bounded_however_many_reads_arrive_in_it() {
 
 /// A shard sends its heartbeats between turns, so searches then cost it no leadership.
 #[test]
-fn a_turn_is_bounded_however_many_vectors_are_searched() {
+fn many_vector_searches_neither_lengthen_a_turn_nor_hold_up_another_tables_scan() {
     let mut sim = Sim::new(SimConfig::LARGE, 2);
     let (table, client) = (sim.create_table("vectors", None, 1).id.0, sim.connect(0));
     let vector = 1_f32.to_le_bytes().repeat(2_048);
@@ -170,6 +170,15 @@ fn a_turn_is_bounded_however_many_vectors_are_searched() {
     );
     let total = sim.hosts[0].shard.work_steps() - before;
     assert!(steps < 40_000 && total > 200_000, "{steps} of {total} steps in one turn");
+
+    let (quiet, one) = add_table(&mut sim, "quiet");
+    let [alone, beside] = [0, 256].map(|searches| {
+        (0..searches).for_each(|_| _ = sim.ask_within(client, &preamble, &scan(table)));
+        let before = sim.hosts[0].shard.work_steps();
+        sim.call(quiet, &one);
+        sim.hosts[0].shard.work_steps() - before
+    });
+    assert!(beside < 4 * alone, "{beside} steps, and {alone} alone");
 }
 
 #[test]

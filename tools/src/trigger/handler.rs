@@ -15,8 +15,10 @@ use crate::api::endpoint::{cause, client};
 
 /// Of Lambda's runtime interface emulator, which crashes on a second invocation at once.
 const EMULATOR_PATH: &str = "/2015-03-31/functions/function/invocations";
-/// The emulator goes on when its client hangs up, so the trigger waits for longer than any Lambda function may run.
-const EMULATOR_TIMEOUT_SECONDS_MIN: u32 = 16 * 60;
+/// The longest that a Lambda function may run.
+const TIMEOUT_SECONDS: u32 = 15 * 60;
+/// The emulator goes on when its client hangs up, so the trigger waits for longer than that.
+const EMULATOR_TIMEOUT_SECONDS_MIN: u32 = TIMEOUT_SECONDS + 60;
 const CONCURRENCY: u16 = 64;
 
 /// The text is for people.
@@ -72,6 +74,11 @@ impl Handler {
                 "warning: --url has the path of Lambda's emulator, which gets only one invocation at a time",
             );
         }
+        if args.timeout < TIMEOUT_SECONDS && is_emulator {
+            console::note(
+                "warning: --timeout cannot end an invocation of Lambda's emulator; set its AWS_LAMBDA_FUNCTION_TIMEOUT",
+            );
+        }
         args.header_file.as_deref().map(headers::read).transpose().map_err(usage)?;
         Ok(Handler {
             client: client(std::env::var("AWS_CA_BUNDLE").ok().filter(|it| !it.is_empty()))?,
@@ -125,7 +132,7 @@ impl Handler {
         // The file is read every time, so that a secret can be rotated without a restart.
         let secrets = self.header_file.as_deref().map(headers::read).transpose();
         let secrets = secrets.map_err(|problem| (Fault::Unavailable, problem))?;
-        let records = Vec::from_iter(batch.iter().map(|it| it.json.as_str())).join(",");
+        let records = Vec::from_iter(batch.iter().map(|it| &*it.json)).join(",");
         let request = self
             .client
             .post(self.url.clone())

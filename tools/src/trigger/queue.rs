@@ -1,5 +1,6 @@
 //! A lane's undelivered records: which form the next batch, and what follows a failure. It does no I/O.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -18,7 +19,7 @@ pub(super) struct Pending {
     pub(super) sequence_number: String,
     pub(super) created_unix_seconds: u64,
     /// As the event has it.
-    pub(super) json: String,
+    pub(super) json: Rc<str>,
     /// A hash of its item's key.
     pub(super) item: u64,
     /// Counts the shard's queued records.
@@ -37,7 +38,7 @@ impl Pending {
         Some(Pending {
             sequence_number: change["SequenceNumber"].as_str()?.to_owned(),
             created_unix_seconds: change["ApproximateCreationDateTime"].as_f64()? as u64,
-            json: record.to_string(),
+            json: record.to_string().into(),
             item: hashes.fold(0, u64::wrapping_add),
             ..Pending::default()
         })
@@ -107,6 +108,11 @@ impl Queue {
         self.records.drain(..count).collect()
     }
 
+    /// Makes the next invocation due at once.
+    pub(super) fn end_pause(&mut self) {
+        self.stalls = 0;
+    }
+
     /// Before the next invocation.
     pub(super) fn pause(&self) -> Duration {
         self.stalls
@@ -122,7 +128,7 @@ mod tests {
     fn queue(count: u64, bytes: usize) -> Queue {
         let record = |it| Pending {
             created_unix_seconds: it,
-            json: "x".repeat(bytes),
+            json: "x".repeat(bytes).into(),
             ..Pending::default()
         };
         Queue { records: (0..count).map(record).collect(), ..Queue::new(10) }

@@ -14,6 +14,8 @@ use super::outage::Outage;
 
 /// A handler that is down fails for every shard.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+/// An outage is shown for so long after the last failure. On a quiet table, no delivery may come to end it.
+const OUTAGE_SHOWN: Duration = Duration::from_secs(20 * 60);
 
 #[derive(Debug, Default)]
 pub(super) struct Stats {
@@ -98,6 +100,8 @@ impl RoleSource for Report {
         let stats = self.stats();
         let lag =
             stats.reached.values().map(|(seconds, at)| seconds + at.elapsed().as_secs()).max();
+        let has_outage = stats.outage.has_begun()
+            && stats.noted_at.is_some_and(|at| at.elapsed() < OUTAGE_SHOWN);
         let families = [
             (
                 "lag_seconds",
@@ -121,7 +125,7 @@ impl RoleSource for Report {
                 "handler_outage",
                 "1 while the handler fails on the records of all items",
                 false,
-                stats.outage.has_begun().into(),
+                has_outage.into(),
             ),
             ("invocations", "Events that were posted", true, stats.invocations),
             ("errors", "Invocations that failed entirely or in part", true, stats.errors),

@@ -123,7 +123,10 @@ impl Delivery<'_> {
     /// depends on a running invocation.
     async fn start_work(&mut self) -> Result<Option<Instant>> {
         let fetches = self.next_fetch().is_some_and(|at| at <= Instant::now());
-        if fetches && !self.fetch().await? {
+        // With many backlogged shards, further pages would only fill the memory.
+        let is_backed_up =
+            !self.running.is_empty() && self.trigger.handler.permits.available_permits() == 0;
+        if fetches && (is_backed_up || !self.fetch().await?) {
             self.fetch_at = Instant::now() + POLL_INTERVAL;
         }
         let now = Instant::now();
@@ -317,12 +320,7 @@ impl Delivery<'_> {
         let (fault, problem) = invoked.err().unzip();
         let mut settled = lane.queue.settle(sent, fault);
         lane.doubt.note_delivered(settled.len());
-        lane.is_spared &= settled.is_empty();
         report.invoked(settled.len(), problem.as_deref());
-        if lane.is_spared && !report.stats().outage.has_begun() {
-            // The failures during the outage were not this record's fault.
-            (lane.is_spared, lane.queue.attempts) = (false, 0);
-        }
         if matches!(fault, Some(Fault::Batch | Fault::Record(_))) && self.should_give_up(index) {
             self.give_up(&self.lanes.all[index].queue, &problem.unwrap_or_default()).await?;
             let lane = &mut self.lanes.all[index];
@@ -343,15 +341,15 @@ impl Delivery<'_> {
         if args.retries_max().is_none_or(|retries| lane.queue.attempts <= retries) {
             return false;
         }
-        let (mut stats, item) = (report.stats(), lane.queue.records[0].item);
+        let mut stats = report.stats();
         let had_begun = stats.outage.has_begun();
-        lane.is_spared =
-            !stats.outage.gives_up(self.id, item, args.outage_interval(), Instant::now());
+        let gives_up =
+            lane.gives_up(&mut stats.outage, self.id, args.outage_interval(), Instant::now());
         if stats.outage.has_begun() && !had_begun {
             drop(stats);
             console::note("the handler has an outage: it has failed on three items in a row");
         }
-        !lane.is_spared
+        gives_up
     }
 
     /// Writes the queue's first record to the failure table.

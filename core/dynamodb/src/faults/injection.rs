@@ -90,8 +90,8 @@ fn shards_throttle(call: &Subject<'_>) -> NativeReply {
         message,
         item: None,
     };
-    let NativeRequest { kind, version, payload } = NativeRequest::new(&reply);
-    NativeReply { kind: kind as u16, version, payload }
+    let frame = NativeRequest::new(&reply);
+    NativeReply { kind: frame.kind as u16, version: frame.version, payload: frame.payload }
 }
 
 fn throttle(call: &Subject<'_>, table: Option<&String>) -> Error {

@@ -163,8 +163,7 @@ impl Control {
         self.loads.next = first + count;
         let load = |place: u32| {
             let (group, _, _) = replication.lead(GroupOrdinal(place))?;
-            let [reads, writes] = metering.admission.in_last_second(place).units;
-            let units = (reads.halves + 3 * writes.halves) / 2;
+            let units = metering.admission.in_last_second(place).work_halves() / 2;
             let bytes = groups.store.groups.stats(GroupOrdinal(place)).bytes;
             Some(GroupLoad { group, bytes, units })
         };

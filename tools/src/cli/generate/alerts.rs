@@ -357,7 +357,7 @@ const ALERTS: &[Alert] = &[
     ),
     urgent(
         "ForebayTriggerOutage",
-        "0m",
+        "1m",
         "forebay_trigger_handler_outage > 0",
         "is a trigger whose handler fails on all items. Repair the handler, then run `forebay trigger --redeliver`.",
     ),

@@ -100,6 +100,7 @@ const PANELS: &[Panel] = &[
         lines: &[
             ("reads", "sum(rate(<consumed_read_half_units>@[$__rate_interval])) / 2"),
             ("writes", "sum(rate(<consumed_write_units>@[$__rate_interval]))"),
+            ("vector searches, MB", "sum(rate(<consumed_search_bytes>@[$__rate_interval])) / 1e6"),
         ],
     },
     Panel {

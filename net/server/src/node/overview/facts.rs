@@ -93,8 +93,7 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64, last: &LastPoll) ->
     for (shard, answer) in shards.iter().zip(ask_all(&shards, &AdminCommand::Load)) {
         let Ok(AdminAnswer::Load(load)) = answer else { continue };
         for table in &load.tables {
-            *tables.entry(table.name.clone()).or_default() +=
-                table.read_half_units + 6 * table.write_units;
+            *tables.entry(table.name.clone()).or_default() += table.work_halves();
         }
         loads.insert(*shard, load);
     }

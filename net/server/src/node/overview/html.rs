@@ -286,7 +286,7 @@ fn tables(html: &mut Html, cluster: &Cluster) {
         html.markup(
             "<table><tr><th>keys from<th>leader<th>load<th>read units<th>write units<th>throttled<th>hot keys",
         );
-        let loads = partitions.iter().map(|it| it.heat.read_half_units + 6 * it.heat.write_units);
+        let loads = partitions.iter().map(|it| it.heat.work_halves());
         let most = loads.clone().max().unwrap_or(0).max(1);
         for (partition, load) in partitions.iter().zip(loads).take(ROWS_MAX) {
             let (heat, leader) =
