@@ -242,6 +242,10 @@ fn throttled(reason: &str, failure: &transact::Failure, arn: &str) -> Error {
                        the table was exceeded. Consider increasing your provisioning level for the \
                        under-provisioned global secondary indexes with the UpdateTable API";
         (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)
+    } else if reason.ends_with("KeyRangeThroughputExceeded") {
+        let message = "Throughput exceeds the current capacity of one partition of your table or index. Check for \
+                       a hot key.";
+        (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)
     } else {
         let message = "The level of configured provisioned throughput for the table was exceeded. Consider \
                        increasing your provisioning level with the UpdateTable API.";

@@ -56,7 +56,9 @@ const _: () = assert!(FRAME_BYTES_MAX.is_multiple_of(FRAME_ALIGN));
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The length is below the header's, not a multiple of 16, or above the limit.
-    #[error("frame length {frame_bytes} is not a multiple of 16 between 32 and {bytes_max}")]
+    #[error(
+        "frame length {frame_bytes} is not a multiple of 16 between 32 and {bytes_max}; is this a native port, and not one for HTTP?"
+    )]
     Length {
         /// Length in the header.
         frame_bytes: u32,

@@ -66,6 +66,9 @@ pub fn all(text: &str) -> Result<Vec<SocketAddr>, String> {
              localhost:4700"
         )
     };
+    if text.contains("://") {
+        return Err(expected("it is a URL".to_owned()));
+    }
     let found = text.to_socket_addrs().map_err(|error| match host_name(text) {
         Some(_) => expected(format!("{UNRESOLVED} ({error})")),
         None => expected(error.to_string()),

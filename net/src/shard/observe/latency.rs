@@ -41,7 +41,7 @@ impl Shard {
             .waits()
             .map(|(stage, nanos)| format!("{} {} ms", stage.name(), nanos / Nanos::PER_MILLI));
         tracing::info!(
-            "slow requests on this shard: {count}; the slowest was a {:?} of table {table}, and took {} ms: {}",
+            "slow requests on this shard: {count}; the slowest was one {:?} of table {table}, and took {} ms: {}",
             request.kind,
             nanos / Nanos::PER_MILLI,
             Vec::from_iter(waits).join(", ")

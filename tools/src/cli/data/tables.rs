@@ -24,6 +24,9 @@ const EXAMPLES: &str = "Examples:
 pub(crate) struct Args {
     #[command(flatten)]
     connection: Connection,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -97,11 +100,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     finish(async {
         let client = args.connection.connect().await?;
         match &args.command {
-            None | Some(Command::List { json: false }) => {
+            None | Some(Command::List { json: false }) if !args.json => {
                 let names = client.list_tables().await.map_err(failed)?;
                 console::print(&names.into_iter().map(|name| name + "\n").collect::<String>());
             }
-            Some(Command::List { json: true }) => {
+            None | Some(Command::List { .. }) => {
                 let names = client.list_tables().await.map_err(failed)?;
                 console::print_json(&Value::from_iter(
                     names.iter().map(|it| json!({ "name": it })),
@@ -115,7 +118,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             Some(Command::Describe { name, json }) => {
                 let table = client.describe_table(name).await.map_err(failed)?;
                 let split = split_partitions(&args.connection, name).unwrap_or(0);
-                describe(name, &table, table.partitions.len().max(split), *json);
+                describe(name, &table, table.partitions.len().max(split), *json || args.json);
             }
             Some(Command::Delete { name, .. }) => {
                 client.delete_table(name).await.map_err(failed)?;

@@ -226,7 +226,7 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
     lines.extend(cut(shards));
     lines.extend(latency_lines(before, now, seconds));
     lines.push((String::new(), Style::Plain));
-    let head = format!("{:<20} {:>10} {:>10} {:>10}", "table", "reads/s", "writes/s", "throttled");
+    let head = format!("{:<20} {:>10} {:>10} {:>10}", "table", "RCU/s", "WCU/s", "throttled");
     lines.push((head, Style::Head));
     let mut tables: Vec<TableLoad> = tables.into_values().collect();
     tables.sort_by_key(|table| std::cmp::Reverse(table.work_halves()));

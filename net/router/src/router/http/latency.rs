@@ -86,7 +86,7 @@ impl Router {
         let (operation, table, status) = request;
         let table = table.map(|name| format!(" of table {name}")).unwrap_or_default();
         tracing::info!(
-            "slow calls of the DynamoDB API on this thread: {count}; the slowest was a {operation}{table}, took {} ms, \
+            "slow calls of the DynamoDB API on this thread: {count}; the slowest was one {operation}{table}, took {} ms, \
              and got status {status}",
             nanos / Nanos::PER_MILLI
         );
