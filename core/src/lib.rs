@@ -29,6 +29,7 @@ pub mod paxos;
 pub mod planted;
 pub mod plural;
 pub mod random;
+pub mod retry;
 pub mod routing;
 pub mod size;
 pub mod space;

@@ -170,6 +170,18 @@ bugs! {
         WaitedIsLost,
         /// A router takes what a shard has received for what never left.
         RepeatRouted,
+        /// A router has a lost write executed again although its first send may still reach the same leader.
+        RetryInSameTerm,
+        /// A router has a lost write executed again although the leader may have forgotten its id.
+        RetryWithoutIds,
+        /// A leader executes a write whose stamp names another term.
+        ExecuteInAnyTerm,
+        /// A member that has skipped entries still claims to have their ids.
+        VouchForSkipped,
+        /// The lookup of a retried write misses the entries in flight.
+        LookupSkipsInFlight,
+        /// A router reports that a retried write had no effect although no leader has looked it up.
+        RefuseBeforeLookup,
         /// A router asks MemDS only for what it does not know.
         AskOnMiss,
         /// A router, MemDS or GAC server uses a server of any cluster.

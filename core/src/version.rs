@@ -80,6 +80,8 @@ impl ClusterVersion {
     pub const SHARED_ZONES: ClusterVersion = ClusterVersion(16);
     /// After a recovery, the archive's new runs name the runs that they supersede.
     pub const SUPERSEDING_RUNS: ClusterVersion = ClusterVersion(16);
+    /// Writes of the DynamoDB API have [ids](crate::retry), which their log entries carry.
+    pub const WRITE_IDS: ClusterVersion = ClusterVersion(16);
     /// The deletion of a table respects the backups and exports that still need the table.
     pub const GUARDED_DELETION: ClusterVersion = ClusterVersion(16);
     /// A backfill's rows have [their own request](crate::message::PartitionRequest::Fill), and yield to other writes.

@@ -494,6 +494,8 @@ shard_metrics! {
     Counter writes_throttled;
     /// Writes refused because too many of their table's were waiting on this overloaded shard.
     Counter writes_shed;
+    /// Retried writes that got the response of an earlier attempt, and were not executed again.
+    Counter retries_recognised;
     /// Clients' writes that had to wait for free space in the WAL or in memory, or for a lagging index.
     Counter writes_stalled;
     /// Total time that stalled writes waited.

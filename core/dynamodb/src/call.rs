@@ -14,6 +14,7 @@
 use std::sync::Arc;
 
 use forebay_core::message::transact::Address;
+use forebay_core::retry::Invocation;
 use forebay_core::routing::Separator;
 use forebay_core::table::{Derived, IndexKey, TableRecord};
 use forebay_core::time::Nanos;
@@ -125,6 +126,7 @@ pub struct Call {
     right: Option<Right>,
     /// Only `dev` injects faults.
     pub(crate) injection: Option<Box<Injection>>,
+    invocation: Option<Invocation>,
 }
 
 impl Call {
@@ -155,6 +157,10 @@ impl Call {
             operations::parse(&request.target, &request.body, options, namespace, &mut ignored)
                 .map_err(|error| error.response())?;
         let operation = operations::await_stream(operation, &request, options);
+        let invocation = match right {
+            Some(Right::Write) => request.invocation(key.map_or("", |key| &key.id)),
+            _ => None,
+        };
         let context = Context {
             options,
             namespace,
@@ -187,6 +193,7 @@ impl Call {
             target: request.target,
             right,
             injection: None,
+            invocation,
         })
     }
 
@@ -306,10 +313,17 @@ impl Call {
         // The operation finds out why an index is missing.
         self.resolving.truncate(self.operation.table_names().len());
         self.context.tables.clear();
+        let is_retry = self.invocation.is_some_and(|it| it.attempt > 1);
         for table in std::mem::take(&mut self.resolving).into_iter().flatten() {
             let tables = &mut self.context.tables;
             let found = table.map(|table| tables.push(table));
-            if let Err(error) = found.or_else(|it| self.operation.lookup_failed(tables.len(), it)) {
+            // **Rule (lookup first).** A retried batch must not report that this table's writes had no effect.
+            let go_on =
+                |error: Error| match is_retry && error.exception != Exception::ResourceNotFound {
+                    true => Err(error),
+                    false => self.operation.lookup_failed(tables.len(), error),
+                };
+            if let Err(error) = found.or_else(go_on) {
                 return self.respond(error.response());
             }
         }
@@ -336,7 +350,9 @@ impl Call {
     fn step(&mut self, next: Result<Next>, may_be_stale: bool) -> Step {
         match next {
             Ok(Next::Send(requests)) => {
-                Step::Submit(requests.into_iter().map(Task::Send).collect())
+                let send =
+                    |request| Task::Send(NativeRequest { invocation: self.invocation, ..request });
+                Step::Submit(requests.into_iter().map(send).collect())
             }
             Ok(Next::Resolve) => {
                 self.is_fresh = true;

@@ -7,6 +7,7 @@ use forebay_core::message::{
     ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCause, ErrorCode, HasCause,
     IndexUnits, Kind, Message, PageBudget, asking_version, compat, split_consumed, versions_of,
 };
+use forebay_core::retry::Invocation;
 use forebay_core::transaction::Response;
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -28,6 +29,8 @@ pub struct NativeRequest {
     pub version: u16,
     /// The payload.
     pub payload: AlignedVec,
+    /// The attempt of the call that sends it, if the call writes and its client has named it.
+    pub invocation: Option<Invocation>,
 }
 
 impl NativeRequest {
@@ -55,7 +58,7 @@ impl NativeRequest {
         payload.extend_from_slice(preamble);
         let payload =
             rkyv::api::high::to_bytes_in(message, payload).expect("memory takes any archive");
-        NativeRequest { kind: M::KIND, version: M::VERSION, payload }
+        NativeRequest { kind: M::KIND, version: M::VERSION, payload, invocation: None }
     }
 
     /// Asks for the consumed capacity only if it is wanted: for that a write must read the old item.

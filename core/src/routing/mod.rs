@@ -45,6 +45,7 @@
 //! apart. So the outcome is unknown, and only the application can decide to repeat the write, for
 //! example because it is the item's only writer. DynamoDB's own SDKs do repeat such writes.
 //! Forebay's clients do not, because the resulting histories are not linearizable.
+//! Only the writes of the DynamoDB API have ids, with which a router can [retry](crate::retry) them.
 //!
 //! **Partition records** ([`PartitionRecord`]) give each partition's key range, group, members and
 //! addresses. A [`RouteMap`] indexes all of them.

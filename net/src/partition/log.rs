@@ -2,6 +2,7 @@
 
 use forebay_core::ids::Slot;
 use forebay_core::message::ErrorCode;
+use forebay_core::retry::Envelope;
 use forebay_core::time::Nanos;
 use forebay_core::trim::TRIM_BYTES_MAX;
 use forebay_storage::store::{ChangeLogReader, GroupOrdinal, RangeEnd, Refused, Store, Ticket};
@@ -107,6 +108,16 @@ impl Log<'_> {
     /// Gives the entry the group's next slot.
     #[inline(always)]
     pub(crate) fn append(&mut self, entry: Proposal<'_>) -> Result<Mark, Blocked> {
+        self.append_enveloped(entry, None)
+    }
+
+    /// The same for an entry that may have an envelope.
+    #[inline(always)]
+    pub(crate) fn append_enveloped(
+        &mut self,
+        entry: Proposal<'_>,
+        envelope: Option<Envelope<'_>>,
+    ) -> Result<Mark, Blocked> {
         let (group, holds) = (self.group, &self.agenda.holds);
         if self.replication.holds_writes_of(self.store, group) && !self.is_trimming {
             return Err(self.explain(NotProposed::Changing, entry));
@@ -117,7 +128,7 @@ impl Log<'_> {
         if self.replication.followers_reject(self.store, group, entry, self.now) {
             return Err(space::followers_full().into());
         }
-        match self.replication.propose(self.store, group, entry) {
+        match self.replication.propose_enveloped(self.store, group, entry, envelope) {
             Ok(slot) => Ok(Mark::Slot(group, slot, self.term)),
             Err(reason) => Err(self.explain(reason, entry)),
         }

@@ -2,6 +2,7 @@
 
 use forebay_core::changes::rows::{self, RowKey};
 use forebay_core::ids::GroupId;
+use forebay_core::retry::LeaderTerm;
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Lineage;
 use forebay_core::table::from_json;
@@ -58,6 +59,13 @@ impl<'a> ReplicaView<'a> {
     pub(super) fn epoch(self) -> u64 {
         let described = || self.tables.range_and_epoch(self.group).map_or(0, |(_, epoch)| epoch);
         self.lineage().map_or_else(described, Lineage::epoch)
+    }
+
+    /// The term that routers name in their writes; None unless this replica leads.
+    #[inline]
+    pub(crate) fn leader_term(self) -> Option<LeaderTerm> {
+        let ballot = self.replication?.leader_ballot(self.group)?;
+        Some(LeaderTerm { epoch: self.epoch(), ballot })
     }
 
     /// The partition's keys. None if the group is no partition.

@@ -8,6 +8,7 @@ use forebay_core::global::item_of;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Bug};
+use forebay_core::retry::Envelope;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, Read};
@@ -26,12 +27,13 @@ pub(crate) struct ItemWrite<'a> {
     pub(crate) cause: Cause,
     /// The client has asked what the write costs each index.
     pub(crate) wants_index_units: bool,
+    pub(crate) envelope: Option<Envelope<'a>>,
 }
 
 impl<'a> ItemWrite<'a> {
     #[inline(always)]
     pub(crate) fn new(key: &'a [u8], item: Option<&'a [u8]>, cause: Cause) -> ItemWrite<'a> {
-        ItemWrite { write: Write { key, item }, cause, wants_index_units: false }
+        ItemWrite { write: Write { key, item }, cause, wants_index_units: false, envelope: None }
     }
 
     /// Another region's delete arrives as a tombstone.
@@ -65,7 +67,7 @@ impl Partition {
         request: ItemWrite<'_>,
     ) -> Result<Proposed, Blocked> {
         self.admit(log, request)?;
-        let ItemWrite { write, cause, wants_index_units } = request;
+        let ItemWrite { write, cause, wants_index_units, envelope } = request;
         let mut buffers = std::mem::take(&mut log.agenda.buffers);
         let proposed = self.read_old(log, write.key, &mut buffers.old).and_then(|stored| {
             let stamp = self.changes.feed.is_running().then(|| self.stamp(log, cause));
@@ -83,8 +85,8 @@ impl Partition {
             };
             let record = self.changes.record_of(input, &mut buffers.record);
             let mark = match record {
-                Some(record) => self.append(log, record)?,
-                None => log.append(Proposal::Write(write))?,
+                Some(record) => self.append_enveloped(log, record, envelope)?,
+                None => log.append_enveloped(Proposal::Write(write), envelope)?,
             };
             self.note_for_sweeps(log, write, record);
             let base = self.changes.base().filter(|_| wants_index_units);
@@ -200,15 +202,26 @@ impl Partition {
         log: &mut Log<'_>,
         record: Compound<'_>,
     ) -> Result<Mark, Blocked> {
+        self.append_enveloped(log, record, None)
+    }
+
+    fn append_enveloped(
+        &mut self,
+        log: &mut Log<'_>,
+        record: Compound<'_>,
+        envelope: Option<Envelope<'_>>,
+    ) -> Result<Mark, Blocked> {
         let mark = match record {
-            Compound::Queue(record) => log.append(Proposal::Queued(record))?,
-            Compound::Feed(record) => log.append(Proposal::Record(record)).inspect(|mark| {
-                assert_eq!(
-                    *mark,
-                    Mark::Slot(log.group, record.slot(), log.term),
-                    "a record names its slot"
-                );
-            })?,
+            Compound::Queue(record) => log.append_enveloped(Proposal::Queued(record), envelope)?,
+            Compound::Feed(record) => {
+                log.append_enveloped(Proposal::Record(record), envelope).inspect(|mark| {
+                    assert_eq!(
+                        *mark,
+                        Mark::Slot(log.group, record.slot(), log.term),
+                        "a record names its slot"
+                    );
+                })?
+            }
         };
         if self.changes.proposed(record, log.unix_micros) {
             log.agenda.feed_news.note(log.group, log.now);

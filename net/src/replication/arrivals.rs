@@ -205,7 +205,8 @@ impl Members {
             let mut handle = Handle::NONE;
             if arrived.kind.is_staged() && index as u64 >= known {
                 let mut stage = |store: &mut Store| {
-                    let proposal = match entry::Entry::from_message(arrived.kind, arrived.bytes)? {
+                    let decoded = entry::Enveloped::from_message(arrived.kind, arrived.bytes)?;
+                    let proposal = match decoded.entry {
                         entry::Entry::Split(split) => {
                             return Some(store.stage_split(ordinal, split));
                         }
@@ -216,7 +217,9 @@ impl Members {
                     };
                     let units = Units::write(0, proposal.item_bytes().unwrap_or(0));
                     Some(
-                        proposal.stage(store, ordinal).inspect(|_| self.arrivals.taken_in += units),
+                        proposal
+                            .stage(store, ordinal, decoded.envelope)
+                            .inspect(|_| self.arrivals.taken_in += units),
                     )
                 };
                 let is_replacement = arrived.slot <= last_held;

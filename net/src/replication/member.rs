@@ -16,6 +16,7 @@ use forebay_core::paxos::{
     At, Campaign, Effect, Input, MemberId, MemberRole, Message, NotProposed as Unready, Offered,
     PersistId, Refusal, Replica,
 };
+use forebay_core::retry::Envelope;
 use forebay_core::space::Claim;
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
@@ -484,6 +485,7 @@ impl Members {
         store: &mut Store,
         ordinal: GroupOrdinal,
         proposal: super::Proposal<'_>,
+        envelope: Option<Envelope<'_>>,
     ) -> Result<Slot, NotProposed> {
         let member = self.find(ordinal).ok_or(NotProposed::NotLeading)?;
         if !member.serves {
@@ -492,8 +494,8 @@ impl Members {
         if proposal.has_key(|key| member.replica.is_fenced(key)) {
             return Err(NotProposed::Changing);
         }
-        let handle = proposal.stage(store, ordinal).map_err(NotProposed::Refused)?;
-        let bytes = proposal.bytes();
+        let handle = proposal.stage(store, ordinal, envelope).map_err(NotProposed::Refused)?;
+        let bytes = proposal.bytes() + envelope.map_or(0, |it| it.bytes().len());
         match member.replica.propose(handle, bytes as u32) {
             Ok(slot) => {
                 store.memtable.propose(handle, slot);
@@ -610,6 +612,7 @@ impl Members {
         member.replica.stretch_timeouts(stretch);
         member.replica.step(input, at, effects);
         self.carry_out(store, ordinal);
+        store.groups.set_time(ordinal, now);
     }
 
     /// Gives the replica a command, such as a leader transfer, and executes the effects.

@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
+use forebay_core::entry::Enveloped;
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::Route;
@@ -188,8 +189,11 @@ impl Outbox {
             match held.kind {
                 EntryKind::NoOp => {}
                 EntryKind::Data | EntryKind::Split => {
+                    let envelope = store.memtable.staged_envelope(held.handle);
                     match store.memtable.staged_entry(held.kind, held.handle) {
-                        Some(entry) => entry.append_to_message(&mut self.bytes),
+                        Some(entry) => {
+                            Enveloped { envelope, entry }.append_to_message(&mut self.bytes)
+                        }
                         None => break,
                     }
                 }
@@ -273,11 +277,11 @@ impl Outbox {
         let mut slot = first;
         while slot.0 < found
             && slot <= wanted
-            && let (Some(entry), Some(origin)) = (past.get(slot), past.origin(slot))
+            && let (Some(logged), Some(origin)) = (past.enveloped(slot), past.origin(slot))
         {
             let from = self.bytes.len();
-            entry.append_to_message(&mut self.bytes);
-            self.entries.push((entry.kind(), origin, from..self.bytes.len()));
+            logged.append_to_message(&mut self.bytes);
+            self.entries.push((logged.entry.kind(), origin, from..self.bytes.len()));
             slot = slot.next();
         }
         if slot == first {

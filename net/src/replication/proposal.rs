@@ -5,6 +5,7 @@ use forebay_core::changes::feed::ArchiveRecord;
 use forebay_core::changes::rows::Compound;
 use forebay_core::entry::Write;
 use forebay_core::paxos::Handle;
+use forebay_core::retry::Envelope;
 use forebay_core::space::Claim;
 use forebay_storage::space::Runs;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
@@ -75,11 +76,17 @@ impl Proposal<'_> {
     }
 
     #[inline]
-    pub(super) fn stage(self, store: &mut Store, group: GroupOrdinal) -> Result<Handle, Refused> {
-        match self {
+    pub(super) fn stage(
+        self,
+        store: &mut Store,
+        group: GroupOrdinal,
+        envelope: Option<Envelope<'_>>,
+    ) -> Result<Handle, Refused> {
+        let handle = match self {
             Proposal::Write(Write { key, item }) => store.stage(group, key, item),
             Proposal::Record(record) => store.stage_record(group, Compound::Feed(record)),
             Proposal::Queued(record) => store.stage_record(group, Compound::Queue(record)),
-        }
+        }?;
+        envelope.map_or(Ok(()), |it| store.stage_envelope(handle, it)).map(|()| handle)
     }
 }

@@ -5,6 +5,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::Lag;
 use forebay_core::paxos::{At, ConfigurationAt, Member, NotServed};
 use forebay_core::planted::{self, Bug};
+use forebay_core::retry::{Envelope, WriteAttempt};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
@@ -21,7 +22,38 @@ impl Replication {
         group: GroupOrdinal,
         proposal: Proposal<'_>,
     ) -> Result<Slot, NotProposed> {
-        self.members.propose(store, group, proposal)
+        self.propose_enveloped(store, group, proposal, None)
+    }
+
+    /// Like [`Replication::propose`], for an entry that may have an envelope.
+    #[inline]
+    pub(crate) fn propose_enveloped(
+        &mut self,
+        store: &mut Store,
+        group: GroupOrdinal,
+        proposal: Proposal<'_>,
+        envelope: Option<Envelope<'_>>,
+    ) -> Result<Slot, NotProposed> {
+        self.members.propose(store, group, proposal, envelope)
+    }
+
+    /// Whether the leader here has proposed this write, and has not applied it yet.
+    pub(crate) fn has_proposed(
+        &self,
+        store: &Store,
+        group: GroupOrdinal,
+        attempt: WriteAttempt,
+    ) -> bool {
+        let replica = &self.members.get(group).replica;
+        (store.groups.applied_slot(group).0 + 1..=self.last_slot(group).0)
+            .filter_map(|slot| store.memtable.staged_envelope(replica.held(Slot(slot))?.handle))
+            .any(|envelope| envelope.attempt().is_same_write(attempt))
+    }
+
+    /// The ballot of the member here, if it is the group's serving leader.
+    #[inline]
+    pub(crate) fn leader_ballot(&self, group: GroupOrdinal) -> Option<Ballot> {
+        self.members.lookup(group).filter(|it| it.serves).map(|it| it.replica.figures().promised)
     }
 
     /// Whether clients' writes wait for a follower that would fall too far behind (module `flow`).

@@ -170,6 +170,8 @@ impl RecordKind {
     pub const COMPOUND: RecordKind = RecordKind(entry::COMPOUND);
     /// A record of a change queue; see [`entry`].
     pub const QUEUED: RecordKind = RecordKind(entry::QUEUED);
+    /// An entry with the id of its write; see [`entry`].
+    pub const ENVELOPED: RecordKind = RecordKind(entry::ENVELOPED);
 
     /// Whether records of this kind are accepted entries.
     #[must_use]

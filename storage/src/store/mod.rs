@@ -393,6 +393,7 @@ impl Store {
             self.marks.step(now, &mut work, wal, checkpointer, disk);
             pages.bulk_reads.release(pages.requests_first_until.is_some(), disk);
         }
+        self.memtable.recent.set_time(now);
         self.marks.persist_rollback(&self.wal, &mut self.disk);
         out.append(self.disk.ops_mut());
         work

@@ -26,6 +26,7 @@ use std::collections::VecDeque;
 use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::Lsn;
 use forebay_core::plural::counted;
+use forebay_core::retry::RecentWrites;
 use forebay_core::time::Nanos;
 
 use super::catalog::{CatalogEntry, catalog_group, dropped_subtree};
@@ -259,6 +260,7 @@ struct Opening {
     members: usize,
     members_without_entries: u64,
     staged: StagedEntries,
+    recent: RecentWrites,
     /// Damaged batches before the checkpoint's point.
     history_lost: bool,
     /// The marks remember other shards of a cluster.
@@ -290,6 +292,8 @@ impl Opening {
             members: 0,
             members_without_entries: 0,
             staged: StagedEntries::default(),
+            // By default, that is a 64th of the shard's memory.
+            recent: RecentWrites::new(config.overlay_generation_bytes / 8),
             history_lost: false,
             has_heard_others: false,
             cache,
@@ -448,6 +452,7 @@ impl Opening {
             | RecordKind::SPLIT
             | RecordKind::COMPOUND
             | RecordKind::QUEUED
+            | RecordKind::ENVELOPED
             | RecordKind::BIRTH
             | RecordKind::MEMBER_CREATE => return self.replay_member(record, batch),
             _ => return Err(undecodable(record)),
@@ -492,7 +497,13 @@ impl Opening {
             groups,
             scrubber: Scrubber::new(shard, log.incarnation()),
             wal: Wal::new(log, config.marker_nanos, now),
-            memtable: Memtable::new(self.overlay, self.staged, generation_bytes, entry_bytes_max),
+            memtable: Memtable::new(
+                self.overlay,
+                self.staged,
+                self.recent,
+                generation_bytes,
+                entry_bytes_max,
+            ),
             pages: PageStore::new(shard, self.cache, self.space),
             checkpointer: Checkpointer::new(
                 config,

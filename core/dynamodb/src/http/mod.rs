@@ -3,6 +3,7 @@
 
 mod cors;
 mod head;
+mod invocation;
 mod request;
 mod response;
 #[cfg(test)]

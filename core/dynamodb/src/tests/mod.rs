@@ -55,7 +55,7 @@ fn reply<M>(message: &M) -> NativeReply
 where
     M: Message + for<'a> rkyv::Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
 {
-    let NativeRequest { kind, version, payload } = NativeRequest::new(message);
+    let NativeRequest { kind, version, payload, .. } = NativeRequest::new(message);
     NativeReply { kind: kind as u16, version, payload }
 }
 

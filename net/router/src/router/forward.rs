@@ -9,6 +9,7 @@ use forebay_core::message::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, HasCause, Kind, version_of,
 };
 use forebay_core::planted::{self, Bug};
+use forebay_core::retry::STAMPED;
 use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Reason, State, Step};
 use forebay_core::time::Nanos;
 
@@ -121,9 +122,8 @@ pub(super) fn is_stop_notice(frame: &Frame<'_>) -> bool {
 impl Router {
     /// Sends the request for the first time, by its route.
     pub(super) fn start(&mut self, slot: u32) {
-        if let Err(refusal) = self.throttle(slot) {
-            self.context.metrics.throttled.add(1);
-            return self.refuse(slot, &refusal);
+        if !self.admit(slot) {
+            return;
         }
         let now = self.now;
         self.begin_attempt(slot);
@@ -131,12 +131,21 @@ impl Router {
         self.carry_out(slot, step);
     }
 
+    /// Refuses the request if it is throttled. Returns whether it may be sent.
+    #[inline]
+    pub(super) fn admit(&mut self, slot: u32) -> bool {
+        let Err(refusal) = self.throttle(slot) else { return true };
+        self.context.metrics.throttled.add(1);
+        self.refuse(slot, &refusal);
+        false
+    }
+
     /// Fails if the request's partition would only throttle it, or its table holds most of the connections.
     #[inline]
     fn throttle(&mut self, slot: u32) -> Result<(), Refusal> {
         let (in_flight, request) = (self.requests.count(), self.requests.at(slot));
         let is_crowded = self.limit.is_crowded_by(request.table, in_flight);
-        if !is_crowded && self.throttles.is_empty() {
+        if !is_crowded && self.throttles.is_empty() || request.is_in_doubt() {
             return Ok(());
         }
         match throttles::key_of(request) {
@@ -166,7 +175,7 @@ impl Router {
         }
     }
 
-    fn begin_attempt(&mut self, slot: u32) {
+    pub(super) fn begin_attempt(&mut self, slot: u32) {
         let request = self.requests.at(slot);
         let route = request.route.as_ref().expect("its route is known");
         let kind = routing::Request::new(request.caller.kind, request.needs_leader);
@@ -230,7 +239,7 @@ impl Router {
         self.carry_out(slot, step);
     }
 
-    fn carry_out(&mut self, slot: u32, step: Step<At>) {
+    pub(super) fn carry_out(&mut self, slot: u32, step: Step<At>) {
         let now = self.now;
         let request = self.requests.at(slot);
         match step {
@@ -240,10 +249,15 @@ impl Router {
             }
             Step::GiveUp(reason) => self.give_up(slot, &reason),
             Step::Send { to, until } => {
-                let correlation = request.next_correlation(slot);
+                let (correlation, stamp) =
+                    (request.next_correlation(slot), request.next_stamp(now));
                 let (caller, payload) = (request.caller, &request.payload);
                 let number = self.upstreams.append(to, now, |out| {
                     let (start, mut version) = (frame::begin(out), caller.version);
+                    if let Some(stamp) = stamp {
+                        out.extend_from_slice(&stamp.to_bytes());
+                        version |= STAMPED;
+                    }
                     out.extend_from_slice(payload);
                     if let Some(tag) = &request.sender {
                         out.extend_from_slice(tag);
@@ -269,6 +283,7 @@ impl Router {
     /// Fails a request for which no response will come.
     fn give_up(&mut self, slot: u32, reason: &Reason<At>) {
         let refusal = match reason {
+            Reason::Unknown if self.look_up_lost(slot) => return,
             Reason::Unknown => Refusal::constant(
                 ErrorCode::LeadershipLost,
                 "the shard that received this write disconnected or timed out; the write's outcome is not known",
@@ -339,6 +354,9 @@ impl Router {
             return self.unreachable_reported(frame);
         }
         let Some(slot) = self.requests.answered(at, frame.correlation) else { return };
+        if frame.message_version == STAMPED {
+            return self.write_is_absent(slot, at, frame.payload);
+        }
         let refusal = match answer(frame, self.upstreams.address(at).ip()) {
             // An error that this binary cannot decode is passed on, because the client may understand it.
             None | Some(Answer::Reply) => {
@@ -355,6 +373,9 @@ impl Router {
             Some(Answer::Refused(refusal)) => refusal,
         };
         let code = refusal.code;
+        if code == ErrorCode::UnsupportedVersion && self.requests.at(slot).write.is_some() {
+            return self.stamp_refused(slot);
+        }
         if code == ErrorCode::UnsupportedVersion
             && self.requests.at(slot).sender.is_some()
             && self.senders.tag_rejected(self.now)
@@ -375,6 +396,9 @@ impl Router {
             self.context.metrics.redirects.add(1);
             return self.carry_out(slot, step);
         }
+        if step == Step::GiveUp(Reason::Unknown) && self.look_up_lost(slot) {
+            return;
+        }
         match code {
             ErrorCode::UnknownTable | ErrorCode::WrongPartition
                 if self.requests.at(slot).table != 0 =>
@@ -392,7 +416,7 @@ impl Router {
                 if let Some(route) = &self.requests.at(slot).route {
                     self.routes.forget(route);
                 }
-                self.reply(slot, frame.kind, frame.message_version, frame.payload);
+                self.pass_error(slot, code, frame);
             }
             ErrorCode::Overloaded if let Some(nanos) = self.hold_nanos(slot, frame) => {
                 self.begin_attempt(slot);
@@ -404,8 +428,16 @@ impl Router {
             }
             _ => {
                 self.update_bucket(slot, frame);
-                self.reply(slot, frame.kind, frame.message_version, frame.payload);
+                self.pass_error(slot, code, frame);
             }
+        }
+    }
+
+    /// Completes a request with a shard's error.
+    fn pass_error(&mut self, slot: u32, code: ErrorCode, frame: &Frame<'_>) {
+        match self.is_undecided(slot, code) {
+            true => self.refuse_undecided(slot),
+            false => self.reply(slot, frame.kind, frame.message_version, frame.payload),
         }
     }
 
@@ -588,6 +620,9 @@ impl Router {
 
     /// Completes a request with an error.
     pub(super) fn refuse(&mut self, slot: u32, refusal: &Refusal) {
+        if self.is_undecided(slot, refusal.code) {
+            return self.refuse_undecided(slot);
+        }
         let request = self.requests.at(slot);
         let (caller, part) = (request.caller, request.part.take());
         self.requests.end(slot);

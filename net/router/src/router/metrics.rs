@@ -65,6 +65,8 @@ values! {
     Counter redirects: "Requests that a shard redirected",
     Counter throttled: "Requests that the router throttled itself, because their partition or table was throttling, or their table held most connections",
     Counter interrupted: "Requests whose connection to a shard closed",
+    Counter writes_retried: "Writes of the DynamoDB API whose outcome the router had to look up, because a shard failed or did not respond",
+    Counter retries_undecided: "Retried writes that got status 500, because no leader could tell whether an attempt took effect",
     Counter batches_divided: "Batches that were split across partitions",
     Counter foreign_connections: "Connections that were closed because the server belongs to another cluster",
     Counter connections_lost: "Connections to shards and MemDS servers that closed or failed to open",

@@ -8,12 +8,13 @@
 //!
 //! Clients of any version see a single node, whose shards are the router's threads (`describe`).
 //! [`forebay_core::routing`] decides how a failed request is retried: a write that may have reached a shard is
-//! never sent again.
+//! sent again only if it has an id (`retry`).
 //!
 //! | file | contents |
 //! |---|---|
 //! | `resolve` | the first half of a request: from a client's frame to a route |
 //! | `forward` | the second half: from the route to the response |
+//! | `retry` | the ids and retries of the DynamoDB API's writes |
 //! | `keys` | extracts the key that selects a request's partition |
 //! | `routes` | the cache of tables and routes |
 //! | `lookups` | batched lookups on MemDS servers |
@@ -50,6 +51,7 @@ mod names;
 mod refusal;
 mod requests;
 mod resolve;
+mod retry;
 mod routes;
 mod senders;
 mod server;
@@ -144,6 +146,8 @@ pub struct Router {
     memds_list_version: u64,
     requests: Requests,
     throttles: throttles::Throttles,
+    /// Until then, writes are sent without ids.
+    unstamped_until: Nanos,
     by_table: TableCounter,
     /// Requests that wait for a retry: time, slot, ticket.
     pauses: BinaryHeap<Reverse<(Nanos, u32, u32)>>,
@@ -186,6 +190,7 @@ impl Router {
             watch: Watch::default(),
             requests: Requests::default(),
             throttles: throttles::Throttles::default(),
+            unstamped_until: Nanos(0),
             pauses: BinaryHeap::new(),
             now: Nanos(0),
             look_at: Nanos(0),

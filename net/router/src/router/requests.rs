@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{EVENTUAL_VERSION, Kind, layout_of};
+use forebay_core::retry::{RoutedWrite, Stamp};
 use forebay_core::routing::Attempt;
 use forebay_core::time::Nanos;
 
@@ -126,6 +127,8 @@ pub(super) struct Request {
     pub(super) route: Option<Arc<Route>>,
     pub(super) search: Search,
     pub(super) attempt: Option<Attempt<At>>,
+    /// Only a write with an id has this.
+    pub(super) write: Option<RoutedWrite>,
     pub(super) batch: Option<Box<Batch>>,
     /// The batch that this request is a part of.
     pub(super) part: Option<Box<Part>>,
@@ -135,6 +138,19 @@ pub(super) struct Request {
 }
 
 impl Request {
+    /// See [`RoutedWrite::is_in_doubt`].
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.write.as_ref().is_some_and(RoutedWrite::is_in_doubt)
+    }
+
+    /// The stamp for the next send, if this is a write with an id.
+    #[inline]
+    pub(super) fn next_stamp(&mut self, now: Nanos) -> Option<Stamp> {
+        let write = self.write.as_mut()?;
+        let term = self.route.as_ref().expect("its route is known").term();
+        Some(write.stamp(self.table, self.key.as_bytes(), term, now))
+    }
+
     /// A new correlation id for the next send.
     pub(super) fn next_correlation(&mut self, slot: u32) -> u64 {
         // The tag is never 0, because those correlation ids are reserved.
@@ -162,9 +178,14 @@ impl Requests {
         self.slots.len() - self.free.len()
     }
 
+    /// Whether one more request of so many bytes is within the limits.
+    pub(super) fn has_space(&self, bytes: usize) -> bool {
+        self.count() < REQUESTS_MAX && self.bytes + bytes <= REQUEST_BYTES_MAX
+    }
+
     /// Allocates a slot for a request. None if a limit is reached.
     pub(super) fn begin(&mut self, caller: Caller, payload: &[u8], deadline: Nanos) -> Option<u32> {
-        if self.count() >= REQUESTS_MAX || self.bytes + payload.len() > REQUEST_BYTES_MAX {
+        if !self.has_space(payload.len()) {
             return None;
         }
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -182,6 +203,7 @@ impl Requests {
                 route: None,
                 search: Search::default(),
                 attempt: None,
+                write: None,
                 batch: None,
                 part: None,
                 deadline,
@@ -254,7 +276,7 @@ impl Requests {
         }
         (request.route, request.attempt, request.batch, request.part) = (None, None, None, None);
         request.search = Search::default();
-        request.sender = None;
+        (request.sender, request.write) = (None, None);
         self.free.push(slot);
     }
 

@@ -135,7 +135,7 @@ impl Router {
 
     /// Extracts the request's keys and looks each one up on MemDS. Forwards the request at once if all routes are
     /// cached.
-    fn locate(&mut self, slot: u32) {
+    pub(super) fn locate(&mut self, slot: u32) {
         let request = self.requests.at(slot);
         let caller = request.caller;
         let (payload, key) = (&request.payload, &mut request.key);

@@ -14,12 +14,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
-use forebay_core::ids::IdMap;
+use forebay_core::ids::{Ballot, IdMap};
 use forebay_core::item::ItemRef;
 use forebay_core::message::transact::Address;
 use forebay_core::paxos::MemberRole;
+use forebay_core::retry::LeaderTerm;
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
@@ -43,6 +44,8 @@ pub(super) struct Route {
     members: Vec<Member>,
     /// The leader according to the latest response from a shard.
     leader: AtomicU32,
+    /// The leader's epoch and ballot: the record's, until a shard corrects them.
+    term: [AtomicU64; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +71,16 @@ impl Route {
 
     pub(super) fn leads(&self, at: At) {
         self.leader.store(at, Relaxed);
+    }
+
+    pub(super) fn term(&self) -> LeaderTerm {
+        LeaderTerm { epoch: self.term[0].load(Relaxed), ballot: Ballot(self.term[1].load(Relaxed)) }
+    }
+
+    pub(super) fn leads_in(&self, at: At, term: LeaderTerm) {
+        self.leads(at);
+        self.term[0].store(term.epoch, Relaxed);
+        self.term[1].store(term.ballot.0, Relaxed);
     }
 
     pub(super) fn does_not_lead(&self, at: At) {
@@ -225,7 +238,8 @@ impl Routes {
         }
         members.sort_by_key(|member| (!member.serves, !member.is_near));
         let leader = AtomicU32::new(leader.unwrap_or(NOBODY));
-        let route = Arc::new(Route { bytes: bytes.into(), told, record, members, leader });
+        let term = [record.epoch, record.ballot.0].map(AtomicU64::new);
+        let route = Arc::new(Route { bytes: bytes.into(), told, record, members, leader, term });
         if self.forget_nanos != Some(0) {
             self.keep(&route);
         }

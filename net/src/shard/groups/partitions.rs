@@ -80,7 +80,9 @@ impl Groups {
                 .and_then(|(partition, mut log)| partition.propose(&mut log, request))
         } else {
             let entry = Proposal::Write(request.write);
-            let mark = self.log(group).and_then(|(mut log, _)| log.append(entry));
+            let mark = self
+                .log(group)
+                .and_then(|(mut log, _)| log.append_enveloped(entry, request.envelope));
             mark.map(|mark| Proposed { mark, index_units: Vec::new() })
         };
         proposed.map_err(|blocked| self.on_blocked(group, blocked, Some(request)))

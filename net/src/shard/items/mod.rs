@@ -3,6 +3,7 @@
 //! | module | requests |
 //! |---|---|
 //! | [`mod@write`] | Put, Delete, Update, BatchWrite |
+//! | [`retry`] | writes that a router or an SDK has sent again |
 //! | [`read`] | Get, BatchGet |
 //! | [`coalesce`] | Gets that arrive together |
 //! | [`query`] | Query, Scan |
@@ -29,6 +30,7 @@ pub(super) mod query;
 pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
+mod retry;
 pub(super) mod rows;
 mod slices;
 pub(super) mod survey;
@@ -38,6 +40,7 @@ pub(super) mod write;
 
 use forebay_core::expression::work::Evaluation;
 use forebay_core::key::KeyBuf;
+use forebay_core::retry::Stamp;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Slices;
 
@@ -54,6 +57,10 @@ pub(super) struct Items {
     pub(super) coalesced: CoalescedGets,
     /// The encoded key of the current request.
     pub(super) key: KeyBuf,
+    /// The current request's stamp, if its caller [has one](crate::shard::Caller::is_stamped).
+    pub(super) stamp: Stamp,
+    /// The envelope of the current write.
+    envelope: Vec<u8>,
     /// The item that a write has read.
     pub(super) old: Vec<u8>,
     /// The result of an update or a projection, or a batch's items.
@@ -73,7 +80,21 @@ impl Items {
         let (coalesced, old, scratch, pages, budget, evaluation, slices, extents) =
             Default::default();
         let (metering, key) = (Metering::new(now), KeyBuf::with_room_for_any_key());
-        Items { metering, coalesced, key, old, scratch, pages, budget, evaluation, slices, extents }
+        let (stamp, envelope) = Default::default();
+        Items {
+            metering,
+            coalesced,
+            key,
+            stamp,
+            envelope,
+            old,
+            scratch,
+            pages,
+            budget,
+            evaluation,
+            slices,
+            extents,
+        }
     }
 
     /// Starts a run of a request; see [`TurnBudget::begin_request`].

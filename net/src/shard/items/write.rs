@@ -17,9 +17,11 @@ use forebay_core::message::{
     ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode, IndexUnits, Kind,
 };
 use forebay_core::planted::{self, Bug};
+use forebay_core::retry::{Envelope, Returned};
 use forebay_storage::store::{Current, GroupOrdinal, Ticket};
 use rkyv::option::ArchivedOption;
 
+use super::retry::all_attributes;
 use super::{Items, slices};
 use crate::partition::{Blocked, ItemWrite, Mark, Proposed};
 use crate::refusal::Refusal;
@@ -216,6 +218,9 @@ impl Items {
         request: &ArchivedPutRequest<'_>,
         group: GroupOrdinal,
     ) -> Result<Outcome, Refusal> {
+        if let Some(outcome) = self.check_stamp(groups, requests, caller, group, &all_attributes)? {
+            return Ok(outcome);
+        }
         let wants_old = request.return_values == ArchivedReturnValues::AllOld;
         let mut old_exists = false;
         if wants_old || request.condition.is_some() {
@@ -238,6 +243,7 @@ impl Items {
             group,
             Some(&request.item),
             self.acknowledgement(wants_old && old_exists),
+            None,
         )
     }
 
@@ -252,6 +258,9 @@ impl Items {
         check_condition(&request.condition)?;
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
         let group = self.locate_key(groups, table, epoch, &request.key)?;
+        if let Some(outcome) = self.check_stamp(groups, requests, caller, group, &all_attributes)? {
+            return Ok(outcome);
+        }
         let wants_old = request.return_values == ArchivedReturnValues::AllOld;
         let mut old_exists = false;
         if wants_old || request.condition.is_some() {
@@ -268,7 +277,7 @@ impl Items {
             };
             old_exists = current.exists;
         }
-        self.write(groups, caller, group, None, self.acknowledgement(wants_old && old_exists))
+        self.write(groups, caller, group, None, self.acknowledgement(wants_old && old_exists), None)
     }
 
     pub(in crate::shard) fn update(
@@ -285,6 +294,10 @@ impl Items {
         let names = [Some(&schema.partition), schema.sort.as_ref()];
         let names = names.map(|key| key.map_or("", |key| key.name.as_str()));
         request.update.check(&names[..schema.attributes()])?;
+        let select = |item: ItemRef<'_>| returned(request, Some(item), item.bytes());
+        if let Some(outcome) = self.check_stamp(groups, requests, caller, group, &select)? {
+            return Ok(outcome);
+        }
         let current = match self.evaluate(
             groups,
             requests,
@@ -304,7 +317,11 @@ impl Items {
             Ok(Some(_)) => match returned(request, old, &new) {
                 Ok(attributes) => {
                     let then = attributes.map_or(Then::Written, Then::Attributes);
-                    self.write(groups, caller, group, Some(&new), then)
+                    let returns_new = matches!(
+                        request.return_values,
+                        ArchivedReturnValues::AllNew | ArchivedReturnValues::UpdatedNew
+                    );
+                    self.write(groups, caller, group, Some(&new), then, returns_new.then_some(&new))
                 }
                 // The error depends on the current item, which may still be in flight.
                 Err(refusal) => Ok(self.refuse_derived(
@@ -380,7 +397,7 @@ impl Items {
                 groups.tables.get(table)?.group_for(&groups.store, self.key.as_bytes(), 0);
             match located
                 .map_err(Blocked::from)
-                .and_then(|group| self.begin_write(groups, caller, group, item))
+                .and_then(|group| self.begin_write(groups, caller, group, item, Returned::Nothing))
             {
                 Ok((Proposed { mark, .. }, consumed)) => {
                     batch.waits_for(mark);
@@ -609,6 +626,7 @@ impl Items {
     }
 
     /// Proposes a request's single write. `then` is the response to send when the write is chosen.
+    /// Its attributes come from the item `source`, or else from the old item.
     #[inline(always)]
     fn write(
         &mut self,
@@ -617,8 +635,15 @@ impl Items {
         group: GroupOrdinal,
         item: Option<&[u8]>,
         then: Then,
+        source: Option<&[u8]>,
     ) -> Result<Outcome, Refusal> {
-        match self.begin_write(groups, caller, group, item) {
+        let returned = match &then {
+            Then::Attributes(bytes) if caller.is_stamped() => {
+                Returned::of(bytes, self.key.as_bytes(), source.unwrap_or(&self.old))
+            }
+            _ => Returned::Nothing,
+        };
+        match self.begin_write(groups, caller, group, item, returned) {
             Ok((Proposed { mark, index_units }, consumed)) => {
                 let then = with_index_units(then, &index_units, consumed);
                 Ok(Outcome::Answer(mark, Request { caller: caller.consumed(consumed), then }))
@@ -635,6 +660,7 @@ impl Items {
         caller: Caller,
         group: GroupOrdinal,
         item: Option<&[u8]>,
+        returned: Returned<'_>,
     ) -> Result<(Proposed, Units), Blocked> {
         if caller.kind != Kind::Restore {
             groups.tables.check_is_open(group)?;
@@ -642,8 +668,13 @@ impl Items {
         let old_bytes = self.old_bytes(groups, caller, group);
         let mut write = ItemWrite::new(self.key.as_bytes(), item, Cause::Client);
         write.wants_index_units = matches!(caller.trailer, Trailer::IndexUnits);
-        let proposed = groups.propose(group, write)?;
         let new_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
+        if caller.is_stamped() {
+            let consumed = Units::write(old_bytes, new_bytes);
+            write.envelope =
+                Some(Envelope::new(self.stamp.attempt, consumed, returned, &mut self.envelope));
+        }
+        let proposed = groups.propose(group, write)?;
         if old_bytes > new_bytes {
             groups.store.checkpointer.old_size_counted(self.key.as_bytes());
         }

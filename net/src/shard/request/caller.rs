@@ -55,6 +55,12 @@ pub(in crate::shard) enum Mode {
     Eventual,
     /// A write that is [refused under overload](crate::shard::scheduler::overload), and counts there until its response.
     Sheddable,
+    /// A write whose payload begins with a [`Stamp`](forebay_core::retry::Stamp).
+    Stamped,
+    /// Both of these.
+    StampedSheddable,
+    /// A write whose stamp names no term. It is only looked up, so it passes no throttle and no queue.
+    Lookup,
 }
 
 /// What follows the archive in a reply.
@@ -77,7 +83,12 @@ impl Caller {
 
     #[inline]
     pub(in crate::shard) fn is_sheddable(self) -> bool {
-        self.mode == Mode::Sheddable
+        matches!(self.mode, Mode::Sheddable | Mode::StampedSheddable)
+    }
+
+    #[inline]
+    pub(in crate::shard) fn is_stamped(self) -> bool {
+        matches!(self.mode, Mode::Stamped | Mode::StampedSheddable | Mode::Lookup)
     }
 
     #[inline]

@@ -19,6 +19,7 @@ use forebay_core::message::{
     ChangeRequest, EVENTUAL_VERSION, ErrorCode, GetRequest, INDEX_UNITS_VERSION, Kind,
     QueryRequest, ScanRequest, has_budget, layout_of, versions_of,
 };
+use forebay_core::retry::{LeaderTerm, STAMPED, Stamp};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Slices;
 use forebay_storage::tree::PageRef;
@@ -212,6 +213,7 @@ impl Shard {
             tag = Some(found);
         }
         let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
+        let stamped = self.take_stamp(conn, kind, &mut frame);
         let (layout, reports_consumed) = layout_of(frame.message_version);
         let table = kind.map_or(0, |kind| table_of(kind, frame.message_version, frame.payload));
         let mut caller = Caller {
@@ -219,7 +221,7 @@ impl Shard {
             correlation: frame.correlation,
             kind: kind.unwrap_or(Kind::ErrorReply),
             table,
-            mode: if layout == EVENTUAL_VERSION { Mode::Eventual } else { Mode::Plain },
+            mode: if layout == EVENTUAL_VERSION { Mode::Eventual } else { stamped },
             trailer: match reports_consumed {
                 true if frame.message_version == INDEX_UNITS_VERSION => Trailer::IndexUnits,
                 true => Trailer::Consumed,
@@ -260,6 +262,9 @@ impl Shard {
         if let Err(refusal) = self.admit(kind) {
             return self.requests.refuse(caller, &refusal);
         }
+        if caller.mode == Mode::Lookup {
+            return self.run(caller, Payload::Arrived(frame.payload), None);
+        }
         if frame.correlation & SHEDDABLE != 0
             && self.requests.connections.is_router(conn)
             && Class::of(kind, frame.payload) == Class::Client
@@ -267,7 +272,8 @@ impl Shard {
             if !self.requests.overload.admit(table, now) {
                 return self.shed(caller, Payload::Arrived(frame.payload));
             }
-            caller.mode = Mode::Sheddable;
+            caller.mode =
+                if caller.is_stamped() { Mode::StampedSheddable } else { Mode::Sheddable };
         }
         let is_saturated =
             self.requests.fair.is_saturated(self.items.metering.admission.served_halves());
@@ -302,6 +308,22 @@ impl Shard {
         if self.items.coalesced.is_full() {
             self.read_coalesced();
         }
+    }
+
+    /// Reads the stamp of a router's write, and returns the request's mode. Any other frame keeps the stamp's bit in its
+    /// version, and is rejected for that.
+    #[inline]
+    fn take_stamp(&mut self, conn: ConnId, kind: Option<Kind>, frame: &mut Frame<'_>) -> Mode {
+        if frame.message_version & STAMPED != 0
+            && matches!(kind, Some(Kind::Put | Kind::Delete | Kind::Update))
+            && self.requests.connections.is_node(conn)
+            && let Some(stamp) = Stamp::from_payload(frame.payload)
+        {
+            frame.message_version -= STAMPED;
+            self.items.stamp = stamp;
+            return if stamp.term == LeaderTerm::NONE { Mode::Lookup } else { Mode::Stamped };
+        }
+        Mode::Plain
     }
 
     /// The general path: throttles the request, queues it if its partition is braked or the shard is saturated, and otherwise
@@ -368,6 +390,7 @@ impl Shard {
         progress: Option<Box<Progress>>,
     ) {
         if is_write(caller.kind)
+            && caller.mode != Mode::Lookup
             && must_queue(&self.groups, &self.requests, caller, payload.bytes())
         {
             return self.suspend(Wait::Space, caller, payload, progress);
@@ -409,6 +432,9 @@ impl Shard {
         // A batch pays for each of its items when it validates that item.
         let is_batch = matches!(caller.kind, Kind::BatchWrite | Kind::Restore);
         self.items.begin_request(if is_batch { 0 } else { payload.len() }, progress.as_deref());
+        if caller.is_stamped() {
+            self.items.stamp = Stamp::from_payload(payload).expect("it was read on arrival");
+        }
         let progress = match progress {
             None if caller.trailer == Trailer::BytesRead => {
                 Some(self.items.budgeted_page(payload)?)

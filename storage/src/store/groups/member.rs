@@ -9,13 +9,16 @@
 //! When a snapshot makes a log replica a storage replica, its state is at the snapshot's slot.
 //! [Catch-up](crate::store::catch_up) then reads the entries that it had released since from the WAL.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 
 use forebay_core::ids::{Ballot, Lsn, Slot};
 use forebay_core::paxos::{
     Configuration, ConfigurationAt, EntryKind, Handle, MemberId, MemberRole,
 };
+use forebay_core::planted::{self, Bug};
 use forebay_core::split::Split;
+use forebay_core::time::Nanos;
 
 use super::digest_mark::DigestMark;
 use super::positions::Positions;
@@ -72,6 +75,9 @@ pub(in crate::store) struct MemberState {
     released: Slot,
     /// Of the entry at `released`; 0 if that was never here as the chosen one.
     released_origin: Ballot,
+    /// **Rule (router's retry).** Since this time, the member has seen every entry that it has released. None after its
+    /// start or a gap, until [`Groups::set_time`](crate::store::Groups::set_time).
+    pub(in crate::store) gapless_since: Cell<Option<Nanos>>,
     /// The state contains every slot up to here; of no meaning on a log replica.
     state_slot: Slot,
     accepted: VecDeque<Accepted>,
@@ -113,6 +119,7 @@ impl MemberState {
             settled: Vec::new(),
             released: Slot(0),
             released_origin: Ballot(0),
+            gapless_since: Cell::new(None),
             state_slot: Slot(0),
             accepted: VecDeque::new(),
             configurations: first.into_iter().collect(),
@@ -152,6 +159,7 @@ impl MemberState {
             settled: Vec::new(),
             released,
             released_origin,
+            gapless_since: Cell::new(None),
             state_slot,
             accepted: VecDeque::new(),
             configurations: member.configurations,
@@ -299,6 +307,10 @@ impl MemberState {
         if self.released >= self.chosen || !front.logged || front.kind == EntryKind::Unknown {
             return None;
         }
+        if front.origin.era() > self.released_origin.plain().era() {
+            // A forced recovery may restore writes whose entries were lost.
+            self.gapless_since.set(None);
+        }
         (self.released, self.released_origin) = (self.released.next(), front.origin);
         let follows =
             self.keeps_state() && !self.stopped && self.released == self.state_slot.next();
@@ -311,6 +323,9 @@ impl MemberState {
     /// Releases the next entry up to `slot` without applying it.
     pub(in crate::store) fn pop_upto(&mut self, slot: Slot) -> Option<Accepted> {
         while self.released < slot {
+            if !planted::has(Bug::VouchForSkipped) {
+                self.gapless_since.set(None);
+            }
             // The entry here may be an old leader's that was never chosen.
             (self.released, self.released_origin) = (self.released.next(), Ballot(0));
             match self.accepted.pop_front() {
@@ -445,6 +460,7 @@ impl MemberState {
     /// The WAL is lost, and with it the member's promises. Its state stays, because all of it was chosen.
     pub(in crate::store) fn lose_log(&mut self) {
         self.lost = true;
+        self.gapless_since.set(None);
         if let Some(at) = self.own_state() {
             let slot = self.state_slot;
             if self.released != slot {

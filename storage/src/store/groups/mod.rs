@@ -21,6 +21,7 @@ use forebay_core::digest::Digest;
 use forebay_core::ids::{Ballot, GroupId, IdMap, Slot};
 use forebay_core::paxos::{ConfigurationAt, Held, MemberId, MemberRole, Recovered};
 use forebay_core::split::Lineage;
+use forebay_core::time::Nanos;
 
 use super::Tenant;
 use super::catalog::CatalogEntry;
@@ -305,6 +306,17 @@ impl Groups {
         states.filter_map(|(group, state)| {
             state.member.as_ref().map(|member| (group, member.id, member.role))
         })
+    }
+
+    /// Dates the start of the group's member, or its last gap in the log; see [`Memtable::ids_since`].
+    #[inline]
+    pub fn set_time(&self, group: GroupOrdinal, now: Nanos) {
+        if let Some(Some(GroupState { member: Some(member), .. })) =
+            self.states.get(group.0 as usize)
+            && member.gapless_since.get().is_none()
+        {
+            member.gapless_since.set(Some(now));
+        }
     }
 
     pub(super) fn member(&self, group: GroupOrdinal) -> &MemberState {

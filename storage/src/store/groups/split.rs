@@ -148,6 +148,13 @@ impl Groups {
             (child_state.tree, child_state.tree_of) = (tree, Some(tree_of));
             (child_state.sharing, child_state.is_upper_half) = (TreeSharing::Shared, true);
         }
+        // The shard keeps the ids of recent writes, so the child has all that its parent has.
+        child_state
+            .member
+            .as_deref()
+            .expect(A_MEMBER)
+            .gapless_since
+            .set(self.member(parent).gapless_since.get());
         let id = child_state.id;
         let child = self.insert_nameless(child_state, follows.then_some(parent));
         self.name(id, child);

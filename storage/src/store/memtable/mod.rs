@@ -26,8 +26,10 @@ use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::{EntryKind, Handle};
 use forebay_core::planted::{self, Bug};
+use forebay_core::retry::{Envelope, RecentWrites};
 use forebay_core::space::Claim;
 use forebay_core::split::Split;
+use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
 use super::groups::{Accepted, GroupState, apply_row, staged_split};
@@ -46,6 +48,8 @@ pub(super) use staged::{Chain, Part, StagedEntries, StagedEntry};
 
 /// A shard's entries in memory: the staged ones and the overlay.
 pub struct Memtable {
+    /// The envelopes of the latest chosen entries.
+    pub recent: RecentWrites,
     overlay: Overlay,
     in_flight: InFlight,
     staged: StagedEntries,
@@ -65,11 +69,13 @@ impl Memtable {
     pub(super) fn new(
         overlay: Overlay,
         staged: StagedEntries,
+        recent: RecentWrites,
         generation_bytes: usize,
         entry_bytes_max: usize,
     ) -> Memtable {
         let in_flight = InFlight::with_capacity(WRITES_IN_FLIGHT);
         Memtable {
+            recent,
             overlay,
             in_flight,
             staged,
@@ -217,6 +223,20 @@ impl Memtable {
         Some(entry_at(&self.overlay, kind, self.staged.find(handle)?))
     }
 
+    /// The staged entry's envelope, if it has one.
+    #[inline]
+    #[must_use]
+    pub fn staged_envelope(&self, handle: Handle) -> Option<Envelope<'_>> {
+        self.staged.envelope(handle)
+    }
+
+    /// [`Memtable::recent`] has the id of every write that was sent after this time, and that the group's member has
+    /// applied. None if there is no such time yet.
+    #[must_use]
+    pub fn ids_since(&self, group: GroupOrdinal, groups: &Groups) -> Option<Nanos> {
+        Some(groups.member(group).gapless_since.get()?.max(self.recent.complete_since()?))
+    }
+
     /// See [`Store::discard`](crate::store::Store::discard).
     pub(super) fn discard(&mut self, handle: Handle, pages: &mut PageStore) {
         assert!(!self.staged.get(handle).discarded, "an entry is let go of once");
@@ -304,6 +324,9 @@ impl Memtable {
             if let Some(watched) = reports.watched_mut() {
                 let entry = self.staged_entry(accepted.kind, accepted.handle);
                 watched.push(ChosenEntry::of(id, slot, accepted.kind, entry));
+            }
+            if let Some(envelope) = self.staged.envelope(accepted.handle) {
+                self.recent.note_chosen(envelope);
             }
             for row in self.staged.remove(accepted.handle) {
                 let StagedEntry { staged, hash, in_flight, queued, runs, is_reserved, .. } = row;

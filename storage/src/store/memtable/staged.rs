@@ -7,6 +7,7 @@
 
 use forebay_core::changes::rows;
 use forebay_core::paxos::Handle;
+use forebay_core::retry::Envelope;
 
 use crate::overlay::{EntryRef, KeyHash, Overlay, Staged};
 use crate::space::Runs;
@@ -99,6 +100,8 @@ impl Chain {
 struct Place {
     generation: u32,
     entry: Option<StagedEntry>,
+    /// Empty if the entry has none.
+    envelope: Vec<u8>,
 }
 
 /// The entries that are admitted but not applied yet.
@@ -108,6 +111,9 @@ pub(in crate::store) struct StagedEntries {
     free: Vec<u32>,
     unlogged_bytes: u64,
 }
+
+/// A free place keeps an envelope's buffer up to this size.
+const KEPT_BYTES_MAX: usize = 128;
 
 const GONE: &str = "a handle is used while its entry is held";
 
@@ -141,6 +147,28 @@ impl StagedEntries {
         self.find(handle).expect(GONE)
     }
 
+    /// Gives an entry its envelope, which adds `unlogged_bytes` to its record.
+    #[inline]
+    pub(in crate::store) fn set_envelope(
+        &mut self,
+        handle: Handle,
+        envelope: Envelope<'_>,
+        unlogged_bytes: u32,
+    ) {
+        let index = self.place(handle).expect(GONE);
+        let place = &mut self.places[index];
+        place.envelope.extend_from_slice(envelope.bytes());
+        place.entry.as_mut().expect(GONE).unlogged_bytes += unlogged_bytes;
+        self.unlogged_bytes += u64::from(unlogged_bytes);
+    }
+
+    /// The entry's envelope, if it is still held and has one.
+    #[inline]
+    pub(in crate::store) fn envelope(&self, handle: Handle) -> Option<Envelope<'_>> {
+        let bytes = &self.places[self.place(handle)?].envelope;
+        (!bytes.is_empty()).then(|| Envelope::trusted(bytes))
+    }
+
     /// Where a staged entry's bytes are in the overlay.
     pub(in crate::store) fn bytes_at(&self, handle: Handle) -> Staged {
         self.get(handle).staged
@@ -165,7 +193,10 @@ impl StagedEntries {
     ) -> impl Iterator<Item = StagedEntry> {
         std::iter::from_fn(move || {
             let index = (handle != Handle::NONE).then(|| self.place(handle).expect(GONE))?;
-            let entry = self.places[index].entry.take().expect(GONE);
+            let place = &mut self.places[index];
+            let entry = place.entry.take().expect(GONE);
+            place.envelope.clear();
+            place.envelope.shrink_to(KEPT_BYTES_MAX);
             self.free.push(index as u32);
             self.unlogged_bytes -= u64::from(entry.unlogged_bytes);
             handle = entry.next;

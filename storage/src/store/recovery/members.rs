@@ -229,7 +229,8 @@ impl Opening {
         match kind {
             EntryKind::Data => {
                 let keeps_state = member.keeps_state();
-                handle = match Entry::decode(header.kind.0, record.payload) {
+                let decoded = entry::Enveloped::decode(header.kind.0, record.payload);
+                handle = match decoded.map(|it| it.entry) {
                     Some(Entry::Write(Write { key, item })) => {
                         self.stage_replayed(group, header.slot, key, item, keeps_state)?
                     }
@@ -245,6 +246,9 @@ impl Opening {
                     }
                     _ => return Err(undecodable(record)),
                 };
+                if let Some(envelope) = decoded.and_then(|it| it.envelope) {
+                    self.staged.set_envelope(handle, envelope, 0);
+                }
             }
             EntryKind::Split => {
                 let split = Some(record.payload).filter(|bytes| Split::from_bytes(bytes).is_some());
@@ -295,6 +299,9 @@ impl Opening {
         loop {
             let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
             let Some((slot, accepted, follows)) = member.pop_chosen() else { return };
+            if let Some(envelope) = self.staged.envelope(accepted.handle) {
+                self.recent.note_chosen(envelope);
+            }
             let mut split = None;
             for row in self.staged.remove(accepted.handle) {
                 let is_record = row.part == Part::Record;

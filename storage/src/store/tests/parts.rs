@@ -62,7 +62,13 @@ fn the_page_store_reports_corruption_only_after_a_second_failed_read() {
 fn the_memtable_shows_an_entry_to_conditions_from_its_proposal_until_it_is_discarded() {
     let bytes = tiny().overlay_generation_bytes;
     let overlay = Overlay::new(OverlayConfig::new(bytes));
-    let mut memtable = Memtable::new(overlay, StagedEntries::default(), bytes, 1024);
+    let mut memtable = Memtable::new(
+        overlay,
+        StagedEntries::default(),
+        forebay_core::retry::RecentWrites::new(0),
+        bytes,
+        1024,
+    );
     let mut groups = Groups::default();
     let group = groups.insert(GroupId(1), GroupState::new(GroupId(1), Vec::new()));
     let number = groups.in_overlay(group);

@@ -141,7 +141,7 @@ pub(super) fn translate(operation: &str, body: &[u8]) -> bool {
 }
 
 fn check(request: &NativeRequest) {
-    let NativeRequest { kind, version, payload } = request;
+    let NativeRequest { kind, version, payload, .. } = request;
     let frame = Frame {
         kind: *kind as u16,
         message_version: *version,

@@ -176,6 +176,14 @@ fn show_records(shard: &ShardDir, batch: &Found, out: &mut dyn Write) -> io::Res
 
 fn show_record(record: &LogRecord<'_>, out: &mut dyn Write) -> io::Result<()> {
     let header = &record.header;
+    if let Some(entry::Enveloped { envelope: Some(_), entry }) =
+        entry::Enveloped::decode(header.kind.0, record.payload)
+    {
+        let (kind, payload) = entry.encode(|kind, parts| (RecordKind(kind), parts.concat()));
+        let mut inner = LogRecord { payload: &payload, ..*record };
+        inner.header.kind = kind;
+        return show_record(&inner, out);
+    }
     let what = match header.kind {
         RecordKind::PUT => match Entry::decode(entry::PUT, record.payload) {
             Some(Entry::Write(entry::Write { key: put, item: Some(item) })) => {

@@ -446,14 +446,14 @@ impl Router {
     }
 
     fn send(&mut self, caller: Caller, request: &NativeRequest) {
-        let NativeRequest { kind, version, ref payload } = *request;
+        let NativeRequest { kind, version, ref payload, invocation } = *request;
         self.http.turn_bytes += payload.len();
         self.context.metrics.asked(kind);
         let table = table_of(kind, version, payload);
         let caller = Caller { kind, version, table, ..caller };
         match self.http.stale_calls.contains(&caller.conn) {
             true => self.deliver_refusal(&caller, &super::identity::replaced()),
-            false => self.submit(caller, payload),
+            false => self.submit_for_call(caller, payload, invocation),
         }
     }
 

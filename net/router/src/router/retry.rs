@@ -1,0 +1,106 @@
+//! Gives the writes of the DynamoDB API their ids, and carries out what [`RoutedWrite`] decides about their retries.
+
+use forebay_core::message::{ErrorCode, Kind};
+use forebay_core::planted::{self, Bug};
+use forebay_core::retry::{Absent, Invocation, RoutedWrite, Stamp};
+use forebay_core::routing::Step;
+use forebay_core::time::Nanos;
+
+use super::Router;
+use super::refusal::Refusal;
+use super::requests::Caller;
+use super::upstreams::At;
+use crate::frame::PAYLOAD_BYTES_MAX;
+
+/// Writes go without ids for so long after a shard has refused one, because the cluster's upgrade is not finished.
+const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
+/// The pause between a lost response and the first lookup.
+const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
+
+impl Router {
+    /// Like [`Router::submit`], for a request of the DynamoDB API.
+    #[inline]
+    pub(super) fn submit_for_call(
+        &mut self,
+        caller: Caller,
+        payload: &[u8],
+        invocation: Option<Invocation>,
+    ) {
+        if !matches!(caller.kind, Kind::Put | Kind::Delete | Kind::Update)
+            || self.now < self.unstamped_until
+            || payload.len() + Stamp::BYTES > PAYLOAD_BYTES_MAX
+        {
+            return self.submit(caller, payload);
+        }
+        let write = RoutedWrite::new(invocation, || self.random());
+        if write.is_in_doubt() && !self.requests.has_space(payload.len()) {
+            return self.deliver_refusal(&caller, &self.undecided());
+        }
+        if let Some(slot) = self.begin(caller, payload) {
+            self.requests.at(slot).write = Some(write);
+            self.locate(slot);
+        }
+    }
+
+    /// Handles a write's unknown outcome. Returns whether the router now looks the write up.
+    pub(super) fn look_up_lost(&mut self, slot: u32) -> bool {
+        let Some(write) = &mut self.requests.at(slot).write else { return false };
+        self.context.metrics.writes_retried.add(u64::from(!write.is_in_doubt()));
+        let goes_on = write.on_loss();
+        if goes_on {
+            self.begin_attempt(slot);
+            self.carry_out(slot, Step::Wait { nanos: LOOKUP_PAUSE_NANOS });
+        }
+        goes_on
+    }
+
+    /// Handles the response of a leader that has neither executed nor recognised a write.
+    pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, payload: &[u8]) {
+        let (now, request) = (self.now, self.requests.at(slot));
+        let absent = Absent::from_payload(payload).unwrap_or(Absent::SUPERSEDED);
+        // An SDK's retry has bypassed the throttles for its lookup.
+        let needs_admission = request.write.is_some_and(|it| it.is_in_doubt() && !it.is_lost());
+        if !request.write.as_mut().is_some_and(|it| it.on_absent(absent, now)) {
+            return self.refuse_undecided(slot);
+        }
+        request.route.as_ref().expect("its route is known").leads_in(leader, absent.term);
+        if !needs_admission || self.admit(slot) {
+            self.begin_attempt(slot);
+            self.start_again(slot);
+        }
+    }
+
+    /// Sends a write again without its stamp, which a shard has refused.
+    pub(super) fn stamp_refused(&mut self, slot: u32) {
+        self.unstamped_until = self.now + UNSTAMPED_NANOS;
+        match self.requests.at(slot).write.take().is_some_and(|it| it.is_lost()) {
+            true => self.refuse_undecided(slot),
+            false => self.start(slot),
+        }
+    }
+
+    /// **Rule (lookup first).** Whether the client must get an unknown outcome instead of this error. An invalid write
+    /// was invalid in its earlier attempts too.
+    pub(super) fn is_undecided(&mut self, slot: u32, code: ErrorCode) -> bool {
+        use ErrorCode::{InvalidExpression, InvalidItem, InvalidKey, InvalidRequest, ItemTooLarge};
+        self.requests.at(slot).is_in_doubt()
+            && !matches!(
+                code,
+                InvalidExpression | InvalidItem | InvalidKey | InvalidRequest | ItemTooLarge
+            )
+            && !planted::has(Bug::RefuseBeforeLookup)
+    }
+
+    /// Completes a write with an unknown outcome.
+    pub(super) fn refuse_undecided(&mut self, slot: u32) {
+        self.requests.at(slot).write = None;
+        self.refuse(slot, &self.undecided());
+    }
+
+    /// Counts an undecided write, and returns its error.
+    fn undecided(&self) -> Refusal {
+        self.context.metrics.retries_undecided.add(1);
+        let words = "no leader could tell whether an attempt of this write took effect; the write's outcome is not known";
+        Refusal::constant(ErrorCode::LeadershipLost, words)
+    }
+}

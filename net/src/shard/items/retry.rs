@@ -1,0 +1,154 @@
+//! Recognises a [stamped write](forebay_core::retry) that was executed before, and repeats its response.
+//!
+//! The check runs whenever the write does, also after a wait. So it is always in the turn of the write's proposal.
+
+use forebay_core::digest::Digest;
+use forebay_core::item::ItemRef;
+use forebay_core::message::{ErrorCode, Kind, WriteReply};
+use forebay_core::planted::{self, Bug};
+use forebay_core::retry::{Absent, Envelope, LeaderTerm, Returned, STAMPED, Stamp};
+use forebay_core::version::ClusterVersion;
+use forebay_storage::store::{Current, GroupOrdinal};
+
+use super::Items;
+use crate::frame;
+use crate::refusal::Refusal;
+use crate::shard::Caller;
+use crate::shard::groups::Groups;
+use crate::shard::request::Requests;
+use crate::shard::request::dispatch::Outcome;
+use crate::shard::request::waiting::Wait;
+
+/// Selects from an item the attributes that the write returns.
+type Select<'a> = &'a dyn Fn(ItemRef<'_>) -> Result<Option<Vec<u8>>, Refusal>;
+
+/// The [`Select`] of a Put or a Delete.
+pub(super) fn all_attributes(item: ItemRef<'_>) -> Result<Option<Vec<u8>>, Refusal> {
+    Ok(Some(item.bytes().to_vec()))
+}
+
+impl Items {
+    /// Checks the stamp of the write of `self.key`, if it has one. None means that the write is to be executed.
+    #[inline(always)]
+    pub(super) fn check_stamp(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        group: GroupOrdinal,
+        select: Select<'_>,
+    ) -> Result<Option<Outcome>, Refusal> {
+        if !caller.is_stamped() || self.is_new(groups, group) {
+            return Ok(None);
+        }
+        self.look_up(groups, requests, caller, group, select)
+    }
+
+    /// The usual case: a first attempt in the right term, which no retry has overtaken.
+    fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
+        let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
+        let recent = &groups.store.memtable.recent;
+        !attempt.is_retry()
+            && (replica.leader_term() == Some(term)
+                || planted::has(Bug::ExecuteInAnyTerm) && term != LeaderTerm::NONE)
+            && replica.has_version(ClusterVersion::WRITE_IDS)
+            && (!recent.has_retries() || recent.find(attempt).latest_number == 0)
+    }
+
+    /// **Rule (lookup first).**
+    #[cold]
+    fn look_up(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        group: GroupOrdinal,
+        select: Select<'_>,
+    ) -> Result<Option<Outcome>, Refusal> {
+        let (attempt, key) = (self.stamp.attempt, self.key.as_bytes());
+        if !groups.replica(group).has_version(ClusterVersion::WRITE_IDS) {
+            let words = "writes with ids require cluster version 16";
+            return Err(Refusal::constant(ErrorCode::UnsupportedVersion, words));
+        }
+        groups.readable_key(group, key)?;
+        let term = groups.replica(group).leader_term().ok_or_else(|| groups.not_leader(group))?;
+        if groups.store.is_in_flight(group, key)
+            && groups
+                .replication
+                .as_deref()
+                .is_some_and(|it| it.has_proposed(&groups.store, group, attempt))
+            && !planted::has(Bug::LookupSkipsInFlight)
+        {
+            return Ok(Some(Outcome::Wait(Wait::Chosen(groups.last_mark(group)), None)));
+        }
+        let found = groups.store.memtable.recent.find(attempt);
+        let (latest_number, is_absent) =
+            (found.latest_number, found.envelope.is_none() && !found.is_cut_short);
+        if let Some(bytes) = found.envelope.map(|it| it.bytes().to_vec())
+            && let outcome @ Some(_) = self.repeat_response(
+                groups,
+                requests,
+                caller,
+                group,
+                Envelope::trusted(&bytes),
+                select,
+            )?
+        {
+            return Ok(outcome);
+        }
+        if attempt.number < latest_number {
+            return Ok(Some(respond_absent(requests, caller, Absent::SUPERSEDED)));
+        }
+        let since =
+            groups.store.memtable.ids_since(group, &groups.store.groups).filter(|_| is_absent);
+        if attempt.is_retry() && attempt.number > latest_number {
+            groups.store.memtable.recent.note_arrival(attempt);
+        }
+        let absent = Absent { term, complete_nanos: since.map_or(0, |at| groups.now.since(at)) };
+        Ok((self.stamp.term != term).then(|| respond_absent(requests, caller, absent)))
+    }
+
+    /// Responds as the envelope's write did. None if its returned values are gone.
+    fn repeat_response(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        group: GroupOrdinal,
+        envelope: Envelope<'_>,
+        select: Select<'_>,
+    ) -> Result<Option<Outcome>, Refusal> {
+        let attributes = match envelope.returned() {
+            Returned::Nothing => None,
+            Returned::Attributes(bytes) => Some(bytes.to_vec()),
+            Returned::FromItem(digest) => {
+                let key = self.key.as_bytes();
+                self.old.clear();
+                match groups.store.current_visible(group, key, &mut self.old) {
+                    Current::Item { .. } if Digest::of(key, &self.old) == digest => {
+                        select(ItemRef::trusted(&self.old))?
+                    }
+                    Current::Item { .. } | Current::Absent { .. } => return Ok(None),
+                    Current::Wait(page) => return Ok(Some(Outcome::Fetch(page, None))),
+                    Current::Damaged => return Err(Refusal::damaged()),
+                }
+            }
+        };
+        groups.context.metrics.retries_recognised.add(1);
+        let reply = WriteReply { attributes: attributes.as_deref() };
+        requests.connections.answer(caller.consumed(envelope.consumed()), &reply);
+        requests.answered(caller);
+        Ok(Some(Outcome::Done))
+    }
+}
+
+fn respond_absent(requests: &mut Requests, caller: Caller, absent: Absent) -> Outcome {
+    requests.connections.reply_by(caller.conn, |out| {
+        let start = frame::begin(out);
+        out.extend_from_slice(&absent.to_bytes());
+        frame::seal(out, start, Kind::WriteReply as u16, STAMPED, caller.correlation);
+    });
+    // The router sends the write again, so this counts as a redirect.
+    requests.count_refusal(caller, ErrorCode::NotLeader);
+    Outcome::Done
+}
