@@ -7,7 +7,7 @@ import { DynamoDB, waitUntilTableExists } from "@aws-sdk/client-dynamodb";
 import { Entity, Service } from "electrodb";
 
 assert.ok(process.env.ENDPOINT, "ENDPOINT names a running forebay dev");
-const client = new DynamoDB({ endpoint: process.env.ENDPOINT, maxAttempts: 6 });
+const client = new DynamoDB({ endpoint: process.env.ENDPOINT });
 const table = "electrodb";
 
 const text = { type: "string", required: true };

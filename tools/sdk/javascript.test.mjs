@@ -5,7 +5,7 @@ import { ConditionalCheckFailedException, DynamoDB, ResourceNotFoundException, w
 import { DynamoDBDocument, paginateQuery } from "@aws-sdk/lib-dynamodb";
 
 assert.ok(process.env.ENDPOINT, "ENDPOINT names a running forebay dev");
-const client = new DynamoDB({ endpoint: process.env.ENDPOINT, maxAttempts: 6 });
+const client = new DynamoDB({ endpoint: process.env.ENDPOINT });
 const documents = DynamoDBDocument.from(client);
 const TableName = "javascript";
 

@@ -8,11 +8,11 @@ from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import boto3
+import support  # noqa: F401 (it keeps the SDK from looking for real credentials)
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from differential.servers import Ministack
-from support import PATIENT
 
 KEY = Credentials("temporary", "made-up", "made-up-token")
 
@@ -66,7 +66,7 @@ class Server(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever).start()
         stack.callback(self.shutdown)
         key = {"aws_access_key_id": KEY.access_key, "aws_secret_access_key": KEY.secret_key, "aws_session_token": KEY.token}
-        self.client = boto3.client("dynamodb", endpoint_url=self.url, config=PATIENT, **key)
+        self.client = boto3.client("dynamodb", endpoint_url=self.url, **key)
         stack.callback(self.client.close)
 
     def handle_error(self, *_):

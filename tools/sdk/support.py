@@ -38,8 +38,6 @@ os.environ.update(
     no_proxy="127.0.0.1",
 )
 
-# A stalled test machine can cost a leader its lease, and the SDKs' retries are how clients get over that.
-PATIENT = Config(retries={"mode": "standard", "total_max_attempts": 6})
 ONCE = Config(retries={"total_max_attempts": 1})
 
 
@@ -74,9 +72,9 @@ class Dev:
         self.ready = dict(field.split("=") for field in line.split()[1:])
         self.url = self.ready["dynamodb"]
         self.node = self.ready["native"].split(",")[0]
-        self.client = self.connect(PATIENT)
+        self.client = self.connect()
 
-    def connect(self, config):
+    def connect(self, config=None):
         return boto3.client("dynamodb", endpoint_url=self.url, config=config)
 
     def log(self):
@@ -154,7 +152,7 @@ class Case(unittest.TestCase):
 
     def create(self, sort=None, **more):
         """A new table, as a boto3 resource."""
-        resource = boto3.resource("dynamodb", endpoint_url=self.dev.url, config=PATIENT)
+        resource = boto3.resource("dynamodb", endpoint_url=self.dev.url)
         self.addCleanup(resource.meta.client.close)
         table = resource.create_table(**definition(f"table-{next(self.numbers)}", sort, **more))
         if table.table_status != "ACTIVE":

@@ -10,7 +10,7 @@ import unittest
 
 import boto3
 from botocore.exceptions import BotoCoreError, ClientError
-from support import DEV_FOREBAY, ONCE, PATIENT, Dev, definition, forebay
+from support import DEV_FOREBAY, ONCE, Dev, definition, forebay
 from test_production import Cluster, eventually
 
 INDEX = {
@@ -119,7 +119,7 @@ class DerivedFailures(unittest.TestCase):
         self.assertGreater(len(projection()), 100)
 
         credentials = {"aws_access_key_id": cluster.root["AccessKeyId"], "aws_secret_access_key": cluster.root["SecretAccessKey"]}
-        streams = boto3.client("dynamodbstreams", endpoint_url=cluster.http.ready["dynamodb"], config=PATIENT, **credentials)
+        streams = boto3.client("dynamodbstreams", endpoint_url=cluster.http.ready["dynamodb"], **credentials)
 
         def replays_to_the_table():
             shards, records = read_stream(streams, describe()["LatestStreamArn"])

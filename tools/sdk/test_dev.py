@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 import boto3
-from support import ONCE, PATIENT, Case, Dev, definition, eventually, forebay, until_processed
+from support import ONCE, Case, Dev, definition, eventually, forebay, until_processed
 
 STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}}
 
@@ -17,7 +17,7 @@ class Habits(Case):
         self.addCleanup(self.dev.remove)
 
     def connect(self, key="test", region="eu-west-1", service="dynamodb"):
-        client = boto3.client(service, region, endpoint_url=self.dev.url, aws_access_key_id=key, aws_secret_access_key="s", config=PATIENT)
+        client = boto3.client(service, region, endpoint_url=self.dev.url, aws_access_key_id=key, aws_secret_access_key="s")
         self.addCleanup(client.close)
         return client
 

@@ -5,7 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import boto3
-from support import PATIENT, Case, Dev, definition, eventually, forebay
+from support import Case, Dev, definition, eventually, forebay
 from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 
 
@@ -18,7 +18,7 @@ class GlobalTables(Case):
         self.addCleanup(self.dev.remove)
         self.client = self.dev.client
         second = dict(field.split("=") for field in self.dev.process.stdout.readline().split()[1:])
-        self.far = boto3.client("dynamodb", endpoint_url=second["dynamodb"], config=PATIENT)
+        self.far = boto3.client("dynamodb", endpoint_url=second["dynamodb"])
         self.addCleanup(self.far.close)
 
     def update(self, action):
@@ -45,7 +45,7 @@ class GlobalTables(Case):
         self.fails("ValidationException", "endpoint of region-2", self.client.tag_resource, **tag)
         self.fails("ValidationException", "endpoint of region-2", self.client.update_table, TableName=arn, DeletionProtectionEnabled=True)
         self.far.tag_resource(**tag)
-        misnamed = boto3.client("dynamodb", "region-2", endpoint_url=self.dev.url, config=PATIENT)
+        misnamed = boto3.client("dynamodb", "region-2", endpoint_url=self.dev.url)
         self.addCleanup(misnamed.close)
         self.assertEqual(misnamed.list_tags_of_resource(ResourceArn=misnamed.describe_table(TableName="users")["Table"]["TableArn"])["Tags"], [])
 

@@ -17,7 +17,7 @@ from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from copying import Copy, contents, fill
-from support import CLIENTS, FOREBAY, ONCE, PATIENT, Case, definition, eventually, forebay
+from support import CLIENTS, FOREBAY, ONCE, Case, definition, eventually, forebay
 
 
 class Server:
@@ -104,7 +104,7 @@ class Cluster:
             eventually(lambda: error_of(self.client(key, router).describe_limits) is None)
         return key
 
-    def client(self, key, router=None, config=PATIENT, service="dynamodb"):
+    def client(self, key, router=None, config=None, service="dynamodb"):
         credentials = {"aws_access_key_id": key["AccessKeyId"], "aws_secret_access_key": key["SecretAccessKey"]}
         url = (router or self.https).ready["dynamodb"]
         return boto3.client(service, endpoint_url=url, verify=self.bundle, config=config, **credentials)

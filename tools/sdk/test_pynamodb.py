@@ -78,7 +78,7 @@ class Forum(Case):
                 transaction.delete(Draft("rust", "draft-new"), condition=Draft.id.exists())
                 transaction.update(post, [Post.votes.add(1)])
 
-        connection = Connection(host=self.dev.url, max_retry_attempts=5)
+        connection = Connection(host=self.dev.url)
         with self.assertRaises(TransactWriteError) as caught:
             publish(stale)
         self.assertEqual([it and it.code for it in caught.exception.cancellation_reasons], [None, "ConditionalCheckFailed"])

@@ -3,7 +3,7 @@
 import time
 
 import boto3
-from support import PATIENT, Case, eventually, forebay, values
+from support import Case, eventually, forebay, values
 
 
 def enabled(view):
@@ -13,7 +13,7 @@ def enabled(view):
 class Streams(Case):
     def setUp(self):
         super().setUp()
-        self.streams = boto3.client("dynamodbstreams", endpoint_url=self.dev.url, config=PATIENT)
+        self.streams = boto3.client("dynamodbstreams", endpoint_url=self.dev.url)
         self.addCleanup(self.streams.close)
 
     def shards(self, arn, status="ENABLED"):

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import boto3
 from boto3.dynamodb.conditions import Key
 from botocore.exceptions import ClientError
-from support import PATIENT, Case, definition, eventually, pages, values
+from support import Case, definition, eventually, pages, values
 from test_indexes import attributes, index
 
 CANCELED = "TransactionCanceledException"
@@ -109,7 +109,7 @@ class Transactions(Case):
         stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
         indexes = {"AttributeDefinitions": attributes("pk", "color"), "GlobalSecondaryIndexes": [index("by-color", ["color"])]}
         table, other, red = self.create(StreamSpecification=stream, **indexes), self.create(), {"S": "red"}
-        streams = boto3.client("dynamodbstreams", endpoint_url=self.dev.url, config=PATIENT)
+        streams = boto3.client("dynamodbstreams", endpoint_url=self.dev.url)
         self.addCleanup(streams.close)
         arn = {"StreamArn": table.latest_stream_arn}
         shards = lambda: streams.describe_stream(**arn)["StreamDescription"]["Shards"]

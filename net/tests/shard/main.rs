@@ -8,6 +8,7 @@
 //! | `released_phrases` | the wording that released binaries match in error messages |
 //! | `rights`, `audit` | who may send what; the audit log |
 //! | `in_flight` | replies wait for what they depend on; failed logs |
+//! | `retries` | writes with ids are recognised after failovers, splits and restarts |
 //! | `waiting` | parked reads, stalled writes, slow peers |
 //! | `stages` | a delay appears in the histogram of its stage |
 //! | `cluster` | several nodes in memory |
@@ -47,6 +48,7 @@ mod released_phrases;
 mod replies;
 mod requests;
 mod restores;
+mod retries;
 mod rights;
 mod routes;
 mod shell;

@@ -106,7 +106,7 @@ impl Store {
     /// Adds an envelope to the entry that was just staged.
     ///
     /// # Errors
-    /// The WAL cannot take both, so the entry was discarded.
+    /// Both together exceed a WAL record, so the entry was discarded.
     #[inline]
     pub fn stage_envelope(
         &mut self,
@@ -116,17 +116,13 @@ impl Store {
         // With the entry's kind byte, and the record's padding.
         let added_bytes = (envelope.bytes().len() + 1).next_multiple_of(8);
         let bytes = self.memtable.staged().get(handle).unlogged_bytes as usize + added_bytes;
-        let refused = if bytes > self.config.log.record_bytes_max as usize {
-            Refused::TooLarge { bytes }
-        } else if !self.wal.has_space_for(added_bytes, &self.memtable) {
-            self.checkpointer.schedule.hasten();
-            Refused::Overloaded
-        } else {
-            self.memtable.staged_mut().set_envelope(handle, envelope, added_bytes as u32);
-            return Ok(());
-        };
-        self.discard(handle);
-        Err(refused)
+        if bytes > self.config.log.record_bytes_max as usize {
+            self.discard(handle);
+            return Err(Refused::TooLarge { bytes });
+        }
+        // The entry's admission has left a batch's space in the WAL, and the next admission counts these bytes.
+        self.memtable.staged_mut().set_envelope(handle, envelope, added_bytes as u32);
+        Ok(())
     }
 
     /// Runs `stage` for an entry whose slot the replica already holds. Such an entry is admitted even if unchosen

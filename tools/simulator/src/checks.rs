@@ -143,6 +143,7 @@ impl World {
             self.fail_drives();
         }
         self.look_at_memds();
+        self.look_at_ids(false);
         (0..self.nodes.len()).for_each(|number| self.set_wall_clock(number));
         if self.options.archive {
             self.look_at_archive();

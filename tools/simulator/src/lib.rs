@@ -34,6 +34,7 @@
 //! | `indexes` | secondary indexes and a stream, their pumps, and their checks; global tables |
 //! | `transactions` | clients of transactions, recovery, and their checks |
 //! | `process` | runs the async code of those three |
+//! | `retries` | an SDK that retries its calls through the routers, and their checks |
 //! | `capacity` | checks a table's capacity limit |
 //! | `network` | connections that delay, fragment or drop bytes |
 //! | `client`, `workload`, `items` | requests, in real frames and with the real clients' routing |
@@ -60,6 +61,7 @@
 //! | strong reads and conditional writes are linearizable, key by key | in the end, all answers | `linearizability` |
 //! | an acknowledged write stays; a refused one never shows | each answer, and every key read in the end | `ledger` |
 //! | a write has one effect at most, even if it is resent | each entry that is applied | `at_most_once` |
+//! | an SDK's call is one linearizable operation, however often it is retried, but for counted exceptions | runs with `--retries`, in the end | `retries` |
 //! | an item is intact, and belongs to its key | each answer | `items` |
 //! | a range read has what was there at its beginning once, in order | each page, and its end | `client::ranges` |
 //! | an eventual read holds what was acknowledged before its reported age, within 100 ms; older than asked for, it is refused | in the end, all answers | `staleness` |
@@ -151,6 +153,7 @@ mod process;
 mod queue;
 mod rebuilds;
 mod repair;
+mod retries;
 mod roles;
 mod rolling_restart;
 mod scenarios;
@@ -179,6 +182,7 @@ pub use indexes::regions::Replicated;
 pub use minimise::{Minimised, minimise};
 pub use node::SHARDS_MAX;
 pub use plan::{FAULTS_PER_MINUTE_MIN, Fault, NANOS_MIN, Plan, Planned};
+pub use retries::Retries;
 pub use scenarios::Plot;
 pub use splits::{Deed, Moment};
 pub use transactions::Transactions;
@@ -243,6 +247,8 @@ pub struct Options {
     pub identities: bool,
     /// Routers, MemDS and GAC servers stand beside the nodes, and go wrong as well.
     pub routers: bool,
+    /// An SDK retries its calls, and routers lose responses. It needs `routers`, and adds to the faults of the plan.
+    pub retries: bool,
     /// Pumps archive the tables, and restores are checked. It combines with every kind of run.
     pub archive: bool,
     /// With `archive`: a backup, and all tables at one time, are restored into the running cluster.
@@ -293,6 +299,7 @@ impl Options {
             losses: false,
             identities: false,
             routers: false,
+            retries: false,
             archive: false,
             restores: false,
             clocks: false,
@@ -322,7 +329,9 @@ impl Options {
     /// The plan that the run follows.
     #[must_use]
     pub fn plan(&self) -> Plan {
-        if self.heavy || self.forks || self.identities || self.losses {
+        if self.retries {
+            Options { retries: false, ..self.clone() }.plan().with_retries(self)
+        } else if self.heavy || self.forks || self.identities || self.losses {
             Plan { faults: Vec::new() }
         } else if self.outage {
             Plan::draw_outage(self.seed, self.nodes, self.nanos)
@@ -515,6 +524,8 @@ pub struct Stats {
     pub disks_freed: u64,
     /// What the clients of transactions did.
     pub transactions: Transactions,
+    /// What the SDK did.
+    pub retries: Retries,
     /// What the regions of a global table did.
     pub regions: Replicated,
     /// Times that a member began to lead and serve.

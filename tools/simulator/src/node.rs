@@ -81,6 +81,8 @@ pub(super) struct Variant {
     /// Old entries are copied to the log's head, whether or not they might be trimmed.
     pub(super) keeps_old: bool,
     pub(super) moves_pages: bool,
+    /// The ids of writes are overwritten within a failover.
+    pub(super) keeps_few_ids: bool,
     /// In runs with several drives: how long groups wait for an absent node.
     pub(super) rebuild_after_nanos: Option<u64>,
     /// A table has a limit; partitions that use their whole part may divide by themselves.
@@ -117,6 +119,7 @@ impl Variant {
             marker_nanos,
             keeps_old,
             moves_pages: false,
+            keeps_few_ids: false,
             rebuild_after_nanos: None,
             limited,
             moves: false,
@@ -452,7 +455,7 @@ impl Node {
         if past.is_driveless {
             self.disk.make_anew(config.log.capacity_bytes(), PAGES_BYTES);
         }
-        let Opened { store, warning } = store::open_after(
+        let Opened { mut store, warning } = store::open_after(
             config,
             (id, past),
             buffers,
@@ -463,6 +466,9 @@ impl Node {
         )?;
         if self.variant.rebuild_after_nanos.is_some() {
             self.past.incarnation = store.wal.incarnation();
+        }
+        if self.variant.keeps_few_ids {
+            store.memtable.recent = forebay_core::retry::RecentWrites::new(0);
         }
         let context = ShardContext {
             shard: self.part,

@@ -36,6 +36,7 @@ use super::indexes::Indexing;
 use super::network::Owner;
 use super::node::{Down, Node};
 use super::plan::Place;
+use super::retries::Retrying;
 use super::shell::{Host, Shell};
 use super::transactions::{self, Transacting};
 use super::world::World;
@@ -61,6 +62,8 @@ enum Duty {
     Gac,
     /// It sends expensive requests.
     Heavy,
+    /// It retries calls of the DynamoDB API.
+    Sdk,
     /// Of this node.
     Pump(usize),
     /// The pump and the coordinator of this node's indexes and streams.
@@ -100,6 +103,7 @@ impl Duty {
             Duty::Router => format!("router {nth}"),
             Duty::Memds => format!("MemDS server {nth}"),
             Duty::Heavy => "the client of expensive requests".to_owned(),
+            Duty::Sdk => "the SDK".to_owned(),
             Duty::Gac => format!("GAC server {nth}"),
             Duty::Pump(node) => format!("the pump of node {node}"),
             Duty::Indexer(node) => format!("the indexer of node {node}"),
@@ -148,6 +152,8 @@ pub(super) struct Role {
     pub(super) machine: Option<Box<dyn Machine>>,
     counted: Counted,
     started_at: u64,
+    /// Writes that its earlier processes have retried, if it is a router.
+    retried_before: u64,
 }
 
 impl Role {
@@ -155,14 +161,31 @@ impl Role {
         let mut random = SimRandom::new(seed);
         let ppm = between(&mut random, 0, 400) as i64 - 200;
         let clock = Clock::new(0, SECOND + between(&mut random, 0, 1_000 * SECOND), ppm);
+        let clock = if duty == Duty::Sdk { Clock::new(0, 0, 0) } else { clock };
         let (shell, machine) = (Shell::new(clock), None);
-        Role { number, duty, seed, shell, machine, counted: Counted::Nothing, started_at: 0 }
+        Role {
+            number,
+            duty,
+            seed,
+            shell,
+            machine,
+            counted: Counted::Nothing,
+            started_at: 0,
+            retried_before: 0,
+        }
+    }
+
+    /// The writes whose outcome this router has had to look up.
+    pub(super) fn retried_writes(&self) -> u64 {
+        let Counted::Router { metrics, .. } = &self.counted else { return 0 };
+        self.retried_before + metrics.writes_retried.get()
     }
 
     /// All of a run.
     pub(super) fn all(options: &Options) -> Vec<Role> {
         let servers = DUTIES.into_iter().filter(|_| options.routers);
         let servers = servers.chain(options.heavy.then_some(Duty::Heavy));
+        let servers = servers.chain(options.retries.then_some(Duty::Sdk));
         let scripted = (0..options.nodes * PROCESSES.len()).filter(|_| options.identities);
         let servers = servers.chain(scripted.map(|_| Duty::Scripted));
         let pumps = (0..options.nodes).filter(|_| options.archive).map(Duty::Pump);
@@ -180,10 +203,11 @@ impl Role {
     fn start(
         &mut self,
         nodes: Vec<SocketAddr>,
-        (archiving, indexing, transacting): (
+        (archiving, indexing, transacting, retrying): (
             Option<&Archiving>,
             Option<&Indexing>,
             Option<&Transacting>,
+            Option<&Retrying>,
         ),
         now: u64,
     ) {
@@ -228,6 +252,7 @@ impl Role {
                 let memds = Memds::new(nodes, Arc::clone(&metrics), seed, local);
                 (Box::new(memds), Counted::Memds { metrics, has_been_complete: false })
             }
+            Duty::Sdk => (retrying.expect("it has retries").start_sdk(seed), Counted::Nothing),
             Duty::Scripted => unreachable!("its script starts it"),
             Duty::Heavy => (super::heavy::start(nodes, seed, local), Counted::Nothing),
             Duty::Gac => {
@@ -235,6 +260,7 @@ impl Role {
                 (Box::new(Gac::new(nodes, metrics, seed, local)), Counted::Nothing)
             }
         };
+        self.retried_before = self.retried_writes();
         (self.machine, self.counted, self.started_at) = (Some(machine), counted, now);
         (self.shell.runs, self.shell.paused_until) = (true, 0);
     }
@@ -342,7 +368,12 @@ impl World {
         let nodes = self.nodes.iter().filter(|node| node.exists()).map(Node::native).collect();
         self.roles[number].start(
             nodes,
-            (self.archiving.as_ref(), self.indexing.as_ref(), self.transacting.as_ref()),
+            (
+                self.archiving.as_ref(),
+                self.indexing.as_ref(),
+                self.transacting.as_ref(),
+                self.retrying.as_ref(),
+            ),
             self.now,
         );
         self.trace.say(self.now, || format!("{} starts", self.roles[number].duty.name(number)));

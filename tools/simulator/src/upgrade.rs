@@ -63,6 +63,10 @@ impl Upgrade {
             let version = versions[random.below(if options.backlogs { 2 } else { 3 })];
             return Some(Upgrade { random, from: options.nanos / 2, ends_one, version });
         }
+        if options.retries {
+            let (from, version) = (from / 2, ClusterVersion(ClusterVersion::WRITE_IDS.0 - 1));
+            return begins_old.then_some(Upgrade { random, from, ends_one, version });
+        }
         begins_old.then_some(Upgrade { random, from, ends_one, version: ClusterVersion::FIRST })
     }
 

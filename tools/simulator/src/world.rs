@@ -43,6 +43,7 @@ use super::plan::{Plan, Planned};
 use super::queue::{Event, Queue, What};
 use super::rebuilds::{self, Rebuilds};
 use super::repair::{self, Repair};
+use super::retries::Retrying;
 use super::roles::{self, Role};
 use super::rolling_restart::Script;
 use super::schedule::Schedule;
@@ -83,6 +84,7 @@ pub(super) struct World {
     pub(super) archiving: Option<Archiving>,
     pub(super) indexing: Option<Indexing>,
     pub(super) transacting: Option<Transacting>,
+    pub(super) retrying: Option<Retrying>,
     /// In a world with several clusters, it replaces the checkers that assume one.
     pub(super) oracle: Option<Rc<RefCell<Oracle>>>,
     /// MemDS servers may have to wait for something else until then.
@@ -135,7 +137,8 @@ impl World {
         let lies = options.planted == Some(Bug::LyingDisk);
         let shape = Shape { nodes: options.nodes, shards: options.shards };
         let mut variant = Variant::draw(shape, &mut random);
-        variant.limited = options.routers.then(|| roles::limits(seed)).flatten();
+        variant.limited = roles::limits(seed).filter(|_| options.routers && !options.retries);
+        variant.keeps_few_ids = options.retries && seed.is_multiple_of(4);
         variant.moves = options.moves;
         variant.moves_pages = options.page_moves;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
@@ -201,6 +204,7 @@ impl World {
             archiving,
             indexing: options.has_indexers().then(|| Indexing::draw(options)),
             transacting: options.transactions.then(|| Transacting::draw(options)),
+            retrying: options.retries.then(|| Retrying::new(options)),
             oracle: None,
             memds_disturbed_until: 0,
             clients,
@@ -324,6 +328,7 @@ impl World {
             self.check_ages();
             self.check_histories();
             self.check_transactions();
+            self.check_retries();
         }
     }
 
@@ -613,6 +618,8 @@ impl World {
             differs = differs.or(self.agreement.applied(number, &entry).err());
             // A replica that resynchronizes may store a purged value again, and a refill stores all.
             let may_repeat = self.options.forks && self.options.regions || self.options.losses;
+            let may_repeat =
+                may_repeat || self.retrying.as_ref().is_some_and(|it| it.applied(&entry, now));
             if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) && !may_repeat {
                 repeats = repeats.or(self.once.applied(&entry).err());
             }
@@ -698,6 +705,7 @@ impl World {
             return self.fail(FailureKind::Lease, message);
         }
         self.look_who_serves();
+        self.look_at_ids(true);
         if self.elections_before.is_some_and(|before| self.leases.elections > before) {
             let message = format!(
                 "node {number} begins to lead a group, although at most one link was broken and \

@@ -37,6 +37,8 @@ forebay_core::catches! {
     Bug::RejectCatalogWhenFull => by_seed(full_disks, 0, "full disks prevent"),
     Bug::SplitTooEarly => by_seed(splits, 5, "in an old cluster"),
     Bug::AskOnMiss => by_seed(routers, 1, "questions"),
+    Bug::RetryWithoutIds => by_seed(retries, 0, "the SDK's write"),
+    Bug::LookupSkipsInFlight => by_seed(retries, 1, "the SDK's write"),
     Bug::TrustAnyCluster => by_seed(identities, 0, "in the wrong cluster"),
     Bug::DialAsClone => by_seed(identities, 16, "a clone has cost"),
     Bug::MergeLosesItem => by_seed(archive, 1, "the reference replica differs"),

@@ -52,6 +52,10 @@ pub(crate) fn routers(seed: u64) -> Options {
     Options { routers: true, ..half_minute(seed) }
 }
 
+pub(crate) fn retries(seed: u64) -> Options {
+    Options { retries: true, nanos: 20_000_000_000, ..routers(seed) }
+}
+
 pub(crate) fn moves(seed: u64) -> Options {
     Options { moves: true, nodes: 4, ..half_minute(seed) }
 }

@@ -297,6 +297,17 @@ fn routers_serve_like_nodes_whatever_happens_to_them() {
 }
 
 #[test]
+fn a_call_that_routers_and_the_sdk_retry_is_one_operation() {
+    let mut sum = forebay_simulator::Retries::default();
+    let moves = Options { moves: true, nodes: 4, ..runs::retries(2) };
+    for options in (0..or_soak(2, 8)).map(runs::retries).chain([moves]) {
+        sum.add(&clean(&options).retries);
+    }
+    assert!(sum.by_sdk > 200 && sum.by_routers > 20, "{sum}");
+    assert!(sum.forgotten + sum.delayed < sum.by_sdk / 2, "{sum}");
+}
+
+#[test]
 fn a_backup_and_all_tables_are_restored_into_a_cluster_with_faults() {
     for options in [runs::restores(0), Options { splits: true, ..runs::restores(1) }] {
         assert_eq!(clean(&options).restored_tables, 3, "{options:?}");

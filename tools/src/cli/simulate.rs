@@ -99,6 +99,9 @@ pub(crate) struct Args {
     /// use the routers
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits"])]
     routers: bool,
+    /// Add routers, and an SDK whose retried calls must each take effect once; combines with --splits, --moves and --rebuilds
+    #[arg(long, conflicts_with_all = ["damage", "gray", "outage", "heavy", "disks", "full_disks", "restarts", "forks", "identities", "losses", "archive", "clocks", "indexes", "regions"])]
+    retries: bool,
     /// Drain the nodes in turn, and inject faults at each step of a move; needs --nodes 4
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers"])]
     moves: bool,
@@ -262,6 +265,7 @@ impl Totals {
         sum.strong_index_reads += stats.strong_index_reads;
         sum.forged_rows += stats.forged_rows;
         sum.transactions.add(&stats.transactions);
+        sum.retries.add(&stats.retries);
         sum.regions.add(&stats.regions);
         sum.splits += stats.splits;
         sum.restarts += stats.restarts;
@@ -319,6 +323,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.losses, "--losses"),
         (args.restarts, "--restarts"),
         (args.routers, "--routers"),
+        (args.retries, "--retries"),
     ];
     if args.nodes * args.shards_max() > simulate::SHARDS_MAX {
         let words = format!("--nodes times --shards must be at most {}", simulate::SHARDS_MAX);
@@ -362,7 +367,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.indexes, ", with indexes"),
         (args.transactions, ", with transactions"),
         (args.regions, ", with regions"),
-        (args.routers, ", with routers"),
+        (args.routers || args.retries, ", with routers"),
     ];
     let kind: String = kinds.iter().filter(|(given, _)| *given).map(|(_, words)| *words).collect();
     let kind = match args.identities {
@@ -477,7 +482,8 @@ fn options_of(args: &Args, seed: u64) -> Options {
         indexes: args.indexes,
         transactions: args.transactions,
         regions: args.regions,
-        routers: args.routers,
+        routers: args.routers || args.retries,
+        retries: args.retries,
         trace: args.trace,
         #[cfg(feature = "planted-bugs")]
         planted: args.plant,
@@ -670,6 +676,9 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             stats.trimmed_records, stats.expired_items, stats.strong_index_reads, stats.forged_rows
         ));
     }
+    if stats.retries.writes > 0 {
+        console::print(&format!("retries   {}\n", stats.retries));
+    }
     let transactions = stats.transactions;
     if transactions.committed > 0 {
         console::print(&format!(
@@ -773,6 +782,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.indexes, " --indexes"),
         (args.transactions, " --transactions"),
         (args.regions, " --regions"),
+        (args.retries, " --retries"),
     ];
     let given = kinds.into_iter().chain(additions).filter(|(given, _)| *given);
     let kind: String = given.map(|(_, name)| name).collect();

@@ -19,6 +19,7 @@ mod failures;
 mod fallback;
 mod full;
 mod groups;
+mod ids;
 mod marks;
 mod member;
 mod model;

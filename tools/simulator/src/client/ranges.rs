@@ -139,7 +139,7 @@ impl RangeRead {
         let Some(ValueRef::S(name)) = view.get(PK) else {
             return Err("a page with an item that has no key".to_owned());
         };
-        if keys::number(name.as_bytes()).is_some() {
+        if keys::number(name.as_bytes()).is_some() || name.starts_with(crate::retries::KEY_PREFIX) {
             return Ok(());
         }
         value_of(item, name)?;

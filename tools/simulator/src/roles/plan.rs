@@ -102,6 +102,7 @@ fn draw(random: &mut SimRandom, nodes: usize) -> Fault {
         Duty::Memds
         | Duty::Gac
         | Duty::Heavy
+        | Duty::Sdk
         | Duty::Scripted
         | Duty::Pump(_)
         | Duty::Indexer(_)

@@ -58,7 +58,7 @@ fn each_call_is_timed_under_its_operation_and_includes_its_wait_for_a_leader() {
 }
 
 #[test]
-fn a_write_whose_reply_is_lost_gets_500_and_is_not_repeated() {
+fn a_write_without_an_id_whose_reply_is_lost_gets_500_and_is_not_repeated() {
     let mut world = World::new(2, 3, 4, None);
     let conn = world.connect_http();
     world.loses = 25;

@@ -4,6 +4,7 @@ mod discovery;
 mod http;
 mod identity;
 mod overload;
+mod retry;
 mod senders;
 mod unreachable;
 mod unrouted;

@@ -12,6 +12,8 @@ use crate::router::refusal::Refusal;
 /// What the world's nodes know of identities.
 #[derive(Default)]
 pub(super) struct Guard {
+    /// Otherwise the shards refuse stamped writes, as before cluster version 16.
+    pub(super) knows_stamps: bool,
     /// None: they are of an earlier release.
     policy: Option<Policy>,
     /// Of each request that they have served: whether it had a tag.
@@ -50,6 +52,14 @@ impl Guard {
         }
         if frame.kind == Kind::Put as u16 && std::mem::take(&mut self.stops) {
             frame::append(out, 0, &Refusal::constant(ErrorCode::ShuttingDown, "").reply());
+            return None;
+        }
+        if frame.message_version & forebay_core::retry::STAMPED != 0 && !self.knows_stamps {
+            frame::append(
+                out,
+                frame.correlation,
+                &Refusal::constant(ErrorCode::UnsupportedVersion, "").reply(),
+            );
             return None;
         }
         match &self.policy {
