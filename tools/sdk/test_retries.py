@@ -10,6 +10,7 @@ import http.client
 import http.server
 import json
 import os
+import pathlib
 import re
 import shutil
 import socket
@@ -26,6 +27,7 @@ from support import CLIENTS, definition, eventually, until_processed
 
 KILLS = int(os.environ.get("FOREBAY_KILLS", "2"))
 WRITERS_PER_SDK = 16
+PORT_IN_USE = 13
 cluster = functools.cache(test_production.Cluster)
 
 
@@ -47,18 +49,35 @@ def is_ready(server):
     return True
 
 
+def keep_addresses(server, **addresses):
+    """Makes a server listen at these addresses after its next start."""
+    file = pathlib.Path(server.file)
+    for setting, address in addresses.items():
+        file.write_text(file.read_text().replace(f'{setting} = "127.0.0.1:0"', f'{setting} = "{address}"'))
+
+
 def restart(server):
-    """Starts a killed server at the addresses that it had."""
-    with open(server.file) as file:
-        text = file.read()
-    for setting, name in [("native", "native"), ("peer", "peer"), ("listen", "dynamodb")]:
-        address = server.ready.get(name, "").split(",")[0].removeprefix("http://")
-        if setting == "listen" or "peer" in server.ready:
-            text = text.replace(f'{setting} = "127.0.0.1:0"', f'{setting} = "{address}"')
-    with open(server.file, "w") as file:
-        file.write(text)
-    server.start()
+    def starts():
+        try:
+            server.start()
+        except AssertionError:
+            server.process.communicate()
+            # Another test's connection may hold the port for a moment.
+            if server.process.returncode != PORT_IN_USE:
+                raise
+        return server.process.returncode is None
+
+    eventually(starts)
     eventually(lambda: is_ready(server))
+
+
+def kills(has_hit):
+    """Counts to KILLS, and goes on until a kill has hit a write in flight."""
+    for number in range(KILLS + 10):
+        if number >= KILLS and has_hit():
+            return
+        yield number
+    raise AssertionError("no write was retried successfully")
 
 
 class DroppingProxy(http.server.ThreadingHTTPServer):
@@ -167,7 +186,7 @@ class Retries(unittest.TestCase):
     def leader(self):
         """The node that leads the table's busiest partition, which has the counter."""
         def find():
-            members = json.loads(self.cluster.admin("groups", self.cluster.nodes[0].ready["native"], "--json"))
+            members = json.loads(self.cluster.admin("groups", "--node", self.cluster.nodes[0].ready["native"], "--json"))
             leaders[:] = [(it["chosen_slot"], shard) for shard, it in members if it["table"] == self.table and it["lease"]]
             return leaders
 
@@ -176,14 +195,19 @@ class Retries(unittest.TestCase):
         return next(node for node in self.cluster.nodes if max(leaders)[1] in node.ready["native"].split(","))
 
     def test_killed_leaders(self):
+        listed = json.loads(self.cluster.admin("nodes", "--node", self.cluster.nodes[0].ready["native"], "--json"))
+        for node in self.cluster.nodes:
+            own = next(it for it in listed if it["native"][0] in node.ready["native"].split(","))
+            keep_addresses(node, native=own["native"][0], peer=own["peer"][0])
+        count = lambda metric: total(f"router_{metric}", [self.cluster.http])
         with self.writers(address_of(self.cluster.http)):
-            for _ in range(KILLS):
+            for _ in kills(lambda: count("writes_retried") > count("retries_undecided")):
                 self.await_rounds(50)
                 leader = self.leader()
                 leader.kill()
                 self.await_rounds(50)
                 restart(leader)
-        retried, undecided = [total(f"router_{it}", [self.cluster.http]) for it in ["writes_retried", "retries_undecided"]]
+        retried, undecided = count("writes_retried"), count("retries_undecided")
         print(f"{KILLS} kills, {3 * len(self.values)} calls: the router retried {retried} writes, {undecided} stayed undecided")
 
     def test_dropped_responses(self):
@@ -219,10 +243,11 @@ class Retries(unittest.TestCase):
         self.addCleanup(haproxy.kill)
         before = total("shard_retries_recognised", self.cluster.nodes)
         with self.writers(address):
-            for number in range(KILLS):
+            for number in kills(lambda: total("shard_retries_recognised", self.cluster.nodes) > before):
                 # Successful calls refill the SDKs' retry quotas.
                 self.await_rounds(200)
                 router = routers[number % 2]
+                keep_addresses(router, listen=address_of(router))
                 router.kill()
                 self.await_rounds(100)
                 restart(router)

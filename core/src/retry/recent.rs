@@ -1,4 +1,4 @@
-//! [`RecentWrites`]: the envelopes of a shard's latest chosen entries, in a ring of fixed size.
+//! [`RecentWrites`]: the envelopes of a shard's latest writes, in a ring of fixed size.
 //!
 //! ```text
 //!   buckets[id % n] ─────────────────────────────┐
@@ -11,14 +11,11 @@
 
 use std::collections::VecDeque;
 
-use super::{Envelope, RETURNED_BYTES_MAX, Returned, WriteAttempt};
-use crate::admission::Units;
+use super::{Envelope, RETURNED_BYTES_MAX, WriteAttempt};
 use crate::time::Nanos;
 
 /// A record is the position of the previous one, followed by an envelope.
 const LINK_BYTES: usize = 8;
-/// The bit of a link that marks a retry's arrival. Other records are chosen entries.
-const ARRIVAL: u64 = 1 << 63;
 const RECORD_BYTES_MAX: usize = LINK_BYTES + Envelope::HEADER_BYTES + RETURNED_BYTES_MAX;
 /// About two of the smallest records.
 const BYTES_PER_BUCKET: u64 = 64;
@@ -32,9 +29,9 @@ const CAPACITY_BYTES_MAX: usize = 16 << 20;
 /// What a shard remembers of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Found<'a> {
-    /// That of its latest chosen entry.
+    /// The latest of its envelopes.
     pub envelope: Option<Envelope<'a>>,
-    /// The highest number among its attempts that were chosen or have arrived as retries; 0 if there are none.
+    /// The highest number among its attempts; 0 if there are none.
     pub latest_number: u8,
     /// The lookup has ended early, so it proves no absence.
     pub is_cut_short: bool,
@@ -67,28 +64,15 @@ impl RecentWrites {
         RecentWrites { capacity_bytes, ring, buckets, end, last_retry: 0, times }
     }
 
-    /// Remembers the envelope of a chosen entry.
-    #[inline]
-    pub fn note_chosen(&mut self, envelope: Envelope<'_>) {
-        self.append(envelope, 0);
-    }
-
-    /// Remembers that a retry has arrived, so that its earlier attempts can be refused.
-    pub fn note_arrival(&mut self, attempt: WriteAttempt) {
-        self.append(
-            Envelope::new(attempt, Units::ZERO, Returned::Nothing, &mut Vec::new()),
-            ARRIVAL,
-        );
-    }
-
-    fn append(&mut self, envelope: Envelope<'_>, mark: u64) {
+    /// Remembers an envelope, in place of the oldest.
+    pub fn append(&mut self, envelope: Envelope<'_>) {
         if self.ring.is_empty() {
             self.ring = vec![0; self.capacity_bytes as usize + RECORD_BYTES_MAX];
             self.buckets = vec![0; (self.capacity_bytes / BYTES_PER_BUCKET) as usize];
         }
         let (attempt, bytes) = (envelope.attempt(), envelope.bytes());
         let (bucket, offset) = (self.bucket_of(attempt), self.offset_of(self.end));
-        let link = std::mem::replace(&mut self.buckets[bucket], self.end) | mark;
+        let link = std::mem::replace(&mut self.buckets[bucket], self.end);
         let record = &mut self.ring[offset..][..LINK_BYTES + bytes.len()];
         record[..LINK_BYTES].copy_from_slice(&link.to_le_bytes());
         record[LINK_BYTES..].copy_from_slice(bytes);
@@ -137,12 +121,11 @@ impl RecentWrites {
             let record = self.ring[self.offset_of(position)..].split_first_chunk();
             let (link, rest) = record.expect("a record begins here");
             let (envelope, _) = Envelope::split(rest).expect("a record has an envelope");
-            let link = u64::from_le_bytes(*link);
             if envelope.attempt().is_same_write(attempt) {
                 found.latest_number = found.latest_number.max(envelope.attempt().number);
-                found.envelope = found.envelope.or((link & ARRIVAL == 0).then_some(envelope));
+                found.envelope = found.envelope.or(Some(envelope));
             }
-            position = link & !ARRIVAL;
+            position = u64::from_le_bytes(*link);
         }
         Found { is_cut_short: true, ..found }
     }

@@ -10,7 +10,7 @@ const LOSSES_MAX: u8 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It is an SDK's retry, and no leader has looked it up yet.
+    /// It is an SDK's retry, and its leader has not looked it up yet.
     Retried,
     /// No earlier attempt is known to have an effect, so it may be executed.
     Ready,
@@ -25,7 +25,7 @@ pub struct RoutedWrite {
     nonce: u32,
     state: State,
     losses: u8,
-    /// The term that a leader has reported for this write's key.
+    /// The term that a leader has reported since the last send.
     reported: Option<LeaderTerm>,
     /// The term and the time of the last send that could be executed.
     sent: (LeaderTerm, Nanos),
@@ -62,10 +62,15 @@ impl RoutedWrite {
     pub fn stamp(&mut self, table: u64, key: &[u8], cached: LeaderTerm, now: Nanos) -> Stamp {
         let id = self.invocation.write_id(table, key);
         let attempt = WriteAttempt { id, nonce: self.nonce, number: self.invocation.attempt };
+        let reported = self.reported.take();
+        // After a redirect, an earlier attempt may have reached the next leader.
+        if self.state == State::Ready && attempt.is_retry() && reported.is_none() {
+            self.state = State::Retried;
+        }
         if self.is_in_doubt() {
             return Stamp { attempt, term: LeaderTerm::NONE };
         }
-        self.sent = (self.reported.unwrap_or(cached), now);
+        self.sent = (reported.unwrap_or(cached), now);
         Stamp { attempt, term: self.sent.0 }
     }
 

@@ -18,7 +18,7 @@ fn attempt(id: u128, nonce: u32, number: u8) -> WriteAttempt {
 }
 
 fn choose(recent: &mut RecentWrites, attempt: WriteAttempt, returned: &[u8]) {
-    recent.note_chosen(Envelope::new(
+    recent.append(Envelope::new(
         attempt,
         Units::ZERO,
         Returned::Attributes(returned),
@@ -88,9 +88,9 @@ fn two_first_attempts_with_one_id_are_different_writes_and_a_retry_matches_eithe
         [attempt(7, 1, 1), attempt(7, 2, 1), attempt(7, 2, 2), attempt(7 + (1 << 64), 1, 2)];
     assert_eq!(asked.map(is_found), [true, false, true, false]);
     assert!(!recent.has_retries());
-    recent.note_arrival(attempt(8, 1, 3));
+    choose(&mut recent, attempt(8, 1, 3), b"");
     assert!(recent.has_retries());
-    assert_eq!(recent.find(attempt(8, 2, 1)), Found { latest_number: 3, ..Found::default() });
+    assert_eq!(recent.find(attempt(8, 2, 1)).latest_number, 3);
 }
 
 #[test]
@@ -117,6 +117,20 @@ fn a_lost_write_is_executed_again_only_in_a_later_term_that_has_all_ids_since_it
     assert!(!is_executed(term(2, 99), 2 * SECOND), "a deposed leader of the parent");
     assert!(!is_executed(term(3, 1 << 48), 2 * SECOND), "the next era");
     assert!(!is_executed(term(3, 51), SECOND / 10 * 12), "within the clocks' margin");
+}
+
+#[test]
+fn an_sdks_retry_is_looked_up_before_each_send_that_may_be_executed() {
+    let mut write = RoutedWrite::new(Some(Invocation { hash: 1, attempt: 2 }), || 9);
+    for leader in [term(1, 1), term(1, 2)] {
+        assert_eq!(write.stamp(1, b"k", leader, Nanos(0)).term, LeaderTerm::NONE);
+        assert!(
+            write.is_in_doubt()
+                && write.on_absent(Absent { term: leader, complete_nanos: 0 }, Nanos(0))
+        );
+        assert_eq!(write.stamp(1, b"k", leader, Nanos(0)).term, leader);
+        assert!(!write.is_in_doubt());
+    }
 }
 
 crate::catches! {

@@ -46,7 +46,7 @@ impl Replication {
         group: GroupOrdinal,
         entry: Proposal<'_>,
     ) -> Result<(), Refused> {
-        let handle = entry.stage(store, group)?;
+        let handle = entry.stage(store, group, None)?;
         let replica = &mut self.members.find(group).expect(A_MEMBER).replica;
         let Ok(slot) = replica.propose(handle, entry.bytes() as u32) else {
             store.discard(handle);

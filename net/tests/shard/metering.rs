@@ -17,7 +17,12 @@ use crate::cluster::Cluster;
 use crate::requests::{batch, bytes, delete, get, item, key, put, query, scan, update};
 use crate::shell::{Client, Refused, Reply, Sim, SimConfig};
 
-fn capacity(sim: &mut Sim, client: Client, table: &str, capacity: Option<Capacity>) -> AdminAnswer {
+pub(crate) fn capacity(
+    sim: &mut Sim,
+    client: Client,
+    table: &str,
+    capacity: Option<Capacity>,
+) -> AdminAnswer {
     let command = AdminCommand::Table { name: table.to_owned(), capacity };
     let command = serde_json::to_vec(&command).unwrap();
     match sim.call(client, &AdminRequest { command: &command }) {
@@ -26,7 +31,7 @@ fn capacity(sim: &mut Sim, client: Client, table: &str, capacity: Option<Capacit
     }
 }
 
-fn provisioned(read_units: u64, write_units: u64) -> Capacity {
+pub(crate) fn provisioned(read_units: u64, write_units: u64) -> Capacity {
     Capacity::Provisioned { read_units, write_units }
 }
 

@@ -28,6 +28,23 @@ fn count(value: i64) -> Response {
     written(&item("counter", value))
 }
 
+/// The frame of an attempt that adds 1, and returns the new item. Its correlation id is the write's id.
+pub(crate) fn stamped_add(
+    table: u64,
+    name: &str,
+    (id, number): (u128, u8),
+    term: LeaderTerm,
+) -> SendBuf {
+    let (mut out, key) = (SendBuf::new(), key(name));
+    let (start, attempt) =
+        (frame::begin(&mut out), WriteAttempt { id, nonce: number.into(), number });
+    out.extend_from_slice(&Stamp { attempt, term }.to_bytes());
+    let request = update(table, &key, add(1));
+    frame::archive(&mut out, &UpdateRequest { return_values: ReturnValues::AllNew, ..request });
+    frame::seal(&mut out, start, Kind::Update as u16, STAMPED | 1, id as u64);
+    out
+}
+
 /// A cluster with one counter.
 struct Counter {
     cluster: Cluster,
@@ -43,17 +60,8 @@ impl Counter {
         Counter { leader: cluster.leader_of_last(), table, cluster }
     }
 
-    /// The frame of an attempt that adds 1, and returns the new item.
     fn frame(&self, id: u128, number: u8, term: LeaderTerm) -> SendBuf {
-        let (mut out, key) = (SendBuf::new(), key("counter"));
-        let start = frame::begin(&mut out);
-        out.extend_from_slice(
-            &Stamp { attempt: WriteAttempt { id, nonce: number.into(), number }, term }.to_bytes(),
-        );
-        let request = update(self.table.id.0, &key, add(1));
-        frame::archive(&mut out, &UpdateRequest { return_values: ReturnValues::AllNew, ..request });
-        frame::seal(&mut out, start, Kind::Update as u16, STAMPED | 1, 1);
-        out
+        stamped_add(self.table.id.0, "counter", (id, number), term)
     }
 
     fn add(&mut self, id: u128, number: u8, term: LeaderTerm) -> Response {
@@ -76,7 +84,7 @@ impl Counter {
 
     /// The response to the lookup of a write that was never sent.
     fn absent(&mut self) -> Absent {
-        match self.add(0, 1, LeaderTerm::NONE) {
+        match self.add(99, 1, LeaderTerm::NONE) {
             Response::Absent(absent) => absent,
             other => panic!("{other:?}"),
         }

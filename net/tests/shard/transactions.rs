@@ -15,6 +15,7 @@ use forebay_core::message::{
     BatchOperation, ChangeReply, ChangeRequest, DeleteTableRequest, DescribeTableRequest,
     ErrorCode, FeedCommand, FeedRequest, PartitionRequest, PutRequest, Survey, SurveyScope,
 };
+use forebay_core::retry::LeaderTerm;
 use forebay_core::routing::Separator;
 use forebay_core::table::{Stream, StreamView, TableDescription, to_json};
 use forebay_core::time::Nanos;
@@ -24,7 +25,9 @@ use forebay_core::transaction::{
 };
 
 use super::full_disks::fill;
+use super::metering::{capacity, provisioned};
 use super::requests::*;
+use super::retries::stamped_add;
 use super::shell::{Client, Reply, Sim, SimConfig};
 use super::slices::{begin_evaluating, large, long_condition};
 
@@ -223,6 +226,26 @@ impl Bank {
         let groups = self.sim.hosts[0].shard.store().groups.list();
         groups.filter(|(_, group)| group.id != GroupId::SYSTEM).count()
     }
+}
+
+#[test]
+fn a_retried_write_is_recognised_while_its_item_is_locked_and_its_table_is_throttled() {
+    let mut bank = Bank::new(1);
+    let (shard, partition) = (&bank.sim.hosts[0].shard, &bank.table.partitions[0]);
+    let group = shard.store().groups.ordinal(partition.group).unwrap();
+    let (_, ballot, _) = shard.replication().unwrap().lead(group).unwrap();
+    let term = LeaderTerm { epoch: partition.epoch, ballot };
+    let attempt = |bank: &mut Bank, number, term| {
+        let frame = stamped_add(bank.table.id.0, &bank.low, (1 << 40, number), term);
+        bank.sim.send_bytes(bank.client, &frame);
+        assert_eq!(bank.sim.wait(bank.client, 1 << 40), Reply::Written(Some(item(&bank.low, 101))));
+    };
+    attempt(&mut bank, 1, term);
+    bank.stopped_transfer("locks", 1);
+    capacity(&mut bank.sim, bank.client, "bank", Some(provisioned(1, 1)));
+    let large = item("other", "x".repeat(20_000));
+    assert!((0..100).any(|_| bank.put(&large).code() == Some(ErrorCode::Overloaded)));
+    attempt(&mut bank, 2, LeaderTerm::NONE);
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub(super) mod write;
 
 use forebay_core::expression::work::Evaluation;
 use forebay_core::key::KeyBuf;
-use forebay_core::retry::Stamp;
+use forebay_core::retry::{RecentWrites, Stamp};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Slices;
 
@@ -61,6 +61,9 @@ pub(super) struct Items {
     pub(super) stamp: Stamp,
     /// The envelope of the current write.
     envelope: Vec<u8>,
+    /// The SDKs' retries that have arrived, whose earlier attempts are refused. They have a ring of their own, so that a
+    /// throttled table's retries do not overwrite the ids of chosen writes.
+    retries: RecentWrites,
     /// The item that a write has read.
     pub(super) old: Vec<u8>,
     /// The result of an update or a projection, or a batch's items.
@@ -87,6 +90,7 @@ impl Items {
             key,
             stamp,
             envelope,
+            retries: RecentWrites::new(retry::RETRIES_BYTES),
             old,
             scratch,
             pages,

@@ -2,11 +2,12 @@
 //!
 //! The check runs whenever the write does, also after a wait. So it is always in the turn of the write's proposal.
 
+use forebay_core::admission::Units;
 use forebay_core::digest::Digest;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, Kind, WriteReply};
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::{Absent, Envelope, LeaderTerm, Returned, STAMPED, Stamp};
+use forebay_core::retry::{Absent, Envelope, LeaderTerm, RecentWrites, Returned, STAMPED, Stamp};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal};
 
@@ -18,6 +19,9 @@ use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::waiting::Wait;
+
+/// Holds the last 30,000 retries that have arrived.
+pub(super) const RETRIES_BYTES: usize = 1 << 20;
 
 /// Selects from an item the attributes that the write returns.
 type Select<'a> = &'a dyn Fn(ItemRef<'_>) -> Result<Option<Vec<u8>>, Refusal>;
@@ -47,12 +51,13 @@ impl Items {
     /// The usual case: a first attempt in the right term, which no retry has overtaken.
     fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
         let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
-        let recent = &groups.store.memtable.recent;
+        let lacks = |it: &RecentWrites| !it.has_retries() || it.find(attempt).envelope.is_none();
         !attempt.is_retry()
             && (replica.leader_term() == Some(term)
                 || planted::has(Bug::ExecuteInAnyTerm) && term != LeaderTerm::NONE)
             && replica.has_version(ClusterVersion::WRITE_IDS)
-            && (!recent.has_retries() || recent.find(attempt).latest_number == 0)
+            && lacks(&groups.store.memtable.recent)
+            && lacks(&self.retries)
     }
 
     /// **Rule (lookup first).**
@@ -66,11 +71,12 @@ impl Items {
         select: Select<'_>,
     ) -> Result<Option<Outcome>, Refusal> {
         let (attempt, key) = (self.stamp.attempt, self.key.as_bytes());
+        // First, because a follower that is cut off may not know that the upgrade is finished.
+        groups.readable_key(group, key)?;
         if !groups.replica(group).has_version(ClusterVersion::WRITE_IDS) {
             let words = "writes with ids require cluster version 16";
             return Err(Refusal::constant(ErrorCode::UnsupportedVersion, words));
         }
-        groups.readable_key(group, key)?;
         let term = groups.replica(group).leader_term().ok_or_else(|| groups.not_leader(group))?;
         if groups.store.is_in_flight(group, key)
             && groups
@@ -82,8 +88,8 @@ impl Items {
             return Ok(Some(Outcome::Wait(Wait::Chosen(groups.last_mark(group)), None)));
         }
         let found = groups.store.memtable.recent.find(attempt);
-        let (latest_number, is_absent) =
-            (found.latest_number, found.envelope.is_none() && !found.is_cut_short);
+        let is_absent = found.envelope.is_none() && !found.is_cut_short;
+        let latest_number = found.latest_number.max(self.retries.find(attempt).latest_number);
         if let Some(bytes) = found.envelope.map(|it| it.bytes().to_vec())
             && let outcome @ Some(_) = self.repeat_response(
                 groups,
@@ -102,7 +108,12 @@ impl Items {
         let since =
             groups.store.memtable.ids_since(group, &groups.store.groups).filter(|_| is_absent);
         if attempt.is_retry() && attempt.number > latest_number {
-            groups.store.memtable.recent.note_arrival(attempt);
+            self.retries.append(Envelope::new(
+                attempt,
+                Units::ZERO,
+                Returned::Nothing,
+                &mut self.envelope,
+            ));
         }
         let absent = Absent { term, complete_nanos: since.map_or(0, |at| groups.now.since(at)) };
         Ok((self.stamp.term != term).then(|| respond_absent(requests, caller, absent)))

@@ -326,7 +326,7 @@ impl Memtable {
                 watched.push(ChosenEntry::of(id, slot, accepted.kind, entry));
             }
             if let Some(envelope) = self.staged.envelope(accepted.handle) {
-                self.recent.note_chosen(envelope);
+                self.recent.append(envelope);
             }
             for row in self.staged.remove(accepted.handle) {
                 let StagedEntry { staged, hash, in_flight, queued, runs, is_reserved, .. } = row;

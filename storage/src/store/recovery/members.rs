@@ -300,7 +300,7 @@ impl Opening {
             let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
             let Some((slot, accepted, follows)) = member.pop_chosen() else { return };
             if let Some(envelope) = self.staged.envelope(accepted.handle) {
-                self.recent.note_chosen(envelope);
+                self.recent.append(envelope);
             }
             let mut split = None;
             for row in self.staged.remove(accepted.handle) {

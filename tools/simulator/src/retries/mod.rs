@@ -8,7 +8,7 @@
 //! A write must not take effect twice, nor at all if its call was told that it had no effect. A call with one attempt
 //! has no excuse, whatever its router has repeated. A call that the SDK has retried has the manual's two exceptions:
 //!
-//! - A leader lacked some ids since the call began, or the cluster's upgrade was not finished.
+//! - Its leader lacked some ids since the call began, or the cluster's upgrade was not finished.
 //! - The retry wrote nothing, and a delayed attempt reached a later leader.
 //!
 //! These are counted, and their keys are left out of the linearizability check. The SDK moves on to new keys every
@@ -23,6 +23,7 @@ use std::rc::Rc;
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::item::{ItemRef, ValueRef};
+use forebay_core::routing::KeyRange;
 use forebay_net::machine::Machine;
 use forebay_storage::store::ChosenEntry;
 
@@ -83,6 +84,8 @@ impl std::fmt::Display for Retries {
 #[derive(Debug, Default)]
 struct Write {
     key: usize,
+    /// Empty until it has an effect.
+    encoded_key: Vec<u8>,
     began_at: u64,
     /// When the SDK last retried it.
     retried_at: Option<u64>,
@@ -91,6 +94,15 @@ struct Write {
     is_denied: bool,
     /// Its chosen entries, each with the time at which it was first applied.
     effects: BTreeMap<(GroupId, Slot), u64>,
+}
+
+/// Since when a leader has claimed to have all ids.
+struct Window {
+    group: GroupId,
+    /// None if the group has never split.
+    range: Option<KeyRange>,
+    since: u64,
+    seen_at: u64,
 }
 
 /// What the SDK records.
@@ -105,8 +117,9 @@ struct Calls {
 pub(super) struct Retrying {
     calls: Rc<RefCell<Calls>>,
     stops_at: u64,
-    /// Times at which the leaders were inspected, each with the time since which all of them had all ids.
-    windows: Vec<(u64, u64)>,
+    windows: Vec<Window>,
+    /// Routers may send writes without ids until then.
+    unstamped_until: u64,
     elected_at: Vec<u64>,
 }
 
@@ -117,6 +130,7 @@ impl Retrying {
             calls: Rc::new(RefCell::new(Calls { history, writes: Vec::new() })),
             stops_at: options.nanos - HEALED_BEFORE_END_NANOS + SECOND,
             windows: Vec::new(),
+            unstamped_until: 0,
             elected_at: Vec::new(),
         }
     }
@@ -136,6 +150,7 @@ impl Retrying {
                 let value = value.to_number().to_u64().expect("it is an index");
                 let write = &mut self.calls.borrow_mut().writes[value as usize];
                 write.effects.entry((entry.group, entry.slot)).or_insert(now);
+                write.encoded_key.clone_from(&entry.key);
                 true
             }
             _ => false,
@@ -147,8 +162,15 @@ impl Retrying {
         let Some(retried_at) = write.retried_at else { return false };
         let applied_at = write.effects.values().copied().max().unwrap_or(0);
         let until = applied_at.max(write.ended_at) + INSPECT_NANOS;
-        let is_forgotten =
-            self.windows.iter().any(|(at, since)| *at <= until && *since >= write.began_at);
+        let has_key = |it: &Window| match &it.range {
+            Some(range) => range.contains(&write.encoded_key),
+            None => write.effects.keys().any(|(group, _)| *group == it.group),
+        };
+        let is_forgotten = write.began_at <= self.unstamped_until
+            || self
+                .windows
+                .iter()
+                .any(|it| it.seen_at <= until && it.since >= write.began_at && has_key(it));
         let is_delayed = write.effects.len() == 1
             && self.elected_at.iter().any(|at| (retried_at..=applied_at).contains(at));
         counts.forgotten += u64::from(is_forgotten);
@@ -201,23 +223,29 @@ impl World {
     pub(super) fn look_at_ids(&mut self, is_election: bool) {
         let Some(retrying) = &mut self.retrying else { return };
         retrying.elected_at.extend(is_election.then_some(self.now));
-        let mut since = upgrade::who_is_old(&self.nodes).map_or(0, |_| self.now + UPGRADE_NANOS);
+        if upgrade::who_is_old(&self.nodes).is_some() {
+            retrying.unstamped_until = self.now + UPGRADE_NANOS;
+        }
         for node in &self.nodes {
             let Some(shard) = &node.shard else { continue };
             let (store, local) = (shard.store(), node.shell.clock.local(self.now));
             let members = shard.replication().into_iter().flat_map(|it| it.members.statuses());
-            for leader in members.filter(|it| {
-                it.serves && it.group != GroupId::SYSTEM && self.work.has_group(it.group)
-            }) {
+            for leader in members.filter(|it| it.serves && self.work.has_group(it.group)) {
                 let nanos = store
                     .memtable
                     .ids_since(leader.ordinal, &store.groups)
                     .map_or(0, |at| local.since(at));
                 // The node's clock may have run fast.
-                since = since.max(self.now.saturating_sub(nanos / 10 * 9));
+                let since = self.now.saturating_sub(nanos / 10 * 9);
+                let range = store.groups.lineage(leader.ordinal).map(|it| it.range().clone());
+                retrying.windows.push(Window {
+                    group: leader.group,
+                    range,
+                    since,
+                    seen_at: self.now,
+                });
             }
         }
-        retrying.windows.push((self.now, since));
     }
 
     /// At the end of the run.
