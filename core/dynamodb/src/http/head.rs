@@ -80,9 +80,12 @@ impl Head {
 
     /// The values of all headers of this name.
     pub(crate) fn values<'h>(&'h self, name: &str) -> impl Iterator<Item = &'h [u8]> {
+        // Most clients spell a name as the caller does, and that comparison is faster.
+        let is_name = move |found: &[u8]| {
+            found == name.as_bytes() || found.eq_ignore_ascii_case(name.as_bytes())
+        };
         let is_named = move |[found, _]: &&[Range<usize>; 2]| {
-            found.end - found.start == name.len()
-                && self.bytes[found.clone()].eq_ignore_ascii_case(name.as_bytes())
+            found.end - found.start == name.len() && is_name(&self.bytes[found.clone()])
         };
         self.headers.iter().filter(is_named).map(|[_, value]| &self.bytes[value.clone()])
     }
