@@ -8,6 +8,7 @@ use forebay_core::message::{
     IndexUnits, Kind, Message, PageBudget, asking_version, compat, split_consumed, versions_of,
 };
 use forebay_core::retry::Invocation;
+use forebay_core::routing::BoundaryQuery;
 use forebay_core::transaction::Response;
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -39,6 +40,13 @@ impl NativeRequest {
         M: Message + for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
     {
         NativeRequest::with_preamble(&[], message)
+    }
+
+    /// A lookup that the router serves itself. The payload of its [`Kind::LookupReply`] is the query's result.
+    pub(crate) fn boundaries(query: BoundaryQuery<'_>) -> NativeRequest {
+        let mut payload = AlignedVec::new();
+        payload.extend_from_slice(&query.to_bytes());
+        NativeRequest { kind: Kind::Lookup, version: 1, payload }
     }
 
     /// A Query or Scan whose reply [`NativeReply::read_page`] reads.

@@ -60,6 +60,10 @@ impl Default for PageBudget {
 }
 
 impl PageBudget {
+    /// Finds out whether a partition has an item in the range: the page ends with the first one. It charges no
+    /// capacity. Earlier releases respond alike, but charge a read.
+    pub const PROBE: PageBudget = PageBudget { item_bytes_max: 0, content: PageContent::Count };
+
     /// [`PageContent::Delivered`] for one consumer. A barrier reads no items, so the limit names the consumer. Earlier
     /// releases ignore it, and wait for all.
     #[must_use]

@@ -42,6 +42,9 @@ impl Question<'_> {
     /// In place of a table id: `key` is a table's name, and the answer has that table's record. Table ids are odd.
     /// MemDS servers that predate cluster version 7 know no such table.
     pub const BY_NAME: u64 = 2;
+    /// In place of a table id: `key` is a [`BoundaryQuery`](crate::routing::BoundaryQuery), and
+    /// [`RouteAnswer::partition`] is its result. MemDS servers that predate cluster version 16 know no such table.
+    pub const BOUNDARIES: u64 = 4;
 }
 
 /// The answers to a [`LookupRequest`].

@@ -57,12 +57,14 @@
 //! deadline.
 
 mod attempt;
+mod boundaries;
 mod map;
 mod record;
 #[cfg(test)]
 mod tests;
 
 pub use attempt::{Attempt, Event, Policy, Reason, Refusal, Request, Step};
+pub use boundaries::BoundaryQuery;
 pub use map::{Route, RouteMap};
 pub use record::{KeyRange, PartitionRecord, SEPARATOR_BYTES_MAX, Separator};
 

@@ -64,8 +64,8 @@ impl Operation for ExecuteStatement {
         }
     }
 
-    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        let Some(action) = &self.action else { return self.select.reply(context, reply) };
+    fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
+        let Some(action) = &self.action else { return self.select.reply(context, index, reply) };
         let (row, consumed) = self.prepared.result(action, context, reply)?;
         let mut body = ObjectWriter::new();
         body.list("Items", row, |mut row, out| out.append(&mut row));

@@ -35,7 +35,7 @@ pub(super) fn key_of_batch_item(table: &TableRecord, item: &[u8]) -> Result<KeyB
 }
 
 /// The encoded key that a `Key` parameter names.
-pub(super) fn key_of_key(table: &TableRecord, attributes: &[u8]) -> Result<KeyBuf> {
+pub(crate) fn key_of_key(table: &TableRecord, attributes: &[u8]) -> Result<KeyBuf> {
     let mut key = KeyBuf::new();
     let extracted =
         table.schema.extract_from_key(&table.hash_seed, ItemRef::trusted(attributes), &mut key);

@@ -18,7 +18,7 @@ mod execute_statement;
 mod index_definition;
 mod index_read;
 mod item;
-mod key;
+pub(crate) mod key;
 mod names;
 mod own_replica;
 mod page;

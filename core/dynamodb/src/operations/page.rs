@@ -4,15 +4,17 @@
 //!
 //! A read of an index goes to the index's derived table, and may have two stages before its first page.
 
+mod lookahead;
 pub(super) mod select;
 
 use forebay_core::admission::Units;
 use forebay_core::derived::{self, index_table_name};
 use forebay_core::expression::{ArchivedSortKeyCondition, Projection, SortKeyCondition};
 use forebay_core::item::ItemRef;
-use forebay_core::key::KeyRef;
+use forebay_core::key::{KeyRef, hash_hint};
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{PageBudget, PageContent};
+use forebay_core::routing::BoundaryQuery;
 use forebay_core::table::{TableRecord, even_range};
 use rkyv::rancor::Failure;
 
@@ -26,8 +28,9 @@ use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params, decode_item};
-use crate::native::{self, NativeReply, unreadable};
+use crate::native::{self, NativeReply, NativeRequest, unreadable};
 use crate::partiql::Columns;
+use lookahead::{Lookahead, Move, Position};
 
 const SEGMENTS_MAX: i64 = 1_000_000;
 
@@ -36,10 +39,8 @@ const SEGMENTS_MAX: i64 = 1_000_000;
 pub(super) enum Stage {
     /// The table's settings: MemDS has no such index, or none that is ready, and may be behind.
     Describing,
-    /// The delivery of the table's earlier writes to the index, in the partition of this hash.
-    Barrier {
-        hash_first: u64,
-    },
+    /// The delivery of the table's earlier writes to the index.
+    Barrier,
     Reading,
 }
 
@@ -75,6 +76,8 @@ struct Progress {
     last_item_key: Option<Vec<u8>>,
     /// The hashes that a scan has yet to read, inclusive.
     hashes: (u64, u64),
+    /// Of the barrier's partitions, and then of the read's.
+    lookahead: Lookahead,
 }
 
 #[derive(Debug)]
@@ -239,7 +242,10 @@ impl Page {
             }
         }
         Ok(match index.filter(|_| self.is_strong(context)) {
-            Some(index) => self.barrier(index, 0, None),
+            Some(_) => {
+                self.stage = Stage::Barrier;
+                Next::send(self.barrier(context, &Position::Hash(0)))
+            }
             None => self.request(context),
         })
     }
@@ -255,27 +261,104 @@ impl Page {
         await_route(name, &mut self.lookups)
     }
 
-    fn barrier(&mut self, index: IndexRead<'_>, hash_first: u64, resume: Option<&[u8]>) -> Next {
-        self.stage = Stage::Barrier { hash_first };
+    fn barrier(&self, context: &Context, at: &Position) -> NativeRequest {
+        let index = IndexRead::of(context).expect("only an index has a barrier");
+        let (hash_first, resume) = at.start(0);
         let partition_key = match &self.range {
             Range::Query { bound, .. } => Some(&bound.first_value[..]),
             Range::Scan { .. } => None,
         };
-        Next::send(index.barrier(partition_key, hash_first, resume))
+        index.barrier(partition_key, hash_first, resume)
+    }
+
+    /// Continues the barrier or the read. A barrier returns no items, so it is its own probe.
+    fn make_move(&mut self, context: &Context, next: Move) -> Next {
+        let is_barrier = matches!(self.stage, Stage::Barrier);
+        match next {
+            Move::Wait => Next::Wait,
+            Move::LookUp(at) => Next::send(self.boundaries(context, &at)),
+            Move::Probe(all) if is_barrier => {
+                Next::Send(all.iter().map(|at| self.barrier(context, at)).collect())
+            }
+            Move::Probe(all) => Next::Send(all.iter().map(|at| self.probe(context, at)).collect()),
+            Move::Read(at) if is_barrier => Next::send(self.barrier(context, &at)),
+            Move::Read(at) => {
+                let (hash_first, resume) = at.start(self.progress.hashes.0);
+                (self.progress.hashes.0, self.progress.resume) =
+                    (hash_first, resume.map(<[u8]>::to_vec));
+                self.request(context)
+            }
+            Move::End if is_barrier => {
+                self.progress.lookahead = Lookahead::default();
+                self.request(context)
+            }
+            Move::End => {
+                self.progress.last_key = None;
+                self.respond(context)
+            }
+        }
+    }
+
+    fn is_descending(&self) -> bool {
+        matches!((self.stage, &self.range), (Stage::Reading, Range::Query { descending: true, .. }))
+    }
+
+    fn boundaries(&self, context: &Context, at: &Position) -> NativeRequest {
+        let (base, is_descending) = (context.tables[0].id.0, self.is_descending());
+        let from = &at.routing_key(is_descending);
+        let is_local = IndexRead::of(context).is_some_and(|it| it.index.is_local);
+        let (table, hash_last) = match (self.stage, &self.range) {
+            (Stage::Barrier, Range::Query { .. }) if is_local => (base, hash_hint(from)),
+            (Stage::Barrier, _) => (base, u64::MAX),
+            (_, Range::Query { .. }) => (table_of_rows(context), hash_hint(from)),
+            (_, Range::Scan { .. }) => (table_of_rows(context), self.progress.hashes.1),
+        };
+        NativeRequest::boundaries(BoundaryQuery { table, hash_last, is_descending, from })
+    }
+
+    fn probe(&self, context: &Context, at: &Position) -> NativeRequest {
+        let (hash_first, resume) = at.start(self.progress.hashes.0);
+        let (table, is_eventual) = (table_of_rows(context), !self.is_strong(context));
+        self.in_range(
+            PageRequest {
+                table,
+                budget: PageBudget::PROBE,
+                resume,
+                is_eventual,
+                ..PageRequest::default()
+            },
+            hash_first,
+        )
+    }
+
+    /// Takes the reply to a probe, or to a lookup of boundaries.
+    fn looked_ahead(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Next {
+        let is_in_range = |at: &Position| match (self.stage, &self.range, at) {
+            (Stage::Reading, Range::Query { bound, .. }, Position::Key(key)) => check_query_start(
+                KeyRef::trusted(key),
+                &bound.partition_key,
+                bound.sort_key.as_ref(),
+            )
+            .is_ok(),
+            (Stage::Reading, Range::Query { .. }, Position::Hash(_)) => false,
+            _ => true,
+        };
+        let is_descending = self.is_descending();
+        let next = self.progress.lookahead.reply((index, reply), is_descending, is_in_range);
+        self.make_move(context, next)
     }
 
     /// The native request for the rest of the page.
     fn request(&mut self, context: &Context) -> Next {
         self.stage = Stage::Reading;
-        let (base, index) = (&context.tables[0], IndexRead::of(context));
-        let Progress { scanned_count, item_bytes, hashes: (hash_first, hash_last), .. } =
-            self.progress;
+
+        let Progress { scanned_count, item_bytes, hashes: (hash_first, _), .. } = self.progress;
         // Shards know the rest of a page by its smaller budget, so an empty first part must lower it too.
         let budget_max = PAGE_ITEM_BYTES_MAX - usize::from(self.is_admitted);
         let item_bytes_max = (self.item_bytes_max - item_bytes).min(budget_max) as u32;
         let content = if self.is_count_only() { PageContent::Count } else { PageContent::Items };
         let request = PageRequest {
-            table: index.map_or(base.id.0, |index| index.table_id),
+            table: table_of_rows(context),
             budget: PageBudget { item_bytes_max, content },
             probe: &[],
             limit: self.limit.map_or(0, |limit| (limit - scanned_count) as u32),
@@ -284,12 +367,16 @@ impl Page {
             resume: self.progress.resume.as_deref(),
             is_eventual: !self.is_strong(context),
         };
-        Next::send(match &self.range {
+        Next::send(self.in_range(request, hash_first))
+    }
+
+    fn in_range(&self, request: PageRequest<'_>, hash_first: u64) -> NativeRequest {
+        match &self.range {
             Range::Query { descending, bound } => {
                 request.query(&bound.partition_key, bound.sort_key.clone(), *descending)
             }
-            Range::Scan { .. } => request.scan(hash_first, hash_last),
-        })
+            Range::Scan { .. } => request.scan(hash_first, self.progress.hashes.1),
+        }
     }
 
     /// Takes in a native page, and reads on or responds.
@@ -334,17 +421,17 @@ impl Page {
         progress.scanned_count += u64::from(page.scanned_count.to_native());
         progress.item_bytes = progress.item_bytes.saturating_add(item_bytes as usize);
         progress.resume = page.resume.as_ref().map(|key| key.to_vec());
-        let next_hash = page.next_hash.as_ref().map(|hash| hash.to_native());
+
         let is_full = progress.item_bytes >= self.item_bytes_max
             || self.limit.is_some_and(|limit| progress.scanned_count >= limit);
-        if !is_full && (progress.resume.is_some() || next_hash.is_some()) {
+        if !is_full && let next @ Some(_) = Position::after(page) {
             if let Some(item) = last_item {
                 let index_keys = index.into_iter().flat_map(|it| it.index.schema.keys());
                 progress.last_item_key =
                     key_attributes(table.schema.keys().chain(index_keys), item);
             }
-            progress.hashes.0 = next_hash.unwrap_or(progress.hashes.0);
-            return Ok(self.request(context));
+            let next = progress.lookahead.after_read(next, page.scanned_count == 0);
+            return Ok(self.make_move(context, next));
         }
         match &progress.resume {
             Some(last) if index.is_none() => {
@@ -386,6 +473,11 @@ impl Page {
         }
         Next::Done(body.finish())
     }
+}
+
+/// The id of the table, or of its index's derived table.
+fn table_of_rows(context: &Context) -> u64 {
+    IndexRead::of(context).map_or(context.tables[0].id.0, |index| index.table_id)
 }
 
 /// Checks a query's key condition and filter against the key of its table or index.
@@ -472,18 +564,17 @@ impl Operation for Page {
         self.begin(context)
     }
 
-    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+    fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
         match self.stage {
+            _ if self.progress.lookahead.is_waiting() => {
+                Ok(self.looked_ahead(context, index, reply))
+            }
             Stage::Describing => self.described(context, reply),
             Stage::Reading => self.read(context, reply),
-            Stage::Barrier { hash_first } => {
+            Stage::Barrier => {
                 let (page, _) = reply.read_page(|| context.table_arn(&self.table_name[0]))?;
-                let index = IndexRead::of(context).expect("only an index has a barrier");
-                let resume = page.resume.as_ref().map(|key| key.get());
-                Ok(match page.next_hash.as_ref().map(|hash| hash.to_native()) {
-                    None if resume.is_none() => self.request(context),
-                    next_hash => self.barrier(index, next_hash.unwrap_or(hash_first), resume),
-                })
+                let next = self.progress.lookahead.after_read(Position::after(page), true);
+                Ok(self.make_move(context, next))
             }
         }
     }

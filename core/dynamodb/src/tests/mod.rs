@@ -1,5 +1,6 @@
 //! Calls with scripted replies.
 
+mod empty_partitions;
 mod expressions;
 mod faults;
 mod indexed_writes;

@@ -11,7 +11,7 @@ use forebay_core::message::{
     AnswerState, ArchivedLookupRequest, ArchivedRoutesReply, LookupReply, Question, RouteAnswer,
     RoutesRequest,
 };
-use forebay_core::routing::{PartitionRecord, RouteMap};
+use forebay_core::routing::{BoundaryQuery, PartitionRecord, RouteMap};
 use forebay_core::table::TableRecord;
 
 use super::list::{Differs, List};
@@ -232,6 +232,15 @@ impl Directory {
                 continue;
             }
             let (mut id, mut key) = (TableId(question.table.to_native()), question.key.get());
+            if id.0 == Question::BOUNDARIES {
+                found.push((
+                    AnswerState::Known,
+                    RouteAnswer::NO_LEADER,
+                    0..0,
+                    records.add_boundaries(map, key),
+                ));
+                continue;
+            }
             if id.0 == Question::BY_NAME {
                 (id, key) = (names.0.get(key).copied().unwrap_or(id), &[]);
             }
@@ -271,6 +280,21 @@ struct Records {
 }
 
 impl Records {
+    /// Adds the result of a [`BoundaryQuery`], and returns the range of its bytes. Boundaries are only hints, so they leave
+    /// most of a reply to the routes.
+    fn add_boundaries(&mut self, map: &RouteMap, query: &[u8]) -> Range<usize> {
+        let begin = self.bytes.len();
+        if let Some(query) = BoundaryQuery::parse(query).filter(|_| begin < ANSWER_BYTES_MAX / 4) {
+            let range_of = |key: &[u8]| {
+                Some(
+                    PartitionRecord::from_bytes(map.find(TableId(query.table), key)?.record)?.range,
+                )
+            };
+            query.answer(range_of, &mut self.bytes);
+        }
+        begin..self.bytes.len()
+    }
+
     /// Adds a stored record to the result with this index, or a reference if an earlier result has it. Returns the range
     /// of its bytes.
     fn add(

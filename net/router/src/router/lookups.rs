@@ -58,6 +58,10 @@ pub(super) enum What {
     Name,
     /// The same for a name that is cached: no request waits.
     CachedName,
+    /// The partition boundaries ahead of a range read.
+    Boundaries,
+    /// The same for boundaries that are cached: no request waits.
+    CachedBoundaries,
     /// The route of the key with this index in the request.
     Key(u16),
     /// Whether MemDS has a new table's partition yet.
@@ -128,7 +132,8 @@ impl Lookups {
     /// Queues a lookup for the next frame.
     #[inline]
     pub(super) fn ask(&mut self, asked: Asked, key: &[u8]) {
-        self.are_awaited |= asked.known.is_none() && asked.what != What::CachedName;
+        self.are_awaited |= asked.known.is_none()
+            && !matches!(asked.what, What::CachedName | What::CachedBoundaries);
         self.keys.extend_from_slice(key);
         self.ends.push(self.keys.len());
         self.asked.push(asked);

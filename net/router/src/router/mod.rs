@@ -45,6 +45,7 @@ mod http;
 mod identity;
 mod keys;
 mod limit;
+mod lookahead;
 mod lookups;
 mod metrics;
 mod names;

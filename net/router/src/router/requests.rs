@@ -241,9 +241,8 @@ impl Requests {
                 Some(batch) => Some(&mut batch.wanted[usize::from(number)].search),
                 None => Some(&mut request.search),
             },
-            (What::Table | What::Name, Stage::Table) | (What::Presence, Stage::Presence) => {
-                Some(&mut request.search)
-            }
+            (What::Table | What::Name | What::Boundaries, Stage::Table)
+            | (What::Presence, Stage::Presence) => Some(&mut request.search),
             _ => None,
         }
     }

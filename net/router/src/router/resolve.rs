@@ -21,7 +21,7 @@ use super::refusal::Refusal;
 use super::requests::{Caller, Origin, Search, Stage};
 use super::routes::Route;
 use super::unrouted::{NO_ROUTE_NANOS, no_route_yet};
-use super::{Router, describe};
+use super::{Router, describe, lookahead};
 use crate::frame::{Frame, PAYLOAD_BYTES_MAX};
 use crate::machine::ConnId;
 use crate::metrics::table_of;
@@ -120,6 +120,9 @@ impl Router {
         let patience = match caller.origin {
             Origin::Probe => health::PROBE_NANOS,
             _ if caller.kind.is_about_tables() => TABLE_NANOS,
+            Origin::Http if lookahead::is_probe(caller.kind, caller.version, payload) => {
+                lookahead::PATIENCE_NANOS
+            }
             _ => REQUEST_NANOS,
         };
         let slot = self.requests.begin(caller, payload, self.now + patience);
@@ -279,6 +282,12 @@ impl Router {
     fn answer(&mut self, asked: &Asked, answer: RouteAnswer<'_>) {
         if matches!(asked.what, What::Name | What::CachedName) {
             if !self.name_answered(asked, answer.table) {
+                self.count_answer(asked, answer);
+            }
+            return;
+        }
+        if matches!(asked.what, What::Boundaries | What::CachedBoundaries) {
+            if !self.boundaries_answered(asked, answer) {
                 self.count_answer(asked, answer);
             }
             return;

@@ -81,11 +81,13 @@ impl RequestCost {
     }
 }
 
-/// A request for a partition's totals, or for its deliveries, is neither throttled nor uses up capacity.
+/// A probe, or a request for a partition's totals or deliveries, is neither throttled nor uses up capacity.
 fn is_free(caller: Caller, payload: &[u8]) -> bool {
     caller.trailer == Trailer::BytesRead
-        && PageBudget::from_payload(payload)
-            .is_some_and(|it| matches!(it.content, PageContent::Totals | PageContent::Delivered))
+        && PageBudget::from_payload(payload).is_some_and(|it| {
+            it == PageBudget::PROBE
+                || matches!(it.content, PageContent::Totals | PageContent::Delivered)
+        })
 }
 
 /// Whether the request is a page of a vector search.

@@ -510,8 +510,13 @@ impl Items {
         }
         let totals =
             (page.budget.content == PageContent::Totals).then(|| groups.store.groups.stats(group));
-        if totals.is_some() && walk.filter.is_some() {
-            return Err(Refusal::constant(ErrorCode::InvalidRequest, "totals take no filter"));
+        let is_probe = page.budget == PageBudget::PROBE;
+        page.read_from.take_if(|_| is_probe);
+        if (totals.is_some() || is_probe) && walk.filter.is_some() {
+            return Err(Refusal::constant(
+                ErrorCode::InvalidRequest,
+                "probes and totals take no filter",
+            ));
         }
         let is_barrier = page.budget.content == PageContent::Delivered;
         if is_barrier {
@@ -526,7 +531,7 @@ impl Items {
                     .retry_after(50 * Nanos::PER_MILLI));
             }
         }
-        let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search;
+        let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search && !is_probe;
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,

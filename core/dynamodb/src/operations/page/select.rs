@@ -121,9 +121,10 @@ impl Select {
     pub(in crate::operations) fn reply(
         &mut self,
         context: &Context,
+        index: usize,
         reply: &NativeReply,
     ) -> Result<Next> {
-        let next = self.page.reply(context, 0, reply)?;
+        let next = self.page.reply(context, index, reply)?;
         if !matches!(next, Next::Done(_)) {
             return Ok(next);
         }

@@ -397,6 +397,9 @@ impl Router {
             let sender = Caller { is_sheddable: index > 0 || !is_batch, ..caller };
             match task {
                 Task::Resolve { name, is_fresh } => self.resolve(caller, &name, is_fresh),
+                Task::Send(query) if query.kind == Kind::Lookup => {
+                    self.find_boundaries(caller, &query.payload)
+                }
                 // A change does not wait, because its sender is known only while the connection is open.
                 Task::Send(request)
                     if !super::senders::is_audited(request.kind)
@@ -449,7 +452,9 @@ impl Router {
         let NativeRequest { kind, version, ref payload, invocation } = *request;
         self.http.turn_bytes += payload.len();
         self.context.metrics.asked(kind);
-        let table = table_of(kind, version, payload);
+        // A failed probe fails no call, so it does not count against the table's availability.
+        let is_probe = super::lookahead::is_probe(kind, version, payload);
+        let table = if is_probe { 0 } else { table_of(kind, version, payload) };
         let caller = Caller { kind, version, table, ..caller };
         match self.http.stale_calls.contains(&caller.conn) {
             true => self.deliver_refusal(&caller, &super::identity::replaced()),
