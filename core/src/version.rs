@@ -86,6 +86,10 @@ impl ClusterVersion {
     pub const GUARDED_DELETION: ClusterVersion = ClusterVersion(16);
     /// A backfill's rows have [their own request](crate::message::PartitionRequest::Fill), and yield to other writes.
     pub const ELASTIC_BACKFILLS: ClusterVersion = ClusterVersion(16);
+    /// Every backup enters the archive's catalog at its creation, and the period of the archive's full read is a setting.
+    pub const ARCHIVE_CATALOG: ClusterVersion = ClusterVersion(16);
+    /// A pairing follows the other region's nodes, its CAs, and the renewals of its certificate.
+    pub const PAIRING_UPDATES: ClusterVersion = ClusterVersion(16);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::SHARED_ZONES;
 

@@ -352,6 +352,8 @@ shard_metrics! {
     Gauge archive_wanted;
     /// On the system group's leader: the tables that have or had indexes, a stream or TTL, and their derived tables.
     Gauge feature_tables;
+    /// On the system group's leader: the regions that the cluster is paired with.
+    Gauge paired_regions;
     /// Partitions led here that have a change queue.
     Gauge change_queues;
     /// On shard 0: the node's background jobs.

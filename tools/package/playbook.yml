@@ -28,6 +28,20 @@
     - name: Install it, which leaves a running node alone
       ansible.builtin.apt: { deb: /var/cache/forebay.deb }
 
+    - name: Check that the server has no newer certificates or cluster key than its folder
+      diff: false
+      block:
+        - name: Stage the folder
+          ansible.builtin.copy: { src: "{{ folder }}/", dest: /run/forebay-staged/, mode: "0600", directory_mode: "0700" }
+          changed_when: false
+        - name: Compare it with the installed files
+          ansible.builtin.command: forebay certs /run/forebay-staged --check-replaces /etc/forebay
+          changed_when: false
+      always:
+        - name: Remove the staged folder
+          ansible.builtin.file: { path: /run/forebay-staged, state: absent }
+          changed_when: false
+
     - name: Copy the configuration and the certificates
       ansible.builtin.copy: { src: "{{ folder }}/", dest: /etc/forebay/, owner: forebay, mode: "0600" }
       diff: false

@@ -245,6 +245,21 @@ const CASES: &[(&str, &str, &str)] = &[
         "9000000x30 1000x90",
     ),
     (
+        "ForebayAuthorityEnds",
+        "forebay_tls_authority_ends_unix_seconds{instance=\"a\"}",
+        "9000000x30 1000x90",
+    ),
+    (
+        "ForebayClientCertificateEnds",
+        "forebay_tls_client_certificate_ends_unix_seconds{instance=\"a\"}",
+        "9000000x30 1000x90",
+    ),
+    (
+        "ForebayRegionCertificateEnds",
+        "forebay_indexer_region_certificate_ends_unix_seconds{instance=\"a\"}",
+        "9000000x30 1000x90",
+    ),
+    (
         "ForebayCertificateEnds",
         "forebay_tls_certificate_ends_unix_seconds{instance=\"a\"}",
         "9000000x30 1000x90",

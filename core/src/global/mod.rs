@@ -8,7 +8,7 @@
 //! repetition of deliveries gives the same table. A replica sends its own writes only. Whenever the [`Members`] change,
 //! every partition also copies all its values to every peer. That one rule fills a new replica, makes up for a dropped
 //! [cursor](crate::changes::Cursor) (**Rule (full copy)**), and spreads the writes that a lost region had sent to only
-//! one peer.
+//! one peer. A copy sends only the values that the peer lacks.
 //!
 //! The *watermark* is the time up to which all partitions of all replicas have delivered to all peers, while they agree
 //! on the members. The *floor* follows it: replicas ignore values from before it, and purge such tombstones

@@ -9,6 +9,7 @@
 //!
 //! Integers are little-endian. An item from before the table was global has no such header, and the lowest version.
 
+use crate::digest::Digest;
 use crate::item::ItemRef;
 
 const ITEM: u8 = 255;
@@ -104,6 +105,16 @@ impl<'a> Versioned<'a> {
     #[must_use]
     pub fn outranks(&self, other: &Versioned<'_>) -> bool {
         (self.version, self.content) > (other.version, other.content)
+    }
+
+    /// Its encoding with a hash in place of the item, by which regions compare their values for this key.
+    #[must_use]
+    pub fn hashed(self, key: &[u8]) -> Vec<u8> {
+        let (hash, mut hashed) =
+            (self.item().map(|item| Digest::of(key, item).to_bytes()), Vec::new());
+        let content = hash.as_ref().map_or(self.content, |hash| Content::Item(hash));
+        Versioned { content, ..self }.encode(&mut hashed);
+        hashed
     }
 
     /// Replaces the contents of `to` with its encoding.

@@ -178,6 +178,14 @@ pub enum GlobalRequest {
         /// The slice starts after this key.
         after: Vec<u8>,
     },
+    /// Reads a slice like [`GlobalRequest::Hashes`], but returns only the sum of the rows' digests for each of some
+    /// adjacent key ranges, in [`ChangeReply::records`]. Releases before cluster version 16 cannot decode it.
+    Sums {
+        /// The slice starts after this key.
+        after: Vec<u8>,
+        /// Each range's last key, ascending.
+        ends: Vec<Vec<u8>>,
+    },
 }
 
 /// The reply to every [`ChangeRequest`].

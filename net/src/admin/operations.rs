@@ -120,6 +120,8 @@ impl AdminCommand {
                 Reg::DeleteRemoved(_)                => row!(Operator, REPLICA_DELETION, [Regions],  Change "SetRemovedReplicas"),
                 Reg::List                            => row!(Operator, FIRST,            [Regions],  Never),
                 Reg::Fetch                           => row!(SECRETS,  FIRST,            [Regions],  Never),
+                Reg::Update { .. }                   => row!(SECRETS,  PAIRING_UPDATES,  [Regions],  Routine "FollowRegion"),
+                Reg::Issued(_)                       => row!(Region,   FIRST,            [Regions],  Never),
             },
             Archive(command) => match **command {
                 Arch::Start { .. }                   => row!(Operator, FEEDS,            [Archive],  Routine "StartArchive"),

@@ -4,6 +4,7 @@
 //! their atomics. Every name starts with `forebay_` and ends in its unit (counters add `_total`);
 //! per shard values carry the label `shard`.
 
+use std::collections::BTreeMap;
 use std::fmt::Error;
 use std::sync::{Arc, OnceLock};
 
@@ -140,6 +141,29 @@ impl Scrape {
                     MetricType::Gauge,
                 )?
                 .encode_gauge(&ends_at)?;
+        }
+        let help = "When the first of the trusted CAs expires, in seconds since 1970";
+        if let Some(ends_at) = self.tls.iter().filter_map(|tls| tls.authority_ends_at()).min() {
+            encoder
+                .encode_descriptor(
+                    "tls_authority_ends_unix_seconds",
+                    help,
+                    None,
+                    MetricType::Gauge,
+                )?
+                .encode_gauge(&ends_at)?;
+        }
+        let help = "When the certificate that a client, operator or region last presented expires, in seconds since 1970";
+        let mut family = encoder.encode_descriptor(
+            "tls_client_certificate_ends_unix_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for (name, ends_at) in
+            BTreeMap::from_iter(self.tls.iter().flat_map(|tls| tls.clients_end_at()))
+        {
+            family.encode_family(&[("name", name.as_str())])?.encode_gauge(&ends_at)?;
         }
         let help = "TLS connections that were rejected or broke";
         let mut family =

@@ -9,7 +9,7 @@ use forebay_server::console;
 use forebay_server::exit::Failure;
 
 use crate::common::certs::{
-    AUTHORITY_DAYS, DAY, DAYS, Holder, ca, client_name, failed, holder, host, make_for,
+    AUTHORITY_DAYS, DAY, DAYS, Holder, ca, client_name, failed, folders, holder, host, make_for,
     operator_name, region_name,
 };
 
@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// A name for each node, of a-z, 0-9, '-' and '.'; `client` and `operator` name the shared
     /// client and operator certificates
     #[arg(value_name = "NODE", value_parser = holder,
-          required_unless_present_any = ["clients", "operators", "regions", "list", "new_authority", "end_old_authority"])]
+          required_unless_present_any = ["clients", "operators", "regions", "list", "new_authority", "end_old_authority", "update_folders", "check_replaces"])]
     nodes: Vec<Holder>,
     /// Create a client certificate with this name; may be repeated
     #[arg(long = "client", value_name = "NAME", value_parser = client_name)]
@@ -72,6 +72,12 @@ pub(crate) struct Args {
     /// Remove the old CA from authority.pem, once the new CA has signed all certificates
     #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew", "list", "new_authority"])]
     end_old_authority: bool,
+    /// Only copy the current files to the other folders of `generate cluster`, as every change does
+    #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew", "list", "new_authority", "end_old_authority"])]
+    update_folders: bool,
+    /// Change nothing, and fail if this other directory has newer certificates or a newer cluster key
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew", "list", "new_authority", "end_old_authority", "update_folders"])]
+    check_replaces: Option<PathBuf>,
 }
 
 /// `forebay certs`.
@@ -79,6 +85,19 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if args.list {
         return list(&args.directory);
     }
+    if let Some(installed) = &args.check_replaces {
+        return folders::check_replaces(&args.directory, installed);
+    }
+    if !args.update_folders {
+        change(args)?;
+    }
+    for folder in folders::update(&args.directory)? {
+        console::note(&format!("updated the certificates in {}", folder.display()));
+    }
+    Ok(())
+}
+
+fn change(args: &Args) -> Result<(), Failure> {
     if args.new_authority {
         ca::add(&args.directory)?;
         console::note(
@@ -102,6 +121,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let made = make_for(&args.directory, &named, args.days, args.renew)?;
     if made.is_empty() {
         console::note("all these certificates already exist; --renew replaces them");
+    }
+    if args.renew && !args.regions.is_empty() {
+        console::note(
+            "a region keeps its key, and fetches region.NAME.pem from your servers: install it beside their \
+             authority.pem. If the key may have leaked, delete region.NAME.key, renew again, and hand over the files",
+        );
     }
     for path in made {
         console::print(&format!("{}\n", path.display()));

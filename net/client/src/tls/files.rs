@@ -179,6 +179,19 @@ impl Credentials {
         Ok(name)
     }
 
+    /// Checks the files of another region as a node would.
+    #[doc(hidden)]
+    pub fn check_region(files: &TlsFiles) -> Result<(), TlsError> {
+        let credentials = Credentials::read(files)?;
+        let chain = &credentials.chain;
+        let verified =
+            credentials.verifier().verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
+        verified.map(drop).map_err(|error| TlsError::Certificate {
+            path: files.certificate.clone(),
+            problem: explain(&error),
+        })
+    }
+
     /// When the first certificate of the chain ends.
     pub fn ends_at(&self) -> Option<u64> {
         self.chain.iter().filter_map(|certificate| validity::ends_at(certificate)).min()

@@ -6,9 +6,12 @@
 //! ```
 
 use std::net::IpAddr;
+use std::ops::Range;
 
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{Decode as _, SliceReader, Tag, Tagged as _};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 const EXTENSIONS: u8 = 0xa3;
 const DNS_NAME: u8 = 0x82;
@@ -18,9 +21,31 @@ const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
 
 /// The end of a certificate's time, in seconds since 1970; None if it cannot be read.
 #[must_use]
-pub(super) fn ends_at(certificate: &[u8]) -> Option<u64> {
+#[doc(hidden)]
+pub fn ends_at(certificate: &[u8]) -> Option<u64> {
+    time_at(certificate, 1)
+}
+
+fn time_at(certificate: &[u8], index: usize) -> Option<u64> {
     let validity = signed_fields(certificate)?.filter(|it| it.tag() == Tag::Sequence).nth(2)?;
-    seconds(members(validity).nth(1)?)
+    seconds(members(validity).nth(index)?)
+}
+
+/// When each certificate of a PEM text is valid, in seconds since 1970.
+#[doc(hidden)]
+#[must_use]
+pub fn validities(pem: &str) -> Vec<Range<u64>> {
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+    certificates.filter_map(|it| Some(time_at(&it, 0)?..time_at(&it, 1)?)).collect()
+}
+
+/// The certificates of a PEM text, without anything between them.
+#[doc(hidden)]
+#[must_use]
+pub fn certificates_in(pem: &str) -> Vec<&str> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let parts = pem.split_inclusive(END).filter(|it| it.ends_with(END));
+    parts.filter_map(|it| Some(&it[it.rfind("-----BEGIN CERTIFICATE-----")?..])).collect()
 }
 
 /// The DNS names and IP addresses in subjectAltName (RFC 5280, 4.2.1.6); None if there is none.

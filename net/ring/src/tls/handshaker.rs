@@ -406,6 +406,7 @@ impl Shared {
         let secured = secured.map(|(records, early)| {
             let (role, name) = records.peer_name(roles).unzip();
             let name = name.or_else(|| records.peer_region()).expect("the verifier looked at it");
+            self.tls.note_client(role, &name, &records);
             Secured { role, name, records, early }
         });
         let descriptor = match to_blocking(stream) {

@@ -36,6 +36,7 @@
 //!
 //! Not supported: revocation lists (replace the CA instead), per-table client permissions, and kernel TLS.
 
+mod expiries;
 mod handshaker;
 mod https;
 mod layer;
@@ -48,8 +49,8 @@ mod tests;
 mod trust;
 
 pub use forebay_client::tls::{
-    ClientTls, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream, describe, full_name,
-    hosts,
+    ClientTls, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream, certificates_in,
+    describe, full_name, hosts, validities,
 };
 pub use https::HttpsFiles;
 pub use node::NodeTls;

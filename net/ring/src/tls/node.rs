@@ -1,12 +1,15 @@
 //! A node's certificates, which it can reload while it serves.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use forebay_client::tls::Credentials;
+use forebay_client::availability::{lock, unix_seconds};
+use forebay_client::tls::{Credentials, REGION_PREFIX, Records, ends_at, validities};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+use super::expiries::Expiries;
 use super::{Refusals, Role, TlsError, TlsFiles};
 
 /// A node's configurations, of one reading of its files.
@@ -14,6 +17,7 @@ use super::{Refusals, Role, TlsError, TlsFiles};
 pub(super) struct Loaded {
     name: String,
     ends_at: Option<u64>,
+    authority_ends_at: Option<u64>,
     roots: Arc<RootCertStore>,
     /// For checking open connections again.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
@@ -25,12 +29,17 @@ pub(super) struct Loaded {
     pub(super) dialing: Arc<ClientConfig>,
 }
 
+fn authority_ends_at(files: &TlsFiles) -> Option<u64> {
+    validities(&std::fs::read_to_string(&files.authority).ok()?).iter().map(|it| it.end).min()
+}
+
 impl Loaded {
     fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
         let credentials = Credentials::read(files)?;
         Ok(Loaded {
             name: credentials.name(files, Role::PEERS)?,
             ends_at: credentials.ends_at(),
+            authority_ends_at: authority_ends_at(files),
             roots: credentials.roots(),
             verifier: credentials.verifier(),
             clients: credentials.server(files, Role::DIALERS)?,
@@ -49,6 +58,7 @@ pub struct NodeTls {
     /// How often a reload has changed the CAs.
     ca_changes: AtomicU64,
     refusals: Arc<Refusals>,
+    clients: Mutex<Expiries>,
     accepts_plain_text: AtomicBool,
 }
 
@@ -65,6 +75,7 @@ impl NodeTls {
             loaded: RwLock::new(Arc::new(loaded)),
             ca_changes: AtomicU64::new(0),
             refusals: Arc::default(),
+            clients: Mutex::default(),
             accepts_plain_text: AtomicBool::new(false),
         })
     }
@@ -98,6 +109,27 @@ impl NodeTls {
     #[must_use]
     pub fn ends_at(&self) -> Option<u64> {
         self.loaded().ends_at
+    }
+
+    /// The same for the first of its CAs to expire.
+    #[must_use]
+    pub fn authority_ends_at(&self) -> Option<u64> {
+        self.loaded().authority_ends_at
+    }
+
+    /// The same for the clients, operators and regions that have connected, by the names in their certificates.
+    #[must_use]
+    pub fn clients_end_at(&self) -> BTreeMap<String, u64> {
+        lock(&self.clients).current(unix_seconds())
+    }
+
+    /// Notes the certificate of a completed handshake. A region has no role.
+    pub(super) fn note_client(&self, role: Option<Role>, name: &str, records: &Records) {
+        let chain = records.peer_chain().filter(|_| role != Some(Role::Node)).unwrap_or_default();
+        if let Some(ends_at) = chain.iter().filter_map(|it| ends_at(it)).min() {
+            lock(&self.clients)
+                .note(format!("{}{name}", role.map_or(REGION_PREFIX, Role::prefix)), ends_at);
+        }
     }
 
     /// Whether those that have no certificate are let in as well: on a cluster's way from plain text to
@@ -135,6 +167,7 @@ impl NodeTls {
         let loaded = Loaded {
             name: self.name.clone(),
             ends_at: credentials.ends_at(),
+            authority_ends_at: authority_ends_at(files),
             roots: credentials.roots(),
             verifier: credentials.verifier(),
             clients: credentials.server(files, Role::DIALERS).unwrap(),

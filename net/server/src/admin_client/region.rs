@@ -9,7 +9,7 @@ use crate::admin_client::transport::{Identity, Nodes};
 
 /// A paired region, and the links to its nodes.
 pub struct Region {
-    pub(crate) pairing: Pairing,
+    pairing: Pairing,
     pub nodes: Rc<Nodes>,
     tls: Option<ClientTls>,
 }
@@ -20,10 +20,16 @@ impl Region {
         let read = |it: &RegionTls| ClientTls::of_region(&it.authority, &it.certificate, &it.key);
         let tls = pairing.tls.as_ref().map(read).transpose()?;
         let nodes = Rc::new(Nodes::named(
-            pairing.nodes.clone(),
+            [&pairing.nodes[..], &pairing.current_nodes].concat(),
             Identity::Region(tls.clone(), pairing.cluster_id),
         ));
         Ok(Region { pairing, nodes, tls })
+    }
+
+    /// Whether its links suit this pairing too. They learn of the region's current nodes by themselves.
+    pub(crate) fn serves(&self, Pairing { nodes, tls, cluster_id, .. }: &Pairing) -> bool {
+        (nodes, tls, cluster_id)
+            == (&self.pairing.nodes, &self.pairing.tls, &self.pairing.cluster_id)
     }
 
     /// The region that the certificate is for; None in plain text.

@@ -4,6 +4,7 @@
 //!   every 5 s   discovery ──► nodes, endpoints, the canary's table
 //!   every 1 s   probes, and the node's own counts ──► journal, alarms
 //!   every 10 s  a transaction, an index, a stream ──► journal, alarms
+//!   every 30 s  a new connection to each endpoint ──► journal, alarms
 //!   every 5 s   journal ──► history, or the spool        history ──► tables' alarms, other canaries' alarms
 //! ```
 //!
@@ -14,11 +15,12 @@
 //! |---|---|
 //! | `environment`, `survey` | what its process provides |
 //! | `discovery`, `leaders` | finds what to probe; keeps a partition of its table led by each shard |
-//! | `probe`, `features` | the requests, and the checks of their results |
+//! | `probe`, `features`, `connections` | the requests, and the checks of their results |
 //! | `alarms` | raises an alarm when failures last |
 //! | `reports`, `state` | what it stores; what it knows at the moment |
 
 mod alarms;
+mod connections;
 mod discovery;
 mod environment;
 mod features;
@@ -143,7 +145,7 @@ async fn run(shared: &Arc<Shared>, stopped: impl Future) {
     };
     tokio::select! {
         _ = stopped => {}
-        _ = async { tokio::join!(discover, probe, features::run(shared), report) } => {}
+        _ = async { tokio::join!(discover, probe, features::run(shared), connections::run(shared), report) } => {}
     }
     shared.collect_host_counts(unix_seconds());
     if !lock(&shared.state).alarms.firing().is_empty() {

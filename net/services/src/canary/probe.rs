@@ -186,6 +186,12 @@ impl Endpoint {
         Endpoint { name, protocol, is_guess: is_guess.into(), is_failing: false.into() }
     }
 
+    /// Its address, if it is a router whose probes succeed.
+    pub(super) fn working_router(&self) -> Option<SocketAddr> {
+        let Protocol::Native { at, .. } = self.protocol else { return None };
+        (!self.is_guess.load(Relaxed) && !self.is_failing.load(Relaxed)).then_some(at)
+    }
+
     fn is_api(&self) -> bool {
         matches!(self.protocol, Protocol::DynamoDb(_))
     }

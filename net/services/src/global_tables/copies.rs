@@ -1,4 +1,4 @@
-//! The jobs that copy the partitions led here to other regions: Slice, Replicate, Copied.
+//! The jobs that copy the partitions led here to other regions: Slice, Sums, Replicate, Copied.
 
 use std::time::Duration;
 
@@ -6,10 +6,11 @@ use forebay_core::global::Versioned;
 use forebay_core::message::{GlobalRequest, PartitionRequest};
 use futures_util::future::join_all;
 
+use super::filling::{Filling, LOOKUP_INTERVAL};
 use super::shipper::cursors;
 use super::{Shipper, global};
 use crate::runtime::ClusterError;
-use crate::runtime::client::{Client, Result};
+use crate::runtime::client::{Client, Result, Rows};
 use crate::runtime::cluster::Partition;
 use crate::runtime::led::Led;
 use crate::runtime::scheduler::{Job, JobKind, JobSpec, bytes_of};
@@ -29,8 +30,15 @@ fn owed(partition: &Partition) -> Vec<(u64, u64)> {
 
 /// Never returns.
 pub(crate) async fn run(client: &Client, led: &Led, shipper: &Shipper) {
+    let filling = &Filling::default();
     let task = |group, (peer, revision)| async move {
-        let partition = led.get(group)?;
+        let (mut partition, mut is_waiting) = (led.get(group)?, false);
+        while owed(&partition).contains(&(peer, revision))
+            && filling.should_wait(client, &partition, peer).await.unwrap_or(is_waiting)
+        {
+            client.runtime.sleep(LOOKUP_INTERVAL).await;
+            (partition, is_waiting) = (led.get(group)?, true);
+        }
         let region = partition.regions().and_then(|it| it.region_of(peer));
         let (target, deadline) = (region.unwrap_or_default().to_owned(), Some(DEADLINE));
         let job = client.job(JobSpec { target, deadline, ..partition.job(JobKind::Copy) });
@@ -61,15 +69,19 @@ async fn copy(
     while slices.len() < COPY_SLICES
         && let Some(after) = up_to.take()
     {
-        let (mut slice, now) = local.ask(partition, PartitionRequest::Slice { after }).await?;
+        let (slice, now) = local.ask(partition, PartitionRequest::Slice { after }).await?;
         if !now.status.as_ref().is_some_and(|it| it.is_settled)
             || now.regions().map(|it| it.copy) != Some(cursor.copy)
         {
             return Ok(now);
         }
         job.charge(bytes_of(&slice.rows));
-        // The peer would ignore these. Its floor can fall, but only with a change of the members.
-        slice.rows.retain(|(key, value)| {
+        slices.push((slice.rows, now));
+        up_to = slice.next;
+    }
+    let send = async |(rows, now): (Rows, Partition)| {
+        // The peer ignores values below its floor. That can fall, but only with a change of the members.
+        let is_accepted = |(key, value): &(Vec<u8>, Vec<u8>)| {
             let target = remote.known(peer, key);
             let both = target.as_ref().and_then(|it| it.regions()).zip(now.regions());
             both.is_none_or(|(its, own)| {
@@ -77,11 +89,15 @@ async fn copy(
                     || its.takes_old_updates()
                     || its.members != own.members
             })
-        });
-        slices.push(slice.rows);
-        up_to = slice.next;
-    }
-    let sent = join_all(slices.into_iter().map(|rows| remote.replicate(table, peer, rows))).await;
+        };
+        if !rows.iter().any(is_accepted) {
+            return Ok(());
+        }
+        let mut rows = shipper.remotes.lacking((&remote, peer), rows).await?;
+        rows.retain(is_accepted);
+        remote.replicate(table, peer, rows).await
+    };
+    let sent = join_all(slices.into_iter().map(&send)).await;
     sent.into_iter().collect::<Result<()>>()?;
     let request = global(GlobalRequest::Copied { peer, copy: cursor.copy, up_to });
     Ok(local.ask(partition, request).await?.1)

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `shipper` | on every node: sends the writes and the copies of the partitions that it leads |
+//! | `sums`, `filling` | keep a copy from sending what the peer has, or is getting from another region |
 //! | `overseer` | on the system leader's node: greets the peers, and raises the floor |
 //! | `greeting` | sends a table's definition to a peer |
 //! | `round` | what one round of the overseer has found, and what follows from it |
@@ -19,17 +20,20 @@ pub(crate) mod copies;
 mod disposal;
 mod drain;
 mod expiry;
+mod filling;
 mod greeting;
 mod overseer;
 mod prune;
 mod round;
 mod shipper;
+mod sums;
 mod turns;
 mod verify;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use forebay_core::message::{GlobalRequest, PartitionRequest};
 
@@ -43,14 +47,18 @@ pub(crate) use shipper::{Shipper, Task, add_stats};
 
 /// A client for each other region.
 #[derive(Default)]
-pub(crate) struct Remotes(RefCell<BTreeMap<String, Rc<Client>>>);
+pub(crate) struct Remotes {
+    clients: RefCell<BTreeMap<String, Rc<Client>>>,
+    /// The peers' tables whose nodes could not decode a request for sums, and when.
+    without_sums: RefCell<BTreeMap<u64, Duration>>,
+}
 
 impl Remotes {
     fn get(&self, local: &Client, region: &str) -> Result<Rc<Client>> {
         let unpaired =
             || ClusterError::failed(format!("this cluster is not paired with the region {region}"));
         let cluster = local.cluster.region(region).ok_or_else(unpaired)?;
-        let mut clients = self.0.borrow_mut();
+        let mut clients = self.clients.borrow_mut();
         if clients.get(region).is_none_or(|it| !Rc::ptr_eq(&it.cluster, &cluster)) {
             clients.insert(region.to_owned(), Rc::new(local.remote(cluster)));
         }

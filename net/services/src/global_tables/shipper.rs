@@ -95,7 +95,7 @@ impl Link {
 /// Sends the writes of the partitions led here to other regions.
 #[derive(Default)]
 pub(crate) struct Shipper {
-    remotes: Remotes,
+    pub(super) remotes: Remotes,
     contacts: Contacts,
     links: RefCell<BTreeMap<LinkId, Link>>,
 }

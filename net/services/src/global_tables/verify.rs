@@ -1,16 +1,16 @@
 //! Compares two replicas of a global table while both change.
 //!
 //! Both have every value that was written up to the watermark. A key that has a later value on either side proves
-//! nothing, and counts as pending. Only hashes cross the link.
+//! nothing, and counts as pending. One sum crosses the link for an equal slice, and keys and hashes for any other.
 
 use std::collections::BTreeMap;
 
 use forebay_core::changes::check::Order;
+use forebay_core::digest::Digest;
 use forebay_core::global::{Members, Versioned};
 use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::message::GlobalRequest;
 use forebay_core::planted::{self, Bug};
-use futures_util::future::try_join_all;
 
 use super::{Remotes, global};
 use crate::runtime::ClusterError;
@@ -20,6 +20,8 @@ use crate::verification::ranges::{Comparer, Range};
 
 /// Differences that one verification logs for a partition.
 const LOGGED_MAX: u64 = 10;
+/// No key has this length field.
+const AFTER_ALL_KEYS: [u8; KEY_HEADER_BYTES] = [u8::MAX; KEY_HEADER_BYTES];
 
 /// One replica, as far as it was read.
 pub(super) struct Side<'a> {
@@ -112,8 +114,15 @@ impl Comparer for Remotes {
             .filter_map(|it| it.regions())
             .find(|it| it.copy == order.pass.revision);
         let members = &regions.ok_or(ClusterError::Stale)?.members;
-        try_join_all(sides.iter_mut().map(|side| side.read(members))).await?;
+        sides[0].read(members).await?;
         range.job.charge(sides[0].bytes);
+        let unread = sides[0].walk.as_ref().map(Walk::first_unread);
+        let last = unread.clone().unwrap_or_else(|| AFTER_ALL_KEYS.to_vec());
+        let sum = sides[0].values.iter().map(|(key, hashed)| Digest::of(key, hashed)).sum();
+        if self.sums((&remote, order.pass.target), from, &[last]).await? == Some(vec![sum]) {
+            return Ok(unread);
+        }
+        sides[1].read(members).await?;
         let (is_end, reached) = sides[0].progress().min(sides[1].progress());
         let unread = (!is_end).then(|| reached.to_vec());
         let [own, its] = sides.each_mut().map(|side| side.take_before(unread.as_deref()));

@@ -48,8 +48,11 @@ impl Credentials {
         catalog: &Catalog,
         command: RegionCommand,
     ) -> Result<(), NotStored> {
+        if matches!(command, RegionCommand::Update { .. }) {
+            context.check_version(ClusterVersion::PAIRING_UPDATES)?;
+        }
         match &command {
-            RegionCommand::Fetch => self.check_unwrapped(),
+            RegionCommand::Fetch | RegionCommand::Update { .. } => self.check_unwrapped(),
             RegionCommand::Add(_, pairing) if pairing.tls.is_some() => {
                 self.check_new_secret(context, archiving).map_err(|it| it.message)
             }
@@ -101,7 +104,12 @@ impl Credentials {
                 pairings.peers.remove(&region);
             }
             RegionCommand::DeleteRemoved(deletes) => pairings.deletes_removed = deletes,
-            RegionCommand::List | RegionCommand::Fetch => {}
+            RegionCommand::Update { region, old, new } => {
+                if pairings.peers.get(&region) == Some(&old) {
+                    pairings.peers.insert(region, *new);
+                }
+            }
+            RegionCommand::List | RegionCommand::Fetch | RegionCommand::Issued(_) => {}
         }
         Ok(())
     }

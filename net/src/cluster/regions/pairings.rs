@@ -22,6 +22,18 @@ pub enum RegionCommand {
     List,
     /// The same, and the only one whose response has the private keys. Only for a node's certificate.
     Fetch,
+    /// From the system leader's node: replace the pairing `old` with `new`, unless an operator has changed it meanwhile.
+    /// Since cluster version 16, like the next.
+    Update {
+        /// The other region.
+        region: String,
+        /// As it was fetched.
+        old: Box<Pairing>,
+        /// With what the node has learned.
+        new: Box<Pairing>,
+    },
+    /// From the region with this name. The response has only its [`Pairing::issued`].
+    Issued(String),
 }
 
 /// A cluster's name, and the regions that it replicates with.
@@ -46,6 +58,21 @@ pub struct Pairing {
     /// The cluster that was at those addresses when the regions were paired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<ClusterId>,
+    /// Its nodes at the last contact, as HOST:PORT. Since cluster version 16, like the next.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub current_nodes: Vec<String>,
+    /// What that region should use to connect to this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issued: Option<Issued>,
+}
+
+/// The public files that a cluster offers to another region, in PEM.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issued {
+    /// The CAs that the cluster trusts.
+    pub authority: String,
+    /// That region's newest certificate, if the cluster's servers have it.
+    pub certificate: Option<String>,
 }
 
 /// What another region has issued for this one, in PEM.

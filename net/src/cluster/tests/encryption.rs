@@ -55,7 +55,7 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
     let (authority, certificate) = Default::default();
     let tls =
         Some(RegionTls { authority, certificate, key: "PRIVATE".into(), ends_unix_seconds: None });
-    let pairing = Pairing { nodes: Vec::new(), tls, cluster_id: None };
+    let pairing = Pairing { tls, ..Pairing::default() };
     for command in
         [RegionCommand::Name("eu".into()), RegionCommand::Add("us".into(), pairing.clone())]
     {

@@ -4,7 +4,7 @@ use forebay_core::global::{Missing, ReplicaChange};
 use forebay_core::message::{ArchivedReplicaAction, ReplicaAction};
 
 use super::System;
-use crate::admin::{AdminAnswer, RegionCommand};
+use crate::admin::{AdminAnswer, Pairing, Pairings, RegionCommand};
 use crate::cluster::SystemState;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -21,13 +21,18 @@ impl System {
         caller: Caller,
         command: RegionCommand,
     ) -> Result<Outcome, Refusal> {
-        let wants_keys = command == RegionCommand::Fetch;
         let lead = once_chosen!(self.serve(groups, requests));
         let SystemState { credentials, context, archiving, catalog, .. } = lead;
-        credentials.change_pairings(context, archiving, catalog, command)?;
+        credentials.change_pairings(context, archiving, catalog, command.clone())?;
         let mut pairings =
             once_chosen!(self.serve(groups, requests)).credentials.pairings().clone();
-        if !wants_keys {
+        if let RegionCommand::Issued(region) = command {
+            let issued = pairings.peers.remove(&region).and_then(|it| it.issued);
+            pairings = Pairings {
+                peers: [(region, Pairing { issued, ..Pairing::default() })].into(),
+                ..Pairings::default()
+            };
+        } else if command != RegionCommand::Fetch {
             pairings.peers.values_mut().flat_map(|it| &mut it.tls).for_each(|tls| tls.key.clear());
         }
         Ok(requests.answer_admin(caller, &AdminAnswer::Regions(Box::new(pairings))))

@@ -3,7 +3,7 @@
 use forebay_core::changes::Body;
 use forebay_core::changes::Cause;
 use forebay_core::digest::Digest;
-use forebay_core::global::{Content, Resync, Versioned};
+use forebay_core::global::{Resync, Versioned};
 use forebay_core::message::{ArchivedGlobalRequest, ChangeReply};
 use forebay_core::planted::{self, Bug};
 use forebay_storage::store::{Current, GroupOrdinal, Visit};
@@ -12,7 +12,7 @@ use super::Items;
 use super::feed::{NotLogged, unfit};
 use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, place_of, version};
 use super::rows::{Batch, StoredRows};
-use super::sweep::slice;
+use super::sweep::{slice, slice_up_to};
 use crate::partition::{Blocked, ItemWrite, Partition, completed};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
@@ -62,12 +62,24 @@ impl Items {
                 reply.version = version(groups, group)?;
                 reply.next = slice(groups, caller, group, after, |key, value| {
                     reply.count += (key.len() + value.len()) as u64;
-                    let (value, mut hashed) = (Versioned::of(value), Vec::new());
-                    let hash = value.item().map(|item| Digest::of(key, item).to_bytes());
-                    let content = hash.as_ref().map_or(value.content, |hash| Content::Item(hash));
-                    Versioned { content, ..value }.encode(&mut hashed);
-                    reply.rows.push((key.to_vec(), hashed));
+                    reply.rows.push((key.to_vec(), Versioned::of(value).hashed(key)));
                 })?;
+                Ok(())
+            }
+            ArchivedGlobalRequest::Sums { after, ends } => {
+                let last =
+                    ends.last().filter(|last| ends.len() <= ROWS_MAX && last[..] > after[..]);
+                let range = (
+                    &after[..],
+                    Some(&last.ok_or_else(|| unfit("the key ranges are invalid"))?[..]),
+                );
+                let mut sums = vec![Digest::EMPTY; ends.len()];
+                reply.next = slice_up_to(groups, caller, group, range, |key, value| {
+                    let at = ends[..ends.len() - 1].partition_point(|end| end[..] < *key);
+                    sums[at] += Digest::of(key, &Versioned::of(value).hashed(key));
+                    Visit::Continue
+                })?;
+                reply.records = sums.iter().map(|it| it.0.to_le_bytes().to_vec()).collect();
                 Ok(())
             }
         }

@@ -52,7 +52,7 @@ pub(super) fn slice(
 }
 
 /// Like [`slice()`], up to and including the key `end`, which it returns if no row is left.
-fn slice_up_to(
+pub(super) fn slice_up_to(
     groups: &mut Groups,
     caller: Caller,
     group: GroupOrdinal,

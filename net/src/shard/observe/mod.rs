@@ -129,6 +129,8 @@ impl Shard {
         let feature_tables =
             self.control.system.leader().map_or(0, |lead| lead.deriving.listed_count());
         metrics.feature_tables.set(feature_tables as u64);
+        let pairings = self.control.system.leader().map(|lead| lead.credentials.pairings());
+        metrics.paired_regions.set(pairings.map_or(0, |it| it.peers.len() as u64));
         let is_ready = metrics.phase() == ShardPhase::Recovering && self.is_ready();
         let has_joined = metrics.clusterless_since_boottime_nanoseconds.get() > 0
             && self.groups.cluster().is_some();

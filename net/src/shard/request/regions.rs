@@ -49,7 +49,9 @@ pub(super) fn authorize(
                     ArchivedGlobalRequest::Replicate { peer, .. } => {
                         regions.and_then(|it| it.region_of(peer.to_native())) == Some(region)
                     }
-                    ArchivedGlobalRequest::Hashes { .. } => true,
+                    ArchivedGlobalRequest::Hashes { .. } | ArchivedGlobalRequest::Sums { .. } => {
+                        true
+                    }
                     ArchivedGlobalRequest::Ship { .. } | ArchivedGlobalRequest::Copied { .. } => {
                         false
                     }

@@ -103,7 +103,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
             }
             let tls =
                 issued.as_deref().map(|directory| read_issued(directory, &own)).transpose()?;
-            let mut pairing = Pairing { nodes: nodes.into_addresses(), tls, cluster_id: None };
+            let mut pairing = Pairing { nodes: nodes.into_addresses(), tls, ..Pairing::default() };
             pairing.cluster_id = check(&pairing, &own, &describe(node)?)?;
             RegionCommand::Add(region.clone(), pairing)
         }
@@ -159,9 +159,9 @@ fn check(
 }
 
 fn as_json(pairings: &Pairings) -> serde_json::Value {
-    let peers = pairings.peers.iter().map(|(region, Pairing { nodes, tls, .. })| {
+    let peers = pairings.peers.iter().map(|(region, Pairing { nodes, tls, current_nodes, .. })| {
         let ends = tls.as_ref().and_then(|it| it.ends_unix_seconds);
-        serde_json::json!({ "region": region, "nodes": nodes, "tls": tls.is_some(), "certificate_ends_unix_seconds": ends })
+        serde_json::json!({ "region": region, "nodes": nodes, "current_nodes": current_nodes, "tls": tls.is_some(), "certificate_ends_unix_seconds": ends })
     });
     serde_json::json!({ "name": pairings.name, "peers": peers.collect::<Vec<_>>(), "deletes_removed": pairings.deletes_removed })
 }
@@ -171,10 +171,17 @@ fn as_table(pairings: &Pairings) -> String {
         return "this cluster has no region name; `forebay admin regions name` gives it one\n"
             .to_owned();
     };
-    let row = |(region, Pairing { nodes, tls, .. }): (&String, &Pairing)| {
+    let row = |(region, Pairing { nodes, tls, current_nodes, .. }): (&String, &Pairing)| {
+        let nodes = if current_nodes.is_empty() { nodes } else { current_nodes };
+        let authorities = tls.as_ref().map_or(0, |it| tls::validities(&it.authority).len());
         let ends =
             tls.as_ref().map(|it| it.ends_unix_seconds.map_or("?".to_owned(), calendar::utc));
-        vec![region.clone(), nodes.join(","), ends.unwrap_or("(plain text)".to_owned())]
+        vec![
+            region.clone(),
+            nodes.join(","),
+            ends.unwrap_or("(plain text)".to_owned()),
+            authorities.to_string(),
+        ]
     };
     let mut text = format!("this cluster is the region {name}\n");
     text.extend(
@@ -183,7 +190,7 @@ fn as_table(pairings: &Pairings) -> String {
     block(
         &mut text,
         "paired with",
-        &["region", "nodes", "certificate expires"],
+        &["region", "nodes", "certificate expires", "CAs"],
         pairings.peers.iter().map(row).collect(),
     );
     text

@@ -422,6 +422,24 @@ const ALERTS: &[Alert] = &[
         "serves the DynamoDB API with a certificate that expires within two weeks. Replace it, then send SIGHUP.",
     ),
     soon(
+        "ForebayAuthorityEnds",
+        "1h",
+        "forebay_tls_authority_ends_unix_seconds - time() < 60 * 86400",
+        "trusts a CA that expires within 60 days. Rotate it, beginning with `forebay certs DIR --new-authority`.",
+    ),
+    soon(
+        "ForebayClientCertificateEnds",
+        "1h",
+        "forebay_tls_client_certificate_ends_unix_seconds - time() < 14 * 86400",
+        "has a client whose certificate expires within two weeks. Renew the one in the label `name`.",
+    ),
+    soon(
+        "ForebayRegionCertificateEnds",
+        "1h",
+        "forebay_indexer_region_certificate_ends_unix_seconds - time() < 14 * 86400",
+        "replicates with a certificate that expires within two weeks. Renew it in the other region.",
+    ),
+    soon(
         "ForebayCertificateEnds",
         "1h",
         "forebay_tls_certificate_ends_unix_seconds - time() < 14 * 86400",

@@ -22,12 +22,10 @@ use forebay_server::address::{self, resolve_each};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::key_file;
 
+use crate::common::certs::folders::{CLIENT, FILE, OPERATOR};
 use crate::common::{ArchiveArgs, certs, new_cluster_id};
 
-pub(super) const OPERATOR: &str = "certificates";
-pub(super) const FILE: &str = "forebay.toml";
 const ENVIRONMENT: &str = "operator.env";
-const CLIENT: &str = "client";
 const KEY_FILE: &str = "/etc/forebay/cluster-key";
 const AWS_CREDENTIALS: &str = "/etc/forebay/aws-credentials";
 
@@ -450,6 +448,41 @@ mod tests {
         let environment = fs::read_to_string(out.join(ENVIRONMENT)).unwrap();
         let nodes = "FOREBAY_NODE='10.0.0.1:4700,[fd00::2]:4700,db-3.example.com:4700'\n";
         assert!(environment.contains(nodes), "{environment}");
+    }
+
+    #[test]
+    fn a_rotation_of_the_ca_reaches_the_folders_of_the_servers_and_the_applications() {
+        let dir = tempfile::tempdir().unwrap();
+        let (out, source) = (dir.path().join("cluster"), dir.path().join("cluster").join(OPERATOR));
+        generate(&out, &["10.0.0.1", "10.0.0.2"]).unwrap();
+        let certs = |line: &str| {
+            #[derive(clap::Parser)]
+            struct Line {
+                #[command(flatten)]
+                args: crate::cli::certs::Args,
+            }
+            let words = ["certs", source.to_str().unwrap()].into_iter().chain(line.split(' '));
+            crate::cli::certs::run(&<Line as clap::Parser>::parse_from(words).args)
+        };
+        for line in ["--region us", "--new-authority", "a b client operator --client app --renew"] {
+            certs(line).unwrap();
+        }
+        assert!(certs("--end-old-authority").unwrap_err().message.contains("region.us.pem"));
+        certs("--region us --renew").and_then(|()| certs("--end-old-authority")).unwrap();
+        for (copy, original) in [
+            ("10.0.0.1/a.pem", "a.pem"),
+            ("10.0.0.2/b.key", "b.key"),
+            ("10.0.0.2/authority.pem", "authority.pem"),
+            ("10.0.0.2/region.us.pem", "region.us.pem"),
+            ("client/client.pem", "app.pem"),
+        ] {
+            assert!(
+                fs::read(out.join(copy)).unwrap() == fs::read(source.join(original)).unwrap(),
+                "{copy}"
+            );
+        }
+        ClientTls::in_directory(&out.join(CLIENT)).unwrap();
+        assert_eq!(fs::read_dir(out.join("10.0.0.1")).unwrap().count(), 6, "it has no other key");
     }
 
     #[test]

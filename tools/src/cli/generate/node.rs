@@ -14,9 +14,10 @@ use forebay_server::key_file;
 use toml::{Table, Value};
 
 use super::cluster::{
-    FILE, OPERATOR, Server, Size, bracketed, check_host, name, needs_ipv6, shell_word, zone_warning,
+    Server, Size, bracketed, check_host, name, needs_ipv6, shell_word, zone_warning,
 };
 use crate::common::certs;
+use crate::common::certs::folders::{self, FILE, OPERATOR};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -82,6 +83,8 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
         let _ = fs::remove_dir_all(&folder);
         Failure::new(Exit::Other, format!("{}: {error}", folder.display()))
     })?;
+    // It also needs the other regions' certificates.
+    folders::update(&certificates)?;
     Ok(zone_warning(zones.iter().copied().chain([az]))
         + &remaining_commands(out, &server, like, &own))
 }

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use forebay_net::tls::{ClientTls, TlsFiles};
+use forebay_net::client::tls::Credentials;
+use forebay_net::tls::{ClientTls, REGION_PREFIX, TlsFiles, certificates_in};
 use forebay_server::exit::{Exit, Failure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
@@ -21,7 +22,6 @@ use super::{AUTHORITY_DAYS, failed, generate, valid_for, write};
 /// The whole subject of a CA that an earlier release made.
 const NAME: &str = "forebay authority";
 const OLD_KEY: &str = "authority.old.key";
-const END: &str = "-----END CERTIFICATE-----";
 
 /// The subject of a new CA. Verifiers look an issuer up by its subject, so two CAs must not share one.
 fn subject(pair: &KeyPair) -> String {
@@ -84,20 +84,21 @@ fn read(pem: &Path) -> Result<String, Failure> {
 fn signing(directory: &Path) -> Result<(String, KeyPair), Failure> {
     let (pem, key_path) = files(directory);
     let (text, pair) = (read(&pem)?, key(&key_path)?);
-    match certificates(&text).into_iter().find(|one| contains(one, pair.public_key_raw())) {
+    match certificates_in(&text).into_iter().find(|one| contains(one, pair.public_key_raw())) {
         Some(own) => Ok((own.to_owned(), pair)),
         None => Err(failed(&pem, "no certificate in this file matches authority.key")),
     }
 }
 
-/// The certificates of a file, each as it stands there.
-fn certificates(text: &str) -> Vec<&str> {
-    text.split_inclusive(END).map(str::trim).filter(|one| one.ends_with(END)).collect()
+/// Whether `forebay certs` has made all CAs in this file.
+pub(super) fn is_own(pem: &Path) -> bool {
+    read(pem)
+        .is_ok_and(|text| certificates_in(&text).iter().all(|it| contains(it, NAME.as_bytes())))
 }
 
 /// Whether the file still holds the old CA as well.
 pub(crate) fn is_one_of_two(pem: &Path) -> bool {
-    std::fs::read_to_string(pem).is_ok_and(|text| certificates(&text).len() > 1)
+    std::fs::read_to_string(pem).is_ok_and(|text| certificates_in(&text).len() > 1)
 }
 
 /// Adds a new CA, which signs from now on. Both are trusted.
@@ -105,7 +106,7 @@ pub(crate) fn add(directory: &Path) -> Result<(), Failure> {
     let (pem, key_path) = files(directory);
     let (text, (old, old_pair)) = (read(&pem)?, signing(directory)?);
     // If the CA that signs is not the first, an earlier call was interrupted before it wrote the new key.
-    if matches!(certificates(&text)[..], [first, _, ..] if first == old) {
+    if matches!(certificates_in(&text)[..], [first, _, ..] if first == old) {
         let message = format!(
             "{} already has a new CA beside the old one; nothing was changed. Renew all certificates (--renew) and \
              finish with --end-old-authority before you make another",
@@ -139,7 +140,11 @@ pub(crate) fn end_old(directory: &Path) -> Result<(), Failure> {
     let refused = holders(directory)?.into_iter().find_map(|name| {
         let files =
             TlsFiles { authority: alone.clone(), ..TlsFiles::in_directory(directory, &name) };
-        Some((name, ClientTls::read(&files).err()?))
+        let checked = match name.starts_with(REGION_PREFIX) {
+            true => Credentials::check_region(&files),
+            false => ClientTls::read(&files).map(drop),
+        };
+        Some((name, checked.err()?))
     });
     if let Some((name, error)) = refused {
         let _ = std::fs::remove_file(&alone);
@@ -156,7 +161,7 @@ pub(crate) fn end_old(directory: &Path) -> Result<(), Failure> {
 }
 
 /// The names of the certificates in the directory.
-fn holders(directory: &Path) -> Result<Vec<String>, Failure> {
+pub(super) fn holders(directory: &Path) -> Result<Vec<String>, Failure> {
     let entries = std::fs::read_dir(directory).map_err(|error| failed(directory, error))?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut names: Vec<String> =

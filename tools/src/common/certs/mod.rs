@@ -13,6 +13,7 @@
 //! renewed. Certificates from another CA work too, if they have these names.
 
 pub(crate) mod ca;
+pub(crate) mod folders;
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -162,10 +163,15 @@ pub(crate) fn make_for(
             _ => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         valid_for(&mut params, days);
-        let key = generate(&path)?;
+        // Another region fetches its renewed certificate by itself, but never a key.
+        let key_path = directory.join(format!("{name}.key"));
+        let kept =
+            std::fs::read_to_string(&key_path).ok().filter(|_| role.is_none() && path.exists());
+        let key =
+            kept.and_then(|it| KeyPair::from_pem(&it).ok()).map_or_else(|| generate(&path), Ok)?;
         let certificate = params.signed_by(&key, &issuer).map_err(|error| failed(&path, error))?;
         // The key first: a certificate that is there has its key.
-        write(&directory.join(format!("{name}.key")), &key.serialize_pem(), true)?;
+        write(&key_path, &key.serialize_pem(), true)?;
         write(&path, &certificate.pem(), false)?;
         made.push(path);
     }

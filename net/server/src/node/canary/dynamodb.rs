@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use forebay_dynamodb::auth::{Secret, signed_request};
 use forebay_net::client::Item;
@@ -22,6 +23,8 @@ use crate::{address, admin_client};
 
 /// The responses to a canary's requests are far smaller.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// An open connection outlives an expired certificate, so it is replaced at this age.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Which certificate an HTTPS endpoint must have.
 #[derive(Clone, Debug)]
@@ -63,7 +66,8 @@ pub(super) struct Api {
     trust: Trust,
     /// The node from whose address the URL was derived. HTTP does not identify the cluster, so that node must.
     node: Option<SocketAddr>,
-    idle: Mutex<Option<Box<dyn Stream>>>,
+    /// With the time when it was opened.
+    idle: Mutex<Option<(Box<dyn Stream>, Instant)>>,
 }
 
 impl canary::Api for Api {
@@ -120,11 +124,14 @@ impl Api {
     }
 
     fn exchange(&self, request: &str) -> io::Result<(u16, Vec<u8>)> {
-        let idle = lock(&self.idle).take();
-        let mut stream = idle.map_or_else(|| self.connect(), Ok)?;
+        let idle = lock(&self.idle).take().filter(|it| it.1.elapsed() < CONNECTION_AGE_MAX);
+        let (mut stream, opened_at) = match idle {
+            Some(idle) => idle,
+            None => (self.connect()?, Instant::now()),
+        };
         stream.write_all(request.as_bytes())?;
         let (status, body, is_last) = read_response(&mut stream, RESPONSE_BYTES_MAX)?;
-        *lock(&self.idle) = (!is_last).then_some(stream);
+        *lock(&self.idle) = (!is_last).then_some((stream, opened_at));
         Ok((status, body))
     }
 

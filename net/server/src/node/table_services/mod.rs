@@ -10,8 +10,10 @@
 //! |---|---|
 //! | `shards` | the services' transport |
 //! | `regions` | its clients of other regions |
+//! | `pairings` | keeps the other regions' nodes and certificates current |
 //! | `report` | health, status and metrics |
 
+mod pairings;
 mod regions;
 mod report;
 mod shards;
@@ -61,7 +63,9 @@ impl TableServices {
     pub(crate) fn step(&mut self, nodes: &[&Node]) {
         let Some(config) = &self.config else { return };
         self.running.retain(|at, _| nodes.iter().any(|node| node.native_addrs()[0] == *at));
-        let has_work = |shard: &Arc<ShardMetrics>| has_features(shard) || has_transactions(shard);
+        let has_work = |shard: &Arc<ShardMetrics>| {
+            has_features(shard) || has_transactions(shard) || shard.paired_regions.get() > 0
+        };
         for node in nodes.iter().filter(|node| node.metrics().iter().any(has_work)) {
             self.running.entry(node.native_addrs()[0]).or_insert_with(|| start(config, node));
         }
@@ -94,11 +98,13 @@ fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
         let (natives, own, metrics) = (natives.clone(), own.to_vec(), metrics.to_vec());
         let (stop, mut stopped) = oneshot::channel();
         let (report, failed) = (Arc::clone(&report), Arc::clone(&report));
+        let authority = config.tls.as_ref().map(|it| it.authority.clone());
         let work = move || {
             block_on(async {
                 let shards = Shards::new(natives.clone(), own.clone(), Arc::clone(&metrics[0]));
                 tokio::select! {
                     () = run(shards, options, &metrics, (&report, worker)) => {}
+                    () = pairings::keep_current((own[0], &metrics[0]), authority.as_deref(), &report), if worker == 0 => {}
                     _ = &mut stopped => {}
                 }
                 Ok(())

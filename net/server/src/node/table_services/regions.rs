@@ -57,7 +57,7 @@ impl Regions {
 
     fn follow(&self, Pairings { peers, .. }: Pairings) {
         let mut by_name = self.by_name.borrow_mut();
-        by_name.retain(|name, region| peers.get(name) == Some(&region.pairing));
+        by_name.retain(|name, region| peers.get(name).is_some_and(|it| region.serves(it)));
         for (name, pairing) in peers {
             // The command that stored a pairing has checked its certificate.
             if !by_name.contains_key(&name)

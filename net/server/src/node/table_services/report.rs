@@ -22,6 +22,8 @@ struct State {
     /// Empty unless this node leads the system group.
     coordinator: CoordinatorStats,
     recovery: RecoveryStats,
+    /// When the certificate for each paired region expires. Empty unless this node leads the system group.
+    certificates: Vec<(String, u64)>,
     /// Why the thread waits for its restart.
     failure: Option<String>,
 }
@@ -44,6 +46,7 @@ impl Report {
                     .or_insert_with(|| table.clone());
             }
         }
+        sum.certificates = threads.values().flat_map(|it| it.certificates.clone()).collect();
         sum.pump.tables = tables.into_values().collect();
         sum.coordinator = threads.get(&0).map(|it| it.coordinator.clone()).unwrap_or_default();
         sum
@@ -56,7 +59,13 @@ impl Report {
         coordinator: CoordinatorStats,
         recovery: RecoveryStats,
     ) {
-        self.threads().insert(worker, State { pump, coordinator, recovery, failure: None });
+        let mut threads = self.threads();
+        let state = threads.entry(worker).or_default();
+        *state = State { pump, coordinator, recovery, failure: None, ..std::mem::take(state) };
+    }
+
+    pub(super) fn set_certificates(&self, certificates: Vec<(String, u64)>) {
+        self.threads().entry(0).or_default().certificates = certificates;
     }
 
     pub(super) fn set_failure(&self, worker: usize, failure: Option<String>) {
@@ -143,6 +152,10 @@ impl RoleSource for Report {
                 .map(|(table, region, it)| of_peer(table, region, value(it)))
                 .collect()
         };
+        let certificates = state.certificates.iter().map(|(region, ends_at)| Labelled {
+            labels: vec![("region", region.clone())],
+            value: *ends_at,
+        });
         let RecoveryStats { committed, aborted } = state.recovery;
         let recovered = [("committed", committed), ("aborted", aborted)]
             .map(|(outcome, value)| Labelled { labels: vec![("outcome", outcome.into())], value });
@@ -153,6 +166,11 @@ impl RoleSource for Report {
                 "problems",
                 "Whether work on indexes, streams, TTL or transactions is failing on this node",
                 vec![Labelled { labels: Vec::new(), value: problems }],
+            ),
+            gauge(
+                "region_certificate_ends_unix_seconds",
+                "When the certificate that a paired region has issued for this one expires, in seconds since 1970",
+                certificates.collect(),
             ),
             gauge(
                 "lag_milliseconds",

@@ -259,7 +259,9 @@ impl Names<'_> {
                 _ => about("", &name),
             },
             AdminCommand::Regions(command) => match *command {
-                RegionCommand::Name(name) | RegionCommand::Remove(name) => about("", &name),
+                RegionCommand::Name(name)
+                | RegionCommand::Remove(name)
+                | RegionCommand::Update { region: name, .. } => about("", &name),
                 RegionCommand::Add(name, pairing) => {
                     about("", &format!("{name} at {}", pairing.nodes.join(",")))
                 }
