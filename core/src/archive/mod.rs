@@ -51,6 +51,29 @@ pub struct ArchiveSettings {
     pub verify_seconds: u64,
     /// The rate at which verification reads the archive.
     pub verify_bytes_per_second: u64,
+    /// The time between two reads of all objects, unless it is the default. Since cluster version 16.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub full_read_days: Option<u32>,
+}
+
+/// The default of [`ArchiveSettings::full_read_days`].
+pub const FULL_READ_DAYS: u32 = 7;
+
+/// The requests and bytes by which an object store charges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// PUT requests.
+    pub puts: u64,
+    /// GET requests.
+    pub gets: u64,
+    /// LIST requests, one for each page.
+    pub lists: u64,
+    /// DELETE requests.
+    pub deletes: u64,
+    /// The size of the objects that were put.
+    pub uploaded_bytes: u64,
+    /// The size of the objects that were read.
+    pub downloaded_bytes: u64,
 }
 
 /// The archive as the system group stores it.
@@ -127,6 +150,9 @@ pub struct ArchiverReport {
     /// Its keys and drives.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encryption: EncryptionReport,
+    /// Its requests to the archive, and the seconds in which it has counted them. Earlier releases do not count.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub traffic: Option<(Traffic, u64)>,
 }
 
 /// What a node has for encryption.
@@ -261,4 +287,7 @@ pub struct ArchiveState {
     /// In response to [`ArchiveCommand::Holds`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub holds: Vec<Hold>,
+    /// Cluster version 16 is active: every node enters its new backups in the archive's catalog.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub catalogs_backups: bool,
 }

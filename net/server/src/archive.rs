@@ -43,6 +43,7 @@ pub fn access(settings: ArchiveSettings, keys: Keys) -> Access {
         marker: None,
         keys,
         history: None,
+        traffic: Default::default(),
     }
 }
 
@@ -66,6 +67,7 @@ pub fn default_settings(url: String) -> ArchiveSettings {
         copy_bytes_per_second: pump.copy_bytes_per_second,
         verify_seconds: maintenance.verify_interval.as_secs(),
         verify_bytes_per_second: maintenance.bytes_per_second,
+        full_read_days: None,
     }
 }
 

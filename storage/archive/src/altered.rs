@@ -43,20 +43,20 @@ impl Archive {
         }
     }
 
-    /// Fails if [`Archive::tables`] has left a table out of `listed` for a corrupt definition: it may have any name.
+    /// Fails if [`Archive::tables_named`] has left a table out of `listed` for a corrupt definition: it may have this name.
     /// With an `id`, only that table counts.
     pub async fn check_listed(
         &self,
         cluster: Option<ClusterId>,
         listed: &[ArchivedTable],
-        id: Option<u64>,
+        (name, id): (&str, Option<u64>),
     ) -> Result<(), Error> {
         if self.store.keys.keyring.is_empty() {
             return Ok(());
         }
         let listed: BTreeSet<_> = listed.iter().map(|it| it.key).collect();
         for cluster in self.clusters_or(cluster).await? {
-            for key in self.folder(cluster).table_keys().await? {
+            for key in self.folder(cluster).table_keys_named(Some(name)).await? {
                 if !listed.contains(&key) && id.is_none_or(|id| id == key.id) {
                     self.table_folder(key)
                         .check_definition("put it back, or name another table with --table-id")

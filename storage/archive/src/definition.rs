@@ -99,9 +99,18 @@ impl Archive {
     /// The tables of one cluster or of all, deleted ones too, by name and then by time of creation. A table without an
     /// intact definition is logged and left out.
     pub async fn tables(&self, cluster: Option<ClusterId>) -> Result<Vec<ArchivedTable>, Error> {
+        self.tables_named(cluster, None).await
+    }
+
+    /// The same, but it need not read the tables that have another name.
+    pub async fn tables_named(
+        &self,
+        cluster: Option<ClusterId>,
+        name: Option<&str>,
+    ) -> Result<Vec<ArchivedTable>, Error> {
         let mut tables = Vec::new();
         for cluster in self.clusters_or(cluster).await? {
-            let keys = stream::iter(self.folder(cluster).table_keys().await?);
+            let keys = stream::iter(self.folder(cluster).table_keys_named(name).await?);
             let mut found = keys.map(|key| self.table(key)).buffered(REQUESTS_MAX);
             while let Some(table) = found.next().await {
                 match table {

@@ -9,6 +9,7 @@ use crate::archive::Archive;
 use crate::error::{Error, time};
 use crate::findings::Finding;
 use crate::folders::TableFolder;
+use crate::format::json;
 use crate::layout::{Folder, Name};
 use crate::store::DELETIONS_MAX;
 use crate::timeline::Timeline;
@@ -51,7 +52,7 @@ impl Archive {
                 || self.table_folder(key).has_snapshot_objects().await?)
         {
             let marker = key.path(Folder::Expired, self.store.name_at(before_micros));
-            self.store.put(&marker, &[]).await?;
+            self.store.put(&marker, &json::encode(&self.runtime().now_micros())).await?;
         }
         // Rule (pins): they are listed after the marker is stored.
         let pinned_micros = self.table_folder(key).pinned_micros().await?;
@@ -125,6 +126,15 @@ impl Archive {
 }
 
 impl TableFolder<'_> {
+    /// The time of the snapshot that retention has last read in full, and when it did so. Earlier releases do not say.
+    pub(crate) async fn read_for_expiry(self) -> Option<(u64, u64)> {
+        let marker = self.store.names(&self.key.folder(Folder::Expired)).await.ok()?.pop()?;
+        Some((
+            marker.micros,
+            self.store.get_json(&self.key.path(Folder::Expired, marker)).await.ok()?,
+        ))
+    }
+
     async fn has_snapshot_objects(self) -> Result<bool, Error> {
         Ok(!self.store.names(&self.key.folder(Folder::Snapshots)).await?.is_empty()
             || !self.store.names(&self.key.folder(Folder::Chunks)).await?.is_empty())

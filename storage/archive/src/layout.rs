@@ -12,7 +12,7 @@
 //! | `tables/TABLE/chunks/NAME/abandoned` | empty; these ranges must not be published | verification |
 //! | `tables/TABLE/verifications/NAME` | a verification's result; the newest counts | verification |
 //! | `tables/TABLE/findings/KEY` | a mismatch, lost records, or a corrupt snapshot | verification |
-//! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept | retention |
+//! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept; it may hold when the snapshot of that time was read | retention |
 //! | `tables/TABLE/skipped/FROM-UNTIL` | a wrong clock made the timestamps skip or repeat these times | maintenance, pump |
 //! | `tables/TABLE/recoveries/NAME` | a key range whose earlier runs do not count from the time in the name on, or whose recovery is pending. Since cluster version 16 | `admin recover` |
 //! | `heartbeats/NAME` | a [`Heartbeat`](crate::Heartbeat): idle partitions, none vouched for beyond the time in its name. Since cluster version 14 | pump |
@@ -26,6 +26,9 @@
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
 //! | `backup-chunks/ID/NAME/NUMBER` | its items; a large table's are in ranges, as above | backups |
 //! | `backups/ID.pinned`, `backup-chunks/ID/recipe-TIME` | the backup is restorable from the table's own objects; from which. Since cluster version 15, like the next two | backups |
+//! | `catalog/HASH.ID.TABLE`, `….BYTES` | empty; the backup is of this table, whose name has this hash; it is complete, with this size. Release 0.3.0 ignores it, like the next two | backups, maintenance |
+//! | `catalog/whole` | every backup has an entry, except those that this object lists. Since cluster version 16 | maintenance |
+//! | `table-names/TABLE.HASH` | empty; the table's name has this hash | maintenance |
 //! | `deletions/ID` | the intent to delete that backup, until its objects are gone. Release 0.3.0 ignores it | backups |
 //! | `pins/TABLE-TIME-OWNER` | the table's objects from that time on must stay, also in adopted folders; it holds its own time | backups, jobs |
 //! | `work/OWNER/…` | a large job's tasks, their results, and the regrouped log, until it ends | jobs |
@@ -37,10 +40,16 @@
 
 use std::fmt;
 
+use forebay_core::digest::Digest;
 pub use forebay_core::identity::ClusterId;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const HOUR_MICROS: u64 = 3_600_000_000;
+
+/// Stands for a table's name in paths, which are not encrypted.
+pub(crate) fn name_hash(name: &str) -> String {
+    format!("{:016x}", Digest::of(name.as_bytes(), &[]).0 as u64)
+}
 
 /// Identifies a table in an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -59,6 +59,7 @@ mod sort;
 mod status;
 mod store;
 mod table_list;
+mod table_names;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -69,7 +70,7 @@ mod work;
 mod writeback;
 
 pub use archive::{Archive, Limits};
-pub use backup::{Backup, Backups};
+pub use backup::{Backup, BackupFilter, Backups};
 pub use definition::{ArchivedTable, Definition};
 pub use error::Error;
 pub use findings::Mismatch;
@@ -81,7 +82,10 @@ pub use index::Index;
 pub use index::histories::HistoryChoice;
 pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};
-pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, RenewableKey};
+pub use objects::{
+    Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, PAGE_ENTRIES, RenewableKey,
+    TrafficCounter,
+};
 pub use owner::Owner;
 pub use pins::PinStatus;
 pub use reference::{Reference, Unsnapshotted, Verification};

@@ -9,7 +9,7 @@ use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
-use crate::backup::Backup;
+use crate::backup::{Backup, BackupFilter};
 use crate::error::Error;
 use crate::findings::{Finding, Mismatch};
 use crate::folders::TableFolder;
@@ -314,11 +314,14 @@ impl Reference<'_> {
     }
 
     /// Checks that the objects still hold all that the index says. An unreadable one does not stop the other checks.
-    pub async fn read_everything(&mut self) -> Result<(), Error> {
+    ///
+    /// It leaves out the snapshot that [`Reference::rebuild`] reads next. It also leaves out the snapshots and backups that
+    /// were read in full after `since_micros`: when they were written, or by retention.
+    pub async fn read_everything(&mut self, since_micros: Option<u64>) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
         let backups = self.read_manifests().await?;
         if self.stores_findings {
-            // The next week repeats what fails.
+            // The next full read repeats what fails.
             let _ = self.delete_abandoned(&backups).await;
         }
         let snapshots = self.timeline.index.snapshots.clone();
@@ -326,11 +329,25 @@ impl Reference<'_> {
         let mut spans = (0_u32..).map(|at| f64::from(at) / steps..f64::from(at + 1) / steps);
         let mut next_span = || spans.next().expect("it has no end");
         [_, self.span] = split(&self.span, 1.0 - 2.0 / steps);
-        let mut findings = match Box::pin(self.check_segments(next_span())).await {
+        let findings = match Box::pin(self.check_segments(next_span())).await {
             Ok(findings) => findings,
             Err(error) => self.note_unread("the log", error).map(|()| Vec::new())?,
         };
-        for snapshot in snapshots {
+        for finding in findings {
+            self.record(finding).await?;
+        }
+        let now_micros = archive.runtime().now_micros();
+        let is_recent =
+            |micros| since_micros.is_some_and(|since| since < micros && micros <= now_micros);
+        let expiry =
+            archive.table_folder(table).read_for_expiry().await.filter(|it| is_recent(it.1));
+        let (base, mut findings) = (self.rebuilt_snapshot(), Vec::new());
+        let is_read = |name: Name| {
+            Some(name) == base
+                || is_recent(name.micros)
+                || expiry.is_some_and(|it| it.0 == name.micros)
+        };
+        for snapshot in snapshots.into_iter().filter(|it| !is_read(it.name)) {
             let stored = snapshot.stored_in(&table.folder(Folder::Chunks));
             match stored.check(archive, self.work, next_span()).await {
                 Err(error) if error.is_loss_in(&stored.folder) => {
@@ -344,10 +361,17 @@ impl Reference<'_> {
         for finding in findings {
             self.record(finding).await?;
         }
-        for backup in &backups {
+        for backup in backups.iter().filter(|it| !it.is_complete() || !is_recent(it.created_micros))
+        {
             self.check_backup(backup, next_span()).await?;
         }
         Ok(())
+    }
+
+    /// The snapshot of which a rebuild reads and checks all items.
+    fn rebuilt_snapshot(&self) -> Option<Name> {
+        let recipe = self.timeline.recipe(self.timeline.latest_micros()?).ok()?;
+        recipe.lineages.iter().all(|it| it.starts_at_snapshot).then_some(recipe.snapshot?.name)
     }
 
     /// Notes an object that the store or the keys keep from being read, and returns any other error.
@@ -369,7 +393,13 @@ impl Reference<'_> {
     /// The table's backups. Another table's unreadable manifest does not concern it.
     async fn read_manifests(&mut self) -> Result<Vec<Backup>, Error> {
         let (archive, table, mut backups) = (self.archive, self.timeline.table, Vec::new());
-        for (id, manifest) in archive.backups_of(table.cluster).manifests().await? {
+        let definition = archive.table(table).await.ok();
+        let filter = BackupFilter {
+            table: definition.as_ref().map(|it| it.name()),
+            table_id: Some(table.id),
+            ..BackupFilter::default()
+        };
+        for (id, manifest) in archive.backups_of(table.cluster).manifests(filter).await? {
             match manifest {
                 Ok(backup) => backups.extend(Some(backup).filter(|it| it.table.key == table)),
                 Err(error) if !archive.is_backup_of(table, &id).await => {

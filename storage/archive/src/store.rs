@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::format::{FormatError, Keys, json};
 use crate::layout::Name;
 use crate::objects::retries::Retries;
-use crate::objects::{Entry, ObjectError, Objects};
+use crate::objects::{Entry, ObjectError, Objects, PAGE_ENTRIES};
 use crate::runtime::Runtime;
 
 /// Requests that one task has in flight, to hide the store's latency.
@@ -296,6 +296,28 @@ impl CheckedStore {
         let mut entries = self.request(folder, || self.objects.list(folder)).await?;
         entries.sort();
         Ok(entries)
+    }
+
+    /// The sorted names after `after` that begin with `prefix`, in a folder without subfolders. The listing may end once
+    /// it has `count_min`.
+    pub(crate) async fn list_range(
+        &self,
+        folder: &str,
+        (prefix, after): (&str, &str),
+        count_min: usize,
+    ) -> Result<Vec<String>, Error> {
+        let mut names: Vec<String> = Vec::new();
+        loop {
+            let after = names.last().map_or(after.max(prefix), String::as_str);
+            let mut page = self.request(folder, || self.objects.list_page(folder, after)).await?;
+            page.sort();
+            let is_last = page.len() < PAGE_ENTRIES
+                || page.last().is_some_and(|it| !it.name.starts_with(prefix));
+            names.extend(page.into_iter().map(|it| it.name).filter(|it| it.starts_with(prefix)));
+            if is_last || names.len() >= count_min {
+                return Ok(names);
+            }
+        }
     }
 
     /// The names in a folder, oldest first, without files that are not the archive's.

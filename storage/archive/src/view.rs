@@ -79,7 +79,7 @@ impl TableView {
             snapshots.last().map_or((0, 0), |it| (it.name.micros, it.stored_bytes));
         let all = self.logged.index.log_bytes_since(0)
             + snapshots.iter().map(|it| it.stored_bytes).sum::<u64>();
-        bytes + self.logged.index.log_bytes_since(micros) + if reads_everything { all } else { 0 }
+        self.logged.index.log_bytes_since(micros) + if reads_everything { all } else { bytes }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use forebay_core::archive::FULL_READ_DAYS;
 use forebay_core::size::ByteSize;
 use forebay_net::admin::ArchiveSettings;
 use serde::Deserialize;
@@ -24,6 +25,7 @@ pub(crate) struct FileArchive {
     backlog_bytes: Option<ByteSize>,
     copy_bytes_per_second: Option<ByteSize>,
     verify_seconds: Option<u32>,
+    full_read_days: Option<u32>,
     verify_bytes_per_second: Option<ByteSize>,
     #[serde(default)]
     allowed_buckets: Vec<String>,
@@ -76,6 +78,7 @@ impl FileArchive {
                 self.copy_bytes_per_second,
                 defaults.copy_bytes_per_second,
             ),
+            full_read_days: self.full_read_days.filter(|days| *days != FULL_READ_DAYS),
             verify_seconds: self.verify_seconds.map_or(defaults.verify_seconds, u64::from),
             verify_bytes_per_second: bytes(
                 self.verify_bytes_per_second,
@@ -100,6 +103,10 @@ impl FileArchive {
                 "interval_seconds must be 0.1 to 120",
             ),
             ((1..=36_500).contains(&settings.retention_days), "retention_days must be 1 to 36500"),
+            (
+                self.full_read_days.is_none_or(|it| (1..=36_500).contains(&it)),
+                "full_read_days must be 1 to 36500",
+            ),
             (settings.verify_seconds > 0, "verify_seconds must be at least 1"),
             (settings.backlog_bytes >= BACKLOG_BYTES_MIN, "backlog_bytes must be at least 1MiB"),
             (
@@ -157,6 +164,7 @@ mod tests {
             ("url = \"/a\"\ninterval_seconds = nan", "interval_seconds"),
             ("url = \"/a\"\nretention_days = 0", "retention_days"),
             ("url = \"/a\"\nbacklog_bytes = 5", "backlog_bytes"),
+            ("url = \"/a\"\nfull_read_days = 0", "full_read_days"),
         ] {
             let error = parse(&format!("[archive]\n{keys}")).unwrap_err();
             assert!(error.contains(needle), "no '{needle}' in: {error}");

@@ -248,6 +248,8 @@ pub(super) const ARCHIVE: &str = r#"
 # How often at most each table is rebuilt from the archive and compared with the live replicas, and at what rate.
 # verify_seconds = 3600
 # verify_bytes_per_second = "32MiB"
+# How often all objects are downloaded and checked, backups included. `forebay archive status` shows the cost.
+# full_read_days = 7
 # Where the DynamoDB API may export and import tables. Each node needs this list. Default: nowhere.
 # allowed_buckets = ["s3://my-exports", "s3://my-bucket/imports"]
 "#;

@@ -42,6 +42,7 @@ pub use cluster::Shards;
 pub use crew::Coordinator;
 pub(crate) use crew::take_tasks;
 pub use deleted::flush_deleted;
+pub(crate) use maintenance::inventory::BACKUPS_PER_ROUND;
 pub use maintenance::{Maintenance, MaintenanceOptions, VerificationTask, Verifier};
 pub use marks::{backlog, describe_backlog, mark};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};

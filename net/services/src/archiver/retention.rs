@@ -84,6 +84,7 @@ pub(super) async fn expire_folder(
     let tables = archive.tables(Some(cluster)).await?;
     if tables.is_empty() {
         archive.folder(cluster).clear_heartbeats().await?;
+        archive.folder(cluster).update_table_names(&[]).await?;
     }
     for table in tables {
         if is_claimed().await? {

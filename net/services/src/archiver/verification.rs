@@ -33,6 +33,8 @@ impl SnapshotPolicy {
 pub struct VerifyOptions {
     /// Also read every older segment and snapshot, and the table's backups.
     pub reads_everything: bool,
+    /// Except for the snapshots and backups that were read in full after this time.
+    pub read_since_micros: Option<u64>,
     /// Store the result and findings, and ask the pumps for a new base where records are lost.
     pub stores_result: bool,
     /// Write a snapshot if one is due.
@@ -58,7 +60,7 @@ pub async fn verify_with(
 ) -> Result<Verification, Error> {
     let mut reference = archive.reference(table, options.stores_result, work).await?;
     if options.reads_everything {
-        Box::pin(reference.read_everything()).await?;
+        Box::pin(reference.read_everything(options.read_since_micros)).await?;
     }
     match options.snapshots {
         Some(policy) => reference.rebuild(Some(&|since| policy.is_due(since))).await?,

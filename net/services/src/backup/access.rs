@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use forebay_archive::{
     Archive, Bucket, HistoryChoice, Keys, Location, ObjectError, Objects, RenewableKey,
+    TrafficCounter,
 };
 use forebay_core::archive::ArchiveSettings;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
@@ -29,6 +30,8 @@ pub struct Access {
     pub keys: Keys,
     /// See [`Archive::choosing`].
     pub history: Option<HistoryChoice>,
+    /// Counts the requests of all threads.
+    pub traffic: TrafficCounter,
 }
 
 impl Access {
@@ -39,7 +42,7 @@ impl Access {
             self.variables.clone(),
             &self.s3_key,
         )?;
-        Ok(bucket.requiring(self.marker.as_deref()))
+        Ok(bucket.requiring(self.marker.as_deref()).counting(self.traffic.clone()))
     }
 
     /// The archive, for use on this thread.

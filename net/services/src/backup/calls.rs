@@ -11,7 +11,7 @@ use forebay_dynamodb::backup::{
     BackupAction, BackupCall, BackupDefect, BackupError, BackupFault, BackupInfo, BackupReply,
     RestorePoint,
 };
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 
 use super::restore::create_closed;
 use super::{Catalog, Result, of_archive};
@@ -58,16 +58,8 @@ impl Catalog {
                 vec![backup]
             }
             BackupAction::List { prefix, after, created, limit } => {
-                let is_wanted = |backup: &Backup| {
-                    let name = backup.table.name();
-                    let is_of_table =
-                        name == table || table.is_empty() && name.starts_with(&prefix);
-                    std::future::ready(
-                        is_of_table && created.contains(&(backup.created_micros / 1000)),
-                    )
-                };
-                let backups = self.backups(|id| *id > *after).await?.try_filter(is_wanted);
-                backups.take(limit.min(LISTED_MAX)).try_collect().await?
+                let table = Some(table.as_str()).filter(|it| !it.is_empty());
+                self.list((table, &prefix), after, created, limit.min(LISTED_MAX)).await?
             }
             BackupAction::Restore {
                 point,

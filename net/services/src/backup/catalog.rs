@@ -3,24 +3,20 @@
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ArchivedTable, Backup, ClusterId, Error, ObjectError, Recipe, Replay, TableKey,
-    Timeline, Work, timeout,
+    Archive, ArchivedTable, Backup, ClusterId, Error, Recipe, Replay, TableKey, Timeline, Work,
+    timeout,
 };
 use forebay_core::archive::Holder;
 use forebay_core::calendar::utc;
 use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
-use super::lineage::is_own;
 use super::{Result, SystemClient, of_archive, of_job};
 
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a call waits for the deletion of a backup's chunks.
 const DELETE_WAIT: Duration = Duration::from_secs(3);
-/// Manifests that are read at a time.
-const READS_MAX: usize = 16;
 /// An error names the newest windows only.
 const WINDOWS_SHOWN: usize = 5;
 
@@ -195,8 +191,8 @@ impl Catalog {
         if let Some(live) = live.as_ref().filter(|live| existed(live, time_micros)) {
             return Ok(live.clone());
         }
-        let mut tables = self.archive.tables(folder).await.map_err(of_archive)?;
-        self.archive.check_listed(folder, &tables, id).await.map_err(of_archive)?;
+        let mut tables = self.archive.tables_named(folder, Some(name)).await.map_err(of_archive)?;
+        self.archive.check_listed(folder, &tables, (name, id)).await.map_err(of_archive)?;
         tables.retain(|table| table.name() == name && id.is_none_or(|id| id == table.key.id));
         if tables.is_empty() {
             return live.ok_or_else(|| self.no_table(name));
@@ -215,50 +211,6 @@ impl Catalog {
             ),
         };
         BackupError::new(BackupFault::NoTable, message)
-    }
-
-    /// The backups whose ids `is_wanted` accepts, oldest first.
-    pub async fn backups(
-        &self,
-        is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<impl Stream<Item = Result<Backup>>> {
-        // `forebay archive verify` reports a corrupt or cold one.
-        let is_shown =
-            |it: &Result<Backup>| !matches!(it, Err(it) if it.fault == BackupFault::Corrupt);
-        Ok(self.manifests(is_wanted).await?.filter(move |it| std::future::ready(is_shown(it))))
-    }
-
-    /// Like [`Catalog::backups`], with an error for each unreadable manifest.
-    pub(super) async fn manifests(
-        &self,
-        is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<impl Stream<Item = Result<Backup>>> {
-        let ancestors = self.ancestors().await?;
-        let clusters = match self.cluster_id() {
-            Some(own) => ancestors.iter().map(|it| ClusterId(it.cluster_id)).chain([own]).collect(),
-            None => self.archive.clusters().await.map_err(of_archive)?,
-        };
-        let mut wanted = Vec::new();
-        for cluster in clusters {
-            let ids = self.archive.backups_of(cluster).ids().await.map_err(of_archive)?;
-            wanted.extend(ids.into_iter().filter(|id| is_wanted(id)).map(|id| (id, cluster)));
-        }
-        wanted.sort();
-        let read = async |(id, cluster): (String, ClusterId)| {
-            match self.archive.backup(Some(cluster), &id).await {
-                Ok(backup) => Some(Ok(backup)),
-                // It is being deleted.
-                Err(Error::UnknownBackup(_)) => None,
-                // Like a corrupt manifest, it must not hide the other backups.
-                Err(error @ Error::Store { source: ObjectError::Cold(_), .. }) => {
-                    Some(Err(BackupError::new(BackupFault::Corrupt, error.to_string())))
-                }
-                Err(error) => Some(Err(of_archive(error))),
-            }
-        };
-        let backups =
-            stream::iter(wanted).map(read).buffered(READS_MAX).filter_map(std::future::ready);
-        Ok(backups.try_filter(move |backup| std::future::ready(is_own(&ancestors, backup))))
     }
 
     /// In a cluster, maintenance deletes the rest of a large backup's chunks.
@@ -291,56 +243,6 @@ impl Catalog {
                 BackupFault::TableInUse,
                 format!("table {} is being created or deleted", table.name()),
             ),
-        })
-    }
-
-    /// The table's backup that has this id, or else this name.
-    pub async fn backup(&self, table: &str, wanted: &str) -> Result<Backup> {
-        let mut corrupt = None;
-        let mut backups = match self.archive.backup(self.cluster_id(), wanted).await {
-            Ok(backup) => vec![backup],
-            Err(Error::UnknownBackup(_)) => {
-                let mut named = Vec::new();
-                let mut all = std::pin::pin!(self.manifests(|_| true).await?);
-                while let Some(backup) = all.next().await {
-                    match backup {
-                        Ok(it) if it.name == wanted || it.id == wanted => named.push(it),
-                        Ok(_) => {}
-                        Err(error) if error.fault == BackupFault::Corrupt => {
-                            corrupt = Some(error.message);
-                        }
-                        Err(error) => return Err(error),
-                    }
-                }
-                named
-            }
-            Err(error) => return Err(of_archive(error)),
-        };
-        backups.retain(|backup| backup.table.name() == table);
-        if backups.len() > 1 {
-            let line = |it: &Backup| format!("\n  {}  {}", it.id, time(it.created_micros));
-            let lines: String = backups.iter().map(line).collect();
-            let message =
-                format!("table {table} has several backups named {wanted}; use an id:{lines}");
-            return Err(BackupError::new(BackupFault::Invalid, message));
-        }
-        // A corrupt manifest's name is unknown, so it may be the backup that was meant.
-        if let Some((found, cause)) = backups.first().zip(corrupt.as_ref())
-            && found.id != wanted
-        {
-            let message = format!(
-                "an unreadable backup may also be named {wanted}: {cause}. For the one of {}, use its id {}",
-                time(found.created_micros),
-                found.id
-            );
-            return Err(BackupError::new(BackupFault::Corrupt, message));
-        }
-        backups.pop().ok_or_else(|| {
-            let note =
-                corrupt.map(|it| format!(". That list lacks a backup: {it}")).unwrap_or_default();
-            let message =
-                format!("table {table} has no backup {wanted}; see `forebay backup list`{note}");
-            BackupError::new(BackupFault::NoBackup, message)
         })
     }
 }

@@ -57,6 +57,13 @@ impl Objects for Detached {
         self.send(folder, Objects::list)
     }
 
+    fn list_page<'a>(&'a self, folder: &'a str, after: &'a str) -> Response<'a, Vec<Entry>> {
+        let after = after.to_owned();
+        self.send(folder, |bucket, folder| {
+            Box::pin(async move { bucket.list_page(folder, &after).await })
+        })
+    }
+
     fn delete<'a>(&'a self, path: &'a str) -> Response<'a, ()> {
         self.send(path, Objects::delete)
     }

@@ -8,6 +8,7 @@
 //! | `transfer` | the API's exports and imports |
 //! | [`tasks`] | on every node: performs the tasks of large jobs |
 //! | `catalog` | finds a table's past state or a backup in the archive |
+//! | `listing` | lists backups, and finds one by its id or name |
 //! | `present` | finds the state with all acknowledged writes |
 //! | `lineage` | finds states and backups from before a fork |
 //! | `system`, `access`, `detached` | requests to the system group's leader; real archives and threads |
@@ -17,6 +18,7 @@ mod calls;
 mod catalog;
 mod detached;
 mod lineage;
+mod listing;
 mod present;
 pub mod restore;
 mod system;

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::access::on_job_thread;
 use super::transfer::{Buckets, Runner};
 use super::{Access, Catalog, Result, SystemClient, of_archive, time};
-use crate::archiver::{claiming, copy_backup, may_resume_backup, secure_backup};
+use crate::archiver::{BACKUPS_PER_ROUND, claiming, copy_backup, may_resume_backup, secure_backup};
 use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
 
 /// How long a backup first waits for the archive to reach its time. For a table that has opted out, that includes
@@ -44,7 +44,7 @@ struct Worker {
     backups: JobSet<(String, String)>,
     /// Their last errors, by id.
     errors: RefCell<BTreeMap<String, String>>,
-    /// The backups that the search need not read again.
+    /// The unfinished backups that the search need not read again.
     seen: RefCell<BTreeSet<String>>,
     /// The backups that cannot complete. A new leader checks them again, in case the archive was repaired.
     failed: RefCell<BTreeSet<String>>,
@@ -125,19 +125,38 @@ impl Worker {
 
     /// Never returns, because the previous leader may begin a backup after this node has started.
     async fn search(&self) {
-        loop {
+        let mut due_round = 0;
+        for round in 0.. {
             // The pump reports a failing store.
-            let _ = self.resume_backups().await;
+            if round >= due_round
+                && let Ok(count) = self.resume_backups().await
+            {
+                // A search lists all backups. With many of them, searches become rarer as the leadership lasts.
+                due_round = round + 1 + (count / BACKUPS_PER_ROUND).min(round / 2);
+            }
             let _ = self.release_stale_holds().await;
             sleep(SEARCH_INTERVAL).await;
         }
     }
 
-    /// Completes the backups that other nodes, or earlier runs of this one, have begun.
-    async fn resume_backups(&self) -> Result<()> {
+    /// Completes the backups that other nodes, or earlier runs of this one, have begun. Returns the number of all.
+    async fn resume_backups(&self) -> Result<usize> {
         let (catalog, shards) = (self.catalog()?, self.cluster.shards(self.id));
         let ancestors = catalog.ancestors().await?;
-        let manifests = catalog.manifests(|id| !self.seen.borrow().contains(id)).await?;
+        let (mut unfinished, mut count, mut ended) = (Vec::new(), 0, self.seen.borrow().clone());
+        for folder in catalog.folders(&ancestors).await? {
+            let states = catalog.archive.backups_of(folder).states().await.map_err(of_archive)?;
+            count += states.len();
+            unfinished.extend(
+                states
+                    .into_iter()
+                    .filter(|(_, is_complete)| !is_complete)
+                    .map(|(id, _)| (id, folder)),
+            );
+        }
+        unfinished.retain(|(id, _)| !ended.remove(id) && !self.seen.borrow().contains(id));
+        self.seen.borrow_mut().retain(|id| !ended.contains(id));
+        let manifests = catalog.manifests(&ancestors, unfinished);
         let holds = shards.holds().await.map_err(of_archive)?;
         // An unreadable manifest delays only its own backup.
         for backup in manifests.collect::<Vec<_>>().await.into_iter().flatten() {
@@ -165,7 +184,7 @@ impl Worker {
                 self.backups.start((backup.table.name().to_owned(), id));
             }
         }
-        Ok(())
+        Ok(count)
     }
 
     /// Releases the holds of jobs that have ended without doing so. A job's record precedes its hold.

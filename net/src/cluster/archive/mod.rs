@@ -154,6 +154,9 @@ impl Archiving {
         node_id: [u8; 16],
     ) -> Result<(), String> {
         context.require("the archive requires", ClusterVersion::FEEDS)?;
+        settings
+            .full_read_days
+            .take_if(|_| context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_err());
         // Its last report is of the configuration that it had before.
         self.reports.remove(&node_id);
         let Some(mut archive) = self.archive().cloned() else {
@@ -304,6 +307,7 @@ impl SystemState {
             encryption: self.credentials.encryption_state(),
             shares_tasks: self.context.check_version(ClusterVersion::RANGES).is_ok(),
             keeps_holds: true,
+            catalogs_backups: self.context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_ok(),
             ..ArchiveState::default()
         }
     }

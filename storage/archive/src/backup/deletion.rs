@@ -44,11 +44,18 @@ impl Backups<'_> {
 
     /// Records the intent, and deletes the manifests and the pin. It leaves the chunks to [`Backups::finish_deletion`].
     pub async fn forget(self, id: &str) -> Result<(), Error> {
-        let has_writers =
-            self.archive.backup(Some(self.cluster), id).await.is_ok_and(|it| !it.is_complete());
+        let backup = self.archive.backup(Some(self.cluster), id).await;
+        let has_writers = backup.as_ref().is_ok_and(|it| !it.is_complete());
         self.put_intent(id, has_writers).await?;
         for state in [BEGUN, PINNED, COMPLETE] {
             self.store.delete(&path(self.cluster, id, state)).await?;
+        }
+        if let Ok(backup) = backup {
+            // Maintenance deletes the entries that stay.
+            let _ = self
+                .store
+                .delete_all(vec![backup.entry_path(None), backup.entry_path(backup.stored_bytes())])
+                .await;
         }
         self.archive.folder(self.cluster).unpin(&Owner::Backup(id.to_owned())).await
     }
@@ -161,7 +168,7 @@ impl Backups<'_> {
         // Listed first, because a backup is recorded before its first chunk.
         let mut ids = with_objects().await?;
         if !ids.is_empty() {
-            self.ids().await?.iter().for_each(|id| _ = ids.remove(id));
+            self.states().await?.keys().for_each(|id| _ = ids.remove(id));
         }
         if ids.is_empty() {
             return Ok(Vec::new());

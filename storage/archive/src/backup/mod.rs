@@ -5,9 +5,13 @@
 //!          └─ a small one ───────────────────────────────────────────────────────────┘
 //! ```
 
+mod catalog;
 mod deletion;
 
+use std::collections::BTreeMap;
+
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
@@ -21,7 +25,9 @@ use crate::replay::{Recipe, Replay};
 use crate::snapshot::{Snapshot, Stored};
 use crate::store::CheckedStore;
 use crate::totals::Totals;
+use crate::transfers::TRANSFERS_MAX;
 use crate::work::Work;
+pub use catalog::BackupFilter;
 
 const BEGUN: &str = "begun";
 const PINNED: &str = "pinned";
@@ -54,6 +60,12 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Whether the text has the form of an id.
+    #[must_use]
+    pub fn is_id(text: &str) -> bool {
+        text.len() == 23 && text.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-')
+    }
+
     fn contents(&self) -> Option<&Snapshot> {
         self.contents.as_ref().or(self.ranges.as_ref())
     }
@@ -222,8 +234,7 @@ fn chunks_folder(cluster: ClusterId, id: &str) -> String {
 
 /// Ids come from users and become part of paths.
 fn check_id(id: &str) -> Result<(), Error> {
-    let is_valid = id.len() == 23 && id.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
-    if is_valid { Ok(()) } else { Err(Error::UnknownBackup(id.to_owned())) }
+    if Backup::is_id(id) { Ok(()) } else { Err(Error::UnknownBackup(id.to_owned())) }
 }
 
 /// Lists and deletes the backups of one cluster.
@@ -262,6 +273,7 @@ impl Archive {
             pinned_bytes: None,
         };
         self.store.put_json(&backup.path(BEGUN), &backup).await?;
+        self.store.put(&backup.entry_path(None), &[]).await?;
         Ok(backup)
     }
 
@@ -269,7 +281,8 @@ impl Archive {
     pub async fn backups(&self, cluster: Option<ClusterId>) -> Result<Vec<Backup>, Error> {
         let mut backups = Vec::new();
         for cluster in self.clusters_or(cluster).await? {
-            for (_, manifest) in self.backups_of(cluster).manifests().await? {
+            for (_, manifest) in self.backups_of(cluster).manifests(BackupFilter::default()).await?
+            {
                 match manifest {
                     Err(error @ Error::Corrupt { .. }) => {
                         tracing::warn!(%error, "skipping a backup")
@@ -305,11 +318,17 @@ impl Archive {
 }
 
 impl Backups<'_> {
-    /// Each of a cluster's backups with its id, or the lasting reason why its manifest is unreadable.
-    pub async fn manifests(self) -> Result<Vec<(String, Result<Backup, Error>)>, Error> {
-        let mut manifests = Vec::new();
-        for id in self.ids().await? {
-            match self.archive.backup(Some(self.cluster), &id).await {
+    /// Each [candidate](Backups::candidates) with its id, or the lasting reason why its manifest is unreadable.
+    pub async fn manifests(self, filter: BackupFilter<'_>) -> Result<Manifests, Error> {
+        self.read_manifests(self.candidates(filter).await?).await
+    }
+
+    async fn read_manifests(self, ids: Vec<String>) -> Result<Manifests, Error> {
+        let read = async |id: String| (self.archive.backup(Some(self.cluster), &id).await, id);
+        let (mut reads, mut manifests) =
+            (stream::iter(ids).map(&read).buffered(TRANSFERS_MAX), Vec::new());
+        while let Some((manifest, id)) = reads.next().await {
+            match manifest {
                 Err(Error::UnknownBackup(_)) => {}
                 Err(error) if error.is_transient() => return Err(error),
                 manifest => manifests.push((id, manifest)),
@@ -318,14 +337,21 @@ impl Backups<'_> {
         Ok(manifests)
     }
 
-    /// The ids of a cluster's backups, which sort by the time of creation.
-    pub async fn ids(self) -> Result<Vec<String>, Error> {
+    /// The ids of a cluster's backups, which sort by the time of creation, each with whether it is complete.
+    pub async fn states(self) -> Result<BTreeMap<String, bool>, Error> {
         let entries = self.store.list(&format!("{}/backups", self.cluster)).await?;
-        // An earlier release leaves that object when it deletes a backup.
-        let entries = entries.iter().filter(|entry| !entry.name.ends_with(PINNED));
-        let ids = entries.filter_map(|entry| Some(entry.name.split_once('.')?.0.to_owned()));
-        let mut ids: Vec<_> = ids.collect();
-        ids.dedup();
-        Ok(ids)
+        Ok(states_of(&Vec::from_iter(entries.into_iter().map(|it| it.name))))
     }
+}
+
+type Manifests = Vec<(String, Result<Backup, Error>)>;
+
+fn states_of(names: &[String]) -> BTreeMap<String, bool> {
+    let mut states = BTreeMap::new();
+    // An earlier release leaves the pinned manifest when it deletes a backup.
+    for (id, state) in names.iter().filter_map(|it| it.split_once('.')).filter(|it| it.1 != PINNED)
+    {
+        *states.entry(id.to_owned()).or_default() |= state == COMPLETE;
+    }
+    states
 }

@@ -3,10 +3,15 @@
 mod bucket;
 mod memory;
 pub(crate) mod retries;
+mod traffic;
 
 pub use bucket::{Bucket, Location, RenewableKey};
 use futures_util::future::LocalBoxFuture;
 pub use memory::MemoryObjects;
+pub use traffic::TrafficCounter;
+
+/// The most entries that one request to S3 lists.
+pub const PAGE_ENTRIES: usize = 1000;
 
 /// Why an operation on the object store failed. A put or delete may have taken effect nevertheless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,6 +59,16 @@ pub trait Objects {
     /// The objects and folders directly in `folder`, in any order. The root is `""`; an absent folder is empty.
     fn list<'a>(&'a self, folder: &'a str) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>>;
 
+    /// The next objects after the name `after`, in a folder without subfolders: all, or at least the first
+    /// [`PAGE_ENTRIES`]. They may be in any order.
+    fn list_page<'a>(
+        &'a self,
+        folder: &'a str,
+        after: &'a str,
+    ) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>> {
+        Box::pin(list_after(self, folder, after))
+    }
+
     /// Deletes an object. It succeeds if there is none.
     fn delete<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<(), ObjectError>>;
 
@@ -61,4 +76,14 @@ pub trait Objects {
     fn delete_in_bulk<'a>(&'a self, _paths: &'a [String]) -> LocalBoxFuture<'a, bool> {
         Box::pin(async { false })
     }
+}
+
+async fn list_after(
+    objects: &(impl Objects + ?Sized),
+    folder: &str,
+    after: &str,
+) -> Result<Vec<Entry>, ObjectError> {
+    let mut entries = objects.list(folder).await?;
+    entries.retain(|it| *it.name > *after);
+    Ok(entries)
 }

@@ -65,7 +65,7 @@ fn an_archive_of_version_1_opens() {
         assert_eq!(archive.stored_index(TABLE).await.unwrap().runs.len(), 3);
         let stored = archive.status(table).await.unwrap().verification.unwrap();
         let mut reference = archive.reference(TABLE, true, None).await.unwrap();
-        reference.read_everything().await.unwrap();
+        reference.read_everything(None).await.unwrap();
         reference.rebuild(None).await.unwrap();
         let (verification, _) = reference.finish();
         assert!(verification.is_ok() && verification.compared_partitions == 3, "{verification:?}");

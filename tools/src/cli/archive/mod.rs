@@ -1,6 +1,7 @@
 //! `archive`: shows, verifies and controls an archive, through its cluster or without one.
 
 mod clean;
+mod cost;
 mod status;
 mod verify;
 
@@ -53,7 +54,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Show each table's restorable times, lag, gaps, size and last verification
+    /// Show each table's restorable times, lag, gaps, size and last verification, and the archive's cost
     #[command(after_help = EXAMPLES)]
     Status(Reading),
     /// Read every object, rebuild each table, and compare it with the digests that its partitions logged
@@ -384,6 +385,10 @@ impl Source {
             );
             let remembered = self.live.iter().flat_map(|it| it.archived.tables());
             keys.extend(remembered.map(|(id, _)| (TableKey { cluster, id }, true)));
+            let others = archive.folder(cluster).tables_not_named(name).await?;
+            keys.retain(|key, _| {
+                !others.contains(&key.id) || name == Some(&format!("{:016x}", key.id))
+            });
             for (key, is_remembered) in keys {
                 let vanished = is_remembered.then_some(Err(Error::UnknownTable(key.id)));
                 let Some(table) = archive.table_unless_empty(key).await.transpose().or(vanished)

@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use forebay_archive::{Archive, ClusterId, GapCause, Owner, TableKey};
+use forebay_core::archive::FULL_READ_DAYS;
 use forebay_core::calendar::utc;
 use forebay_core::changes::feed::{Base, FeedStatus};
 use forebay_core::clock::SKEW_MICROS_MAX;
@@ -20,6 +21,7 @@ use forebay_services::archiver::describe_backlog;
 use serde::Serialize;
 
 use super::clean::unexplained;
+use super::cost::{Cost, FullReads, Month};
 use super::verify::{Verified, findings, unread_lines};
 use super::{FoundTable, Live, Reading, Source, name_of, verdict};
 use crate::cli::status::block;
@@ -39,6 +41,7 @@ struct Status {
     pins: Vec<Pin>,
     /// The ids of the backups that have objects, but neither a manifest nor a record of their deletion.
     unexplained_backups: Vec<String>,
+    cost: Option<Cost>,
     /// Why the archive could not be read.
     error: Option<String>,
 }
@@ -87,6 +90,7 @@ struct Table {
     is_backlog_partial: bool,
     log_bytes: u64,
     snapshot_bytes: u64,
+    backup_bytes: u64,
     verification: Option<Verified>,
     mismatches: Vec<String>,
     problems: Vec<String>,
@@ -121,6 +125,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     // The nodes' problems matter most when the archive cannot be read.
     let read = async {
         status.tables = tables(&source, how.table.as_deref()).await?;
+        status.cost = Some(cost(&source, &mut status.tables, how.table.as_deref()).await?);
         status.pins = pins(&source, &status.tables).await?;
         status.pins.retain(|pin| how.table.as_ref().is_none_or(|it| *it == pin.table));
         if how.table.is_none() {
@@ -144,6 +149,36 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             .filter(|it| !it.mismatches.is_empty() || !it.problems.is_empty())
             .count(),
     )
+}
+
+/// Also fills in the sizes of the tables' backups.
+async fn cost(source: &Source, tables: &mut [Table], name: Option<&str>) -> Result<Cost, Failure> {
+    let (archive, mut cost, mut read_bytes) = (source.open()?, Cost::default(), 0);
+    let folders = match &source.live {
+        Some(live) => vec![live.shards.id()],
+        None => archive.clusters().await?,
+    };
+    for folder in folders {
+        let backups = archive.backups_of(folder).stored_bytes(name).await?;
+        cost.backup_bytes += backups.values().sum::<u64>();
+        for table in tables.iter_mut().filter(|it| it.cluster == folder.to_string()) {
+            let id = u64::from_str_radix(&table.id, 16).unwrap_or_default();
+            table.backup_bytes = backups.get(&id).copied().unwrap_or(0);
+            cost.log_bytes += table.log_bytes;
+            cost.snapshot_bytes += table.snapshot_bytes;
+            read_bytes += table.log_bytes + table.snapshot_bytes + table.backup_bytes;
+        }
+    }
+    if let Some(live) = source.live.as_ref().filter(|it| it.archive.is_on) {
+        cost.full_reads = Some(FullReads::new(
+            read_bytes,
+            live.archive.settings.full_read_days.unwrap_or(FULL_READ_DAYS),
+        ));
+        let reports = live.ask(ArchiveCommand::Describe)?.reports;
+        cost.month = Month::new(&Vec::from_iter(reports.iter().filter_map(|it| it.traffic)))
+            .filter(|_| name.is_none());
+    }
+    Ok(cost)
 }
 
 async fn pins(source: &Source, tables: &[Table]) -> Result<Vec<Pin>, Failure> {
@@ -336,6 +371,7 @@ fn render(status: &Status, now_seconds: u64) -> String {
         _ => {}
     }
     text.push('\n');
+    text.extend(status.cost.iter().map(Cost::to_string));
     for node in &status.nodes {
         node.problems
             .iter()

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Error, Owner, TableKey, Verification};
+use forebay_archive::{Archive, BackupFilter, Error, Owner, TableKey, Verification};
 use forebay_core::calendar::utc;
 use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
@@ -80,6 +80,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     // Without the cluster, the command writes nothing.
     let options = VerifyOptions {
         reads_everything: true,
+        read_since_micros: None,
         stores_result: source.live.is_some(),
         snapshots: None,
     };
@@ -179,8 +180,9 @@ async fn verify_other_backups(
         Some(live) => vec![live.shards.id()],
         None => archive.clusters().await?,
     };
+    let filter = BackupFilter { table: how.table.as_deref(), ..BackupFilter::default() };
     for cluster in clusters {
-        for (id, manifest) in archive.backups_of(cluster).manifests().await? {
+        for (id, manifest) in archive.backups_of(cluster).manifests(filter).await? {
             let table = manifest.as_ref().ok().map(|it| it.table.name().to_owned());
             let result = match manifest {
                 // An unreadable manifest may be that of the table's backup.

@@ -123,6 +123,7 @@ impl Follower {
         let report = ArchiverReport {
             verifies: self.workers.is_some(),
             problems: self.report.problems(),
+            traffic: self.report.traffic(),
             retention_days: self.retention_days,
             ..self.files.clone()
         };
@@ -197,6 +198,7 @@ impl Follower {
             marker,
             keys: self.keys.clone(),
             history: None,
+            traffic: self.report.traffic_counter(),
         };
         let bucket = access.bucket().map_err(|error| error.to_string())?;
         if current.is_none_or(|it| it.archive != archive) {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
-use forebay_archive::{GapCause, PinStatus, TableStatus};
+use forebay_archive::{GapCause, PinStatus, TableStatus, TrafficCounter};
+use forebay_core::archive::Traffic;
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::operator::status::Health;
 use forebay_net::operator::{Family, Labelled, RoleSource};
@@ -33,6 +35,8 @@ struct State {
     pins: Vec<PinStatus>,
     unexplained_backups: usize,
     maintenance_error: Option<String>,
+    /// With the time when the node began to archive.
+    traffic: Option<(TrafficCounter, Instant)>,
 }
 
 /// Gaps that no operator asked for, uploaded segments, and their bytes.
@@ -44,6 +48,22 @@ fn counters(table: &TableStats) -> [u64; 3] {
 impl Report {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn traffic_counter(&self) -> TrafficCounter {
+        self.state()
+            .traffic
+            .get_or_insert_with(|| (TrafficCounter::default(), Instant::now()))
+            .0
+            .clone()
+    }
+
+    /// The node's requests to the archive, and the seconds in which it has counted them.
+    pub(super) fn traffic(&self) -> Option<(Traffic, u64)> {
+        self.state()
+            .traffic
+            .as_ref()
+            .map(|(counter, since)| (counter.get(), since.elapsed().as_secs()))
     }
 
     /// Whether there is anything to show.

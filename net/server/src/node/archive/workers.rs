@@ -193,6 +193,11 @@ impl Target {
             index_interval: defaults.index_interval.min(verify_interval),
             verify_interval,
             bytes_per_second: settings.verify_bytes_per_second,
+            read_everything_interval: settings
+                .full_read_days
+                .map_or(defaults.read_everything_interval, |days| {
+                    Duration::from_secs(u64::from(days) * 86_400)
+                }),
             ..defaults
         }
     }

@@ -58,6 +58,7 @@ impl MaintenanceOptions {
     pub(super) fn verify_options(&self, view: &TableView, now_micros: u64) -> VerifyOptions {
         VerifyOptions {
             reads_everything: self.scrub_micros(view, now_micros).is_some(),
+            read_since_micros: view.verification.as_ref().and_then(|it| it.everything_read_micros),
             stores_result: true,
             snapshots: Some(SnapshotPolicy { age_max: self.snapshot_age_max(), ..self.snapshots }),
         }

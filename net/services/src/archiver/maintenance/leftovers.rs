@@ -1,5 +1,4 @@
-//! Deletes the work folders and pins of jobs that have ended, and the chunks of deleted backups. It reports
-//! the chunks and pins that no backup explains.
+//! Deletes the work folders and pins of jobs that have ended, and the chunks of deleted backups.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +19,7 @@ impl Maintenance {
         silent: &mut BTreeMap<Owner, u32>,
     ) -> Result<(), Error> {
         let (archive, cluster) = (&self.archive, self.cluster.id());
-        let mut result =
-            archive.backups_of(cluster).finish_deletions().await.and(self.note_unexplained().await);
+        let mut result = archive.backups_of(cluster).finish_deletions().await;
         if !self.shares_tasks.get() {
             return result;
         }
@@ -39,19 +37,6 @@ impl Maintenance {
             );
         }
         result
-    }
-
-    /// **Rule (deletion intent).** Logs each backup once.
-    async fn note_unexplained(&self) -> Result<(), Error> {
-        let ids = self.archive.backups_of(self.cluster.id()).unexplained().await?;
-        for id in ids.iter().filter(|id| !self.unexplained.borrow().contains(id)) {
-            tracing::warn!(
-                "the archive has objects of backup {id}, but no manifest; they stay until you put the manifest back, \
-                 or delete them with `forebay archive clean {id} --yes`"
-            );
-        }
-        self.unexplained.replace(ids);
-        Ok(())
     }
 
     async fn has_ended(&self, owner: &Owner, silent_rounds: &mut u32) -> Result<bool, Error> {

@@ -13,11 +13,13 @@
 //! | `round` | follows the tables that change, and hands out work |
 //! | `due` | decides when a table is verified |
 //! | `memory` | notices history that has vanished |
+//! | `inventory` | keeps the catalog of backups, and the tables' names |
 //! | `leftovers` | cleans up after jobs that have ended |
 //! | `verifier` | on every node: does the verifications that are requested of it |
 //! | this one | the loops |
 
 mod due;
+pub(super) mod inventory;
 mod leftovers;
 mod memory;
 mod round;
@@ -32,7 +34,7 @@ use forebay_archive::{
     Archive, ArchivedTable, ClusterId, Error, Owner, PinStatus, Remembered, TableKey, TableStatus,
     TableView,
 };
-use forebay_core::archive::Generation;
+use forebay_core::archive::{FULL_READ_DAYS, Generation};
 use futures_util::future::join5;
 use tokio::sync::Notify;
 
@@ -71,7 +73,7 @@ impl Default for MaintenanceOptions {
             retention: Duration::from_secs(35 * 86_400),
             index_interval: Duration::from_secs(60),
             verify_interval: Duration::from_secs(3600),
-            read_everything_interval: Duration::from_secs(7 * 86_400),
+            read_everything_interval: Duration::from_secs(u64::from(FULL_READ_DAYS) * 86_400),
             bytes_per_second: 32 << 20,
             small_bytes: 16 << 20,
             snapshots: SnapshotPolicy::default(),
@@ -215,10 +217,11 @@ impl Maintenance {
             }
         };
         let leftovers = async {
-            let mut silent = BTreeMap::new();
+            let (mut silent, mut inventory) = Default::default();
             loop {
                 self.abandoned.filled.notified().await;
-                note(&self.abandoned.error, self.delete_leftovers(&mut silent).await);
+                let deleted = self.delete_leftovers(&mut silent).await;
+                note(&self.abandoned.error, deleted.and(self.take_inventory(&mut inventory).await));
             }
         };
         let _: ((), (), (), (), ()) =

@@ -33,8 +33,12 @@ use super::*;
 const INTERVAL: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(20);
 const KEYS: u64 = 80;
-const STORE: VerifyOptions =
-    VerifyOptions { reads_everything: false, stores_result: true, snapshots: None };
+const STORE: VerifyOptions = VerifyOptions {
+    reads_everything: false,
+    read_since_micros: None,
+    stores_result: true,
+    snapshots: None,
+};
 const SNAPSHOT: VerifyOptions = VerifyOptions {
     snapshots: Some(SnapshotPolicy { log_bytes_min: 0, age_max: Duration::ZERO }),
     ..STORE

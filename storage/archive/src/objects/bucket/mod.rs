@@ -18,7 +18,7 @@ use object_store::{
     Certificate, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig,
 };
 
-use super::{Entry, ObjectError, Objects};
+use super::{Entry, ObjectError, Objects, PAGE_ENTRIES, TrafficCounter, list_after};
 pub use key::RenewableKey;
 
 const NO_SYSTEM_CAS: Key = Key::Client(ClientConfigKey::NoSystemCertificates);
@@ -59,6 +59,7 @@ pub struct Bucket {
     marker: Option<Path>,
     directory: Option<PathBuf>,
     bulk: Option<Arc<Bulk>>,
+    traffic: TrafficCounter,
 }
 
 /// A second client, which deletes with DeleteObjects. Some servers lack that, so single deletions avoid it.
@@ -77,7 +78,13 @@ impl std::fmt::Debug for Bulk {
 
 impl Bucket {
     fn new(store: impl ObjectStore) -> Bucket {
-        Bucket { store: Arc::new(store), marker: None, directory: None, bulk: None }
+        Bucket {
+            store: Arc::new(store),
+            marker: None,
+            directory: None,
+            bulk: None,
+            traffic: TrafficCounter::default(),
+        }
     }
 
     /// Makes requests fail while this object is absent. An unmounted directory would otherwise accept uploads that
@@ -85,6 +92,12 @@ impl Bucket {
     #[must_use]
     pub fn requiring(self, marker: Option<&str>) -> Bucket {
         Bucket { marker: marker.map(Path::from), ..self }
+    }
+
+    /// Adds its requests to this counter.
+    #[must_use]
+    pub fn counting(self, traffic: TrafficCounter) -> Bucket {
+        Bucket { traffic, ..self }
     }
 
     async fn check_marker(&self) -> Result<(), ObjectError> {
@@ -296,6 +309,10 @@ impl Objects for Bucket {
     ) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
         Box::pin(async move {
             self.check_marker().await?;
+            self.traffic.count(|it| {
+                it.puts += 1;
+                it.uploaded_bytes += bytes.len() as u64;
+            });
             self.store(&path.into(), bytes.into()).await?;
             self.check_marker().await
         })
@@ -303,11 +320,16 @@ impl Objects for Bucket {
 
     fn get<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<Vec<u8>, ObjectError>> {
         Box::pin(async move {
+            self.traffic.count(|it| it.gets += 1);
             match self.store.get(&path.into()).await {
                 Err(error) if is_absent(&error) => {
                     self.check_marker().await.and(Err(ObjectError::NotFound))
                 }
-                found => Ok(found.map_err(failure)?.bytes().await.map_err(failure)?.into()),
+                found => {
+                    let bytes = found.map_err(failure)?.bytes().await.map_err(failure)?;
+                    self.traffic.count(|it| it.downloaded_bytes += bytes.len() as u64);
+                    Ok(bytes.into())
+                }
             }
         })
     }
@@ -322,12 +344,44 @@ impl Objects for Bucket {
             let entry = |(path, bytes): (&Path, u64)| {
                 Some(Entry { name: path.filename()?.to_owned(), bytes })
             };
-            Ok(folders.chain(objects).filter_map(entry).collect())
+            let entries = Vec::from_iter(folders.chain(objects).filter_map(entry));
+            self.traffic.count(|it| it.lists += entries.len().div_ceil(PAGE_ENTRIES).max(1) as u64);
+            Ok(entries)
+        })
+    }
+
+    fn list_page<'a>(
+        &'a self,
+        folder: &'a str,
+        after: &'a str,
+    ) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>> {
+        Box::pin(async move {
+            // Only S3 lists in order.
+            if self.directory.is_some() {
+                return list_after(self, folder, after).await;
+            }
+            self.traffic.count(|it| it.lists += 1);
+            let (prefix, offset) = (Path::from(folder), Path::from(format!("{folder}/{after}")));
+            let (mut listed, mut entries) =
+                (self.store.list_with_offset(Some(&prefix), &offset), Vec::new());
+            while entries.len() < PAGE_ENTRIES
+                && let Some(object) = listed.next().await
+            {
+                let object = object.map_err(failure)?;
+                let name = object
+                    .location
+                    .as_ref()
+                    .get(prefix.as_ref().len() + 1..)
+                    .filter(|it| *it > after && !it.contains('/'));
+                entries.extend(name.map(|it| Entry { name: it.to_owned(), bytes: object.size }));
+            }
+            Ok(entries)
         })
     }
 
     fn delete<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
         Box::pin(async move {
+            self.traffic.count(|it| it.deletes += 1);
             match self.store.delete(&path.into()).await {
                 Err(error) if is_absent(&error) => Ok(()),
                 result => result.map_err(failure),
@@ -340,6 +394,7 @@ impl Objects for Bucket {
             let Some(Bulk { builder, prefix, store }) = self.bulk.as_deref() else { return false };
             let open = || Some(PrefixStore::new(builder.clone().build().ok()?, prefix.clone()));
             let Some(store) = store.get_or_init(open) else { return false };
+            self.traffic.count(|it| it.deletes += paths.len().div_ceil(PAGE_ENTRIES) as u64);
             let paths = Vec::from_iter(paths.iter().map(|it| Path::from(it.as_str())));
             store
                 .delete_stream(stream::iter(paths).map(Ok).boxed())
