@@ -4,6 +4,7 @@
 mod abandoned;
 mod addresses;
 mod admission;
+mod age;
 mod archive;
 mod audit;
 mod availability;

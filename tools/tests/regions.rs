@@ -232,3 +232,54 @@ async fn a_regions_certificate_replicates_and_can_do_nothing_else_and_a_backup_h
         assert!(is_denied(&link.change(&request).await.unwrap()), "{request:?}");
     }
 }
+
+#[test]
+fn a_region_follows_the_rotation_of_another_regions_ca_and_all_expiries_are_metrics() {
+    let Some(dir) = scratch() else { return };
+    let names = ["eu", "us"];
+    let nodes = [start_secured(dir.path(), "eu", "us"), start_secured(dir.path(), "us", "eu")];
+    let folders = names.map(|name| text(&dir.path().join(name)).to_owned());
+    let on = |at: usize, line: &str| {
+        well(&format!("{line} --certificates {} --node {}", folders[at], nodes[at].native()))
+    };
+    for (at, other) in [(0, 1), (1, 0)] {
+        on(at, &format!("admin regions name {}", names[at]));
+        on(
+            at,
+            &format!(
+                "admin regions add {} {} --issued {}",
+                names[other],
+                nodes[other].native(),
+                folders[other]
+            ),
+        );
+    }
+    on(0, "tables create users --key id:S");
+    on(0, "replicas add users us");
+    let ends_at = |file: &str| {
+        forebay_net::tls::describe(&dir.path().join("eu").join(file)).unwrap().1.unwrap()
+    };
+    let shows = |at: usize, metric: &str, file: &str| {
+        http::get(nodes[at].http(), "/metrics")
+            .body
+            .contains(&format!("{metric} {}", ends_at(file)))
+    };
+    let renew = "node client operator --region us --renew --days 90";
+    for (step, (line, authorities)) in
+        [("--new-authority", '2'), (renew, '2'), ("--end-old-authority", '1')]
+            .into_iter()
+            .enumerate()
+    {
+        well(&format!("certs {} {line}", folders[0]));
+        nodes[0].signal("HUP");
+        wait_for(line, || {
+            nodes[0].said().matches("reloaded the certificates").count() > step
+                && on(1, "admin regions list").trim_end().ends_with(authorities)
+                && shows(1, "region_certificate_ends_unix_seconds{region=\"eu\"}", "region.us.pem")
+        });
+    }
+    on(1, r#"put users {"id":"ada"}"#);
+    wait_for("replicated", || on(0, "scan users").contains("ada"));
+    assert!(shows(0, "authority_ends_unix_seconds", "authority.pem"));
+    assert!(shows(0, "client_certificate_ends_unix_seconds{name=\"region.us\"}", "region.us.pem"));
+}

@@ -119,6 +119,8 @@
 //! What is not simulated: the ring and the kernel (tests of the ring and kills of real processes
 //! cover those), and the maintenance lane.
 
+#[cfg(test)]
+mod age;
 mod agreement;
 mod archive;
 mod at_most_once;

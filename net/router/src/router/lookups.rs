@@ -54,6 +54,8 @@ pub(super) struct Asked {
 pub(super) enum What {
     /// A table's record, by id.
     Table,
+    /// Whether a cached table still exists: no request waits.
+    CachedTable,
     /// A table's record, by name.
     Name,
     /// The same for a name that is cached: no request waits.
@@ -133,7 +135,7 @@ impl Lookups {
     #[inline]
     pub(super) fn ask(&mut self, asked: Asked, key: &[u8]) {
         self.are_awaited |= asked.known.is_none()
-            && !matches!(asked.what, What::CachedName | What::CachedBoundaries);
+            && !matches!(asked.what, What::CachedName | What::CachedBoundaries | What::CachedTable);
         self.keys.extend_from_slice(key);
         self.ends.push(self.keys.len());
         self.asked.push(asked);

@@ -286,6 +286,15 @@ impl Router {
             }
             return;
         }
+        if asked.what == What::CachedTable {
+            if answer.state == AnswerState::Unknown as u8
+                && let Some(table) = self.routes.table(asked.table)
+            {
+                self.names.forget(&table.name);
+                self.routes.forget_table(asked.table);
+            }
+            return;
+        }
         if matches!(asked.what, What::Boundaries | What::CachedBoundaries) {
             if !self.boundaries_answered(asked, answer) {
                 self.count_answer(asked, answer);

@@ -30,6 +30,8 @@ use super::upstreams::At;
 /// Routes of one thread; each takes about half a kilobyte.
 const ROUTES_MAX: usize = 128 * 1024;
 const TABLES_MAX: usize = 64 * 1024;
+/// A cache with more tables looks for deleted ones.
+const UNCHECKED_TABLES_MAX: usize = 32;
 const NOBODY: u32 = u32::MAX;
 
 /// One partition's record, and its members' upstreams.
@@ -125,6 +127,8 @@ pub(super) struct Routes {
     tables: IdMap<u64, Arc<TableRecord>>,
     ranges: IdMap<u64, BTreeMap<Box<[u8]>, Arc<Route>>>,
     count: usize,
+    /// The tables that the search for deleted ones has yet to check.
+    unchecked: Vec<u64>,
 }
 
 impl Routes {
@@ -136,6 +140,7 @@ impl Routes {
             tables: IdMap::default(),
             ranges: IdMap::default(),
             count: 0,
+            unchecked: Vec::new(),
         }
     }
 
@@ -164,6 +169,15 @@ impl Routes {
         let table =
             ItemRef::validate(bytes).ok().and_then(|item| TableRecord::from_item(item).ok());
         table.filter(|table| table.id.0 == id).into_iter().for_each(|table| self.know_table(table));
+    }
+
+    /// The next table to look up, in turns. Only the thread that has served a DeleteTable knows of it, and in the others
+    /// deleted tables would keep new ones out of the metrics.
+    pub(super) fn next_to_check(&mut self) -> Option<u64> {
+        if self.unchecked.is_empty() && self.tables.len() > UNCHECKED_TABLES_MAX {
+            self.unchecked.extend(self.tables.keys());
+        }
+        self.unchecked.pop()
     }
 
     /// Removes a deleted table and its routes.

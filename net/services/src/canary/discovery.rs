@@ -185,7 +185,17 @@ impl Discovery {
             access_key: environment.access_key(),
             host_names: [Some(own.name()), own_router.map(probe::router_name)],
         };
-        lock(&shared.state).plan = Some(Arc::new(plan));
+        let mut state = lock(&shared.state);
+        // Removed nodes and their routers leave the metrics.
+        let current = Vec::from_iter(
+            survey
+                .nodes
+                .iter()
+                .map(|it| it.name())
+                .chain(self.endpoints.iter().map(|it| it.name.clone())),
+        );
+        state.probes.retain(|name, _| name.is_empty() || current.contains(name));
+        state.plan = Some(Arc::new(plan));
     }
 }
 

@@ -45,10 +45,14 @@ pub(crate) use overseer::Overseer;
 pub use shipper::PeerStats;
 pub(crate) use shipper::{Shipper, Task, add_stats};
 
+/// A client is replaced at this age, so that the routes of deleted tables do not add up.
+const CLIENT_AGE_MAX: Duration = Duration::from_secs(86_400);
+
 /// A client for each other region.
 #[derive(Default)]
 pub(crate) struct Remotes {
-    clients: RefCell<BTreeMap<String, Rc<Client>>>,
+    /// Each with the time of its creation.
+    clients: RefCell<BTreeMap<String, (Rc<Client>, Duration)>>,
     /// The peers' tables whose nodes could not decode a request for sums, and when.
     without_sums: RefCell<BTreeMap<u64, Duration>>,
 }
@@ -59,10 +63,12 @@ impl Remotes {
             || ClusterError::failed(format!("this cluster is not paired with the region {region}"));
         let cluster = local.cluster.region(region).ok_or_else(unpaired)?;
         let mut clients = self.clients.borrow_mut();
-        if clients.get(region).is_none_or(|it| !Rc::ptr_eq(&it.cluster, &cluster)) {
-            clients.insert(region.to_owned(), Rc::new(local.remote(cluster)));
+        let now = local.runtime.elapsed();
+        clients.retain(|_, it| now < it.1 + CLIENT_AGE_MAX);
+        if clients.get(region).is_none_or(|it| !Rc::ptr_eq(&it.0.cluster, &cluster)) {
+            clients.insert(region.to_owned(), (Rc::new(local.remote(cluster)), now));
         }
-        Ok(Rc::clone(&clients[region]))
+        Ok(Rc::clone(&clients[region].0))
     }
 }
 

@@ -410,3 +410,18 @@ fn a_write_that_a_stopping_shard_has_not_read_is_sent_again() {
         (vec![200], 1, false)
     );
 }
+
+#[test]
+fn a_router_forgets_the_tables_that_were_deleted_through_other_routers() {
+    let mut world = World::new(1, 3, 4, None);
+    let conn = world.connect_http();
+    world.send_http(conn, put("users", 0));
+    world.run_for(200 * MILLI);
+    for id in 1000..1040 {
+        let mut deleted = world.table.clone();
+        (deleted.id.0, deleted.name) = (id, id.to_string());
+        world.router.routes.know_table(deleted);
+    }
+    world.run_for(60_000 * MILLI);
+    assert_eq!(Vec::from_iter(world.router.routes.table_names()), ["users"]);
+}

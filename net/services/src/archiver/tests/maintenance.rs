@@ -76,3 +76,42 @@ fn a_large_table_is_read_again_only_after_enough_changes_or_by_the_scrub() {
         beside(join(maintenance.run(), verify_on(&setup, 0, options, &counts)), test).await;
     });
 }
+
+#[test]
+fn a_full_read_downloads_each_snapshot_once_and_skips_what_was_read_since_the_last() {
+    let setup = Setup::new(3);
+    let (archive, world) = (&setup.archive, &setup.world);
+    let downloads = async |read_since_micros| {
+        world.first_chunk_gets.take();
+        assert!(
+            verify(archive, TABLE, VerifyOptions { read_since_micros, ..EVERYTHING })
+                .await
+                .unwrap()
+                .is_ok()
+        );
+        world.first_chunk_gets.get()
+    };
+    setup.run(async |_| {
+        let mut times = Vec::new();
+        setup.write_for(4000).await;
+        for _ in 0..3 {
+            setup.write_for(1000).await;
+            setup.settle().await;
+            times.push(verify(archive, TABLE, SNAPSHOT).await.unwrap().finished_micros);
+        }
+        let (table, cluster) = (setup.table().await, setup.client(0..NODES));
+        let begun = begin_backup(archive, &cluster, table.clone(), "new").await.unwrap();
+        finish_backup(archive, &cluster, &begun, PATIENCE).await.unwrap();
+        assert_eq!(downloads(None).await, 4);
+        assert_eq!(
+            downloads(Some(times[0])).await,
+            2,
+            "the oldest snapshot, and the newest for the rebuild"
+        );
+        expire(archive, &table, Duration::from_micros(world.now_micros() - times[0]), None)
+            .await
+            .unwrap();
+        assert_eq!(downloads(Some(times[0])).await, 1, "retention has read the oldest");
+        assert_eq!(downloads(Some(world.now_micros())).await, 4);
+    });
+}

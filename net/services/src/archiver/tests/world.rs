@@ -31,6 +31,8 @@ pub(crate) struct World {
     pub(super) store_millis: Cell<u64>,
     pub(super) store_requests: Cell<u64>,
     pub(super) segment_gets: Cell<u64>,
+    /// Of each snapshot's or backup's first chunk.
+    pub(super) first_chunk_gets: Cell<u64>,
     pub(super) layout_gets: Cell<u64>,
     pub(super) result_puts: Cell<u64>,
     pub(super) scratch_files: Cell<u64>,
@@ -162,6 +164,7 @@ impl Objects for World {
 
     fn get<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<Vec<u8>, ObjectError>> {
         self.segment_gets.set(self.segment_gets.get() + u64::from(path.contains("/log/")));
+        self.first_chunk_gets.update(|it| it + u64::from(path.ends_with("/00000000")));
         self.layout_gets.update(|it| it + u64::from(path.ends_with("/layout")));
         self.store(self.objects.get(path))
     }
