@@ -1,12 +1,15 @@
 //! What changes in a cluster's later years: regions come and go, nodes are replaced, and partitions become empty.
 //! The simulator's tests `age` cover the archive.
 
+use std::net::{SocketAddr, TcpListener};
+
+use forebay_launcher::Relay;
 use forebay_net::client::{Client, ClientConfig, Item};
 use serde_json::json;
 
 use crate::region_faults::{items, start, well};
 use crate::support::nodes::{Layout, patient, wait_for};
-use crate::support::process::Node;
+use crate::support::process::{Node, smallest_config};
 use crate::support::{http, scratch, text};
 
 /// The sum of a metric over all its labels.
@@ -16,6 +19,42 @@ fn total(node: &Node, metric: &str) -> u64 {
         .filter(|it| it.starts_with(metric))
         .map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
         .sum()
+}
+
+#[test]
+fn a_third_region_costs_one_copy_on_the_links_and_its_removal_none() {
+    const ITEMS: u64 = 4000;
+    const ITEM_BYTES: usize = 2000;
+    let Some(dir) = scratch() else { return };
+    let (names, mut relay) = (["eu", "us", "ap"], Relay::new(1));
+    let relayed = |node: &Node| SocketAddr::from(([127, 0, 0, 2], node.native().port()));
+    let nodes = names.map(|name| {
+        let file = dir.path().join(name).with_extension("toml");
+        smallest_config(&file, &dir.path().join(name), 1);
+        let node = Node::configured(&file);
+        relay.forward(TcpListener::bind(relayed(&node)).unwrap(), node.native(), [0, 0]).unwrap();
+        well(&node, &format!("admin regions name {name}"));
+        node
+    });
+    for (at, other) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        well(&nodes[at], &format!("admin regions add {} {}", names[other], relayed(&nodes[other])));
+    }
+    let (eu, file) = (&nodes[0], dir.path().join("items.jsonl"));
+    let line = |id| json!({ "id": id, "text": "x".repeat(ITEM_BYTES) }).to_string() + "\n";
+    std::fs::write(&file, String::from_iter((0..ITEMS).map(line))).unwrap();
+    well(eu, "tables create things --key id:N --partitions 2");
+    well(eu, &format!("import things {}", text(&file)));
+    // A verification begins only when all regions' copies have ended.
+    let copies = |line| {
+        well(eu, line);
+        assert!(well(eu, "replicas verify things").contains("equal at"));
+        relay.take_bytes() as f64 / (ITEMS * ITEM_BYTES as u64) as f64
+    };
+    let sent =
+        ["replicas add things us", "replicas add things ap", "replicas remove things ap --yes"]
+            .map(copies);
+    println!("table sizes on the links: {sent:.2?}");
+    assert!((1.0..1.5).contains(&sent[1]) && sent[2] < 0.3, "{sent:?}");
 }
 
 #[test]
@@ -54,4 +93,8 @@ async fn a_scan_probes_128_partitions_with_a_cold_and_a_warm_cache_and_is_charge
     for _ in 0..2 {
         assert_eq!(http::dynamodb(api, "Scan", &scan).unwrap()["Count"], 3);
     }
+    // Each Scan reads two empty partitions, and at most three others.
+    let half_units = || total(&node, "forebay_shard_consumed_read_half_units_total");
+    wait_for("charged", || half_units() > 0);
+    assert!(half_units() <= 2 * 2 * 5, "{}", half_units());
 }

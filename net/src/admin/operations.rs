@@ -120,7 +120,7 @@ impl AdminCommand {
                 Reg::DeleteRemoved(_)                => row!(Operator, REPLICA_DELETION, [Regions],  Change "SetRemovedReplicas"),
                 Reg::List                            => row!(Operator, FIRST,            [Regions],  Never),
                 Reg::Fetch                           => row!(SECRETS,  FIRST,            [Regions],  Never),
-                Reg::Update { .. }                   => row!(SECRETS,  PAIRING_UPDATES,  [Regions],  Routine "FollowRegion"),
+                Reg::Update { .. }                   => row!(SECRETS,  PAIRING_UPDATES,  [Regions],  Routine "UpdatePairing"),
                 Reg::Issued(_)                       => row!(Region,   FIRST,            [Regions],  Never),
             },
             Archive(command) => match **command {

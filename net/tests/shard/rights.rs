@@ -234,6 +234,15 @@ fn control_rows(table: u64) -> Vec<Row> {
         command("N", AdminCommand::Keys(KeyCommand::Fetch { revision: None })),
         command("N", AdminCommand::Regions(Box::new(RegionCommand::Fetch))),
         command(
+            "N",
+            AdminCommand::Regions(Box::new(RegionCommand::Update {
+                region: "us".to_owned(),
+                old: Box::default(),
+                new: Box::default(),
+            })),
+        ),
+        command("NOG", AdminCommand::Regions(Box::new(RegionCommand::Issued("us".to_owned())))),
+        command(
             "NO",
             AdminCommand::Rights(RightsCommand::Set { name: "client.b".to_owned(), limit: None }),
         ),

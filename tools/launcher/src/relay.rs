@@ -10,6 +10,7 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{sleep, spawn};
@@ -126,6 +127,11 @@ impl Relay {
         self.directions.iter().flatten().for_each(|direction| direction.set(way));
     }
 
+    /// The bytes that all parties have sent since the last call.
+    pub fn take_bytes(&self) -> u64 {
+        self.directions.iter().flatten().map(|it| it.bytes.swap(0, Relaxed)).sum()
+    }
+
     /// Ends all faults.
     pub fn heal(&self) {
         self.set_all(Way::Pass);
@@ -167,6 +173,7 @@ fn read_hello(mut dialer: &TcpStream, bytes: &mut SendBuf) -> io::Result<usize> 
 struct Direction {
     way: Mutex<Way>,
     changed: Condvar,
+    bytes: AtomicU64,
 }
 
 impl Direction {
@@ -201,6 +208,7 @@ impl Direction {
             };
             let (mut chunk, mut queue) = (vec![0; CHUNK_BYTES], None);
             while let Ok(count @ 1..) = source.read(&mut chunk) {
+                self.bytes.fetch_add(count as u64, Relaxed);
                 let delay = match self.released() {
                     Way::Discard => continue,
                     Way::Late(delay) => delay,

@@ -20,9 +20,10 @@ impl Region {
         let read = |it: &RegionTls| ClientTls::of_region(&it.authority, &it.certificate, &it.key);
         let tls = pairing.tls.as_ref().map(read).transpose()?;
         let nodes = Rc::new(Nodes::named(
-            [&pairing.nodes[..], &pairing.current_nodes].concat(),
+            pairing.nodes.clone(),
             Identity::Region(tls.clone(), pairing.cluster_id),
         ));
+        nodes.remembered.replace(pairing.current_nodes.clone());
         Ok(Region { pairing, nodes, tls })
     }
 

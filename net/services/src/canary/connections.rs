@@ -3,8 +3,9 @@
 
 use std::net::SocketAddr;
 
-use forebay_client::Client;
 use forebay_client::availability::{Outcome, lock};
+use forebay_client::guard::SharedGuard;
+use forebay_client::{Client, ClientConfig};
 use futures_util::future::join_all;
 
 use super::alarms::Clue;
@@ -27,19 +28,8 @@ pub(super) async fn run(shared: &Shared) {
         let routers = plan.endpoints.iter().filter(|(_, is_down)| !is_down);
         let routers = routers.filter_map(|(it, _)| Some((it.name.clone(), it.working_router()?)));
         let all = Vec::from_iter(nodes.chain(routers));
-        let is_due = |at: usize, name: &String| {
-            (round + at).is_multiple_of(ROUNDS) || failing.iter().any(|it| it.0 == *name)
-        };
-        let due = all.iter().enumerate().filter(|(at, it)| is_due(*at, &it.0));
-        let connect = async |(name, at): (String, SocketAddr)| {
-            let config = client_config(shared.environment.client_tls());
-            let fault =
-                Fault::from(Client::connect_guarded(at, config, plan.guard.clone()).await.err()?);
-            // The probes report a process that has ended.
-            (!fault.is_refused).then_some((name, fault))
-        };
-        let failed = join_all(due.map(|(_, it)| connect(it.clone()))).await;
-        failing = failed.into_iter().flatten().collect();
+        let config = client_config(shared.environment.client_tls());
+        failing = connect_due(&all, round, &failing, (&config, &plan.guard)).await;
         // An application would connect to another endpoint.
         let last = if failing.len() < all.len() { Outcome::Retried } else { Outcome::Unreachable };
         for (name, fault) in &failing {
@@ -48,6 +38,46 @@ pub(super) async fn run(shared: &Shared) {
                 error: format!("a new connection fails: {}", fault.message),
             };
             record(shared, Some(name.clone()), Step::StrongRead, Outcome::Unreachable, last, &clue);
+        }
+    }
+}
+
+/// Connects to the endpoints whose turn it is, and to those that are failing. Returns those that fail now.
+async fn connect_due(
+    all: &[(String, SocketAddr)],
+    round: usize,
+    failing: &[(String, Fault)],
+    (config, guard): (&ClientConfig, &SharedGuard),
+) -> Vec<(String, Fault)> {
+    let is_due = |at: usize, name: &String| {
+        (round + at).is_multiple_of(ROUNDS) || failing.iter().any(|it| it.0 == *name)
+    };
+    let due = all.iter().enumerate().filter(|(at, it)| is_due(*at, &it.0));
+    let connect = async |(name, at): (String, SocketAddr)| {
+        let fault =
+            Fault::from(Client::connect_guarded(at, config.clone(), guard.clone()).await.err()?);
+        // The probes report a process that has ended.
+        (!fault.is_refused).then_some((name, fault))
+    };
+    join_all(due.map(|(_, it)| connect(it.clone()))).await.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::identity::Guard;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_that_ends_new_connections_fails_in_its_turn_and_in_every_round_after() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let all = [("node".to_owned(), listener.local_addr().unwrap())];
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let (client, mut failing) =
+            ((&client_config(None), &SharedGuard::new(Guard::new(None))), Vec::new());
+        for (round, count) in [(ROUNDS - 1, 0), (ROUNDS, 1), (ROUNDS + 1, 1)] {
+            failing = connect_due(&all, round, &failing, client).await;
+            assert_eq!(failing.len(), count);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Stores a canary's reports, keeps them in a file while the cluster cannot, and reads those of the others.
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
@@ -72,6 +73,10 @@ impl Reports {
         if read.is_err() || !shared.config.probes {
             return;
         }
+        // Deleted tables must not keep new ones out of the metrics.
+        let reported =
+            BTreeSet::from_iter(rows.values().flatten().map(|(scope, _)| scope.table.as_str()));
+        state.applications.make_space(|table| reported.contains(table));
         let known = self.known.take().filter(|(at, _)| now.abs_diff(*at) < BUCKET_SECONDS);
         for (scope, counts) in known.iter().flat_map(|(_, known)| added(known, &rows)) {
             if scope.view == View::Applications {

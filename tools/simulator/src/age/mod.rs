@@ -260,8 +260,6 @@ fn requests_beside(backups: u64, deleted_tables: u64) -> Vec<(&'static str, u64)
             [only.id.as_str()],
             "before the catalog is built"
         );
-        // The first verification of each old table is not this test's subject.
-        archive.backups_of(CLUSTER).update_catalog(true).await.unwrap();
         beside(site.maintenance().run(), site.host.sleep(5 * SECOND)).await;
 
         site.store.requests.take();

@@ -20,7 +20,7 @@ use forebay_services::backup::{self, SystemClient};
 use forebay_services::host::runtime;
 use forebay_services::scheduler::{Scheduler, SchedulerOptions};
 use forebay_services::{CallError, Reply, Request, Transport};
-use futures_util::future::select_ok;
+use futures_util::future::{join_all, select_ok};
 
 use super::{answer_in, description_in, node_of};
 use crate::exit::{Exit, Failure};
@@ -51,6 +51,8 @@ pub struct Nodes {
     own: Vec<SocketAddr>,
     /// HOST:PORT of some nodes, resolved at each refresh.
     names: Vec<String>,
+    /// More such names from an earlier contact. They count only until the first response.
+    pub(super) remembered: RefCell<Vec<String>>,
     /// The shards that a node reached at the last refresh, with their numbers. Until then, `own` stands in.
     reached: RefCell<Vec<(u16, SocketAddr)>>,
     links: Links,
@@ -64,7 +66,13 @@ impl Nodes {
 
     /// For a client outside the cluster. It knows no shard until a refresh.
     pub fn named(names: Vec<String>, identity: Identity) -> Nodes {
-        Nodes { own: Vec::new(), names, reached: RefCell::default(), links: Links::new(identity) }
+        Nodes {
+            own: Vec::new(),
+            names,
+            remembered: RefCell::default(),
+            reached: RefCell::default(),
+            links: Links::new(identity),
+        }
     }
 
     /// Asks the own node which shards it reaches; without one, the named nodes and those learned since. Returns the
@@ -79,6 +87,14 @@ impl Nodes {
             configured.push(tokio::net::lookup_host(name).await.into_iter().flatten().collect());
         }
         known.extend(configured.iter().flatten());
+        let remembered = self.remembered.borrow().clone();
+        known.extend(
+            join_all(remembered.into_iter().map(tokio::net::lookup_host))
+                .await
+                .into_iter()
+                .flatten()
+                .flatten(),
+        );
         if known.is_empty() {
             let message = format!("cannot resolve {}", self.names.join(","));
             return Err(Failure::new(Exit::Unreachable, message));
@@ -87,6 +103,7 @@ impl Nodes {
         let ((shard, node), _) = described.inspect_err(|_| {
             self.links.guard.with(|it| it.follow_configured(configured.iter().map(Vec::as_slice)));
         })?;
+        self.remembered.take();
         self.reached.replace(numbered_shards(shard, &node));
         known.extend(self.all_shards().iter().chain(&self.own));
         self.links.retain(|shard| known.contains(shard));
