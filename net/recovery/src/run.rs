@@ -576,6 +576,7 @@ impl Recovery {
         if !is_archived && !recorded.has_records {
             return Ok(());
         }
+        let mut is_doubt_lost = true;
         let obstacle = match self.archive(view)? {
             _ if self.nodes.topology.version < ClusterVersion::SUPERSEDING_RUNS => {
                 format!("that requires cluster version {}", ClusterVersion::SUPERSEDING_RUNS)
@@ -599,13 +600,16 @@ impl Recovery {
                 };
                 let Err(error) = stored else { return Ok(()) };
                 self.is_archive_unwritable.set(true);
+                // The pending record has the doubt, or its failure has had a warning of its own.
+                is_doubt_lost = matches!(record, Record::Pending(_));
                 error.to_string()
             }
         };
+        let duration = if is_doubt_lost { "Even after that" } else { "Until then" };
         self.report.borrow_mut().warnings.insert(format!(
             "The recovery is not recorded in the archive: {obstacle}. Make sure that the lost nodes are off. If they \
-             still reach the archive, restores return their items until the recovered ranges are archived again. A \
-             restore to a time between the loss and now may have a part of an interrupted transaction."
+             still reach the archive, restores return their items until the recovered ranges are archived again. \
+             {duration}, a restore to a time between the loss and now may have a part of an interrupted transaction."
         ));
         Ok(())
     }

@@ -3,7 +3,8 @@
 //! The range's new runs name the recovery too, but their first segment may arrive much later than their first write, or
 //! never. Until then, only this object keeps readers from [the lost members' runs](crate::index::histories).
 //!
-//! A *pending* record precedes that, and excludes no run. It only passes a doubt on to the command's next run.
+//! A *pending* record precedes that, and excludes no run by itself. It passes a doubt on to the command's next run, and
+//! to the first recovery of its keys, whose own record may never be written.
 
 use std::collections::BTreeMap;
 
@@ -124,9 +125,34 @@ impl Index {
         Ok(())
     }
 
+    /// Each recovery, with the doubts of the pending records that it has settled.
+    pub(crate) fn recovered_ranges(&self) -> impl Iterator<Item = RecoveredRange<'_>> {
+        let mut all = Vec::from_iter(self.named_ranges());
+        for pending in self.recoveries.iter().filter_map(|it| it.body.as_ref()) {
+            let Some((after_micros, doubted_micros)) =
+                pending.pending_after_micros.zip(pending.doubted_micros)
+            else {
+                continue;
+            };
+            let follows = |it: &RecoveredRange<'_>| {
+                it.micros > after_micros && it.range.overlaps(&pending.range)
+            };
+            let later = Vec::from_iter(all.iter().copied().filter(follows));
+            for recovery in all.iter_mut().filter(|it| follows(it)) {
+                if !later
+                    .iter()
+                    .any(|it| it.micros < recovery.micros && it.range.overlaps(recovery.range))
+                {
+                    recovery.from_micros = recovery.from_micros.min(doubted_micros);
+                }
+            }
+        }
+        all.into_iter()
+    }
+
     /// Each recovery that an object or a run names. An unreadable object may concern any key,
     /// so it counts for all until a run names its recovery or a later one.
-    pub(crate) fn recovered_ranges(&self) -> impl Iterator<Item = RecoveredRange<'_>> {
+    fn named_ranges(&self) -> impl Iterator<Item = RecoveredRange<'_>> {
         let found = |range, micros: u64, doubted_micros: Option<u64>| RecoveredRange {
             range,
             micros,

@@ -162,6 +162,28 @@ fn a_pending_doubt_hides_no_time_and_lasts_until_the_ranges_next_recovery() {
 }
 
 #[test]
+fn a_pending_doubt_applies_to_the_next_recovery_without_its_record_and_to_no_later_one() {
+    let setup = Setup::new(2);
+    let [before, after] = [(); 2].map(|()| setup.prepare());
+    let (archive, range) = (&setup.archive, setup.range());
+    setup
+        .world
+        .block_on(archive.put_pending_recovery(TABLE, &range, (0, after), before + 1))
+        .unwrap();
+    setup.recover(Kind::Named);
+    let between = setup.prepare();
+    setup.recover(Kind::Named);
+    let last = setup.prepare();
+    setup.run(async |_| {
+        let refused = archive.replay(&archive.timeline(TABLE).await.unwrap(), after).await.err();
+        assert!(matches!(refused, Some(Error::NotRestorable { cause: GapCause::Recovered, .. })));
+        for time_micros in [before, between, last] {
+            setup.restore(time_micros).await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_snapshot_and_an_index_of_the_lost_members_items_do_not_replace_a_late_run() {
     let setup = Setup::new(3);
     let (_, lost) = (setup.prepare(), setup.recover(Kind::Named));
