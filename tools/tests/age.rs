@@ -3,7 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use forebay_launcher::Relay;
+use forebay_launcher::relay::Relay;
 use forebay_net::client::{Client, ClientConfig, Item};
 use serde_json::json;
 

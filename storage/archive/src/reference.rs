@@ -402,7 +402,7 @@ impl Reference<'_> {
         for (id, manifest) in archive.backups_of(table.cluster).manifests(filter).await? {
             match manifest {
                 Ok(backup) => backups.extend(Some(backup).filter(|it| it.table.key == table)),
-                Err(error) if !archive.is_backup_of(table, &id).await => {
+                Err(error) if !archive.backups_of(table.cluster).is_of(table, &id).await => {
                     tracing::warn!(%error, "skipping a backup")
                 }
                 Err(error @ Error::Corrupt { .. }) => {

@@ -295,12 +295,6 @@ impl Archive {
         Ok(backups)
     }
 
-    /// Whether a backup with an unreadable manifest is of this table, as far as its first record shows.
-    pub(crate) async fn is_backup_of(&self, table: TableKey, id: &str) -> bool {
-        let begun = self.store.get_json::<Backup>(&path(table.cluster, id, BEGUN)).await;
-        begun.is_ok_and(|it| it.table.key == table)
-    }
-
     /// Finds a backup in one cluster or in all.
     pub async fn backup(&self, cluster: Option<ClusterId>, id: &str) -> Result<Backup, Error> {
         check_id(id)?;
@@ -318,6 +312,12 @@ impl Archive {
 }
 
 impl Backups<'_> {
+    /// Whether a backup with an unreadable manifest is of this table, as far as its first record shows.
+    pub(crate) async fn is_of(self, table: TableKey, id: &str) -> bool {
+        let begun = self.store.get_json::<Backup>(&path(self.cluster, id, BEGUN)).await;
+        begun.is_ok_and(|it| it.table.key == table)
+    }
+
     /// Each [candidate](Backups::candidates) with its id, or the lasting reason why its manifest is unreadable.
     pub async fn manifests(self, filter: BackupFilter<'_>) -> Result<Manifests, Error> {
         self.read_manifests(self.candidates(filter).await?).await

@@ -136,7 +136,8 @@ impl Lookahead {
                 Some(Awaited::Probes { left: positions.len(), positions: positions.clone() });
             return Move::Probe(positions);
         }
-        if self.is_off || self.empty_reads < EMPTY_READS_MIN {
+        let knows_more = !self.unprobed.is_empty() || !self.findings.is_empty();
+        if self.is_off || knows_more || self.empty_reads < EMPTY_READS_MIN {
             return Move::Read(at);
         }
         (self.empty_reads, self.awaited) = (0, Some(Awaited::Boundaries(at.clone())));

@@ -361,9 +361,13 @@ impl Objects for Bucket {
                 return list_after(self, folder, after).await;
             }
             self.traffic.count(|it| it.lists += 1);
-            let (prefix, offset) = (Path::from(folder), Path::from(format!("{folder}/{after}")));
-            let (mut listed, mut entries) =
-                (self.store.list_with_offset(Some(&prefix), &offset), Vec::new());
+            let (prefix, mut entries) = (Path::from(folder), Vec::new());
+            let mut listed = match after {
+                "" => self.store.list(Some(&prefix)),
+                _ => {
+                    self.store.list_with_offset(Some(&prefix), &format!("{folder}/{after}").into())
+                }
+            };
             while entries.len() < PAGE_ENTRIES
                 && let Some(object) = listed.next().await
             {
