@@ -39,8 +39,10 @@ const SEGMENTS_MAX: i64 = 1_000_000;
 pub(super) enum Stage {
     /// The table's settings: MemDS has no such index, or none that is ready, and may be behind.
     Describing,
-    /// The delivery of the table's earlier writes to the index.
-    Barrier,
+    /// The delivery of the table's earlier writes to the index, from the partition of this hash on.
+    Barrier {
+        hash_first: u64,
+    },
     Reading,
 }
 
@@ -243,7 +245,7 @@ impl Page {
         }
         Ok(match index.filter(|_| self.is_strong(context)) {
             Some(_) => {
-                self.stage = Stage::Barrier;
+                self.stage = Stage::Barrier { hash_first: 0 };
                 Next::send(self.barrier(context, &Position::Hash(0)))
             }
             None => self.request(context),
@@ -273,7 +275,7 @@ impl Page {
 
     /// Continues the barrier or the read. A barrier returns no items, so it is its own probe.
     fn make_move(&mut self, context: &Context, next: Move) -> Next {
-        let is_barrier = matches!(self.stage, Stage::Barrier);
+        let is_barrier = matches!(self.stage, Stage::Barrier { .. });
         match next {
             Move::Wait => Next::Wait,
             Move::LookUp(at) => Next::send(self.boundaries(context, &at)),
@@ -308,8 +310,8 @@ impl Page {
         let from = &at.routing_key(is_descending);
         let is_local = IndexRead::of(context).is_some_and(|it| it.index.is_local);
         let (table, hash_last) = match (self.stage, &self.range) {
-            (Stage::Barrier, Range::Query { .. }) if is_local => (base, hash_hint(from)),
-            (Stage::Barrier, _) => (base, u64::MAX),
+            (Stage::Barrier { .. }, Range::Query { .. }) if is_local => (base, hash_hint(from)),
+            (Stage::Barrier { .. }, _) => (base, u64::MAX),
             (_, Range::Query { .. }) => (table_of_rows(context), hash_hint(from)),
             (_, Range::Scan { .. }) => (table_of_rows(context), self.progress.hashes.1),
         };
@@ -571,7 +573,7 @@ impl Operation for Page {
             }
             Stage::Describing => self.described(context, reply),
             Stage::Reading => self.read(context, reply),
-            Stage::Barrier => {
+            Stage::Barrier { .. } => {
                 let (page, _) = reply.read_page(|| context.table_arn(&self.table_name[0]))?;
                 let next = self.progress.lookahead.after_read(Position::after(page), true);
                 Ok(self.make_move(context, next))

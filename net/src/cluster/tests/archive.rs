@@ -11,6 +11,7 @@ pub(super) fn start(
     retention_days: u32,
 ) -> Result<(String, u32), String> {
     let settings = ArchiveSettings {
+        full_read_days: None,
         url: url.to_owned(),
         endpoint: None,
         region: None,
