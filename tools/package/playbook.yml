@@ -30,12 +30,19 @@
 
     - name: Check that the server has no newer certificates or cluster key than its folder
       diff: false
+      vars:
+        if_supported: "! forebay certs --help | grep -q check-replaces ||"
       block:
         - name: Stage the folder
           ansible.builtin.copy: { src: "{{ folder }}/", dest: /run/forebay-staged/, mode: "0600", directory_mode: "0700" }
           changed_when: false
         - name: Compare it with the installed files
-          ansible.builtin.command: forebay certs /run/forebay-staged --check-replaces /etc/forebay
+          ansible.builtin.shell: "{{ if_supported }} forebay certs /run/forebay-staged --check-replaces /etc/forebay"
+          changed_when: false
+        - name: Compare it with its source, in case the server is empty
+          ansible.builtin.shell: "{{ if_supported }} forebay certs {{ folder | quote }} --check-replaces {{ cluster | quote }}/certificates"
+          delegate_to: localhost
+          become: false
           changed_when: false
       always:
         - name: Remove the staged folder

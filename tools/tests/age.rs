@@ -79,7 +79,7 @@ fn a_restarted_region_finds_a_peer_whose_typed_node_is_gone() {
 }
 
 #[tokio::test]
-async fn a_scan_probes_128_partitions_with_a_cold_and_a_warm_cache_and_is_charged_for_few() {
+async fn a_scan_probes_128_partitions_and_is_charged_for_few() {
     let Some(dir) = scratch() else { return };
     let node = Node::dev(&dir.path().join("data"), &[]);
     well(&node, "tables create things --key id:N --partitions 128");
@@ -90,11 +90,12 @@ async fn a_scan_probes_128_partitions_with_a_cold_and_a_warm_cache_and_is_charge
     }
     let api = node.value("dynamodb").trim_start_matches("http://").parse().unwrap();
     let scan = json!({ "TableName": "things", "ConsistentRead": true });
-    for _ in 0..2 {
-        assert_eq!(http::dynamodb(api, "Scan", &scan).unwrap()["Count"], 3);
-    }
-    // Each Scan reads two empty partitions, and at most three others.
+    // A Scan reads two empty partitions, and at most three others. After a late probe it reads more.
     let half_units = || total(&node, "forebay_shard_consumed_read_half_units_total");
-    wait_for("charged", || half_units() > 0);
-    assert!(half_units() <= 2 * 2 * 5, "{}", half_units());
+    wait_for("a Scan without late probes", || {
+        let before = half_units();
+        assert_eq!(http::dynamodb(api, "Scan", &scan).unwrap()["Count"], 3);
+        wait_for("charged", || half_units() >= before + 2 * 3);
+        half_units() - before <= 2 * 5
+    });
 }

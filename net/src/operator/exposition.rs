@@ -153,7 +153,7 @@ impl Scrape {
                 )?
                 .encode_gauge(&ends_at)?;
         }
-        let help = "When the certificate that a client, operator or region last presented expires, in seconds since 1970";
+        let help = "When the certificate of a client, operator or region that has connected expires, in seconds since 1970";
         let mut family = encoder.encode_descriptor(
             "tls_client_certificate_ends_unix_seconds",
             help,

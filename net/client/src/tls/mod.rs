@@ -33,4 +33,4 @@ pub use records::{RecordError, Records, ShakeError, begins_tls, shake};
 pub use refusal::Refusal;
 pub use role::{REGION_PREFIX, Role};
 pub use stream::TlsStream;
-pub use validity::{certificates_in, ends_at, validities};
+pub use validity::{certificates_in, ends_at, is_older, validities};

@@ -39,6 +39,16 @@ pub fn validities(pem: &str) -> Vec<Range<u64>> {
     certificates.filter_map(|it| Some(time_at(&it, 0)?..time_at(&it, 1)?)).collect()
 }
 
+/// Whether a PEM text was issued before the installed one. A CA file is also older if it brings back a retired CA.
+#[doc(hidden)]
+#[must_use]
+pub fn is_older(pem: &str, installed: &str, is_authority: bool) -> bool {
+    let issued_at = |pem: &str| validities(pem).iter().map(|it| it.start).max();
+    let is_retired = |it: &&str| !installed.contains(it) && issued_at(it) < issued_at(installed);
+    issued_at(pem) < issued_at(installed)
+        || is_authority && certificates_in(pem).iter().any(is_retired)
+}
+
 /// The certificates of a PEM text, without anything between them.
 #[doc(hidden)]
 #[must_use]

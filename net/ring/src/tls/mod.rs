@@ -50,7 +50,7 @@ mod trust;
 
 pub use forebay_client::tls::{
     ClientTls, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream, certificates_in,
-    describe, full_name, hosts, validities,
+    describe, full_name, hosts, is_older, validities,
 };
 pub use https::HttpsFiles;
 pub use node::NodeTls;

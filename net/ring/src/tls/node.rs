@@ -127,8 +127,11 @@ impl NodeTls {
     pub(super) fn note_client(&self, role: Option<Role>, name: &str, records: &Records) {
         let chain = records.peer_chain().filter(|_| role != Some(Role::Node)).unwrap_or_default();
         if let Some(ends_at) = chain.iter().filter_map(|it| ends_at(it)).min() {
-            lock(&self.clients)
-                .note(format!("{}{name}", role.map_or(REGION_PREFIX, Role::prefix)), ends_at);
+            lock(&self.clients).note(
+                format!("{}{name}", role.map_or(REGION_PREFIX, Role::prefix)),
+                ends_at,
+                unix_seconds(),
+            );
         }
     }
 

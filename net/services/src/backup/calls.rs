@@ -52,7 +52,7 @@ impl Catalog {
             }
             BackupAction::Describe(backup) => vec![self.backup(&table, &backup).await?],
             BackupAction::Delete(backup) => {
-                let backup = self.backup(&table, &backup).await?;
+                let backup = self.find_backup(&table, &backup, true).await?;
                 self.check_deletable(&backup).await?;
                 self.delete(&backup).await?;
                 vec![backup]

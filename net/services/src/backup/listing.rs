@@ -87,6 +87,7 @@ impl Catalog {
                 table,
                 after: &after,
                 limit: Some(CANDIDATES_MAX),
+                is_thorough: self.own.is_none(),
                 ..BackupFilter::default()
             };
             let mut ids = self.candidates(&folders, filter).await?;
@@ -146,11 +147,22 @@ impl Catalog {
 
     /// The table's backup that has this id, or else this name.
     pub async fn backup(&self, table: &str, wanted: &str) -> Result<Backup> {
+        // Without a cluster, nothing updates the catalog.
+        self.find_backup(table, wanted, self.own.is_none()).await
+    }
+
+    /// The same. With `is_thorough`, it also sees a namesake that was put back since the catalog's last update.
+    pub(super) async fn find_backup(
+        &self,
+        table: &str,
+        wanted: &str,
+        is_thorough: bool,
+    ) -> Result<Backup> {
         let (mut backups, mut corrupt) = match self.backup_by_id(wanted).await? {
             Some(backup) => (vec![backup], None),
-            None => self.search(table, wanted, false).await?,
+            None => self.search(table, wanted, is_thorough && !Backup::is_id(wanted)).await?,
         };
-        if backups.is_empty() && !Backup::is_id(wanted) {
+        if backups.is_empty() && !is_thorough && !Backup::is_id(wanted) {
             (backups, corrupt) = self.search(table, wanted, true).await?;
         }
         backups.retain(|backup| backup.table.name() == table);

@@ -32,12 +32,12 @@ fn owed(partition: &Partition) -> Vec<(u64, u64)> {
 pub(crate) async fn run(client: &Client, led: &Led, shipper: &Shipper) {
     let filling = &Filling::default();
     let task = |group, (peer, revision)| async move {
-        let (mut partition, mut is_waiting) = (led.get(group)?, false);
+        let mut partition = led.get(group)?;
         while owed(&partition).contains(&(peer, revision))
-            && filling.should_wait(client, &partition, peer).await.unwrap_or(is_waiting)
+            && filling.should_wait((client, &shipper.remotes), &partition, peer).await
         {
             client.runtime.sleep(LOOKUP_INTERVAL).await;
-            (partition, is_waiting) = (led.get(group)?, true);
+            partition = led.get(group)?;
         }
         let region = partition.regions().and_then(|it| it.region_of(peer));
         let (target, deadline) = (region.unwrap_or_default().to_owned(), Some(DEADLINE));

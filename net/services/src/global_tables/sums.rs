@@ -11,12 +11,15 @@ use crate::runtime::client::{Client, Result, Rows, Walk};
 
 /// The rows that share a sum in the first comparison.
 const RANGE_ROWS: usize = 64;
+/// A peer that needs more slices for the keys of one slice here has other rows.
+const SLICES_MAX: usize = 6;
 /// How long a region of an earlier release is not asked for sums again.
 const UPGRADE_PAUSE: Duration = Duration::from_secs(600);
 
 impl Remotes {
     /// The peer's sum for each of the adjacent ranges that begin at `first` and have these last keys. None if the peer
-    /// runs an earlier release. During a split a row may count twice, which only makes its range seem to differ.
+    /// runs an earlier release, or has far more rows there.
+    /// During a split a row may count twice, which only makes its range seem to differ.
     pub(super) async fn sums(
         &self,
         (remote, peer): (&Client, u64),
@@ -30,7 +33,11 @@ impl Remotes {
         }
         let (mut sums, mut next) =
             (vec![Digest::EMPTY; ends.len()], Some(Walk::starting_at(first)));
+        let mut slices = 0..SLICES_MAX;
         while let Some(walk) = next.filter(|it| Some(&it.first_unread()) <= ends.last()) {
+            if slices.next().is_none() {
+                return Ok(None);
+            }
             let request = |after| global(GlobalRequest::Sums { after, ends: ends.to_vec() });
             let reply;
             (reply, _, next) = match remote.walk(peer, walk, request).await {

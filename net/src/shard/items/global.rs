@@ -67,6 +67,7 @@ impl Items {
                 Ok(())
             }
             ArchivedGlobalRequest::Sums { after, ends } => {
+                reply.version = version(groups, group)?;
                 let last =
                     ends.last().filter(|last| ends.len() <= ROWS_MAX && last[..] > after[..]);
                 let range = (

@@ -531,7 +531,8 @@ impl Items {
                     .retry_after(50 * Nanos::PER_MILLI));
             }
         }
-        let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search && !is_probe;
+        let ends_with_row =
+            caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search && !is_probe;
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,

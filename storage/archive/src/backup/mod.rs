@@ -273,7 +273,11 @@ impl Archive {
             pinned_bytes: None,
         };
         self.store.put_json(&backup.path(BEGUN), &backup).await?;
-        self.store.put(&backup.entry_path(None), &[]).await?;
+        if let Err(error) = self.store.put(&backup.entry_path(None), &[]).await {
+            // If the record stays, the backup is completed like any other.
+            let _ = self.backups_of(backup.table.key.cluster).delete(&backup.id).await;
+            return Err(error);
+        }
         Ok(backup)
     }
 

@@ -299,7 +299,7 @@ fn requests_beside(backups: u64, deleted_tables: u64) -> Vec<(&'static str, u64)
             .unwrap();
         archive.table_folder(gone.key).delete().await.unwrap();
         count("expire");
-        site.call("orders", BackupAction::Delete("only".into())).await;
+        site.call("orders", BackupAction::Delete(only.id.clone())).await;
         site.catalog.backup("orders", &only.id).await.unwrap_err();
         count("delete");
     });
@@ -334,8 +334,12 @@ fn maintenance_rebuilds_a_catalog_that_is_missing_or_wrong_and_deletes_no_backup
             .contents()
             .retain(|path, _| !(path.contains("/catalog/") && path.contains(&only.id)));
         assert_eq!(site.catalog.backup("orders", "only").await.unwrap(), only);
+        beside(site.pump().run(), site.back_up("orders", "only")).await;
+        let by_name =
+            BackupCall { table: "orders".into(), action: BackupAction::Delete("only".into()) };
+        assert!(site.catalog.serve(by_name).await.unwrap_err().message.contains("several backups"));
         maintain().await;
-        for (table, count) in [("orders", 1), ("old-1", 600), ("", 601)] {
+        for (table, count) in [("orders", 2), ("old-1", 600), ("", 602)] {
             let mut all = vec![String::new()];
             while let page @ [_, ..] = &site.list(table, &all[all.len() - 1], 100).await[..] {
                 all.extend_from_slice(page);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use forebay_net::tls::{self, REGION_PREFIX, certificates_in, validities};
+use forebay_net::tls::{self, REGION_PREFIX, is_older};
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::key_file;
 
@@ -86,7 +86,7 @@ pub(crate) fn check_replaces(folder: &Path, installed: &Path) -> Result<(), Fail
     }
     let message = format!(
         "{} has a newer {}. Update the server's folder, for certificates with `forebay certs cluster/certificates \
-         --update-folders`. To go back on purpose, delete the installed files first",
+         --update-folders`. To go back on purpose, delete the newer files first",
         installed.display(),
         newer.join(", ")
     );
@@ -96,14 +96,6 @@ pub(crate) fn check_replaces(folder: &Path, installed: &Path) -> Result<(), Fail
 fn lacks_newest_key(own: &Path, installed: &Path) -> Result<bool, Failure> {
     let (own, installed) = (key_file::read(own)?.ids(), key_file::read(installed)?.ids());
     Ok(installed.last().is_some_and(|it| !own.contains(it)))
-}
-
-/// A CA file is also older if it brings back a CA that the installed file has retired.
-fn is_older(own: &str, installed: &str, is_authority: bool) -> bool {
-    let issued_at = |pem: &str| validities(pem).iter().map(|it| it.start).max();
-    let is_retired = |it: &&str| !installed.contains(it) && issued_at(it) < issued_at(installed);
-    issued_at(own) < issued_at(installed)
-        || is_authority && certificates_in(own).iter().any(is_retired)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use forebay_net::admin::{
     AdminAnswer, AdminCommand, Issued, NodeDescription, Pairing, Pairings, RegionCommand, RegionTls,
 };
 use forebay_net::metrics::ShardMetrics;
-use forebay_net::tls::{REGION_PREFIX, certificates_in, validities};
+use forebay_net::tls::{REGION_PREFIX, certificates_in, is_older, validities};
 use forebay_services::backup::SystemClient;
 use forebay_services::host::runtime;
 use futures_util::future::join_all;
@@ -132,12 +132,16 @@ fn successors(
     current: &RegionTls,
     Issued { authority, certificate }: Issued,
 ) -> impl Iterator<Item = RegionTls> {
-    let validity = |pem: &str| validities(pem).into_iter().next().unwrap_or_default();
+    // A node that has missed a step of a rotation may lead the other region.
+    let authority = if is_older(&authority, &current.authority, true) {
+        current.authority.clone()
+    } else {
+        authority
+    };
     let with_authority = RegionTls { authority, ..current.clone() };
-    let renewed =
-        certificate.filter(|it| validity(it).start >= validity(&current.certificate).start);
+    let renewed = certificate.filter(|it| !is_older(it, &current.certificate, false));
     let renewed = renewed.map(|certificate| RegionTls {
-        ends_unix_seconds: Some(validity(&certificate).end),
+        ends_unix_seconds: validities(&certificate).first().map(|it| it.end),
         certificate,
         ..with_authority.clone()
     });
