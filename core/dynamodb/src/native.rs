@@ -46,7 +46,7 @@ impl NativeRequest {
     pub(crate) fn boundaries(query: BoundaryQuery<'_>) -> NativeRequest {
         let mut payload = AlignedVec::new();
         payload.extend_from_slice(&query.to_bytes());
-        NativeRequest { kind: Kind::Lookup, version: 1, payload }
+        NativeRequest { kind: Kind::Lookup, version: 1, payload, invocation: None }
     }
 
     /// A Query or Scan whose reply [`NativeReply::read_page`] reads.
