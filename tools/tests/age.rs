@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::region_faults::{items, start, well};
 use crate::support::nodes::{Layout, patient, wait_for};
-use crate::support::process::{Node, smallest_config};
+use crate::support::process::{Node, command, piped, smallest_config};
 use crate::support::{http, scratch, text};
 
 /// The sum of a metric over all its labels.
@@ -22,6 +22,7 @@ fn total(node: &Node, metric: &str) -> u64 {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_third_region_costs_one_copy_on_the_links_and_its_removal_none() {
     const ITEMS: u64 = 4000;
     const ITEM_BYTES: usize = 2000;
@@ -58,6 +59,7 @@ fn a_third_region_costs_one_copy_on_the_links_and_its_removal_none() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_restarted_region_finds_a_peer_whose_typed_node_is_gone() {
     let Some(dir) = scratch() else { return };
     let mut eu = Layout::with_shards(&[1; 3]).start(dir.path());
@@ -81,7 +83,12 @@ fn a_restarted_region_finds_a_peer_whose_typed_node_is_gone() {
 #[tokio::test]
 async fn a_scan_probes_128_partitions_and_is_charged_for_few() {
     let Some(dir) = scratch() else { return };
-    let node = Node::dev(&dir.path().join("data"), &[]);
+    let mut dev = command();
+    dev.args(["dev", "--nodes", "1", "--memory", "128MiB", "--log", "64MiB", "--data"])
+        .arg(dir.path().join("data"));
+    dev.args(["--native", "--http", "--dynamodb"].into_iter().flat_map(|it| [it, "127.0.0.1:0"]));
+    piped(&mut dev);
+    let node = Node::spawn(dev);
     well(&node, "tables create things --key id:N --partitions 128");
     let client = Client::connect(node.native(), patient(ClientConfig::default())).await.unwrap();
     let table = client.table("things").await.unwrap();

@@ -234,6 +234,7 @@ async fn a_regions_certificate_replicates_and_can_do_nothing_else_and_a_backup_h
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_region_follows_the_rotation_of_another_regions_ca_and_all_expiries_are_metrics() {
     let Some(dir) = scratch() else { return };
     let names = ["eu", "us"];

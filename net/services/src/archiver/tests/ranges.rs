@@ -170,7 +170,7 @@ fn a_pin_holds_against_a_deposed_leader_deletion_and_adoption_until_its_backup_i
         let work = setup.work(Owner::Backup(backup.id.clone()));
         let backup = copy_backup(archive, &backup, &recipe, Some(&work)).await.unwrap();
         world.pause(60_000).await;
-        assert_eq!(setup.paths(""), setup.paths("/backup"));
+        assert_eq!(setup.paths(""), [setup.paths("/backup"), setup.paths("/catalog/")].concat());
         assert!(maintenance.statuses().is_empty() && maintenance.pins().is_empty());
         setup.compare(&backup.replay(archive).unwrap()).await.unwrap();
         assert!(

@@ -116,6 +116,7 @@ fn a_deleted_backup_can_be_put_back_in_any_order_while_maintenance_runs() {
         }
         setup.take_objects("/backups/");
         archive.backups_of(TABLE.cluster).delete_unexplained(&backup.id).await.unwrap();
+        world.pause(ROUNDS_MILLIS).await;
         assert_eq!(setup.paths(&backup.id), [""; 0]);
     };
     setup.run(async |_| beside(maintenance.run(), test).await);
@@ -127,11 +128,11 @@ fn an_old_intent_that_is_put_back_after_its_backup_deletes_nothing() {
     let (archive, world) = (&setup.archive, &setup.world);
     setup.run(async |_| {
         let backup = setup.back_up().await;
-        let (objects, copy) = (setup.paths(&backup.id), world.objects.contents().clone());
+        let (objects, copy) = (setup.paths("/backup"), world.objects.contents().clone());
         archive.backups_of(TABLE.cluster).forget(&backup.id).await.unwrap();
         world.objects.contents().extend(copy.into_iter().filter(|it| it.0.contains("/backups/")));
         beside(setup.maintenance(brisk()).run(), world.pause(7 * ROUNDS_MILLIS)).await;
-        assert_eq!(setup.paths(&backup.id), objects);
+        assert_eq!((setup.paths("/backup"), setup.paths("/deletions/")), (objects, Vec::new()));
     });
 }
 
