@@ -7,9 +7,7 @@
 //!
 //! One thread writes each value, so an update is a plain load and store, without a lock prefix or a contended cache
 //! line. A reader does not get a consistent snapshot of several values, and none needs one.
-//!
-//! One table in this module names every value once: field, kind, help text and exposition name
-//! come from the same line, so that metrics and documentation cannot drift apart.
+//! One table here gives each value its field, kind, help text and name, so metrics and documentation cannot differ.
 //!
 //! *Invariant*: only the shard's thread writes, except for the free disk space, which the directory watcher writes.
 //! A second writer of one value would lose updates, but could not corrupt memory.

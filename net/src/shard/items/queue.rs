@@ -92,6 +92,9 @@ impl Items {
         let group = groups.running(id).filter(|it| groups.tables.table_of(*it).is_some());
         let group = group.ok_or_else(Refusal::not_here)?;
         let is_apply = matches!(request, Apply { .. } | Fill { .. });
+        // A status would be most of this response, which crosses the link to another region.
+        let is_sums =
+            matches!(request, Global(it) if matches!(it.get(), ArchivedGlobalRequest::Sums { .. }));
         // These report what entries in flight may have caused.
         let is_durable = match request {
             Global(it) => matches!(it.get(), ArchivedGlobalRequest::Replicate { .. }),
@@ -104,7 +107,7 @@ impl Items {
         let served = self.serve(groups, caller, group, (request, stored), &mut reply);
         groups.store.checkpointer.set_within_batch(false);
         match served {
-            Ok(()) if is_apply => reply.partitions.extend(locate(groups, group)),
+            Ok(()) if is_apply || is_sums => reply.partitions.extend(locate(groups, group)),
             Ok(()) => reply.partitions.extend(describe(groups, group)),
             Err(NotLogged::Later(outcome)) => return Ok(outcome),
             Err(NotLogged::Refused(refusal)) => return Err(refusal),
