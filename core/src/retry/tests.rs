@@ -59,7 +59,8 @@ fn stamps_responses_and_enveloped_entries_have_their_golden_bytes() {
 #[test]
 fn the_ring_has_every_write_since_the_time_that_it_reports() {
     let (mut recent, mut seed, mut writes) = (RecentWrites::new(16 << 10), 1, Vec::new());
-    for now in (1..1_500).map(Nanos) {
+    for nanos in 1..1_500 {
+        let now = Nanos(nanos);
         let id = random::next(&mut seed);
         let returned = vec![id as u8; [0, 0, 30, RETURNED_BYTES_MAX][(id >> 62) as usize]];
         choose(&mut recent, attempt(id.into(), 0, 1), &returned);

@@ -87,6 +87,8 @@ impl Proposal<'_> {
             Proposal::Record(record) => store.stage_record(group, Compound::Feed(record)),
             Proposal::Queued(record) => store.stage_record(group, Compound::Queue(record)),
         }?;
-        envelope.map_or(Ok(()), |it| store.stage_envelope(handle, it)).map(|()| handle)
+        let added =
+            envelope.map_or(Ok(()), |it| store.memtable.stage_envelope(handle, it, &store.wal));
+        added.map(|()| handle).inspect_err(|_| store.discard(handle))
     }
 }

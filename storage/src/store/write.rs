@@ -40,7 +40,6 @@ use forebay_core::paxos::{
     Configuration, ConfigurationAt, EntryKind, Handle, MemberId, MemberRole, PersistId,
 };
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::Envelope;
 use forebay_core::space::Claim;
 use forebay_core::split::{Lineage, Split};
 
@@ -101,28 +100,6 @@ impl Store {
             runs,
             self.memtable.claim().max(Claim::of_write(Write { key, item })),
         )
-    }
-
-    /// Adds an envelope to the entry that was just staged.
-    ///
-    /// # Errors
-    /// Both together exceed a WAL record, so the entry was discarded.
-    #[inline]
-    pub fn stage_envelope(
-        &mut self,
-        handle: Handle,
-        envelope: Envelope<'_>,
-    ) -> Result<(), Refused> {
-        // With the entry's kind byte, and the record's padding.
-        let added_bytes = (envelope.bytes().len() + 1).next_multiple_of(8);
-        let bytes = self.memtable.staged().get(handle).unlogged_bytes as usize + added_bytes;
-        if bytes > self.config.log.record_bytes_max as usize {
-            self.discard(handle);
-            return Err(Refused::TooLarge { bytes });
-        }
-        // The entry's admission has left a batch's space in the WAL, and the next admission counts these bytes.
-        self.memtable.staged_mut().set_envelope(handle, envelope, added_bytes as u32);
-        Ok(())
     }
 
     /// Runs `stage` for an entry whose slot the replica already holds. Such an entry is admitted even if unchosen

@@ -223,6 +223,28 @@ impl Memtable {
         Some(entry_at(&self.overlay, kind, self.staged.find(handle)?))
     }
 
+    /// Adds an envelope to the entry that was just staged.
+    ///
+    /// # Errors
+    /// Both together exceed a WAL record, so the caller must discard the entry.
+    #[inline]
+    pub fn stage_envelope(
+        &mut self,
+        handle: Handle,
+        envelope: Envelope<'_>,
+        wal: &super::Wal,
+    ) -> Result<(), Refused> {
+        // With the entry's kind byte, and the record's padding.
+        let added_bytes = (envelope.bytes().len() + 1).next_multiple_of(8);
+        let bytes = self.staged.get(handle).unlogged_bytes as usize + added_bytes;
+        if bytes > wal.log().config().record_bytes_max as usize {
+            return Err(Refused::TooLarge { bytes });
+        }
+        // The entry's admission has left a batch's space in the WAL, and the next admission counts these bytes.
+        self.staged.set_envelope(handle, envelope, added_bytes as u32);
+        Ok(())
+    }
+
     /// The staged entry's envelope, if it has one.
     #[inline]
     #[must_use]
