@@ -63,7 +63,7 @@ exits! {
     Simulation = 20,
     /// the data directory was deleted, moved or replaced while the node was running
     DirectoryGone = 21,
-    /// nothing was changed, because --yes is required (recover, tables delete, archive stop, backup delete)
+    /// nothing was changed, because --yes is required
     NotAgreed = 22,
     /// this server cannot run a node as configured (check)
     NotFit = 23,
