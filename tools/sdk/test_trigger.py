@@ -230,6 +230,8 @@ class Triggers(Case):
         process = self.start("--wait-for-table", "1s")
         self.table.delete()
         self.assertEqual((process.wait(120), len(self.failures())), (1, 1))
+        self.assertIn("waiting up to 1 s", forebay(*self.command, self.function.url, "--wait-for-table", "1s").stderr)
+        self.assertEqual(forebay(*self.command, self.function.url, "--redeliver", "--failure-table", "misspelt").returncode, 2)
 
     def test_filters_a_window_and_a_clean_restart(self):
         self.put("a", 0)

@@ -159,7 +159,8 @@ impl Handler {
         let is_error = response.headers().contains_key("x-amz-function-error");
         let fault = is_error.then_some(Fault::Batch).or_else(|| fault_in(status, &body, batch));
         fault.map_or(Ok(()), |it| {
-            let doubt = if status < 300 { ", but not a plain success" } else { "" };
+            let doubt =
+                if status < 300 && it == Fault::Batch { ", but not a plain success" } else { "" };
             let body = body.replace(char::is_control, " ");
             Err((it, format!("status {status}{doubt}: {body:.500}")))
         })

@@ -128,9 +128,10 @@ pub(crate) struct Args {
     /// How long this process may be silent before others take its shards
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = seconds)]
     lease: u32,
-    /// How long to wait for a deleted table to be created again
-    #[arg(long, value_name = "TIME", default_value = "1min", value_parser = seconds)]
-    wait_for_table: u32,
+    /// How long to wait for a deleted table to be created again; if given, also for a missing one at the start
+    /// [default: 1min]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    wait_for_table: Option<u32>,
     /// Post this trigger's records in the failure table again, remove those that succeed, and exit
     #[arg(long)]
     redeliver: bool,
@@ -215,6 +216,9 @@ pub(crate) fn run(args: Args) -> Result<()> {
             definition
                 .ok_or_else(|| usage(format!("table {table} has no trigger named {name}")))?;
             return redeliver::run(&store, &handler).await;
+        }
+        if args.wait_for_table.is_some() {
+            succession::await_table(&endpoint, &args, &|| false).await?;
         }
         let described = endpoint.describe(&table).await?;
         let described = described.ok_or_else(|| usage(format!("{url} has no table {table}")))?;

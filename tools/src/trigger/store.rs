@@ -98,7 +98,7 @@ fn query_of(trigger: &str) -> Value {
     })
 }
 
-async fn ensure_table(endpoint: &Endpoint, name: &str) -> Result<()> {
+async fn ensure_table(endpoint: &Endpoint, name: &str, may_create: bool) -> Result<()> {
     let key = json!([{ "AttributeName": "trigger", "KeyType": "HASH" }, { "AttributeName": "id", "KeyType": "RANGE" }]);
     let types = ["trigger", "id"].map(|it| json!({ "AttributeName": it, "AttributeType": "S" }));
     let request = json!({ "TableName": name, "KeySchema": key, "AttributeDefinitions": types, "BillingMode": "PAY_PER_REQUEST" });
@@ -111,7 +111,8 @@ async fn ensure_table(endpoint: &Endpoint, name: &str) -> Result<()> {
                     "table {name} does not have the key (trigger, id): name another table"
                 )));
             }
-            None => {}
+            None if may_create => {}
+            None => return Err(usage(format!("{} has no table {name}", endpoint.url))),
         }
         match endpoint.ask("CreateTable", &request).await {
             Ok(_) => console::note(&format!("created table {name}")),
@@ -131,8 +132,8 @@ impl Store {
         args: &Args,
     ) -> Result<Store> {
         let (state_table, failure_table) = (args.state_table.clone(), args.failure_table.clone());
-        ensure_table(&endpoint, &state_table).await?;
-        ensure_table(&endpoint, &failure_table).await?;
+        ensure_table(&endpoint, &state_table, !args.redeliver).await?;
+        ensure_table(&endpoint, &failure_table, !args.redeliver).await?;
         Ok(Store { endpoint, id, stream, state_table, failure_table })
     }
 

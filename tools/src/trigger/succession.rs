@@ -6,8 +6,11 @@ use std::time::Instant;
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
-use super::{Result, Trigger, latest_stream, session};
+use super::{Args, Result, Trigger, latest_stream, session};
+use crate::api::endpoint::Endpoint;
 use crate::api::stream::{POLL_INTERVAL, stream_labels};
+
+const WAIT_SECONDS: u32 = 60;
 
 /// Delivers the current stream, and then stores the table's next one. False at a signal, or if there is no other.
 pub(super) async fn deliver_stream(
@@ -34,7 +37,9 @@ pub(super) async fn deliver_stream(
             )
             .await?;
     }
-    let Some(latest) = await_table(trigger, should_stop).await? else { return Ok(false) };
+    let Some(latest) = await_table(&store.endpoint, args, should_stop).await? else {
+        return Ok(false);
+    };
     if latest == store.stream {
         console::note("the stream is disabled, and has no more records");
         return Ok(false);
@@ -57,18 +62,22 @@ pub(super) async fn deliver_stream(
 }
 
 /// The label of the table's latest stream, once the table exists and has one. None at a signal.
-async fn await_table(trigger: &Trigger, should_stop: &impl Fn() -> bool) -> Result<Option<String>> {
-    let (Trigger { args, store, .. }, began) = (trigger, Instant::now());
-    let (table, seconds) = (&args.table, args.wait_for_table);
+pub(super) async fn await_table(
+    endpoint: &Endpoint,
+    args: &Args,
+    should_stop: &impl Fn() -> bool,
+) -> Result<Option<String>> {
+    let (table, seconds, began) =
+        (&args.table, args.wait_for_table.unwrap_or(WAIT_SECONDS), Instant::now());
     let mut notice = Some(format!("waiting up to {seconds} s for table {table} and its stream"));
     while !should_stop() {
-        let described = store.endpoint.describe(table).await?.unwrap_or_default();
+        let described = endpoint.describe(table).await?.unwrap_or_default();
         if let Ok((_, label)) = latest_stream(&described, table) {
             return Ok(Some(label));
         }
         if began.elapsed().as_secs() >= seconds.into() {
             let message =
-                format!("table {table} or its stream is still gone after --wait-for-table");
+                format!("table {table} or its stream is still missing after --wait-for-table");
             return Err(Failure::new(Exit::Other, message));
         }
         if let Some(notice) = notice.take() {
