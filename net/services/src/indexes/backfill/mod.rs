@@ -128,7 +128,7 @@ impl Filler<'_> {
     /// wait for that step's backoff.
     async fn await_settled(&self) {
         for _ in 0..SETTLE_MILLIS_MAX {
-            let partition = self.led.get(self.partition.group);
+            let partition = self.led.get(self.partition.group).ok();
             if partition.is_none_or(|it| it.status.as_ref().is_none_or(|it| it.is_settled)) {
                 return;
             }
