@@ -130,7 +130,8 @@ impl Router {
     /// The response to a request that is refused unread, if it is one.
     #[inline]
     pub(super) fn repeat_throttle(&mut self, conn: ConnId, request: &Request) -> Option<Response> {
-        if self.http.deferred.len() <= BACKLOG_EVENTS {
+        // **Rule (lookup first).** An earlier attempt may have taken effect.
+        if self.http.deferred.len() <= BACKLOG_EVENTS || request.attempt() > 1 {
             return None;
         }
         let connection = self.http.get(conn)?;

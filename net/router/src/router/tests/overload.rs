@@ -79,6 +79,9 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
     };
     assert_eq!(refused_unread(&mut world, &requests[..129]), 0);
     assert_eq!(refused_unread(&mut world, &requests), 200 - 129);
+    let retry = invalid("PutItem\r\namz-sdk-request: attempt=2", "users");
+    let retries = Vec::from_iter(writers.iter().map(|it| (*it, retry.clone())));
+    assert_eq!(refused_unread(&mut world, &retries), 0);
 
     // Most of the table's writes succeed again.
     world.overload = None;
