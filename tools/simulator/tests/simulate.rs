@@ -126,6 +126,14 @@ fn routers_find_a_node_that_changed_its_address_before_the_upgrade_was_finished(
 }
 
 #[test]
+fn a_demoted_replica_that_has_skipped_a_split_claims_no_state_after_a_crash() {
+    let (keep, nanos) = (Some(vec![0, 1, 43, 46]), 25_000_000_000);
+    let options = Options { keep, nanos, ..Options::new(88_002_003, 3) };
+    let options = Options { rebuilds: true, routers: true, retries: true, ..options };
+    assert_eq!(run(&options).failure, None);
+}
+
+#[test]
 fn a_rebuild_waits_for_a_checkpoint_that_has_skipped_its_state() {
     assert_eq!(run(&Options { damage: true, ..Options::new(8087, 3) }).failure, None);
 }

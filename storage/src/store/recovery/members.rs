@@ -155,6 +155,14 @@ impl Opening {
                 if header.slot < member.trimmed {
                     return Ok(false);
                 }
+                // **Rule (incomplete replicas).** A demotion has no record, but only a log replica skips entries.
+                // Its key range follows the log from here on, so its items are no longer the state of any slot.
+                // A group of one logs a base only to change its zone.
+                let skips = header.slot > member.released() && !at.configuration.is_sole(member.id);
+                if skips && member.keeps_state() {
+                    member.demote();
+                    (state.frozen_slot, state.checkpoint_slot) = (Slot(0), Slot(0));
+                }
                 let gone = member.begin_after(header.slot, at);
                 if let Some(lineage) = lineage {
                     state.lineage = Some(Box::new(lineage));

@@ -428,6 +428,25 @@ fn a_member_that_is_dropped_during_a_checkpoint_is_whole_in_it() {
 }
 
 #[test]
+fn a_demotion_survives_a_crash_once_the_log_has_skipped_entries() {
+    for (base, role, slot) in [(8, MemberRole::Storage, 8), (20, MemberRole::Log, 0)] {
+        let mut watch = with_a_checkpoint(0);
+        let at = ConfigurationAt { slot: Slot(0), configuration: founders() };
+        let checkpoint = watch.rig.store.checkpointer.number();
+        assert!(watch.rig.store.demote(watch.group));
+        watch.rig.store.persist_base(watch.group, PersistId(1_000), Slot(base), at);
+        watch.settle();
+        assert_eq!(watch.rig.store.checkpointer.number(), checkpoint);
+        watch.rig.cold_start();
+        let groups = &watch.rig.store.groups;
+        let group = groups.ordinal(GROUP).expect("it is there");
+        assert_eq!(groups.trimmed_slot(group), Slot(base));
+        assert_eq!(groups.member(group).role, role);
+        assert_eq!(groups.stats(group).checkpoint_slot, Slot(slot));
+    }
+}
+
+#[test]
 fn a_rebuild_removes_items_below_the_partition() {
     let mut watch = with_a_checkpoint(0);
     let lowest = (1..8).map(key).min().expect("there are keys");
