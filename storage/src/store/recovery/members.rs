@@ -137,6 +137,10 @@ impl Opening {
             let (group, found) = (header.group, header.slot);
             return Err(OpenError::Gap { group, expected: Slot(0), found });
         };
+        // Corruption also leaves gaps, and **Rule (both or neither)** forbids a demotion during a split.
+        let may_demote = header.kind == RecordKind::BASE
+            && !self.history_lost
+            && !self.groups.is_splitting(group);
         let state = self.groups.get_mut(group);
         let Some(member) = state.member.as_deref_mut() else { return Err(undecodable(record)) };
         if state.dropped {
@@ -159,7 +163,7 @@ impl Opening {
                 // Its key range follows the log from here on, so its items are no longer the state of any slot.
                 // A group of one logs a base only to change its zone.
                 let skips = header.slot > member.released() && !at.configuration.is_sole(member.id);
-                if skips && member.keeps_state() {
+                if skips && may_demote && member.keeps_state() {
                     member.demote();
                     (state.frozen_slot, state.checkpoint_slot) = (Slot(0), Slot(0));
                 }
