@@ -91,7 +91,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if !args.update_folders {
         change(args)?;
     }
-    for folder in folders::update(&args.directory)? {
+    for folder in folders::update(&args.directory, args.update_folders)? {
         console::note(&format!("updated the certificates in {}", folder.display()));
     }
     Ok(())
@@ -114,15 +114,20 @@ fn change(args: &Args) -> Result<(), Failure> {
         );
         return Ok(());
     }
-    let mut named = [&args.nodes[..], &args.clients, &args.operators, &args.regions].concat();
+    let bare =
+        Vec::from_iter(args.nodes.iter().map(|it| it.clone().with_role_from(&args.directory)));
+    let mut named = [&bare[..], &args.clients, &args.operators, &args.regions].concat();
     for node in named.iter_mut().filter(|holder| holder.role == Some(Role::Node)) {
         node.hosts.clone_from(&args.hosts);
+    }
+    if args.renew && !args.directory.join("authority.pem").exists() {
+        console::note("this directory has nothing to renew, so it gets a new CA");
     }
     let made = make_for(&args.directory, &named, args.days, args.renew)?;
     if made.is_empty() {
         console::note("all these certificates already exist; --renew replaces them");
     }
-    if args.renew && !args.regions.is_empty() {
+    if args.renew && named.iter().any(|it| it.role.is_none()) {
         console::note(
             "a region keeps its key, and fetches region.NAME.pem from your servers: install it beside their \
              authority.pem. If the key may have leaked, delete region.NAME.key, renew again, and hand over the files",

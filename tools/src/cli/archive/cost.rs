@@ -8,6 +8,8 @@ use forebay_core::size::{ByteSize, duration};
 use serde::Serialize;
 
 const MONTH_DAYS: u64 = 30;
+/// Before that, a node's counts are mostly those of its start.
+const MEASURED_SECONDS_MIN: u64 = 600;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Cost {
@@ -81,6 +83,9 @@ impl fmt::Display for Cost {
             writeln!(f, "full read once in {period}, which downloads up to {bytes} a month")?;
         }
         let Some(Month { traffic, nodes, measured_seconds }) = self.month else { return Ok(()) };
+        if measured_seconds < MEASURED_SECONDS_MIN {
+            return writeln!(f, "a month   shown once all nodes have run for ten minutes");
+        }
         let Traffic { puts, gets, lists, deletes, uploaded_bytes, downloaded_bytes } = traffic;
         let [up, down] = [uploaded_bytes, downloaded_bytes].map(ByteSize);
         write!(f, "a month   {up} up, {down} down; ")?;

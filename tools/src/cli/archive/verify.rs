@@ -86,9 +86,13 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     };
     let (mut entries, mut failed) = (Vec::new(), 0);
     let tables = source.tables_or_none(&archive, how.table.as_deref()).await?;
-    let keys = BTreeSet::from_iter(tables.iter().map(|it| it.0));
+    let mut covered = BTreeSet::new();
     for found in tables {
         let (name, (key, definition)) = (name_of(&found), found);
+        let table = definition.as_ref().ok().map(|it| it.name());
+        let filter = BackupFilter { table, table_id: Some(key.id), ..BackupFilter::default() };
+        let ids = archive.backups_of(key.cluster).candidates(filter).await?;
+        covered.extend(ids.into_iter().map(|id| (key, id)));
         let exists = definition.as_ref().is_ok_and(|it| it.deleted_micros.is_none());
         let backlog = match &source.live {
             Some(live) => Some(backlog(&live.shards, &**archive.runtime(), key.id).await),
@@ -144,7 +148,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
         }
         entries.push(entry);
     }
-    let backups = verify_other_backups(&source, &archive, how, &keys).await?;
+    let backups = verify_other_backups(&source, &archive, how, &covered).await?;
     if entries.is_empty() && backups.is_empty() {
         // It fails if the user has named a table or an archive.
         source.tables(&archive, how.table.as_deref()).await?;
@@ -168,26 +172,33 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     }
 }
 
-/// Reads the backups that have outlived their tables' folders, and reports the unreadable manifests.
+/// Reads the backups that have outlived their tables' folders or that the catalog lacks, and reports the unreadable manifests.
 async fn verify_other_backups(
     source: &Source,
     archive: &Archive,
     how: &Reading,
-    verified: &BTreeSet<TableKey>,
+    verified: &BTreeSet<(TableKey, String)>,
 ) -> Result<Vec<BackupEntry>, Failure> {
     let mut entries = Vec::new();
     let clusters = match &source.live {
         Some(live) => vec![live.shards.id()],
         None => archive.clusters().await?,
     };
-    let filter = BackupFilter { table: how.table.as_deref(), ..BackupFilter::default() };
+    // Only a cluster keeps the catalog complete.
+    let filter = BackupFilter {
+        table: how.table.as_deref(),
+        is_thorough: source.live.is_none(),
+        ..BackupFilter::default()
+    };
     for cluster in clusters {
         for (id, manifest) in archive.backups_of(cluster).manifests(filter).await? {
             let table = manifest.as_ref().ok().map(|it| it.table.name().to_owned());
             let result = match manifest {
                 // An unreadable manifest may be that of the table's backup.
                 Ok(_) if how.table.is_some() && how.table != table => continue,
-                Ok(it) if verified.contains(&it.table.key) || !it.is_complete() => continue,
+                Ok(it) if verified.contains(&(it.table.key, id.clone())) || !it.is_complete() => {
+                    continue;
+                }
                 Ok(backup) => backup.verify(archive).await,
                 Err(error) => Err(error),
             };

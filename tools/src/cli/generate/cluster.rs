@@ -464,11 +464,11 @@ mod tests {
             let words = ["certs", source.to_str().unwrap()].into_iter().chain(line.split(' '));
             crate::cli::certs::run(&<Line as clap::Parser>::parse_from(words).args)
         };
-        for line in ["--region us", "--new-authority", "a b client operator --client app --renew"] {
+        for line in ["--region us", "--new-authority", "a b client operator app --renew"] {
             certs(line).unwrap();
         }
         assert!(certs("--end-old-authority").unwrap_err().message.contains("region.us.pem"));
-        certs("--region us --renew").and_then(|()| certs("--end-old-authority")).unwrap();
+        certs("region.us --renew").and_then(|()| certs("--end-old-authority")).unwrap();
         for (copy, original) in [
             ("10.0.0.1/a.pem", "a.pem"),
             ("10.0.0.2/b.key", "b.key"),
@@ -483,6 +483,16 @@ mod tests {
         }
         ClientTls::in_directory(&out.join(CLIENT)).unwrap();
         assert_eq!(fs::read_dir(out.join("10.0.0.1")).unwrap().count(), 6, "it has no other key");
+        assert_eq!(tls::full_name(&source.join("region.us.pem")).unwrap().unwrap(), "region.us");
+
+        generate(&dir.path().join("other"), &["10.0.0.9"]).unwrap();
+        fs::rename(dir.path().join("other/10.0.0.9"), out.join("foreign")).unwrap();
+        for (line, is_overwritten) in [("--client shop", false), ("--update-folders", true)] {
+            certs(line).unwrap();
+            let [own, its] =
+                [&source, &out.join("foreign")].map(|it| fs::read(it.join("a.key")).unwrap());
+            assert_eq!(own == its, is_overwritten);
+        }
     }
 
     #[test]

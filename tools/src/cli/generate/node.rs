@@ -84,7 +84,7 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
         Failure::new(Exit::Other, format!("{}: {error}", folder.display()))
     })?;
     // It also needs the other regions' certificates.
-    folders::update(&certificates)?;
+    folders::update(&certificates, false)?;
     Ok(zone_warning(zones.iter().copied().chain([az]))
         + &remaining_commands(out, &server, like, &own))
 }

@@ -137,7 +137,7 @@ pub(crate) fn end_old(directory: &Path) -> Result<(), Failure> {
     let ((pem, _), (new, _)) = (files(directory), signing(directory)?);
     let alone = directory.join("authority.alone");
     write(&alone, &format!("{new}\n"), false)?;
-    let refused = holders(directory)?.into_iter().find_map(|name| {
+    let refused = holders(directory)?.into_iter().filter_map(|name| {
         let files =
             TlsFiles { authority: alone.clone(), ..TlsFiles::in_directory(directory, &name) };
         let checked = match name.starts_with(REGION_PREFIX) {
@@ -146,11 +146,13 @@ pub(crate) fn end_old(directory: &Path) -> Result<(), Failure> {
         };
         Some((name, checked.err()?))
     });
-    if let Some((name, error)) = refused {
+    let (names, errors): (Vec<_>, Vec<_>) = refused.unzip();
+    if let Some(error) = errors.first() {
         let _ = std::fs::remove_file(&alone);
         let message = format!(
-            "{error}; renew it with the new CA (--renew), or remove {name}.pem if it is no longer \
-             in use"
+            "{error}; run `forebay certs {} {} --renew`, or remove those that are no longer in use",
+            directory.display(),
+            names.join(" ")
         );
         return Err(Failure::new(Exit::Usage, message));
     }

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use forebay_net::tls::{self, REGION_PREFIX, is_older};
+use forebay_net::tls::{self, REGION_PREFIX, certificates_in, is_older};
+use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::key_file;
 
@@ -20,7 +21,8 @@ fn read(path: &Path) -> Result<String, Failure> {
 }
 
 /// Updates the servers' and the applications' folders beside `source`, if there are any. Returns those that it changed.
-pub(crate) fn update(source: &Path) -> Result<Vec<PathBuf>, Failure> {
+/// Unless it `is_forced`, it leaves a folder that has newer files or another CA.
+pub(crate) fn update(source: &Path, is_forced: bool) -> Result<Vec<PathBuf>, Failure> {
     let source = &source.canonicalize().map_err(|error| failed(source, error))?;
     let is_generated =
         |it: &&Path| source.ends_with(OPERATOR) && it.join(CLIENT).join(AUTHORITY).exists();
@@ -29,7 +31,10 @@ pub(crate) fn update(source: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut changed = Vec::new();
     for folder in entries.flatten().map(|it| it.path()) {
         let is_copy = folder.join(FILE).exists() || folder.ends_with(CLIENT);
-        if is_copy && ca::is_own(&folder.join(AUTHORITY)) && update_folder(source, &folder)? {
+        if is_copy
+            && ca::is_own(&folder.join(AUTHORITY))
+            && update_folder(source, &folder, is_forced)?
+        {
             changed.push(folder);
         }
     }
@@ -37,7 +42,7 @@ pub(crate) fn update(source: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(changed)
 }
 
-fn update_folder(source: &Path, folder: &Path) -> Result<bool, Failure> {
+fn update_folder(source: &Path, folder: &Path, is_forced: bool) -> Result<bool, Failure> {
     let mut files = vec![(AUTHORITY.to_owned(), AUTHORITY.to_owned())];
     for installed in ca::holders(folder)? {
         // The applications' client.pem is the source's app.pem.
@@ -56,6 +61,18 @@ fn update_folder(source: &Path, folder: &Path) -> Result<bool, Failure> {
         // The servers offer these to the other regions.
         let regions = ca::holders(source)?.into_iter().filter(|it| it.starts_with(REGION_PREFIX));
         files.extend(regions.map(|name| (format!("{name}.pem"), format!("{name}.pem"))));
+    }
+    let (own_cas, its_cas) = (read(&source.join(AUTHORITY))?, read(&folder.join(AUTHORITY))?);
+    let is_related = certificates_in(&own_cas).iter().any(|it| its_cas.contains(it));
+    let goes_back = |(from, to): &(String, String)| {
+        let texts = read(&source.join(from)).ok().zip(read(&folder.join(to)).ok());
+        texts.is_some_and(|(own, its)| is_older(&own, &its, to == AUTHORITY))
+    };
+    if !is_forced && (!is_related || files.iter().any(goes_back)) {
+        let advice =
+            "has newer certificates or another CA, and stays; --update-folders overwrites it";
+        console::note(&format!("{} {advice}", folder.display()));
+        return Ok(false);
     }
     let mut has_changed = false;
     for (from, to) in files {

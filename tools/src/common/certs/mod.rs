@@ -41,6 +41,19 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
+    /// A bare name means a node, unless the directory's certificate of that name has another role.
+    pub(crate) fn with_role_from(self, directory: &Path) -> Holder {
+        match tls::describe(&directory.join(format!("{}.pem", self.name))) {
+            Ok((Some((role, _)), _)) if self.role == Some(Role::Node) => {
+                Holder { role: Some(role), ..self }
+            }
+            Ok((None, _)) if self.name.starts_with(tls::REGION_PREFIX) => {
+                Holder { role: None, ..self }
+            }
+            _ => self,
+        }
+    }
+
     fn new(role: Role, name: &str) -> Holder {
         Holder { role: Some(role), name: name.to_owned(), hosts: Vec::new() }
     }
