@@ -514,6 +514,7 @@ impl World {
 
     /// A shard's thread has ended, or its machine has no power.
     pub(super) fn end_shard(&mut self, number: usize, how: Down) {
+        self.look_at_ids(false);
         let node = &mut self.nodes[number];
         if node.shard.is_some() {
             node.end(how);

@@ -126,6 +126,13 @@ fn routers_find_a_node_that_changed_its_address_before_the_upgrade_was_finished(
 }
 
 #[test]
+fn ids_that_a_leader_overwrote_just_before_its_crash_count_as_forgotten() {
+    let (keep, nanos) = (Some(vec![18, 21, 23, 24, 27, 29, 30, 31]), 20_000_000_000);
+    let options = Options { keep, nanos, ..Options::new(88_004_032, 3) };
+    assert_eq!(run(&Options { routers: true, retries: true, ..options }).failure, None);
+}
+
+#[test]
 fn a_demoted_replica_that_has_skipped_a_split_claims_no_state_after_a_crash() {
     let (keep, nanos) = (Some(vec![0, 1, 43, 46]), 25_000_000_000);
     let options = Options { keep, nanos, ..Options::new(88_002_003, 3) };

@@ -219,7 +219,7 @@ impl Retrying {
 }
 
 impl World {
-    /// Records since when the leaders claim to have all ids. It runs five times a second, and after each election.
+    /// Records since when the leaders claim to have all ids. It runs five times a second, and at elections and crashes.
     pub(super) fn look_at_ids(&mut self, is_election: bool) {
         let Some(retrying) = &mut self.retrying else { return };
         retrying.elected_at.extend(is_election.then_some(self.now));
