@@ -235,6 +235,10 @@ pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
 }
 
 fn throttled(reason: &str, failure: &transact::Failure, arn: &str) -> Error {
+    let is_partition = matches!(
+        reason,
+        "TableReadKeyRangeThroughputExceeded" | "TableWriteKeyRangeThroughputExceeded"
+    );
     let index = compat::lagging_index(&failure.message);
     let arn = index.map_or_else(|| arn.to_owned(), |name| format!("{arn}/index/{name}"));
     let mut reason =
@@ -253,7 +257,7 @@ fn throttled(reason: &str, failure: &transact::Failure, arn: &str) -> Error {
                        the table was exceeded. Consider increasing your provisioning level for the \
                        under-provisioned global secondary indexes with the UpdateTable API";
         (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)
-    } else if reason.ends_with("KeyRangeThroughputExceeded") {
+    } else if is_partition {
         let message = "Throughput exceeds the current capacity of one partition of your table or index. Check for \
                        a hot key.";
         (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)
