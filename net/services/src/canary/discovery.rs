@@ -194,7 +194,8 @@ impl Discovery {
                 .map(|it| it.name())
                 .chain(self.endpoints.iter().map(|it| it.name.clone())),
         );
-        state.probes.retain(|name, _| name.is_empty() || current.contains(name));
+        let is_permanent = |name: &str| name.is_empty() || super::features::NAMES.contains(&name);
+        state.probes.retain(|name, _| is_permanent(name) || current.contains(name));
         state.plan = Some(Arc::new(plan));
     }
 }

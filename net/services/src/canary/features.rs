@@ -22,6 +22,8 @@ use super::Shared;
 use super::alarms::Clue;
 use super::probe::{COUNTER, Fault, KEY, Step, record};
 
+/// The probes count as endpoints with these names.
+pub(super) const NAMES: [&str; 3] = ["transactions", "indexes", "streams"];
 /// One probe for each slice of the alarms.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// For each try. Deliveries pause for a few seconds after a failover.
