@@ -24,6 +24,8 @@ use crate::shard::scheduler::Class;
 
 /// Rows that an overdue elastic batch stores without slack.
 const OVERDUE_ROWS: usize = 32;
+/// Another region's batch is overdue after half of its sender's timeout, because the rest would cross the link again.
+const REMOTE_PATIENCE_NANOS: u64 = 10 * forebay_core::time::Nanos::PER_SECOND;
 
 /// How many of a batch's first rows are stored or outdated. A change of leaders may drop them, so this holds for one term.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +55,12 @@ impl Batch<'_> {
         let Batch { caller, group, class, rows, stored } = self;
         let (rows, term) = (&rows[..rows.len().min(ROWS_MAX)], groups.term(group));
         let first = stored.filter(|it| it.term == term).map_or(0, |it| it.count);
-        let is_overdue = groups.is_overdue(caller);
+        let is_overdue = match class {
+            Class::Client if !groups.stopping => {
+                groups.now.since(caller.arrived_at) >= REMOTE_PATIENCE_NANOS
+            }
+            _ => groups.is_overdue(caller),
+        };
         let fetch = |groups: &mut Groups, at: usize| {
             prefetch(groups, group, class.reader(), rows[at..].iter().map(|it| &it.0[..]))
         };
