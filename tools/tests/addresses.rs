@@ -49,6 +49,7 @@ fn start_role(role: &str, key: &str, names: &[&str]) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn nodes_and_roles_follow_new_and_swapped_addresses_without_a_command() {
     let Some(mut servers) = Servers::enter() else { return };
     cluster_with_table(&mut servers).await;
@@ -102,6 +103,7 @@ async fn serves_at(servers: &Servers, addresses: [&str; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn init_stores_working_addresses_for_ipv6_names_with_several_or_a_loopback_address() {
     let Some(mut servers) = Servers::enter() else { return };
     sh("ip address add fd00::fe/64 dev hub nodad");
@@ -119,6 +121,7 @@ async fn init_stores_working_addresses_for_ipv6_names_with_several_or_a_loopback
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_stored_loopback_address_is_corrected_once_another_server_joins() {
     let Some(mut servers) = Servers::enter() else { return };
     HOSTS.iter().zip(1..).for_each(|(host, number)| servers.set_address(host, number));
@@ -136,6 +139,7 @@ async fn a_stored_loopback_address_is_corrected_once_another_server_joins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lost_node_is_shown_and_replaced_under_its_name_and_no_stranger_takes_its_place() {
     let Some(mut servers) = Servers::enter() else { return };
     cluster_with_table(&mut servers).await;
@@ -194,6 +198,7 @@ fn lists_all(nodes: &Nodes, place: usize) -> bool {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_copy_exits_beside_its_original_and_takes_over_only_with_accept_copy() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);
@@ -235,6 +240,7 @@ fn a_copy_exits_beside_its_original_and_takes_over_only_with_accept_copy() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn without_names_join_reunites_nodes_that_have_all_moved_and_replaces_a_lost_one() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);

@@ -141,6 +141,7 @@ async fn lose_a_cluster_and_restore_it(dir: &Path, keys: &str, options: &[&str])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lost_cluster_is_restored_from_a_directory_to_any_second() {
     let Some(dir) = scratch() else { return };
     let archive = dir.path().join("archive");
@@ -149,6 +150,7 @@ async fn a_lost_cluster_is_restored_from_a_directory_to_any_second() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lost_cluster_is_restored_from_minio_to_any_second() {
     let Some(dir) = scratch() else { return };
     let Some(minio) = Minio::start(dir.path()) else { return };
@@ -159,6 +161,7 @@ async fn a_lost_cluster_is_restored_from_minio_to_any_second() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn writes_continue_through_wrong_credentials_and_an_outage_and_only_a_full_backlog_leaves_a_gap()
  {
     let Some(dir) = scratch() else { return };

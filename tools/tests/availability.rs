@@ -68,6 +68,7 @@ fn link(target: SocketAddr) -> (SocketAddr, Relay) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_reach_does() {
     let Some(dir) = scratch() else { return };
     let sections = "[canary]\n[dynamodb]\nlisten = \"127.0.0.1:0\"\n";
@@ -145,6 +146,7 @@ async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_rea
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_canary_probes_transactions_an_index_and_a_stream_and_sees_transactions_fail_alone() {
     let Some(dir) = scratch() else { return };
     let nodes = Layout::of(3).sections("[canary]\n").start(dir.path());
@@ -212,6 +214,7 @@ impl Tally {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn reports_agree_with_a_load_generators_count_and_survive_an_outage_of_every_node() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(3).with_roles().sections("[canary]\n").start(dir.path());

@@ -30,6 +30,7 @@ fn go_over(nodes: &mut Nodes, place: usize, speaks: Speaks) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_cluster_begun_in_plain_text_gets_certificates_node_by_node() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(3).waits_at_stop().start(dir.path());

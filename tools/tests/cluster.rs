@@ -24,6 +24,7 @@ fn item(writer: usize, number: u64) -> Item {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn an_acknowledged_write_survives_the_loss_of_any_node() {
     let Some(dir) = scratch() else { return };
     let mut three = Nodes::start(dir.path(), 3);
@@ -133,6 +134,7 @@ async fn any_replica_answers_reads_that_need_not_be_strong_and_says_how_old_they
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_node_that_was_away_for_too_long_for_the_logs_gets_a_snapshot() {
     let Some(dir) = scratch() else { return };
     let lines = "log_segment_bytes = \"16MiB\"\nlog_segments = 4\ncheckpoint_seconds = 1\n";

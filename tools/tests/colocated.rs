@@ -36,6 +36,7 @@ fn wait_for_two_memds(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
     let Some(dir) = scratch() else { return };
     let mut nodes =
@@ -218,6 +219,7 @@ fn auto_keeps_the_shards_of_an_existing_directory() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn the_canary_rejects_a_certificate_that_aws_clients_would() {
     let Some(dir) = scratch() else { return };
     let (file, certificates) = (dir.path().join("forebay.toml"), dir.path().join("certificates"));

@@ -161,16 +161,19 @@ fn put_when_there_is_room(shape: Shape, client: &mut Client, table: u64, number:
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_full_disk_refuses_puts_by_name_and_keeps_everything() {
     fill_and_free(FileSystem::Ext4, Shape::OneBlock);
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_full_disk_in_pieces_refuses_puts_by_name_and_keeps_everything() {
     fill_and_free(FileSystem::Ext4, Shape::Runs);
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_full_xfs_in_pieces_refuses_puts_by_name_and_keeps_everything() {
     fill_and_free(FileSystem::Xfs, Shape::Runs);
 }

@@ -25,6 +25,7 @@ fn admin(nodes: &Nodes, words: &[&str], expected: i32) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn three_machines_are_replaced_by_three_others_under_load() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(6).start(dir.path());
@@ -89,6 +90,7 @@ fn a_node_that_the_others_cannot_replace_is_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_node_in_maintenance_gets_its_replicas_back_and_nothing_is_copied_elsewhere() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(4).start(dir.path());
@@ -124,6 +126,7 @@ async fn a_node_in_maintenance_gets_its_replicas_back_and_nothing_is_copied_else
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_node_that_joins_takes_its_share() {
     let Some(dir) = scratch() else { return };
     let nodes = Layout::of(4).balances().start(dir.path());

@@ -41,6 +41,7 @@ fn lacks_drive(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn of_two_drives_one_fills_and_one_fails_and_is_replaced() {
     let Some(dir) = scratch() else { return };
     let disk = |kind, name| SmallDisk::of(kind, &dir.path().join(name), 200 << 20);
@@ -181,6 +182,7 @@ async fn offline_commands_find_the_shards_and_recover_what_one_drive_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn under_tls_a_node_without_a_spare_rebuilds_on_its_other_drive_and_gains_a_shard() {
     let Some(dir) = scratch() else { return };
     let drives = ["a", "b"].map(|name| directory(dir.path(), name));

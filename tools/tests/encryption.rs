@@ -69,6 +69,7 @@ fn is_accepted(node: &Node, [id, secret]: &[String; 2], operation: &str, body: &
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_changed_object() {
     let Some(dir) = scratch() else { return };
     let [archive, key, old, wrong] =

@@ -75,6 +75,7 @@ async fn end_well(load: Load, since: Instant, table: &Table) -> Vec<Written> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn the_heaviest_load_leaves_no_follower_behind_and_the_loss_of_a_leader_stops_nothing() {
     let Some(dir) = scratch() else { return };
     let mut three = Layout::of(3).lines(SMALL_LOG).start(dir.path());

@@ -69,6 +69,7 @@ fn forks(node: &Node) -> Vec<serde_json::Value> {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_directory_that_is_put_back_archives_to_a_new_folder() {
     let Some(dir) = scratch() else { return };
     let [original, copy] = ["original", "copy"].map(|name| standalone(dir.path(), name));
@@ -120,6 +121,7 @@ fn a_directory_that_is_put_back_archives_to_a_new_folder() {
 
 /// The fourth node has no replica of the system group, and lacks some partitions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_archive_alone() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::with_shards(&[1; 4]).sections(&section(dir.path())).start(dir.path());

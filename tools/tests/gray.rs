@@ -60,6 +60,7 @@ async fn calm(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_broken_link_never_causes_an_election_while_others_hear_the_leader() {
     let Some(dir) = scratch() else { return };
     let nodes = cluster(dir.path()).await;
@@ -187,6 +188,7 @@ fn lead_everything(nodes: &Nodes, place: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn one_link_cut_for_long_moves_the_lead_and_costs_no_replica_though_a_fourth_node_has_room() {
     let Some(dir) = scratch() else { return };
     let nodes = Layout::of(4).relayed().start(dir.path());

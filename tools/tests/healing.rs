@@ -50,6 +50,7 @@ async fn a_dead_node_is_replaced_by_log_replicas_within_two_seconds_of_its_detec
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn two_nodes_die_one_after_the_other_and_their_data_are_whole_again_in_between() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 4);
@@ -92,6 +93,7 @@ async fn two_nodes_die_one_after_the_other_and_their_data_are_whole_again_in_bet
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_node_joins_a_cluster_and_gets_members() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 5);

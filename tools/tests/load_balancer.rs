@@ -67,6 +67,7 @@ impl Caller {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_rolling_restart_behind_haproxy_fails_no_request_of_a_client_without_retries() {
     let Some(dir) = scratch().filter(|_| require_program("haproxy")) else { return };
     // A shard that another test stalls would fail a request.

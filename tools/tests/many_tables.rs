@@ -74,6 +74,7 @@ fn a_restart_with_20_000_tables_takes_at_most_a_second_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_table_of_more_partitions_than_clients_are_told_of_serves_them() {
     let _turn = SATURATING.lock().await;
     let (partitions, items) = (RANGES_MAX as u32 + 500, 300);

@@ -131,6 +131,7 @@ fn identities(nodes: &Nodes, place: usize) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_member_whose_disk_has_lost_the_end_of_the_log_does_not_vote_as_if_nothing_were() {
     let Some(dir) = scratch() else { return };
     let (mut nodes, table) = three_with_items(dir.path(), 50).await;
@@ -164,6 +165,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_directory_that_was_put_back_from_an_older_copy_does_not_vote_as_if_nothing_were() {
     let Some(dir) = scratch() else { return };
     let (mut nodes, table) = three_with_items(dir.path(), 50).await;

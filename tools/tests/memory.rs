@@ -171,6 +171,7 @@ fn send_from_all(leader: impl Fn() -> SocketAddr + Copy + Send, table: u64) -> u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn whole_batches_of_released_clients_take_no_more_either() {
     let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };
@@ -180,6 +181,7 @@ async fn whole_batches_of_released_clients_take_no_more_either() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn nor_do_they_where_the_heap_is_in_huge_pages() {
     let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };
@@ -204,6 +206,7 @@ async fn released_clients_stay_within(bound_bytes: u64, file: &Path) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn nor_do_they_in_a_cluster() {
     let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };

@@ -267,6 +267,7 @@ const CASES: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn each_alert_calls_when_it_should_and_not_before() {
     let Some(dir) = scratch() else { return };
     let rules = generated(&["alerts"]);

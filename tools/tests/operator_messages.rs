@@ -19,6 +19,7 @@ fn health(nodes: &Nodes, place: usize) -> (u16, Vec<String>) {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_cluster_says_who_is_in_it_and_what_it_refuses_and_why() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);

@@ -43,6 +43,7 @@ fn can_stop_waits_for_a_node_that_stalls_before_the_first_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn emptying_each_node_as_soon_as_the_last_one_is_ready_loses_nothing() {
     let Some(dir) = scratch() else { return };
     let layout = Layout::of(3).secured().lines("snapshot_bytes_per_second = \"1MiB\"\n");

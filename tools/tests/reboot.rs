@@ -61,6 +61,7 @@ async fn an_absent_node_gets_log_replicas_and_its_place_back_without_a_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn after_the_delay_the_rebuilds_of_all_shards_share_the_nodes_budget() {
     let Some(dir) = scratch() else { return };
     let layout = Layout::with_shards(&[2; 4]).lines("rebuild_bytes_per_second = \"1MiB\"\n");

@@ -26,6 +26,7 @@ fn recover(args: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_again() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);
@@ -121,6 +122,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_recovery_that_is_killed_again_and_again_ends_well_and_the_old_cluster_stays_apart() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);
@@ -182,6 +184,7 @@ async fn a_recovery_that_is_killed_again_and_again_ends_well_and_the_old_cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn last_replicas_are_readable_and_listed_after_a_power_cut_until_one_command_recovers_them() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 5);

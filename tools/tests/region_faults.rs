@@ -148,6 +148,7 @@ fn a_region_of_the_last_release_is_drained_and_its_settings_are_reported() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_region_that_was_put_back_gets_all_writes_and_purged_deletes() {
     let Some(dir) = scratch() else { return };
     let [eu, us] = ["eu", "us"].map(|name| start(dir.path(), name));
@@ -190,6 +191,7 @@ fn a_region_that_was_put_back_gets_all_writes_and_purged_deletes() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_difference_is_repaired_and_the_removal_of_a_lost_table_names_the_loss() {
     let Some(dir) = scratch() else { return };
     let [eu, us] = ["eu", "us"].map(|name| start(dir.path(), name));

@@ -132,6 +132,7 @@ async fn damaged_pages_are_made_good_by_the_other_nodes_while_clients_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it_had() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(3).lines("checkpoint_seconds = 2\n").start(dir.path());

@@ -65,6 +65,7 @@ fn by_number(groups: &Members) -> Option<[usize; 4]> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn nodes_gain_and_lose_shards_under_load() {
     resize(false).await;
 }

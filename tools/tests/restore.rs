@@ -58,6 +58,7 @@ fn run(node: &Node, line: &str) -> Output {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lost_cluster_returns_with_all_its_tables_at_one_time() {
     let Some(dir) = scratch() else { return };
     let (mut lost, client) = start(dir.path(), "lost").await;
@@ -130,6 +131,7 @@ async fn a_lost_cluster_returns_with_all_its_tables_at_one_time() {
 }
 
 #[tokio::test]
+#[cfg_attr(quick, ignore = "slow")]
 async fn timestamps_two_days_ahead_are_reported_and_harm_no_backup_or_transaction() {
     let Some(dir) = scratch() else { return };
     let (node, client) = start_ahead(dir.path(), "data", 2 * 86_400_000).await;
@@ -166,6 +168,7 @@ async fn timestamps_two_days_ahead_are_reported_and_harm_no_backup_or_transactio
 }
 
 #[tokio::test]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_is_resumed() {
     let Some(dir) = scratch() else { return };
     let archive = dir.path().join("archive");
@@ -221,6 +224,7 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
 }
 
 #[tokio::test]
+#[cfg_attr(quick, ignore = "slow")]
 async fn an_excluded_table_stays_for_its_backup_and_only_a_command_deletes_unexplained_chunks() {
     let Some(dir) = scratch() else { return };
     let (node, client) = start(dir.path(), "data").await;
@@ -254,6 +258,7 @@ async fn an_excluded_table_stays_for_its_backup_and_only_a_command_deletes_unexp
 }
 
 #[tokio::test]
+#[cfg_attr(quick, ignore = "slow")]
 async fn the_nodes_pin_copy_and_restore_a_large_table_for_the_commands() {
     let Some(dir) = scratch() else { return };
     let (node, client) = start(dir.path(), "data").await;

@@ -31,6 +31,7 @@ fn step(nodes: &Nodes, words: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_replaced_ca_ends_open_connections_and_the_cluster_goes_on() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(3).secured().with_roles().start(dir.path());

@@ -161,6 +161,7 @@ fn the_released_client_does_through_routers_what_it_does_without() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn nothing_acknowledged_is_lost_whichever_process_is_killed() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);
@@ -223,6 +224,7 @@ async fn without_any_memds_server_known_keys_are_served_and_others_refused_by_na
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn with_certificates_everybody_speaks_tls() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(3).secured().start(dir.path());

@@ -71,6 +71,7 @@ pub(crate) fn released(at: &[std::net::SocketAddr], table: &str) -> Child {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn tables_divide_under_load_and_nobody_notices() {
     split_under_load(false).await;
 }

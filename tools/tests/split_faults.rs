@@ -49,6 +49,7 @@ async fn check_all(table: &Table, all: &[Vec<Written>]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn the_leader_dies_at_any_moment_of_a_split() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 3);
@@ -89,6 +90,7 @@ async fn the_leader_dies_at_any_moment_of_a_split() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_node_away_across_a_split_comes_back_to_logs_that_have_it_and_to_logs_that_do_not() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(3).lines(SMALL_LOGS).start(dir.path());
@@ -136,6 +138,7 @@ async fn a_node_away_across_a_split_comes_back_to_logs_that_have_it_and_to_logs_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_node_away_across_a_split_comes_back_when_others_have_its_place() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Nodes::start(dir.path(), 4);
@@ -228,6 +231,7 @@ async fn children_are_led_where_fewest_groups_are() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lone_node_divides_dies_and_grows_into_a_cluster_with_both_halves() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::with_shards(&[2; 3]).start(dir.path());

@@ -44,6 +44,7 @@ async fn check(table: &Table) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lone_node_s_data_begin_a_cluster_and_outlive_the_node() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::with_shards(&[2; 3]).start(dir.path());

@@ -164,6 +164,7 @@ fn check(target: &str, table: &str) -> u64 {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn transfers_keep_their_sum_through_kills_pauses_splits_moves_and_restores() {
     let (Some(dir), Some(_)) = (scratch(), bench()) else { return };
     let archive = dir.path().join("archive");

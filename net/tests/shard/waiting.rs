@@ -128,7 +128,7 @@ fn parked_requests_answer_as_if_the_pages_had_been_there() {
 #[test]
 fn a_batch_from_another_region_waits_for_its_pages_unless_the_disk_is_slow() {
     const PEER: u64 = 9;
-    for is_slow in [false, true] {
+    for (steps, is_slow) in [(40, false), (7_000, false), (105_000, true)] {
         let (mut sim, client, table) = cold_described(64);
         let to_partition = |request| ChangeRequest::Partition(table.partitions[0].group.0, request);
         let mut regions = Replicas::first(1, "eu", table.id.0).regions;
@@ -159,7 +159,7 @@ fn a_batch_from_another_region_waits_for_its_pages_unless_the_disk_is_slow() {
         let request = Box::new(GlobalRequest::Replicate { peer: PEER, rows: rows.collect() });
         sim.hosts[0].hold_pages = true;
         let asked = sim.ask(client, &to_partition(PartitionRequest::Global(request)));
-        sim.steps(if is_slow { 7_000 } else { 40 });
+        sim.steps(steps);
         sim.hosts[0].hold_pages = false;
         let Reply::Change(reply) = sim.wait(client, asked) else { panic!("it was refused") };
         let count = reply.count as usize;

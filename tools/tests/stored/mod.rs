@@ -242,21 +242,25 @@ async fn opens_whole(case: Case) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lone_nodes_directory_that_was_closed_opens_whole() {
     opens_whole(LONE_CLOSED).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_lone_nodes_directory_that_was_killed_opens_whole() {
     opens_whole(LONE_KILLED).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_clusters_directories_that_were_closed_open_whole() {
     opens_whole(CLUSTER_CLOSED).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
 async fn a_clusters_directories_that_were_killed_open_whole() {
     opens_whole(CLUSTER_KILLED).await;
 }
