@@ -3,6 +3,7 @@
 use crate::support::{bench, durable_dir, fails, forebay, skip, succeeds};
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_leader_killed_stopped_and_moved_loses_nothing_and_leaves_nothing_behind() {
     if forebay().is_none() {
         return;
@@ -28,6 +29,7 @@ fn a_leader_killed_stopped_and_moved_loses_nothing_and_leaves_nothing_behind() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_leader_dies_under_the_heaviest_load_and_the_load_has_a_price() {
     let Some(forebay) = forebay() else { return };
     let dir = durable_dir();
@@ -53,6 +55,7 @@ fn a_leader_dies_under_the_heaviest_load_and_the_load_has_a_price() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn nodes_start_anew_and_disks_are_full_and_hang() {
     if forebay().is_none() {
         return;

@@ -40,6 +40,7 @@ fn processes_in(dir: &Path) -> usize {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn no_fault_loses_an_acknowledged_write() {
     let Some(dir) = site() else { return };
     succeeds(&bench("gameday --rounds 1 --seed 1 --rate 300 --report r", dir.path()));
@@ -52,6 +53,7 @@ fn no_fault_loses_an_acknowledged_write() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn without_flushes_a_power_off_fails_the_game_day() {
     let Some(dir) = site() else { return };
     let args = "gameday --skip-flushes --faults power-all --rounds 2 --nodes-per-zone 1 --seed 1";
@@ -65,6 +67,7 @@ fn without_flushes_a_power_off_fails_the_game_day() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_signal_ends_a_game_day_with_its_verdict_and_a_kill_leaves_no_node() {
     for (name, code) in [("INT", Some(6)), ("KILL", None)] {
         let Some(dir) = site() else { return };

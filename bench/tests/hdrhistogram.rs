@@ -68,6 +68,7 @@ fn python() -> Result<PathBuf, String> {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_standard_tool_opens_the_raw_histograms_and_finds_the_reports_numbers() {
     let Some(floor) = Server::floor() else { return };
     let python = match python() {

@@ -22,6 +22,7 @@ fn nothing_stays(dir: &Path) {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn memds_servers_are_asked_the_same_whatever_routers_keep_and_the_control_asks_less() {
     if forebay().is_none() {
         return;
@@ -46,6 +47,7 @@ fn memds_servers_are_asked_the_same_whatever_routers_keep_and_the_control_asks_l
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn a_hop_is_measured_and_without_memds_servers_known_keys_are_served() {
     if forebay().is_none() {
         return;
@@ -66,6 +68,7 @@ fn a_hop_is_measured_and_without_memds_servers_known_keys_are_served() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn sizing_counts_each_roles_work_and_the_cores_are_drawn() {
     if forebay().is_none() {
         return;
@@ -83,6 +86,7 @@ fn sizing_counts_each_roles_work_and_the_cores_are_drawn() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn forebay_and_postgres_serve_the_production_workload() {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let programs = versions.map(|it| it.path().join("bin")).find(|it| it.join("postgres").exists());

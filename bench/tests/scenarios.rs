@@ -78,6 +78,7 @@ fn every_example_runs_against_the_bare_echo() {
 }
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn every_example_runs_against_a_node_without_an_error() {
     let dir = durable_dir();
     let Some(node) = Server::dev("io_uring", dir.path()) else { return };

@@ -5,6 +5,7 @@ use forebay_launcher::{http, require_program};
 use crate::support::{Server, bench, durable_dir, forebay, numbers_after, succeeds};
 
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn transfers_are_verified_in_forebay_and_etcd_and_their_rates_are_compared() {
     let Some(_) = forebay() else { return };
     if !require_program("etcd") {

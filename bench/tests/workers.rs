@@ -186,6 +186,7 @@ enum Loss {
 /// Taps stand between the coordinator and its workers, and note what they let pass: that, exactly,
 /// is what the report must have.
 #[test]
+#[cfg_attr(quick, ignore = "slow")]
 fn of_a_lost_worker_the_report_has_every_interval_that_it_had_told_whole_and_nothing_else() {
     const TOLD: usize = 2;
     for loss in [Loss::Killed, Loss::CutWithinAnInterval] {
