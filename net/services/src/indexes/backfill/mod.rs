@@ -34,7 +34,6 @@ use crate::runtime::scheduler::{Job, JobKind, JobSpec, bytes_of, hashes};
 const PART_ROWS_MAX: usize = 512;
 /// While more tables backfill on a shard, new runs get no temporary file, and so no thread.
 const SPILLING_TABLES_MAX: u64 = 2;
-const SETTLE_MILLIS_MAX: u32 = 40;
 const DEADLINE: Duration = Duration::from_secs(3_600);
 
 /// By shard and table: held for a run, so that the table's partitions use its memory in turn.
@@ -94,7 +93,6 @@ impl Filler<'_> {
             let tables = buffers.range((shard, 0)..=(shard, u64::MAX));
             tables.filter(|(_, it)| it.strong_count() > 0).count() as u64
         };
-        self.await_settled().await;
         let mut up_to = Some(backfill.after.clone());
         // The first runs are short, because only a finished one shows as the index's progress.
         let mut scratch_bytes = options.backfill_bytes;
@@ -122,18 +120,6 @@ impl Filler<'_> {
             while self.job.monitored_step(log()).await.is_err() {}
         }
         Ok(())
-    }
-
-    /// Waits a moment for the partition to apply its configuration. A step before then would fail, and CreateTable would
-    /// wait for that step's backoff.
-    async fn await_settled(&self) {
-        for _ in 0..SETTLE_MILLIS_MAX {
-            let partition = self.led.get(self.partition.group).ok();
-            if partition.is_none_or(|it| it.status.as_ref().is_none_or(|it| it.is_settled)) {
-                return;
-            }
-            self.client.runtime.sleep(Duration::from_millis(1)).await;
-        }
     }
 
     /// Stores the rows of as many items after `from` as a run holds. Returns the last key, unless the partition ends.
