@@ -9,6 +9,7 @@ use crate::disturb::DisturbArgs;
 use crate::engines::EnginesArgs;
 use crate::failover::FailoverArgs;
 use crate::figures::control_router::ControlRouterArgs;
+use crate::figures::picture::PictureArgs;
 use crate::figures::{FiguresArgs, PageArgs};
 use crate::floor::FloorArgs;
 use crate::gameday::GamedayArgs;
@@ -182,6 +183,8 @@ pub(crate) enum Command {
     /// Run the measurements behind the published results, and print them as Markdown
     #[command(after_help = FIGURES_EXAMPLES)]
     Figures(FiguresArgs),
+    /// Draw the README's picture from the reports of `disturb` and `figures --only production`
+    Picture(PictureArgs),
     /// Measure write outages when a leader is killed, paused or transferred, or its disk fails;
     /// exit code 1 if an acknowledged write is lost
     #[command(after_help = FAILOVER_EXAMPLES)]

@@ -70,6 +70,7 @@ fn main() -> ExitCode {
         Command::ServePage(args) => figures::serve_page(&args),
         Command::ControlRouter(args) => figures::control_router::control_router(&args),
         Command::Figures(args) => figures::figures(&args),
+        Command::Picture(args) => figures::picture::picture(&args),
         Command::Engines(args) => engines::engines(&args),
         Command::Failover(args) => failover::failover(&args),
         Command::Gameday(args) => gameday::gameday(&args),

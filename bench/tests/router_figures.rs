@@ -98,13 +98,16 @@ fn forebay_and_postgres_serve_the_production_workload() {
     let dir = tempfile::tempdir_in("/var/tmp").unwrap();
     let words = format!("figures --only production --memory-mib 64 --times-cache 0.01 {SHORT}");
     let text = succeeds(&bench(&format!("{words} {peer}"), dir.path()));
-    let (peaks, halves) = text.split_once("open loop at half").unwrap();
+    let (peaks, curve) = text.split_once("| open loop").unwrap();
     let assert_served = |store: &str, cpu_column: usize| {
+        // The latencies show it, because a starved machine's rate can round to 0.
         let names = ["GetItem", "PutItem", "half each"].map(|it| format!("{it}, {store}"));
         for cells in names.iter().map(|name| row(peaks, name)) {
-            assert!(cells[1] != "0" && cells[cpu_column] != "0.0", "{text}");
+            assert!(cells[2] != "0.0" && cells[cpu_column] != "0.0", "{text}");
         }
-        assert_ne!(row(halves, &names[0])[1], "0", "{text}");
+        let cells = row(curve, store);
+        assert_eq!(cells[1], row(curve, "forebay")[1], "the offered rates differ: {text}");
+        assert!(cells[3..7].iter().any(|latency| *latency != "0.0"), "{text}");
     };
     assert_served("forebay", 4);
     if peer.is_empty() {
@@ -112,7 +115,7 @@ fn forebay_and_postgres_serve_the_production_workload() {
     } else {
         assert_served("postgres", 3);
         assert!(!row(peaks, "PutItem, postgres")[6].starts_with('0'), "{text}");
-        assert!(text.contains("Not a steady state:** postgres"), "{text}");
+        assert!(text.contains("Not a comparison beyond memory"), "{text}");
     }
     nothing_stays(dir.path());
 }

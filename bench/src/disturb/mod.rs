@@ -25,7 +25,7 @@ mod heavy;
 mod light;
 mod overload;
 mod page;
-mod pauses;
+pub(crate) mod pauses;
 mod phases;
 mod report;
 #[cfg(test)]

@@ -19,20 +19,20 @@ const OVERSLEEP_NANOS_MIN: u64 = 3 * Nanos::PER_MILLI;
 
 /// What the thread has recorded.
 #[derive(Debug)]
-pub(super) struct Overslept {
-    pub(super) is_realtime: bool,
+pub(crate) struct Overslept {
+    pub(crate) is_realtime: bool,
     /// When it should have woken, and when it did.
-    pub(super) spans: Vec<(Nanos, Nanos)>,
+    pub(crate) spans: Vec<(Nanos, Nanos)>,
 }
 
 /// The running thread.
-pub(super) struct Sleeper {
+pub(crate) struct Sleeper {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Overslept>,
 }
 
 impl Sleeper {
-    pub(super) fn begin() -> Sleeper {
+    pub(crate) fn begin() -> Sleeper {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
@@ -51,7 +51,7 @@ impl Sleeper {
         Sleeper { stop, thread }
     }
 
-    pub(super) fn end(self) -> Overslept {
+    pub(crate) fn end(self) -> Overslept {
         self.stop.store(true, Relaxed);
         self.thread.join().expect("the sleeper does not panic")
     }

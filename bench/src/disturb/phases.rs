@@ -50,6 +50,8 @@ pub(super) enum Phase {
     Deletion,
     /// Tables are created while --tables others exist
     ManyTables,
+    /// A node is killed, and stays down
+    NodeDeath,
 }
 
 impl Phase {
@@ -66,6 +68,7 @@ impl Phase {
             Phase::Split => "split",
             Phase::Deletion => "deletion",
             Phase::ManyTables => "many-tables",
+            Phase::NodeDeath => "node-death",
         }
     }
 }
@@ -141,8 +144,20 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             create_tables(bench, 0..args.tables, CREATIONS_IN_FLIGHT).await?;
             bench.settle().await?;
             let more = args.tables..args.tables + MEASURED_TABLES;
+            window.measure(create_tables(bench, more, 1)).await?;
+        }
+        Phase::NodeDeath => {
+            // The first node stays, because it serves the API.
+            let led = cluster.metrics()?.into_iter().map(|it| it.shard("groups_led") as u64);
+            let (groups, pid) = led.zip(cluster.pids()).skip(1).max().expect("three nodes run");
+            bench.say(&format!("killing the leader of {groups} groups"));
+            let death = async {
+                crate::sys::signal(pid, libc::SIGKILL);
+                tokio::time::sleep(Duration::from_secs(args.duration_s)).await;
+                Ok(())
+            };
             // No phase follows, so the cluster need not become idle.
-            return window.measure(create_tables(bench, more, 1)).await;
+            return window.measure(death).await;
         }
     }
     bench.settle().await

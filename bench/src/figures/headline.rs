@@ -92,7 +92,7 @@ impl Bench<'_> {
     }
 }
 
-fn chart(title: &str, rates: &[(String, f64)]) -> Chart {
+pub(super) fn chart(title: &str, rates: &[(String, f64)]) -> Chart {
     let (mut ticks, mut marks) = (Vec::new(), Vec::new());
     for (place, (name, rate)) in rates.iter().enumerate() {
         let middle = place as f64 + 0.5;

@@ -47,6 +47,7 @@ mod memds_loss;
 mod memory;
 mod open_loop;
 mod page_server;
+pub(crate) mod picture;
 mod production;
 mod requests;
 mod scale;
@@ -171,12 +172,23 @@ pub(crate) struct FiguresArgs {
     /// Directory of PostgreSQL's programs, such as /usr/lib/postgresql/15/bin; `production` then measures it too
     #[arg(long, value_name = "DIR", value_parser = postgres_programs)]
     pub(crate) postgres: Option<PathBuf>,
-    /// Size of the data, as a multiple of the page cache in `production` and of the memory in `sparse-puts`
+    /// Size of the data, as a multiple of the memory in `sparse-puts`, and in `production` of --memory-limit-mib or
+    /// else of the page cache
     #[arg(long, value_name = "FACTOR", default_value_t = 10.0, value_parser = factor)]
     pub(crate) times_cache: f64,
     /// Length of PutItem's rounds at peak rate in `production`, which need checkpoints [default: --duration]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) put_duration: Option<u64>,
+    /// Length of the rounds of the latency curve in `production` [default: --duration]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::amount::seconds(1..=86_400))]
+    pub(crate) curve_duration: Option<u64>,
+    /// Limit each server of `production` to this much memory, the kernel's cache included, with a cgroup
+    #[arg(long, value_name = "MIB", value_parser = mib(64..=1 << 20))]
+    pub(crate) memory_limit_mib: Option<u64>,
+    /// Add a single server of these stores to the latency curve of `production`
+    #[arg(long, value_name = "STORE,…", value_delimiter = ',', value_parser = ["forebay", "postgres"],
+          requires_if("postgres", "postgres"))]
+    pub(crate) alone: Vec<String>,
     /// Depths at which puts and gets are compared
     #[arg(long, value_delimiter = ',', num_args = 1.., default_value = "1,16",
           value_parser = count32(1..=65_536))]
@@ -245,6 +257,7 @@ fn factor(text: &str) -> Result<f64, &'static str> {
 /// What is measured with, and what has been said.
 struct Bench<'a> {
     args: &'a FiguresArgs,
+    began: Instant,
     probe: Probe,
     page: String,
     contests: Vec<Contest>,
@@ -256,14 +269,14 @@ struct Bench<'a> {
 pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
     end_all_on_interrupt()?;
     let probe = Probe::prepare(&args.bench.data_dir)?;
+    let began = Instant::now();
     let mut bench =
-        Bench { args, probe, page: String::new(), contests: Vec::new(), ranks: Vec::new() };
+        Bench { args, began, probe, page: String::new(), contests: Vec::new(), ranks: Vec::new() };
     bench.say(&format!(
         "# Figures\n\nBuild: {}  \n{}",
         headline::VERSION,
         args.bench.machine_lines().replace('\n', "  \n")
     ));
-    let began = Instant::now();
     let mut failed = None;
     for item in
         Item::HEADLINE.into_iter().chain(Item::OTHERS.into_iter().filter(|_| !args.headline))
@@ -315,6 +328,11 @@ impl Bench<'_> {
         println!("{text}");
         self.page.push_str(text);
         self.page.push('\n');
+    }
+
+    /// Announces a step, outside the report.
+    fn progress(&self, step: &str) {
+        eprintln!("{:.1} min  {step}", self.began.elapsed().as_secs_f64() / 60.0);
     }
 
     /// A title, and what is measured in a sentence or two.

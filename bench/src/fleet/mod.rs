@@ -9,6 +9,7 @@
 //! prints its command line so that a reader can start it by hand. A member that is not being
 //! measured is paused (SIGSTOP), so that its background work does not slow another down.
 
+pub(crate) mod cgroup;
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod disk;

@@ -1,18 +1,11 @@
-//! A PostgreSQL primary with two standbys, of which one must have flushed each commit.
-//!
-//! PostgreSQL reads through the kernel's cache, which would hold the whole table. So each server gets its memory as
-//! `shared_buffers`, and [`Postgres::without_kernel_cache`] keeps evicting its tables' files. Unlike a cgroup's limit,
-//! that needs no root, and does not count the memory of the connections' processes.
+//! A PostgreSQL primary, alone or with two standbys, of which one must have flushed each commit.
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
-
-use rustix::fs::{Advice, fadvise};
 
 use super::ports::free_port;
 use super::process::{OwnedDir, OwnedProcess, none_has_died};
@@ -24,18 +17,20 @@ use crate::sys;
 const NAMES: [&str; 3] = ["primary", "standby1", "standby2"];
 /// PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
-const EVICT_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A vacuum or a standby can be far behind after a long round.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
-/// Autovacuum starts at once, so that it runs in the round that has made it necessary.
+/// Autovacuum starts at once, so that it runs in the round that has made it necessary. Checkpoints are rare,
+/// because each makes the WAL repeat full pages, and their timer also runs during the other stores' rounds.
 const SETTINGS: &str = "\
 listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
 dynamic_shared_memory_type = mmap
 ssl = on
-synchronous_standby_names = 'ANY 1 (standby1, standby2)'
+wal_compression = on
+checkpoint_timeout = 30min
+min_wal_size = 4GB
 max_wal_size = 4GB
 random_page_cost = 1.1
 autovacuum_naptime = 1s
@@ -43,7 +38,7 @@ autovacuum_vacuum_cost_delay = 0
 log_checkpoints = on
 ";
 
-/// Three running servers.
+/// The running servers.
 pub(crate) struct Postgres {
     programs: PathBuf,
     /// In the order of [`NAMES`], each with its port.
@@ -58,22 +53,24 @@ impl Postgres {
     pub(crate) fn start(
         programs: &Path,
         place: &Place,
-        (memory_mib, connections, checkpoint_seconds): (u64, u32, u64),
-        tls: [PathBuf; 2],
+        (servers, buffers_mib, connections): (usize, u64, u32),
+        tls: &[PathBuf; 2],
     ) -> Result<Postgres, BenchError> {
         // A standby refuses a limit below the 100 with which initdb has run.
         let connections = connections + 100;
+        let quorum = if servers > 1 { "ANY 1 (standby1, standby2)" } else { "" };
         let mut cluster = Postgres {
             programs: programs.to_owned(),
             servers: Vec::new(),
             dir: OwnedDir::create(&place.data_dir, "postgres")?,
             settings: format!(
-                "{SETTINGS}shared_buffers = {memory_mib}MB\nmax_connections = {connections}\n\
-                 checkpoint_timeout = {checkpoint_seconds}s\n"
+                "{SETTINGS}shared_buffers = {buffers_mib}MB\nmaintenance_work_mem = {}MB\n\
+                 max_connections = {connections}\nsynchronous_standby_names = '{quorum}'\n",
+                buffers_mib / 2
             ),
         };
-        cluster.create_directories(tls)?;
-        for name in NAMES {
+        cluster.create_directories(&NAMES[1..servers], tls)?;
+        for name in &NAMES[..servers] {
             if let Some((_, primary)) = cluster.servers.first() {
                 cluster
                     .sql(&format!("select pg_create_physical_replication_slot('{name}', true)"))?;
@@ -90,12 +87,19 @@ impl Postgres {
             cluster.servers.push((spawned.process, port));
             cluster.wait_until(port, "true", READY_TIMEOUT)?;
         }
-        let has_quorum = "count(*) = 2 from pg_stat_replication where sync_state = 'quorum'";
-        cluster.wait_until(cluster.servers[0].1, has_quorum, READY_TIMEOUT)?;
+        let has_quorum = format!(
+            "count(*) + 1 = {servers} from pg_stat_replication where sync_state = 'quorum'"
+        );
+        cluster.wait_until(cluster.servers[0].1, &has_quorum, READY_TIMEOUT)?;
+        // LZ4 costs less CPU than the default method, but not every build has it.
+        if cluster.sql("alter system set wal_compression = lz4").is_ok() {
+            cluster.sql("select pg_reload_conf()")?;
+            cluster.settings = cluster.settings.replace("compression = on", "compression = lz4");
+        }
         Ok(cluster)
     }
 
-    fn create_directories(&self, tls: [PathBuf; 2]) -> Result<(), BenchError> {
+    fn create_directories(&self, standbys: &[&str], tls: &[PathBuf; 2]) -> Result<(), BenchError> {
         chown(self.dir.path(), owner(), owner()).map_err(of_file(self.dir.path()))?;
         // Otherwise any local user could run programs as the servers' owner.
         let password = format!("{:x}", rand::random::<u128>());
@@ -110,7 +114,7 @@ impl Postgres {
         for (from, to) in tls.iter().zip(["primary/server.crt", "primary/server.key"]) {
             self.append(to, &fs::read_to_string(from).map_err(of_file(from))?)?;
         }
-        for standby in &NAMES[1..] {
+        for standby in standbys {
             run(&["cp", "-a", &primary, &self.path(standby)].map(str::to_owned), None)?;
         }
         Ok(())
@@ -186,16 +190,25 @@ impl Postgres {
         }
     }
 
-    /// Waits for autovacuum, and until all servers have written the changes so far to their tables.
-    pub(crate) fn settle(&self) -> Result<(), BenchError> {
+    /// Waits for autovacuum, and until the standbys have replayed the changes so far.
+    pub(crate) fn wait_until_idle(&self) -> Result<(), BenchError> {
         let is_idle = "count(*) = 0 from pg_stat_activity where backend_type = 'autovacuum worker'";
         self.wait_until(self.servers[0].1, is_idle, WAIT_MAX)?;
-        self.sql("checkpoint")?;
         let end = self.sql("select pg_current_wal_lsn()")?;
         self.servers[1..].iter().try_for_each(|(_, port)| {
-            self.wait_until(*port, &format!("pg_last_wal_replay_lsn() >= '{end}'"), WAIT_MAX)?;
-            self.sql_at(*port, "checkpoint").map(drop)
-        })
+            self.wait_until(*port, &format!("pg_last_wal_replay_lsn() >= '{end}'"), WAIT_MAX)
+        })?;
+        // Otherwise the kernel would write these pages during another store's round. They stay in its cache.
+        let database = self.sql("select oid from pg_database where datname = 'postgres'")?;
+        let directories = NAMES.map(|name| self.path(&format!("{name}/base/{database}")));
+        let files = directories.iter().flat_map(fs::read_dir).flatten().flatten();
+        // The catalog's many files have shorter names.
+        for file in files
+            .filter(|it| it.file_name().as_encoded_bytes().get(4).is_some_and(u8::is_ascii_digit))
+        {
+            let _ = File::open(file.path()).and_then(|it| it.sync_data());
+        }
+        Ok(())
     }
 
     /// The checkpoints that the primary has completed.
@@ -205,7 +218,7 @@ impl Postgres {
     }
 
     /// The CPU microseconds, and the bytes read and written, of all processes that the servers have had.
-    pub(crate) fn costs(&self) -> [u64; 3] {
+    pub(crate) fn counters(&self) -> [u64; 3] {
         let all = || {
             let parents = self.servers.iter().map(|(process, _)| process.pid());
             Vec::from_iter(parents.flat_map(|pid| sys::children(pid).into_iter().chain([pid])))
@@ -219,33 +232,6 @@ impl Postgres {
                 return sums;
             }
         }
-    }
-
-    /// Runs `work` while the kernel caches the tables' and indexes' pages only for a moment.
-    pub(crate) fn without_kernel_cache<T>(
-        &self,
-        work: impl FnOnce() -> T,
-    ) -> Result<T, BenchError> {
-        let database = self.sql("select oid from pg_database where datname = 'postgres'")?;
-        let directories = NAMES.map(|name| self.path(&format!("{name}/base/{database}")));
-        let evict = move || {
-            let files = directories.iter().flat_map(fs::read_dir).flatten().flatten();
-            // The catalog's files have shorter numbers.
-            let is_own = |name: &str| name.bytes().take_while(u8::is_ascii_digit).count() >= 5;
-            for file in files.filter(|it| is_own(&it.file_name().to_string_lossy())) {
-                let _ = File::open(file.path()).map(|it| fadvise(it, 0, None, Advice::DontNeed));
-            }
-        };
-        evict();
-        std::thread::scope(|scope| {
-            let (_running, ended) = channel::<()>();
-            scope.spawn(move || {
-                while ended.recv_timeout(EVICT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    evict();
-                }
-            });
-            Ok(work())
-        })
     }
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | normal, error or panic | `Drop` of [`OwnedProcess`] and [`OwnedDir`] |
 //! | SIGINT, SIGTERM | the thread of [`end_all_on_interrupt`], from the registry; during a run, the first signal only ends the run, with a report |
-//! | SIGKILL | the kernel kills the children (PR_SET_PDEATHSIG); directories and mounts remain |
+//! | SIGKILL | the kernel kills the children (PR_SET_PDEATHSIG); directories, mounts and cgroups remain |
 //!
 //! *Invariant*: a child leaves the registry before it is reaped, so a signal never goes to a reused
 //! pid.
@@ -62,6 +62,7 @@ pub(crate) fn end_all_on_interrupt() -> Result<(), BenchError> {
         for child in &registry.children {
             sys::signal(child.pid, libc::SIGKILL);
         }
+        super::cgroup::remove_all();
         registry.mounts.iter().for_each(|at| disk::unmount(at));
         for dir in &registry.dirs {
             let _ = std::fs::remove_dir_all(dir);

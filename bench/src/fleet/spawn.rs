@@ -45,6 +45,7 @@ pub(super) fn spawn(
         )));
     }
     let command_shown = shown(words, place.core);
+    let words = super::cgroup::confine(words)?;
     let log = dir.join("log-of-this-run");
     let failed = |source| BenchError::File { path: log.clone(), source };
     let errors = File::create(&log).map_err(failed)?;

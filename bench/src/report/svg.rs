@@ -175,6 +175,26 @@ impl Chart {
     }
 }
 
+/// Several charts as one file. Each has its left and top edges, its width and its height.
+pub(crate) fn panels(charts: &[(Chart, [f64; 4])], caption: &[String]) -> String {
+    let (mut out, mut right, mut bottom) = (String::new(), 0.0, 0.0);
+    for (chart, [x, y, width, height]) in charts {
+        let placed = format!("<svg x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{height}\"");
+        out += &chart.element_of_size((*width, *height)).replacen("<svg", &placed, 1);
+        (right, bottom) = ((x + width).max(right), (y + height).max(bottom));
+    }
+    for line in caption {
+        bottom += CAPTION_LINE;
+        out += &format!("<text class=\"lane\" x=\"8\" y=\"{bottom}\">{}</text>", escape(line));
+    }
+    format!(
+        "<svg class=\"chart\" xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {right} {}\"><style>{}</style>\
+         <rect class=\"page\" width=\"100%\" height=\"100%\"/>{out}</svg>\n",
+        bottom + CAPTION_LINE,
+        with_plain_colours(STYLE)
+    )
+}
+
 /// A chart at a size.
 struct Canvas<'a> {
     chart: &'a Chart,

@@ -1,280 +1,243 @@
 //! `figures --only production`: the DynamoDB API as applications use it, with every cost of a production cluster.
+//!
+//! ```text
+//!   load each store once ─► peak rates of three workloads ─► latency at shares of the slower store's peak
+//! ```
 
+mod forebay;
 mod pgbench;
+mod store;
 
-use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use serde::Serialize;
 
-use super::{Bench, BenchArgs};
-use crate::compare::contest;
-use crate::compare::statistics::{Spread, quotient};
+use super::Bench;
+use crate::compare::statistics::Spread;
 use crate::compare::table::{Table, bytes, micros, whole};
 use crate::error::BenchError;
-use crate::fleet::Place;
-use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::Metrics;
-use crate::fleet::ports::free_port;
-use crate::protocols::dynamodb;
-use crate::runner::production::{CREATE_INDEX, CREATE_TABLE, ITEM_BYTES, VALUE_BYTES, quiet};
+use crate::fleet::cgroup;
+use crate::report::json::write_json;
 use crate::sys;
+use forebay::CAUSES;
+use store::{Measured, Round, Store};
 
+/// The latency curve uses the last one, which measures both operations at once.
 const WORKLOADS: [(&str, &str); 3] = [("gets", "GetItem"), ("puts", "PutItem"), ("a", "half each")];
-/// Each cause of device traffic, with its metrics of bytes written and bytes read.
-const CAUSES: [(&str, [&str; 2]); 6] = [
-    ("WAL / its verification", ["log_written", "maintenance_verified"]),
-    ("WAL compaction", ["log_compaction_written", "log_compaction_read"]),
-    ("leaves", ["pages_leaf_written", "pages_leaf_read"]),
-    ("interior pages", ["pages_interior_written", "pages_interior_read"]),
-    ("change log", ["pages_change_log_written", "pages_change_log_read"]),
-    ("extents", ["pages_extent_written", "pages_extent_read"]),
-];
-/// A round of writes with fewer checkpoints does not show a store's steady state.
+/// The curve's offered rates, as shares of the slower store's peak.
+const CURVE_SHARES: [f64; 3] = [0.25, 0.5, 0.75];
+/// The binary of `--against`, of which only the peaks are measured.
+const CONTROL: &str = "forebay-other";
+/// Ends the name of a store with one server, of which only the curve is measured.
+const ALONE: &str = " alone";
+/// With less data, relative to the memory limit, caches serve much of the load.
+const TIMES_LIMIT_MIN: f64 = 5.0;
+/// A round of writes with fewer checkpoints does not show Forebay's steady state.
 const CHECKPOINTS_MIN: f64 = 2.0;
 
-/// What each store is to do in one round.
-#[derive(Clone, Copy)]
-struct Round<'a> {
-    args: &'a BenchArgs,
-    workload: &'a str,
-    seed: u64,
-    seconds: u64,
-    /// Operations per second in an open loop; None for a closed loop.
-    rate: Option<u64>,
+/// One store's rounds under one load: a row of a table, and of `production.json`.
+#[derive(Serialize)]
+struct Row<'a> {
+    store: &'static str,
+    #[serde(flatten)]
+    load: Round<'a>,
+    rounds: Vec<Measured>,
 }
 
-/// One store's round. Costs are per operation.
-#[derive(Default)]
-struct Measured {
-    command: String,
-    rate: f64,
-    p50_micros: f64,
-    p99_micros: f64,
-    cpu_micros: f64,
-    router_micros: f64,
-    read_bytes: f64,
-    written_bytes: f64,
-    /// Those that one server completed under the load.
-    checkpoints: f64,
-    errors: f64,
-    /// The bytes of each metric of [`CAUSES`]; empty for a peer.
-    by_cause: Vec<f64>,
+impl Row<'_> {
+    fn median(&self, value: impl Fn(&Measured) -> f64) -> f64 {
+        Spread::of(&Vec::from_iter(self.rounds.iter().map(value))).median
+    }
+
+    /// A table's last cells, under [`CONDITIONS`].
+    fn conditions(&self) -> [String; 4] {
+        [
+            format!("{:.1}", self.median(|it| it.index_wait_s)),
+            whole(self.rounds.iter().map(|it| it.errors).sum()),
+            format!("{:.1} %", 100.0 * self.median(|it| it.paused_share)),
+            format!("{:.2}", self.median(|it| it.idle_stores_cores)),
+        ]
+    }
 }
 
-/// A loaded store's name, and the function that measures it.
-type Store = (&'static str, Box<dyn Fn(Round<'_>) -> Result<Measured, BenchError>>);
+const CONDITIONS: &str = "index wait, s|errors, all rounds|machine paused|idle stores, cores";
+
+fn table(headers: &str) -> Table {
+    Table::of(headers.split('|').map(str::to_owned).collect())
+}
 
 pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
-    let args = &bench.args.bench;
+    let (args, times) = (bench.args, bench.args.times_cache);
+    let memory = match args.memory_limit_mib {
+        Some(mib) => format!(
+            "Each server is limited to {mib} MiB, the kernel's cache included; the items total {times} times that."
+        ),
+        None => format!("Memory has no limit; the items total {times} times a node's page cache."),
+    };
     bench.begin_cluster(
         "The production workload",
         &format!(
-            "Signed HTTPS to one router of three nodes with TLS, {} MiB each, and an archive in a directory. Items \
-             have 1 KB and ten attributes, and total {} times a node's page cache. Keys are uniform, and reads are \
-             consistent. One global index has all attributes, and every PutItem changes its key. CPU and device \
-             bytes are those of all nodes per operation, until the index has caught up.",
-            bench.args.memory_mib, bench.args.times_cache
+            "Signed HTTPS to one router of three nodes with TLS, a `memory` of {} MiB, and an archive in a directory. \
+             Items have 1 KB and ten attributes. {memory} Keys are uniform, and reads are consistent. One global \
+             index has all attributes, and every PutItem changes its key. Rates count the time until the index has \
+             caught up. CPU and device bytes are those of all servers per operation.",
+            args.memory_mib
         ),
     );
-    let stores = load_all(bench)?;
-    let mut peaks = Table::new([
-        "median of rounds",
-        "ops/s",
-        "p99 us",
-        "CPU us",
-        "router us",
-        "read",
-        "written",
-        "checkpoints",
-        "errors, all rounds",
-    ]);
-    let mut halves =
-        Table::new(["open loop at half of its peak", "ops/s", "p50 us", "p99 us", "errors"]);
-    let mut causes = Table::new(labelled("written / read", |at| CAUSES[at].0));
-    let (mut commands, mut too_short) = (Vec::new(), BTreeSet::new());
-    // With the same seed, a round would find its items in the cache, and leave the index as it is.
-    let mut seed = 1;
-    for (workload, title) in WORKLOADS {
-        let seconds = if workload == "puts" { put_seconds(bench) } else { args.duration };
-        let mut results = Vec::from_iter(stores.iter().map(|_| Vec::new()));
-        for number in 1..=args.rounds {
-            eprintln!("production, {title}: round {number} of {}", args.rounds);
-            seed += 1;
-            for ((_, measure), rounds) in stores.iter().zip(&mut results) {
-                rounds.push(measure(Round { args, workload, seed, seconds, rate: None })?);
-            }
-        }
-        let mut rates = Vec::new();
-        seed += 1;
-        for ((name, measure), rounds) in stores.iter().zip(results) {
-            let (label, rate) = (format!("{title}, {name}"), median(&rounds, |it| it.rate));
-            peaks.row(peak_row(&label, &rounds));
-            if !rounds[0].by_cause.is_empty() {
-                let cell = |at: usize| bytes(median(&rounds, |it| it.by_cause[at]));
-                causes.row(labelled(label.clone(), |at| {
-                    format!("{} / {}", cell(2 * at), cell(2 * at + 1))
-                }));
-            }
-            if workload != "gets" && rounds.iter().any(|it| it.checkpoints < CHECKPOINTS_MIN) {
-                too_short.insert((*name, title));
-            }
-            let half = measure(Round {
-                args,
-                workload,
-                seed,
-                seconds: args.duration,
-                rate: Some((rate as u64 / 2).max(1)),
-            })?;
-            halves.row([
-                label,
-                whole(half.rate),
-                micros(half.p50_micros),
-                micros(half.p99_micros),
-                whole(half.errors),
-            ]);
-            commands.extend([rounds[0].command.clone(), half.command]);
-            rates.push(((*name).to_owned(), rate));
-        }
-        bench.rank(&format!("production, {title}"), &rates)?;
+    if args.postgres.is_some() && (args.memory_limit_mib.is_none() || times < TIMES_LIMIT_MIN) {
+        bench.say(&format!(
+            "**Not a comparison beyond memory:** that needs `--memory-limit-mib`, and a `--times-cache` of at least \
+             {TIMES_LIMIT_MIN}.\n"
+        ));
     }
-    bench.say_commands(&commands);
-    bench.say(&peaks.render());
-    bench.say(&halves.render());
-    bench.say("The WAL's writes include its compaction. A binary that lacks a metric shows 0.\n");
-    bench.say(&causes.render());
-    for (name, title) in too_short {
-        bench.say(&format!("**Not a steady state:** {name} completed fewer than {CHECKPOINTS_MIN} checkpoints in a round of \"{title}\". \
-             Raise `--duration`.\n"));
+    match args.memory_limit_mib {
+        Some(mib) => cgroup::with_limit(mib, || measure_all(bench, &memory)),
+        None => measure_all(bench, &memory),
     }
-    Ok(())
 }
 
-fn put_seconds(bench: &Bench<'_>) -> u64 {
-    bench.args.put_duration.unwrap_or(bench.args.bench.duration)
-}
-
-/// A label, and a cell for each cause.
-fn labelled<T: Clone>(label: T, cell: impl Fn(usize) -> T) -> [T; CAUSES.len() + 1] {
-    std::array::from_fn(|at| if at == 0 { label.clone() } else { cell(at - 1) })
-}
-
-fn median(rounds: &[Measured], value: impl Fn(&Measured) -> f64) -> f64 {
-    Spread::of(&Vec::from_iter(rounds.iter().map(value))).median
-}
-
-fn peak_row(label: &str, rounds: &[Measured]) -> [String; 9] {
-    [
-        label.to_owned(),
-        whole(median(rounds, |it| it.rate)),
-        micros(median(rounds, |it| it.p99_micros)),
-        micros(median(rounds, |it| it.cpu_micros)),
-        micros(median(rounds, |it| it.router_micros)),
-        bytes(median(rounds, |it| it.read_bytes)),
-        bytes(median(rounds, |it| it.written_bytes)),
-        whole(median(rounds, |it| it.checkpoints)),
-        whole(rounds.iter().map(|it| it.errors).sum()),
-    ]
+fn measure_all(bench: &mut Bench<'_>, memory: &str) -> Result<(), BenchError> {
+    let mut stores = load_all(bench)?;
+    let peaks = measure_peaks(bench, &stores)?;
+    stores.retain(|it| it.name != CONTROL);
+    let curve = measure_curve(bench, &stores, &peaks)?;
+    let Some(dir) = &bench.args.bench.report else { return Ok(()) };
+    let version = super::headline::VERSION;
+    let all =
+        serde_json::json!({ "version": version, "memory": memory, "peaks": peaks, "curve": curve });
+    write_json(dir, "production.json", &all).map(drop)
 }
 
 fn load_all(bench: &mut Bench<'_>) -> Result<Vec<Store>, BenchError> {
     let (args, place) = (bench.args, bench.cluster_place());
-    let other = args.against.as_ref().map(|it| ("forebay-other", place.of_program(it)));
-    let (mut stores, mut records, mut tls) = (Vec::<Store>::new(), None, None);
-    for (name, place) in other.into_iter().chain([("forebay", place)]) {
-        let (cluster, data) = load(bench, name, &place, &mut records)?;
+    let sizes = |name: &'static str, alone| {
+        [(name, 3)].into_iter().chain(args.alone.iter().any(|it| it == name).then_some((alone, 1)))
+    };
+    let ours = sizes("forebay", "forebay alone").map(|size| (size, place.clone()));
+    let control = args.against.as_ref().map(|it| ((CONTROL, 3), place.of_program(it)));
+    let (mut stores, mut records, mut tls) = (Vec::new(), None, None);
+    for ((name, nodes), place) in control.into_iter().chain(ours) {
+        let loaded = forebay::load(bench, name, &place, nodes, &mut records)?;
         // pgbench encrypts, but does not verify the server's certificate.
-        tls = cluster.certificates().map(|dir| ["n1.pem", "n1.key"].map(|it| dir.join(it)));
-        stores.push((name, Box::new(move |round| measure(&cluster, &data, round))));
+        tls = loaded.cluster.certificates().map(|dir| ["n1.pem", "n1.key"].map(|it| dir.join(it)));
+        let connections = vec![args.bench.connections];
+        stores.push(Store { name, connections, servers: Box::new(loaded) });
     }
     if let (Some(programs), Some(records), Some(tls)) = (&args.postgres, records, tls) {
-        let postgres = pgbench::load(bench, programs, records, tls)?;
-        stores.push(("postgres", Box::new(move |round| pgbench::measure(&postgres, round))));
+        for size in sizes("postgres", "postgres alone") {
+            stores.push(pgbench::load(bench, size, programs, records, &tls)?);
+        }
     }
     Ok(stores)
 }
 
-/// Also returns the arguments that `load` and `run` share. The first cluster's cache decides the number of `records`.
-fn load(
+/// Measures each row once in every round, so that all meet the same changes of the machine's speed.
+fn alternate(
+    bench: &Bench<'_>,
+    title: &str,
+    stores: &[Store],
+    rows: &mut [Row<'_>],
+) -> Result<(), BenchError> {
+    let rounds = bench.args.bench.rounds;
+    for number in 1..=rounds {
+        bench.progress(&format!("{title}: round {number} of {rounds}"));
+        for row in &mut *rows {
+            let store = stores.iter().find(|it| it.name == row.store).expect("it is loaded");
+            row.rounds.push(store.measure(row.load, stores)?);
+        }
+    }
+    Ok(())
+}
+
+fn measure_peaks<'a>(bench: &mut Bench<'a>, stores: &[Store]) -> Result<Vec<Row<'a>>, BenchError> {
+    let (args, mut all, mut warnings) = (&bench.args.bench, Vec::new(), String::new());
+    let mut peaks = table(&format!(
+        "median of rounds|ops/s|p99 us|CPU us|router us|read|written|checkpoints|connections|{CONDITIONS}"
+    ));
+    let mut causes = table(&format!("written / read|{}", CAUSES.map(|it| it.0).join("|")));
+    for (workload, title) in WORKLOADS {
+        let (seconds, connections, mut rows) = (args.duration, args.connections, Vec::new());
+        let trial = Round { args, workload, seconds, connections, offered_ops_s: None };
+        let seconds = bench.args.put_duration.filter(|_| workload == "puts").unwrap_or(seconds);
+        bench.progress(&format!("{title}: choosing the number of connections"));
+        for store in stores.iter().filter(|it| !it.name.ends_with(ALONE)) {
+            let load = Round { seconds, connections: store.best_connections(trial)?, ..trial };
+            rows.push(Row { store: store.name, load, rounds: Vec::new() });
+        }
+        alternate(bench, title, stores, &mut rows)?;
+        for row in &rows {
+            let label = format!("{title}, {}", row.store);
+            let places = 0..row.rounds[0].costs.len();
+            let costs = Vec::from_iter(places.map(|at| row.median(|it| it.costs[at])));
+            let ([cpu, router, read, written], by_cause) =
+                costs.split_first_chunk().expect("every store has these costs");
+            let cells = [
+                label.clone(),
+                whole(row.median(|it| it.ops_s)),
+                micros(row.median(|it| it.p99_us)),
+                micros(*cpu),
+                micros(*router),
+                bytes(*read),
+                bytes(*written),
+                whole(row.median(|it| it.checkpoints)),
+                row.load.connections.to_string(),
+            ];
+            peaks.cells([&cells[..], &row.conditions()].concat());
+            if by_cause.is_empty() {
+                continue;
+            }
+            if workload != "gets" && row.rounds.iter().any(|it| it.checkpoints < CHECKPOINTS_MIN) {
+                warnings += &format!(
+                    "\n**Not a steady state:** a round of \"{label}\" had fewer than {CHECKPOINTS_MIN} checkpoints. \
+                     Raise `--duration`.\n"
+                );
+            }
+            let cells = by_cause.chunks(2).map(|it| format!("{} / {}", bytes(it[0]), bytes(it[1])));
+            causes.cells([label].into_iter().chain(cells).collect());
+        }
+        let rates = rows.iter().map(|row| (row.store.to_owned(), row.median(|it| it.ops_s)));
+        bench.rank(&format!("production, {title}"), &Vec::from_iter(rates))?;
+        all.extend(rows);
+    }
+    bench.say_commands(all.iter().map(|row| &row.rounds[0].command));
+    bench.say(&(peaks.render() + &warnings));
+    bench.say("The WAL's writes include its compaction. A binary that lacks a metric shows 0.\n");
+    bench.say(&causes.render());
+    Ok(all)
+}
+
+fn measure_curve<'a>(
     bench: &mut Bench<'_>,
-    name: &'static str,
-    place: &Place,
-    records: &mut Option<u64>,
-) -> Result<(Cluster, String), BenchError> {
-    let (args, api) = (bench.args, SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)));
-    let shape = Shape {
-        api: Some(api),
-        tls: true,
-        archived: true,
-        memory_mib: args.memory_mib,
-        ..Shape::default()
-    };
-    let cluster = Cluster::start_of(name, place, &shape)?;
-    // It rejects a directory whose name has spaces.
-    cluster.url()?;
-    dynamodb::sign_with(api, cluster.create_key()?);
-    let certificates = cluster.certificates().expect("it has TLS").display().to_string();
-    cluster.client(CREATE_TABLE)?;
-    let cache_bytes = quiet(&cluster)?.shard("cache_capacity_bytes");
-    let records =
-        records.get_or_insert((args.times_cache * cache_bytes / ITEM_BYTES).ceil() as u64);
-    let core = args.bench.client_core.map(|core| format!(" --core {core}")).unwrap_or_default();
-    let data = format!(
-        "--target dynamodb+https://{api}?attributes=10 --ca-file {certificates}/authority.pem --records {records} \
-         --value-bytes {VALUE_BYTES} --connections {} --depth 1{core}",
-        args.bench.connections
-    );
-    let load = format!("load {data}");
-    let own = [
-        format!("forebay {CREATE_TABLE}"),
-        contest::shown(&load),
-        format!("forebay {CREATE_INDEX}"),
-    ];
-    bench.say_commands(cluster.commands().iter().chain(&own));
-    contest::load(&load)?;
-    eprintln!("production: loaded {records} items; backfilling the index");
-    cluster.client(CREATE_INDEX)?;
-    quiet(&cluster)?;
-    Ok((cluster, data))
-}
-
-fn measure(cluster: &Cluster, data: &str, round: Round<'_>) -> Result<Measured, BenchError> {
-    let Round { workload, seed, seconds, rate, .. } = round;
-    let rate = rate.map(|rate| format!(" --rate {rate}")).unwrap_or_default();
-    let words = format!(
-        "run {data} --workload {workload} --distribution uniform --duration {seconds} --warmup 0{rate}"
-    );
-    let counters = || {
-        let router_micros = sys::named_threads_cpu_nanos(cluster.pids(), "router") / 1000;
-        let read_bytes = cluster.pids().filter_map(sys::read_bytes).sum::<u64>();
-        [cluster.cpu_micros(), router_micros, read_bytes, cluster.written_bytes().unwrap_or(0)]
-    };
-    let (before, causes_before) = (counters(), bytes_by_cause(cluster)?);
-    let metrics = Metrics::read(cluster.https()[0])?;
-    let report = contest::run(&format!("{words} --seed {seed}"))?;
-    let checkpoints = Metrics::read(cluster.https()[0])?.grown(&metrics, "checkpoint_number");
-    quiet(cluster)?;
-    let (after, operations) = (counters(), report.achieved_ops_s * report.duration_s);
-    let [cpu_micros, router_micros, read_bytes, written_bytes] =
-        std::array::from_fn(|at| quotient(after[at].saturating_sub(before[at]) as f64, operations));
-    let causes = bytes_by_cause(cluster)?.into_iter().zip(causes_before);
-    Ok(Measured {
-        command: contest::shown(&words),
-        rate: report.achieved_ops_s,
-        p50_micros: report.overall.p50_us,
-        p99_micros: report.overall.p99_us,
-        cpu_micros,
-        router_micros,
-        read_bytes,
-        written_bytes,
-        checkpoints,
-        errors: report.errors as f64,
-        by_cause: causes.map(|(after, before)| quotient(after - before, operations)).collect(),
-    })
-}
-
-/// The metrics of [`CAUSES`], summed over the nodes.
-fn bytes_by_cause(cluster: &Cluster) -> Result<Vec<f64>, BenchError> {
-    let nodes =
-        cluster.https().iter().map(|node| Metrics::read(*node)).collect::<Result<Vec<_>, _>>()?;
-    let sum = |name| nodes.iter().map(|node| node.shard(&format!("{name}_bytes_total"))).sum();
-    Ok(CAUSES.iter().flat_map(|(_, names)| names).map(sum).collect())
+    stores: &[Store],
+    peaks: &[Row<'a>],
+) -> Result<Vec<Row<'a>>, BenchError> {
+    let [.., (workload, title)] = WORKLOADS;
+    let peaks = || peaks.iter().filter(|it| it.load.workload == workload && it.store != CONTROL);
+    let lowest = peaks().map(|row| row.median(|it| it.ops_s)).fold(f64::INFINITY, f64::min);
+    let seconds = bench.args.curve_duration.unwrap_or(bench.args.bench.duration);
+    let mut rows = Vec::new();
+    for share in CURVE_SHARES {
+        // At a lower rate, random arrivals could leave a short round empty.
+        let offered_ops_s = Some(((lowest * share) as u64).max(20));
+        for Store { name, .. } in stores {
+            let peak = peaks().find(|it| it.store == name.trim_end_matches(ALONE));
+            let load = Round { seconds, offered_ops_s, ..peak.expect("it was measured").load };
+            rows.push(Row { store: name, load, rounds: Vec::new() });
+        }
+    }
+    alternate(bench, "latency curve", stores, &mut rows)?;
+    let mut curve = table(&format!(
+        "open loop, {title}|offered/s|ops/s|Get p50 us|Get p99 us|Put p50 us|Put p99 us|{CONDITIONS}"
+    ));
+    for row in &rows {
+        let rates = [row.load.offered_ops_s.unwrap_or(0) as f64, row.median(|it| it.ops_s)];
+        let gets = [0, 1].map(|at| micros(row.median(|it| it.get_p50_p99_us[at])));
+        let puts = [0, 1].map(|at| micros(row.median(|it| it.put_p50_p99_us[at])));
+        let store = [row.store.to_owned()];
+        curve.cells([&store[..], &rates.map(whole), &gets, &puts, &row.conditions()].concat());
+    }
+    bench.say_commands(rows.iter().map(|row| &row.rounds[0].command));
+    bench.say(&curve.render());
+    if !sys::may_run_first() {
+        bench.say("The pauses include waits for a busy core; run as root to exclude them.\n");
+    }
+    Ok(rows)
 }

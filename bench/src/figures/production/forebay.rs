@@ -1,0 +1,162 @@
+//! The production workload for a Forebay cluster.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use forebay_net::ring;
+
+use super::Bench;
+use super::store::{Measured, Round, Servers};
+use crate::compare::contest;
+use crate::error::BenchError;
+use crate::fleet::Place;
+use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::metrics::{Metrics, total};
+use crate::fleet::ports::free_port;
+use crate::protocols::dynamodb;
+use crate::runner::production::{CREATE_INDEX, CREATE_TABLE, ITEM_BYTES, VALUE_BYTES, quiet};
+use crate::sys;
+
+/// Each cause of device traffic, with its metrics of bytes written and bytes read.
+pub(super) const CAUSES: [(&str, [&str; 2]); 6] = [
+    ("WAL / its verification", ["log_written", "maintenance_verified"]),
+    ("WAL compaction", ["log_compaction_written", "log_compaction_read"]),
+    ("leaves", ["pages_leaf_written", "pages_leaf_read"]),
+    ("interior pages", ["pages_interior_written", "pages_interior_read"]),
+    ("change log", ["pages_change_log_written", "pages_change_log_read"]),
+    ("extents", ["pages_extent_written", "pages_extent_read"]),
+];
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+
+/// A cluster with its items.
+pub(super) struct Loaded {
+    pub(super) cluster: Cluster,
+    /// The arguments that `load` and `run` share.
+    data: String,
+}
+
+/// Starts the nodes, and loads the table. The first call decides the number of `records`.
+pub(super) fn load(
+    bench: &mut Bench<'_>,
+    name: &'static str,
+    place: &Place,
+    nodes: usize,
+    records: &mut Option<u64>,
+) -> Result<Loaded, BenchError> {
+    let (args, api) = (bench.args, SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)));
+    let shape = Shape {
+        nodes,
+        api: Some(api),
+        tls: true,
+        archived: true,
+        memory_mib: args.memory_mib,
+        ..Shape::default()
+    };
+    let cluster = Cluster::start_of(&name.replace(' ', "-"), place, &shape)?;
+    // It rejects a directory whose name has spaces.
+    cluster.url()?;
+    dynamodb::sign_with(api, cluster.create_key()?);
+    let certificates = cluster.certificates().expect("it has TLS").display().to_string();
+    cluster.client(CREATE_TABLE)?;
+    let cache_bytes = quiet(&cluster)?.shard("cache_capacity_bytes");
+    let memory_bytes = args.memory_limit_mib.map_or(cache_bytes, |mib| (mib << 20) as f64);
+    let records =
+        records.get_or_insert((args.times_cache * memory_bytes / ITEM_BYTES).ceil() as u64);
+    let core = args.bench.client_core.map(|core| format!(" --core {core}")).unwrap_or_default();
+    let data = format!(
+        "--target dynamodb+https://{api}?attributes=10 --ca-file {certificates}/authority.pem --records {records} \
+         --value-bytes {VALUE_BYTES} --connections {} --depth 1{core}",
+        args.bench.connections
+    );
+    let load = format!("load {data}");
+    let own = [
+        format!("forebay {CREATE_TABLE}"),
+        contest::shown(&load),
+        format!("forebay {CREATE_INDEX}"),
+    ];
+    bench.say_commands(cluster.commands().iter().chain(&own));
+    bench.progress(&format!("{name}: loading {records} items"));
+    contest::load(&load)?;
+    bench.progress(&format!("{name}: backfilling the index"));
+    cluster.client(CREATE_INDEX)?;
+    quiet(&cluster)?;
+    bench.progress(&format!("{name}: waiting for its jobs"));
+    let loaded = Loaded { cluster, data };
+    loaded.settle().map(|()| loaded)
+}
+
+impl Servers for Loaded {
+    fn run(&self, round: Round<'_>, seed: u64) -> Result<Measured, BenchError> {
+        let (Loaded { cluster, data }, Round { args, workload, seconds, .. }) = (self, round);
+        // pgbench has no other arrivals.
+        let rate = round.offered_ops_s.map(|rate| format!(" --rate {rate} --arrivals poisson"));
+        let words = format!(
+            "run {data} --workload {workload} --distribution uniform --duration {seconds} --warmup {}{}",
+            args.warmup,
+            rate.unwrap_or_default()
+        );
+        let metrics = Metrics::read(cluster.https()[0])?;
+        let report = contest::run(&format!("{words} --seed {seed}"))?;
+        let checkpoints = Metrics::read(cluster.https()[0])?.grown(&metrics, "checkpoint_number");
+        let mut index_wait_s = 0.0;
+        if workload != "gets" {
+            wait_until("waiting for the index", POLL_INTERVAL, || {
+                Ok(cluster.metrics()?.iter().all(|it| it.of("indexer_backlog_bytes") == 0.0))
+            })?;
+            let ended_s = report.began_boottime_s + report.warmup_s + report.duration_s;
+            index_wait_s = (ring::now().0 as f64 / 1e9 - ended_s).max(0.0);
+        }
+        let latencies = |kind| report.ops.get(kind).map_or([0.0; 2], |it| [it.p50_us, it.p99_us]);
+        Ok(Measured {
+            command: contest::shown(&words),
+            operations: report.phases.iter().map(|it| it.overall.count).sum(),
+            ops_s: report.overall.count as f64 / (report.duration_s + index_wait_s),
+            index_wait_s,
+            p99_us: report.overall.p99_us,
+            get_p50_p99_us: latencies("get"),
+            put_p50_p99_us: latencies("put"),
+            errors: report.errors as f64,
+            checkpoints,
+            ..Measured::default()
+        })
+    }
+
+    fn settle(&self) -> Result<(), BenchError> {
+        let list = format!("jobs {} --json", self.cluster.natives()[0]);
+        wait_until("waiting for the nodes' jobs", 10 * POLL_INTERVAL, || {
+            // An older binary may lack the command.
+            let listed = self.cluster.with_certificates(&list).unwrap_or_default();
+            let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
+            Ok(listed["jobs"].get(0).is_none())
+        })
+    }
+
+    fn costs(&self) -> Result<Vec<f64>, BenchError> {
+        let (cluster, nodes) = (&self.cluster, self.cluster.metrics()?);
+        let totals = [
+            cluster.cpu_micros(),
+            sys::named_threads_cpu_nanos(cluster.pids(), "router") / 1000,
+            cluster.pids().filter_map(sys::read_bytes).sum(),
+            cluster.written_bytes().unwrap_or(0),
+        ];
+        let causes = CAUSES.iter().flat_map(|(_, names)| names);
+        let by_cause = causes.map(|name| total(&nodes, &format!("{name}_bytes_total")));
+        Ok(totals.into_iter().map(|it| it as f64).chain(by_cause).collect())
+    }
+}
+
+fn wait_until(
+    what: &'static str,
+    interval: Duration,
+    holds: impl Fn() -> Result<bool, BenchError>,
+) -> Result<(), BenchError> {
+    let began = Instant::now();
+    while !holds()? {
+        if began.elapsed() > WAIT_MAX {
+            return Err(BenchError::Io { what, source: std::io::ErrorKind::TimedOut.into() });
+        }
+        std::thread::sleep(interval);
+    }
+    Ok(())
+}
