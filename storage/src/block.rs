@@ -214,22 +214,10 @@ impl BlockBuf {
         self.len / BLOCK_BYTES
     }
 
-    /// Gives the memory of an arena's block back to the system until it is next touched, when it
-    /// reads as zeros; returns whether it did. An allocator's buffer is given back by dropping it.
-    pub fn discard(&mut self) -> bool {
-        // Of a larger page the kernel would take the neighbours' blocks, too.
-        let Some(home) = self.home.as_ref().filter(|home| home.page_bytes <= self.len) else {
-            return false;
-        };
-        if home.huge.swap(false, Ordering::Relaxed) {
-            // From here on, no huge page may fill the gaps again.
-            home.advise(libc::MADV_NOHUGEPAGE);
-        }
-        // SAFETY: the range is this value's own, page-aligned part of a private anonymous mapping;
-        // after the call it reads as zeros, which are initialised bytes.
-        let result =
-            unsafe { libc::madvise(self.ptr.as_ptr().cast(), self.len, libc::MADV_DONTNEED) };
-        result == 0
+    /// Which block of its arena this is; None for a buffer of the allocator.
+    pub(crate) fn arena_index(&self) -> Option<usize> {
+        let home = self.home.as_ref()?;
+        Some((self.ptr.addr().get() - home.ptr.addr().get()) / BLOCK_BYTES)
     }
 
     fn layout(len: usize) -> Layout {
@@ -322,7 +310,7 @@ fn map(len: usize, flags: libc::c_int) -> std::io::Result<NonNull<u8>> {
 
 /// One mapping cut into single blocks. Aligned 4 KiB allocations cost the ordinary allocator a
 /// second page each; blocks of an arena cost nothing beside themselves, and memory that was never
-/// touched (or was given back with [`BlockBuf::discard`]) costs nothing at all. Huge pages, where
+/// touched (or was given back with [`BlockArena::discard`]) costs nothing at all. Huge pages, where
 /// the kernel grants them, save most of the address translation of random lookups.
 pub struct BlockArena {
     ptr: NonNull<u8>,
@@ -330,7 +318,7 @@ pub struct BlockArena {
     page_bytes: usize,
     /// Blocks handed out so far; each index is handed out once.
     next: AtomicUsize,
-    /// The kernel may use huge pages: true until memory is given back block by block.
+    /// The kernel may use huge pages: true until memory is given back page by page.
     huge: AtomicBool,
 }
 
@@ -340,27 +328,53 @@ unsafe impl Send for BlockArena {}
 unsafe impl Sync for BlockArena {}
 
 impl BlockArena {
-    /// Reserves address space for `blocks` blocks.
+    /// Reserves address space for `blocks` blocks, in pages of `page_bytes`: the kernel's, or a multiple in tests.
     ///
     /// # Errors
     /// The system's own, when it refuses the mapping: ask for less memory.
-    pub fn reserve(blocks: usize) -> std::io::Result<Arc<BlockArena>> {
-        BlockArena::reserve_on(blocks, page_bytes())
-    }
-
-    fn reserve_on(blocks: usize, page_bytes: usize) -> std::io::Result<Arc<BlockArena>> {
-        assert!(blocks > 0);
+    pub fn reserve(blocks: usize, page_bytes: usize) -> std::io::Result<Arc<BlockArena>> {
+        assert!(blocks > 0 && (blocks * BLOCK_BYTES).is_multiple_of(page_bytes));
+        assert!(page_bytes.is_power_of_two() && page_bytes >= self::page_bytes());
         let ptr = map(blocks * BLOCK_BYTES, libc::MAP_NORESERVE)?;
         let (next, huge) = (AtomicUsize::new(0), AtomicBool::new(true));
         let arena = BlockArena { ptr, blocks, page_bytes, next, huge };
-        arena.advise(libc::MADV_HUGEPAGE);
+        // With larger pages, one touch would take a huge page of 32 or 512 MiB, which no budget has counted.
+        let is_small = page_bytes == BLOCK_BYTES;
+        arena.advise(if is_small { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE });
         Ok(Arc::new(arena))
     }
 
     /// Has the kernel back all of the arena now. A first touch under load costs the time to clear
     /// a huge page: measured, a sixth of a shard's time while a new node filled its cache.
     pub fn populate(&self) {
+        if self.huge.load(Ordering::Relaxed) {
+            self.advise(libc::MADV_HUGEPAGE);
+        }
         self.advise(libc::MADV_POPULATE_WRITE);
+    }
+
+    /// Gives the memory of one kernel page back to the system until it is next touched, when it reads as zeros.
+    ///
+    /// # Panics
+    /// Unless `blocks` are all the blocks of one page of this arena, in any order.
+    pub fn discard(&self, blocks: &mut [BlockBuf]) {
+        let offset = |buf: &BlockBuf| buf.ptr.addr().get().wrapping_sub(self.ptr.addr().get());
+        let first = offset(&blocks[0]) & !(self.page_bytes - 1);
+        let is_in_page = |buf| offset(buf).wrapping_sub(first) < self.page_bytes;
+        assert!(first < self.blocks * BLOCK_BYTES, "the blocks belong to this arena");
+        assert!(
+            blocks.len() * BLOCK_BYTES == self.page_bytes && blocks.iter().all(is_in_page),
+            "the kernel releases only whole pages"
+        );
+        if self.huge.swap(false, Ordering::Relaxed) {
+            // From here on, no huge page may fill the gaps again.
+            self.advise(libc::MADV_NOHUGEPAGE);
+        }
+        // SAFETY: the range is a page of this private anonymous mapping, and all its blocks are borrowed exclusively, as
+        // asserted. After the call it reads as zeros, which are initialised bytes.
+        unsafe {
+            libc::madvise(self.ptr.add(first).as_ptr().cast(), self.page_bytes, libc::MADV_DONTNEED)
+        };
     }
 
     fn advise(&self, advice: libc::c_int) {
@@ -397,30 +411,38 @@ mod tests {
 
     #[test]
     fn arena_blocks_are_distinct_aligned_zeroed_and_outlive_the_handle() {
-        let arena = BlockArena::reserve(3).unwrap();
+        let arena = BlockArena::reserve(16, page_bytes()).unwrap();
         let mut blocks: Vec<BlockBuf> = std::iter::from_fn(|| arena.next_block()).collect();
         drop(arena);
-        assert_eq!(blocks.len(), 3);
+        assert_eq!(blocks.len(), 16);
         for (i, block) in blocks.iter_mut().enumerate() {
             assert_eq!(block.as_ptr() as usize % BLOCK_BYTES, 0);
             assert!(block.iter().all(|&b| b == 0));
             block.fill(i as u8 + 1);
         }
         assert!(blocks.iter().enumerate().all(|(i, b)| b.iter().all(|&x| x == i as u8 + 1)));
-        assert!(blocks[1].discard());
-        assert!(blocks[1].iter().all(|&b| b == 0));
-        assert!(!BlockBuf::zeroed(1).discard());
     }
 
     #[test]
-    fn a_block_that_is_part_of_a_page_is_not_given_back() {
-        for page_bytes in [16 << 10, 64 << 10] {
-            let arena = BlockArena::reserve_on(32, page_bytes).unwrap();
+    fn discarding_a_kernel_page_zeroes_its_blocks_and_no_others() {
+        for page_bytes in [4 << 10, 16 << 10, 64 << 10].map(|bytes| page_bytes().max(bytes)) {
+            let arena = BlockArena::reserve(48, page_bytes).unwrap();
             let mut blocks: Vec<BlockBuf> = std::iter::from_fn(|| arena.next_block()).collect();
             blocks.iter_mut().for_each(|block| block.fill(7));
-            assert!(!blocks[16].discard());
-            assert!(blocks.iter().all(|block| block.iter().all(|&byte| byte == 7)));
+            let page = 16..16 + page_bytes / BLOCK_BYTES;
+            arena.discard(&mut blocks[page.clone()]);
+            for (index, block) in blocks.iter().enumerate() {
+                assert_eq!(**block, [if page.contains(&index) { 0 } else { 7 }; BLOCK_BYTES]);
+            }
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "only whole pages")]
+    fn parts_of_kernel_pages_cannot_be_discarded() {
+        let arena = BlockArena::reserve(32, 64 << 10).unwrap();
+        let mut blocks: Vec<BlockBuf> = std::iter::from_fn(|| arena.next_block()).collect();
+        arena.discard(&mut blocks[1..17]);
     }
 
     #[test]

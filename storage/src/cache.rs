@@ -32,20 +32,21 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use forebay_core::ids::{IdMap, ShardId};
 
 use crate::block::{
-    BLOCK_BYTES, BlockArena, BlockBuf, DiskDone, DiskError, DiskOp, Durability, OpId, ShardFile,
+    self, BLOCK_BYTES, BlockBuf, DiskDone, DiskError, DiskOp, Durability, OpId, ShardFile,
 };
 use crate::prefetch::touch;
 use crate::tree::page::{self, PageError, PageVersion};
 use crate::tree::{LEVEL_OVERFLOW, PageRef, page::OVERFLOW_BLOCKS_MAX};
 
+mod pool;
 mod table;
 mod traffic;
 
+use pool::BlockPool;
 use table::PageTable;
 pub use traffic::PageTraffic;
 
@@ -62,7 +63,7 @@ pub const BUDGET_BYTES_MIN: usize = 64 * BLOCK_BYTES;
 /// What the tables cost for each block of budget: a frame and its share of the map.
 const TABLE_BYTES_PER_BLOCK: usize = 208;
 const _: () = assert!(
-    size_of::<Frame>() + table::BYTES_PER_PAGE + 8 + 2 * size_of::<BlockBuf>()
+    size_of::<Frame>() + table::BYTES_PER_PAGE + 12 + 2 * size_of::<BlockBuf>()
         <= TABLE_BYTES_PER_BLOCK,
     "a frame, its share of the map, its places in the lists"
 );
@@ -160,13 +161,9 @@ pub struct PageCache {
     page_version: PageVersion,
     budget_bytes: usize,
     resident_bytes: usize,
-    arena: Arc<BlockArena>,
+    pool: BlockPool,
     frames: Vec<Frame>,
     free_frames: Vec<u32>,
-    /// Single blocks that hold memory.
-    warm: Vec<BlockBuf>,
-    /// Single blocks whose memory was given back.
-    cold: Vec<BlockBuf>,
     map: PageTable,
     reads: IdMap<u64, u32>,
     hand: usize,
@@ -194,18 +191,25 @@ impl PageCache {
     /// # Errors
     /// The system's own, when it refuses the address space.
     pub fn new(shard: ShardId, budget_bytes: usize) -> std::io::Result<PageCache> {
+        PageCache::with_kernel_pages(shard, budget_bytes, block::page_bytes())
+    }
+
+    fn with_kernel_pages(
+        shard: ShardId,
+        budget_bytes: usize,
+        page_bytes: usize,
+    ) -> std::io::Result<PageCache> {
         assert!(budget_bytes >= BUDGET_BYTES_MIN, "the smallest cache is {BUDGET_BYTES_MIN} bytes");
         let blocks = budget_bytes / (BLOCK_BYTES + TABLE_BYTES_PER_BLOCK);
+        let blocks = blocks - blocks % (page_bytes / BLOCK_BYTES);
         Ok(PageCache {
             shard,
             page_version: PageVersion::V1,
             budget_bytes: blocks * BLOCK_BYTES,
             resident_bytes: 0,
-            arena: BlockArena::reserve(blocks)?,
+            pool: BlockPool::new(blocks, page_bytes)?,
             frames: Vec::with_capacity(blocks),
             free_frames: Vec::with_capacity(blocks),
-            warm: Vec::new(),
-            cold: Vec::new(),
             map: PageTable::new(blocks),
             reads: IdMap::default(),
             hand: 0,
@@ -230,12 +234,7 @@ impl PageCache {
     /// Takes all of the budget's memory from the system now, rather than under load. To be called on
     /// the thread that will use it, so that it is near that thread's core.
     pub fn populate(&mut self) {
-        self.arena.populate();
-        let first = self.warm.len();
-        self.warm.extend(std::iter::from_fn(|| self.arena.next_block()));
-        self.resident_bytes += (self.warm.len() - first) * BLOCK_BYTES;
-        // Taken from the end: neighbours in order, so that little is spread over few huge pages.
-        self.warm[first..].reverse();
+        self.resident_bytes += self.pool.populate();
     }
 
     /// The shard whose pages these are.
@@ -469,6 +468,7 @@ impl PageCache {
             self.read.count(&page, &buf);
             self.page_version = self.page_version.max(PageVersion::of(&buf));
         }
+        self.pool.note_frame(&buf, index);
         frame.buf = Some(buf);
         frame.state = State::Clean;
         if orphan || outcome.is_err() {
@@ -481,31 +481,26 @@ impl PageCache {
     /// is dirty, pinned or in flight. It comes back by [`PageCache::insert`] or
     /// [`PageCache::give_back`].
     pub fn take_frame(&mut self, blocks: usize) -> Option<BlockBuf> {
+        let page_bytes = self.pool.page_bytes();
         if blocks == 1 {
-            if let Some(buf) = self.warm.pop() {
-                return Some(buf);
-            }
-            while self.resident_bytes + BLOCK_BYTES > self.budget_bytes {
-                self.evict()?;
-                if let Some(buf) = self.warm.pop() {
+            loop {
+                if let Some(buf) = self.pool.take() {
                     return Some(buf);
                 }
+                if self.resident_bytes + page_bytes > self.budget_bytes {
+                    self.evict()?;
+                } else {
+                    self.pool.grow();
+                    self.resident_bytes += page_bytes;
+                }
             }
-            let buf = self.cold.pop().or_else(|| self.arena.next_block());
-            self.resident_bytes += BLOCK_BYTES;
-            return Some(buf.expect("the arena has as many blocks as the budget"));
         }
         let cost = charged_bytes(blocks);
         while self.resident_bytes + cost > self.budget_bytes {
-            match self.warm.pop() {
-                Some(mut buf) => {
-                    // Where the kernel's pages are larger than a block, this one's memory stays, and
-                    // that of the frame comes on top.
-                    buf.discard();
-                    self.resident_bytes -= BLOCK_BYTES;
-                    self.cold.push(buf);
-                }
-                None => self.evict()?,
+            if self.pool.shrink(&mut self.frames) {
+                self.resident_bytes -= page_bytes;
+            } else {
+                self.evict()?;
             }
         }
         self.resident_bytes += cost;
@@ -515,7 +510,7 @@ impl PageCache {
     /// Returns a buffer of [`PageCache::take_frame`] unused.
     pub fn give_back(&mut self, buf: BlockBuf) {
         if buf.blocks() == 1 {
-            self.warm.push(buf);
+            self.pool.give_back(buf);
         } else {
             self.resident_bytes -= charged_bytes(buf.blocks());
         }
@@ -700,6 +695,9 @@ impl PageCache {
                 (self.frames.len() - 1) as u32
             }
         };
+        if let Some(buf) = &self.frames[index as usize].buf {
+            self.pool.note_frame(buf, index);
+        }
         self.map.insert(page.id, page.crc, index);
         index
     }

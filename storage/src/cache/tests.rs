@@ -73,6 +73,74 @@ fn stays_within_its_budget(populated: bool) {
     assert_eq!((cache.dirty_bytes, cache.reading_bytes), (0, 0));
 }
 
+/// The memory that a kernel with such pages holds for the cache's buffers, regardless of the cache's own count.
+fn held_bytes(cache: &PageCache, reads: &VecDeque<DiskDone>, page_bytes: usize) -> usize {
+    let cached = cache.frames.iter().filter_map(|frame| frame.buf.as_ref());
+    let lent = reads.iter().filter_map(|done| done.buf.as_ref());
+    let unreleased = cache.pool.cold.iter().filter(|buf| buf[..8] != [0; 8]);
+    let (mut pages, mut extent_bytes) = (std::collections::BTreeSet::new(), 0);
+    for buf in cached.chain(lent).chain(&cache.pool.warm).chain(unreleased) {
+        match buf.arena_index() {
+            Some(block) => _ = pages.insert(block * BLOCK_BYTES / page_bytes),
+            None => extent_bytes += charged_bytes(buf.blocks()),
+        }
+    }
+    pages.len() * page_bytes + extent_bytes
+}
+
+fn large_items_displace_small_ones(page_bytes: usize, populated: bool) {
+    let budget = 2 << 20;
+    let mut cache = PageCache::with_kernel_pages(SHARD, budget, page_bytes).unwrap();
+    if populated {
+        cache.populate();
+    }
+    let mut random = crate::sim_disk::SimRandom::new(5);
+    let (mut op, mut hot, mut reads) = (0, Vec::new(), VecDeque::new());
+    for step in 0..2_400 {
+        // Small and large items fill the cache in turns.
+        let is_large = step % 800 >= 600 && random.chance(2, 3);
+        let blocks = if is_large { 2 + random.below(30) } else { 1 };
+        let new = page(&mut cache, 101 * step, blocks).expect("most frames can be evicted");
+        write_all(&mut cache, &mut op);
+        if step < 480 && step % 12 == 0 {
+            // One pinned block in nearly every kernel page of 64 KiB.
+            hot.push((new, cache.pin(&new).unwrap()));
+        } else if random.chance(1, 4) {
+            cache.forget(new.id);
+            reads.push_back(read(&mut cache, &new, step));
+        }
+        if reads.len() > 3 {
+            cache.finish_read(reads.pop_front().unwrap()).unwrap();
+        }
+        if step % 10 == 9 {
+            assert_eq!(held_bytes(&cache, &reads, page_bytes), cache.resident_bytes);
+            assert!(cache.stats().resident_bytes <= budget as u64);
+        }
+        if step % 800 == 799 {
+            let cached = cache.frames.iter().filter_map(|it| Some((it.buf.as_ref()?, it.page)));
+            cached.clone().for_each(|(buf, it)| page::validate(buf, &it, SHARD).unwrap());
+            let sizes = cached.map(|(buf, _)| buf.len());
+            let bytes: usize = sizes.filter(|bytes| *bytes > BLOCK_BYTES).sum();
+            assert!(
+                bytes > budget / 3,
+                "pages of {page_bytes}: large items got only {bytes} bytes"
+            );
+        }
+    }
+    for (pinned, frame) in hot {
+        assert_eq!(page::validate(cache.pinned(frame), &pinned, SHARD), Ok(()));
+    }
+}
+
+#[test]
+fn memory_stays_within_the_budget_with_every_size_of_kernel_page() {
+    for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
+        for populated in [false, true] {
+            large_items_displace_small_ones(block::page_bytes().max(page_bytes), populated);
+        }
+    }
+}
+
 #[test]
 fn pinned_and_unwritten_pages_stay() {
     let mut cache = PageCache::new(SHARD, BUDGET_BYTES_MIN).unwrap();
