@@ -137,7 +137,8 @@ impl Opening {
             let (group, found) = (header.group, header.slot);
             return Err(OpenError::Gap { group, expected: Slot(0), found });
         };
-        // Corruption also leaves gaps, and **Rule (both or neither)** forbids a demotion during a split.
+        // Corruption also leaves gaps, and **Rule (both or neither)** forbids a demotion during a split. Such a
+        // member keeps a state that is older than its log: it serves nothing, and asks for a rebuild again.
         let may_demote = header.kind == RecordKind::BASE
             && !self.history_lost
             && !self.groups.is_splitting(group);

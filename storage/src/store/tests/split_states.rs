@@ -446,6 +446,64 @@ fn a_demotion_survives_a_crash_once_the_log_has_skipped_entries() {
     }
 }
 
+/// The demoted member skips `split` in slot 15 and crashes, and recovery makes it a storage replica at `applied` again.
+fn skip_split_and_crash(watch: &mut Watch, split: &Split, applied: Slot) {
+    let store = &mut watch.rig.store;
+    let lineage = Lineage::after(store.groups.lineage(watch.group), Slot(15), split);
+    let at = ConfigurationAt { slot: Slot(15), configuration: founders() };
+    store.pass_splits(watch.group, lineage, Slot(20));
+    store.persist_base(watch.group, PersistId(1_001), Slot(20), at);
+    // Only the WAL reaches the disk, so that no checkpoint records the demotion.
+    for _ in 0..10 {
+        let Rig { store, disk, ops, now, .. } = &mut watch.rig;
+        store.turn(*now, ops);
+        ops.drain(..).filter(|op| op.file() != ShardFile::Pages).for_each(|op| disk.submit(op));
+        while watch.complete() {}
+    }
+    watch.rig.cold_start();
+    watch.group = watch.rig.store.groups.ordinal(GROUP).expect("it is there");
+    watch.checkpoint();
+    watch.settle();
+
+    let (store, group) = (&mut watch.rig.store, watch.group);
+    let recovered = store.recovered(group);
+    assert_eq!((recovered.applied, recovered.chosen), (applied, Slot(20)));
+    assert_eq!(recovered.promised, Ballot(17));
+    assert!(!store.groups.member(group).tells_of_state());
+    assert!(matches!(store.pin_snapshot(group, Slot(1), watch.rig.now), Err(NotPinned::NoState)));
+    let mut lost = Vec::new();
+    store.catch_up.take_lost_states(&mut lost);
+    assert!(lost.contains(&(group, Slot(20))), "{lost:?}");
+    assert!(store.demote(group));
+    watch.checkpoint();
+}
+
+#[test]
+fn a_demotion_that_wal_corruption_undoes_leaves_a_replica_that_is_no_source_and_is_rebuilt() {
+    let mut watch = with_a_checkpoint(0);
+    let oldest = watch.rig.store.groups.member(watch.group).oldest_needed().expect("eight entries");
+    watch.rig.disk.flip_bit(ShardFile::Log, watch.rig.config.log.offset_bytes(oldest) + 100, 2);
+    assert!(watch.rig.store.demote(watch.group));
+    skip_split_and_crash(&mut watch, &split_at_cut(), Slot(8));
+}
+
+#[test]
+fn a_demotion_that_a_replayed_split_undoes_leaves_the_child_complete() {
+    let mut watch = with_a_checkpoint(0);
+    assert!(watch.rig.store.demote(watch.group));
+    let first = accept_split(&mut watch, 8);
+    watch.settle();
+    watch.rig.store.choose(watch.group, Slot(9));
+    let (lower, upper) = halves(&watch.items_at(Slot(8)));
+    let cut = Separator::from_bytes(lower.keys().nth(1).expect("three keys")).expect("a key");
+    let members = ConfigurationAt { slot: Slot(9), configuration: founders() };
+    let second = Split::new(2, first.lower(), members, cut).expect("it has two halves");
+    skip_split_and_crash(&mut watch, &second, Slot(9));
+    let Rig { store, disk, now, .. } = &mut watch.rig;
+    let found = contents(store, disk, *now).expect("no damage");
+    assert_eq!(found[&first.child(GROUP).expect("it has one").group.0], upper);
+}
+
 #[test]
 fn a_rebuild_removes_items_below_the_partition() {
     let mut watch = with_a_checkpoint(0);
