@@ -37,7 +37,14 @@ pub struct Connection {
 }
 
 fn unreachable(address: SocketAddr, error: &std::io::Error) -> Failure {
-    let hint = "check that a node is running there, and that this is its client (native) address";
+    let hint = match error.kind() {
+        // Only TLS fails in this way, so a server has responded.
+        ErrorKind::InvalidData => {
+            "check that this is a node's client (native) address, and that both sides have the cluster's current \
+             certificates and authority.pem"
+        }
+        _ => "check that a node is running there, and that this is its client (native) address",
+    };
     let (cause, why) = match error.kind() {
         ErrorKind::WouldBlock => {
             (ErrorCause::Stalled, format!("{STALLED} within {} s", TIMEOUT.as_secs()))
@@ -168,5 +175,18 @@ impl Connection {
                 return Ok(response);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_after_a_tls_error_is_about_certificates() {
+        let advice =
+            |kind: ErrorKind| unreachable(([127, 0, 0, 1], 1).into(), &kind.into()).message;
+        assert!(advice(ErrorKind::InvalidData).contains("current certificates"));
+        assert!(advice(ErrorKind::ConnectionRefused).contains("a node is running"));
     }
 }

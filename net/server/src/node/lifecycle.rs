@@ -383,7 +383,9 @@ impl Recovery {
 
     /// The progress line, if one is due.
     fn line(&mut self, done_bytes: u64, total_bytes: u64, now: Instant) -> Option<String> {
-        if self.is_at_terminal || now.duration_since(self.logged_at) < PROGRESS_INTERVAL {
+        let is_due = now.duration_since(self.logged_at) >= PROGRESS_INTERVAL;
+        // A separate router has no WAL, and waits for its cluster instead.
+        if self.is_at_terminal || total_bytes == 0 || !is_due {
             return None;
         }
         self.logged_at = now;
@@ -509,6 +511,7 @@ mod tests {
         );
         assert_eq!(said(7, 1600), None);
         assert!(said(12, 3072).expect("it goes on").contains("3 GiB of 4 GiB"));
+        assert_eq!(recovery.line(0, 0, began + Duration::from_secs(50)), None, "it has no WAL");
         recovery.is_at_terminal = true;
         assert_eq!(recovery.line(1, 2, began + Duration::from_secs(99)), None, "a bar shows it");
     }

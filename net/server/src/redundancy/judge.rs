@@ -2,21 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::plural::counted;
 use forebay_net::admin::GroupDescription;
 use forebay_net::replication::MEMBERS_WANTED;
 
 use super::{Census, leader, place_of};
 
 const STORAGE: &str = "storage";
-const NO_LEADER: &str = "have no reachable leader";
+const NO_LEADER: &str = "no reachable leader";
 const REBUILDING: &str = "is being rebuilt";
+
+/// What is said of some groups: its beginning in the singular and in the plural, and the rest.
+type Reason = ([&'static str; 2], String);
+
+fn have(what: impl Into<String>) -> Reason {
+    (["has", "have"], what.into())
+}
 
 /// The reasons for a "no".
 #[derive(Debug, Default)]
 pub struct Objections {
     /// Each reason with the number of its groups, and the first of them. One node affects thousands.
-    of_groups: BTreeMap<String, (usize, String)>,
+    of_groups: BTreeMap<Reason, (usize, String)>,
     /// Why the census may lack whole groups.
     gap: Option<String>,
 }
@@ -28,8 +34,10 @@ impl Objections {
 
     /// One for each reason.
     pub fn lines(&self) -> Vec<String> {
-        let line = |(reason, (count, first)): (&String, &(usize, String))| {
-            format!("{}, including {first}, {reason}", counted(count, "group"))
+        let line = |(([one, many], rest), (count, first)): (&Reason, &(usize, String))| match count
+        {
+            1 => format!("1 group, {first}, {one} {rest}"),
+            _ => format!("{count} groups, including {first}, {many} {rest}"),
         };
         self.of_groups.iter().map(line).chain(self.gap.clone()).collect()
     }
@@ -71,10 +79,10 @@ impl Census<'_> {
         Objections { gap: self.gap(!self.silent.is_disjoint(places)), ..objections }
     }
 
-    fn loss_without(&self, replicas: &Replicas, places: &BTreeSet<usize>) -> Option<String> {
-        let Some(led @ (_, leader)) = leader(replicas) else { return Some(NO_LEADER.to_owned()) };
+    fn loss_without(&self, replicas: &Replicas, places: &BTreeSet<usize>) -> Option<Reason> {
+        let Some(led @ (_, leader)) = leader(replicas) else { return Some(have(NO_LEADER)) };
         if leader.changing {
-            return Some("are changing their members".to_owned());
+            return Some((["is changing its", "are changing their"], "members".to_owned()));
         }
         let (mut voters, mut votes, mut copies, mut causes) = (0, 0, 0, Vec::new());
         for (shard, _, keeps) in leader.members.iter().filter(|it| !is_learner(leader, it.0)) {
@@ -98,7 +106,7 @@ impl Census<'_> {
             _ if votes <= voters / 2 => "quorum",
             _ => return None,
         };
-        Some(format!("would lose their {lost}{}", causes.concat()))
+        Some((["would lose its", "would lose their"], format!("{lost}{}", causes.concat())))
     }
 
     /// The objections to a node's readiness that a census of that node alone shows.
@@ -106,7 +114,7 @@ impl Census<'_> {
         self.object(|replicas| {
             let is_needed = |shard, it| needed_on(it, place).any(|(other, _)| other == shard);
             replicas.iter().find(|(shard, it)| is_rebuilding(it) && is_needed(*shard, it))?;
-            Some(format!("have a replica on this node that {REBUILDING}"))
+            Some(have(format!("a replica on this node that {REBUILDING}")))
         })
     }
 
@@ -120,7 +128,7 @@ impl Census<'_> {
                 let is_stuck = |it: &GroupDescription| {
                     lists(it, matters) || (was_empty && storage_count(it) < MEMBERS_WANTED)
                 };
-                return replicas.iter().any(|(_, it)| is_stuck(it)).then(|| NO_LEADER.to_owned());
+                return replicas.iter().any(|(_, it)| is_stuck(it)).then(|| have(NO_LEADER));
             };
             // While a demoted replica is absent, its stand-in gets no data.
             let awaits_return = leader.members.len() > MEMBERS_WANTED
@@ -134,7 +142,7 @@ impl Census<'_> {
                 self.fault(replicas, led, (shard, keeps)).or((!is_final).then_some(REBUILDING))
             });
             if let Some(fault) = fault {
-                return Some(format!("have a replica on this node that {fault}"));
+                return Some(have(format!("a replica on this node that {fault}")));
             }
             let has_vacancy =
                 leader.members.len() < MEMBERS_WANTED || lists(leader, |at| self.is_gone(at));
@@ -145,7 +153,7 @@ impl Census<'_> {
                     has_vacancy && !lists(leader, |at| at == place) && !self.are_rebuilds_blocked
                 }
             };
-            (waits && can_heal).then(|| "have lost a replica that is not rebuilt yet".to_owned())
+            (waits && can_heal).then(|| have("lost a replica that is not rebuilt yet"))
         });
         let own = self
             .silent
@@ -154,7 +162,7 @@ impl Census<'_> {
         Objections { gap: own.or_else(|| self.gap(was_empty)), ..objections }
     }
 
-    fn object(&self, reason: impl Fn(&Replicas) -> Option<String>) -> Objections {
+    fn object(&self, reason: impl Fn(&Replicas) -> Option<Reason>) -> Objections {
         let mut objections = Objections::default();
         for (id, replicas) in &self.groups {
             let Some(reason) = reason(replicas) else { continue };

@@ -52,11 +52,11 @@ fn nodes_can_stop_only_if_a_quorum_with_a_full_copy_remains() {
     for case @ (members, silent, stopping, words) in [
         ("ABC", "", "a", ""),
         ("ABC", "", "ade", ""),
-        ("ABC", "", "ab", "quorum"),
+        ("ABC", "", "ab", "1 group, the system group, would lose its quorum"),
         ("ABC", "c", "a", "quorum; the replica on 10.0.0.2:1 does not respond"),
         ("ABC", "c", "c", ""),
         ("ABC", "cd", "c", "may hold groups"),
-        ("ABC", "a", "b", "no reachable leader"),
+        ("ABC", "a", "b", "has no reachable leader"),
         ("ABC", "abc", "d", "no replica of the system group"),
         ("ABd c", "c", "a", ""),
         ("Abd", "", "a", "last full copy"),
