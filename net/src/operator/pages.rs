@@ -89,7 +89,9 @@ pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
     /// Its certificates, if it uses TLS.
-    fn tls(&self) -> Option<Arc<NodeTls>>;
+    fn tls(&self) -> Option<Arc<NodeTls>> {
+        None
+    }
     /// When the first of its certificates expires, in seconds since 1970.
     fn certificate_ends_at(&self) -> Option<u64> {
         self.tls()?.ends_at()

@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 
 use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
-use forebay_net::metrics::{ShardMetrics, ShardPhase};
+use forebay_net::metrics::ShardPhase;
 use forebay_net::node::config::{ClusterPlace, NodeConfig};
 use forebay_net::node::{Node, NodeError};
 use forebay_net::replication::{Topology, TopologyNode};
@@ -321,18 +321,6 @@ fn read_or_create(
 }
 
 impl Running for Cluster {
-    fn native_addrs(&self) -> Vec<SocketAddr> {
-        self.nodes().filter_map(|node| node.native_addrs().first().copied()).collect()
-    }
-
-    fn http_addrs(&self) -> Vec<SocketAddr> {
-        self.nodes().filter_map(Node::http_addr).collect()
-    }
-
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
-        self.nodes().flat_map(Node::metrics).collect()
-    }
-
     fn nodes(&self) -> Vec<&Node> {
         self.nodes.iter().filter_map(DevNode::node).collect()
     }

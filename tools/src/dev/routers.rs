@@ -2,10 +2,8 @@
 //! API. A standalone node gets one MemDS server and one router, for that API only.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
 use forebay_net::ring::RingError;
 use forebay_net::tls::TlsFiles;
@@ -106,14 +104,6 @@ impl WithRouters {
 }
 
 impl Running for WithRouters {
-    fn native_addrs(&self) -> Vec<SocketAddr> {
-        self.nodes.native_addrs()
-    }
-
-    fn http_addrs(&self) -> Vec<SocketAddr> {
-        self.nodes.http_addrs()
-    }
-
     fn router_addrs(&self) -> Vec<SocketAddr> {
         self.routers.iter().filter(|_| !self.is_standalone).map(RouterServer::addr).collect()
     }
@@ -128,10 +118,6 @@ impl Running for WithRouters {
 
     fn on_ready(&self) {
         super::suggest_commands(self);
-    }
-
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
-        self.nodes.metrics()
     }
 
     fn nodes(&self) -> Vec<&Node> {

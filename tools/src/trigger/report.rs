@@ -1,12 +1,11 @@
 //! A trigger's health, status and metrics, for the operator port.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_net::operator::status::Health;
 use forebay_net::operator::{Family, Labelled, RoleSource};
-use forebay_net::tls::NodeTls;
 use forebay_server::console;
 use serde_json::{Value, json};
 
@@ -148,9 +147,5 @@ impl RoleSource for Report {
                 values: values(value),
             })
             .into()
-    }
-
-    fn tls(&self) -> Option<Arc<NodeTls>> {
-        None
     }
 }

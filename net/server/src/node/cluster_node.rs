@@ -18,7 +18,6 @@ use forebay_core::identity::ClusterId;
 use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use forebay_net::locator::Setup;
-use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::replication::{Joined, Lineage, Topology, TopologyNode};
@@ -436,18 +435,6 @@ fn changes(before: Option<&Topology>, after: &Topology) -> Vec<String> {
 }
 
 impl Running for ClusterNode {
-    fn native_addrs(&self) -> Vec<SocketAddr> {
-        self.node.native_addrs().into_iter().take(1).collect()
-    }
-
-    fn http_addrs(&self) -> Vec<SocketAddr> {
-        self.node.http_addr().into_iter().collect()
-    }
-
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
-        self.node.metrics()
-    }
-
     fn nodes(&self) -> Vec<&Node> {
         vec![&self.node]
     }

@@ -232,14 +232,6 @@ fn memds_of_others(
 }
 
 impl Running for Colocated {
-    fn native_addrs(&self) -> Vec<SocketAddr> {
-        self.node.native_addrs()
-    }
-
-    fn http_addrs(&self) -> Vec<SocketAddr> {
-        self.node.http_addrs()
-    }
-
     fn router_addrs(&self) -> Vec<SocketAddr> {
         self.roles.router.iter().map(RouterServer::addr).collect()
     }
@@ -252,10 +244,6 @@ impl Running for Colocated {
     fn role_certificate_ends_at(&self) -> Option<u64> {
         let ends_at = self.roles.router.as_ref()?.role_certificate_ends_at();
         ends_at.filter(|_| ends_at != self.node.nodes()[0].certificate_ends_at())
-    }
-
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
-        self.node.metrics()
     }
 
     fn nodes(&self) -> Vec<&Node> {

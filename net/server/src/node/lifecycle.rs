@@ -42,9 +42,13 @@ use crate::signals::{HANGUP, USER_1, USER_2, listen_for_signals};
 /// A started server, as the main loop sees it.
 pub trait Running {
     /// Where the first shard of each node listens.
-    fn native_addrs(&self) -> Vec<SocketAddr>;
+    fn native_addrs(&self) -> Vec<SocketAddr> {
+        self.nodes().into_iter().filter_map(|node| node.native_addrs().first().copied()).collect()
+    }
     /// Where the nodes' operator HTTP listens.
-    fn http_addrs(&self) -> Vec<SocketAddr>;
+    fn http_addrs(&self) -> Vec<SocketAddr> {
+        self.nodes().into_iter().filter_map(Node::http_addr).collect()
+    }
     /// Where the first thread of each router listens.
     fn router_addrs(&self) -> Vec<SocketAddr> {
         Vec::new()
@@ -60,9 +64,13 @@ pub trait Running {
     /// Called once, after the ready line.
     fn on_ready(&self) {}
     /// The metrics of all shards, in order.
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>>;
-    /// The nodes that run, for their logs.
-    fn nodes(&self) -> Vec<&Node>;
+    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
+        self.nodes().into_iter().flat_map(Node::metrics).collect()
+    }
+    /// The nodes that run; a separate role has none.
+    fn nodes(&self) -> Vec<&Node> {
+        Vec::new()
+    }
     /// The cluster's list of nodes, if this is one node of a cluster.
     fn topology(&self) -> Option<&Topology> {
         None
@@ -454,9 +462,6 @@ mod tests {
         }
         fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
             vec![Arc::clone(&self.metrics)]
-        }
-        fn nodes(&self) -> Vec<&Node> {
-            Vec::new()
         }
         fn failure(&mut self) -> Option<Failure> {
             self.fails.then(|| Failure::new(Exit::ShardFailed, "shard 0 failed"))

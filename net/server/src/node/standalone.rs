@@ -1,9 +1,5 @@
 //! Runs a standalone node, and maps any node's errors to exit codes and advice.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
-use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, NodeError};
 use forebay_storage::block::DiskError;
@@ -23,18 +19,6 @@ pub fn start(config: NodeConfig, directory: DataDirectory) -> Result<Box<dyn Run
 }
 
 impl Running for Node {
-    fn native_addrs(&self) -> Vec<SocketAddr> {
-        Node::native_addrs(self).into_iter().take(1).collect()
-    }
-
-    fn http_addrs(&self) -> Vec<SocketAddr> {
-        Node::http_addr(self).into_iter().collect()
-    }
-
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
-        Node::metrics(self)
-    }
-
     fn nodes(&self) -> Vec<&Node> {
         vec![self]
     }

@@ -1,10 +1,7 @@
 //! Runs a router, a MemDS server or a GAC server in a process of its own.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use forebay_net::metrics::ShardMetrics;
-use forebay_net::node::Node;
 use forebay_router::gac::GacServer;
 use forebay_router::memds::MemdsServer;
 use forebay_router::role::{RoleError, RoleServer};
@@ -57,14 +54,6 @@ impl<R: forebay_router::role::Role> Running for RoleServer<R> {
 
     fn http_addrs(&self) -> Vec<SocketAddr> {
         self.http_addr().into_iter().collect()
-    }
-
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
-        Vec::new()
-    }
-
-    fn nodes(&self) -> Vec<&Node> {
-        Vec::new()
     }
 
     fn role_certificate_ends_at(&self) -> Option<u64> {

@@ -1,7 +1,7 @@
 //! An archiver's health, status and metrics, which its threads publish for the node's operator port.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use forebay_archive::{GapCause, PinStatus, TableStatus, TrafficCounter};
@@ -9,7 +9,6 @@ use forebay_core::archive::Traffic;
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::operator::status::Health;
 use forebay_net::operator::{Family, Labelled, RoleSource};
-use forebay_net::tls::NodeTls;
 use forebay_services::archiver::{Maintenance, PumpStats, TableStats};
 use serde_json::json;
 
@@ -293,10 +292,6 @@ impl RoleSource for Report {
             .map(family(false))
             .chain(counters.into_iter().map(family(true)))
             .collect()
-    }
-
-    fn tls(&self) -> Option<Arc<NodeTls>> {
-        None
     }
 }
 

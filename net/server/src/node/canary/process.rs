@@ -2,11 +2,8 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::TryRecvError;
 
-use forebay_net::metrics::ShardMetrics;
-use forebay_net::node::Node;
 use forebay_net::operator::{ControlConfig, ControlServer};
 
 use super::{Canary, CanaryConfig};
@@ -36,20 +33,8 @@ pub fn run(
 }
 
 impl Running for Process {
-    fn native_addrs(&self) -> Vec<SocketAddr> {
-        Vec::new()
-    }
-
     fn http_addrs(&self) -> Vec<SocketAddr> {
         self.control.iter().map(ControlServer::local_addr).collect()
-    }
-
-    fn metrics(&self) -> Vec<Arc<ShardMetrics>> {
-        Vec::new()
-    }
-
-    fn nodes(&self) -> Vec<&Node> {
-        Vec::new()
     }
 
     fn reload(&mut self) -> Option<Result<(), Failure>> {

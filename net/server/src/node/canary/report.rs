@@ -1,12 +1,10 @@
 //! A canary's health, status and metrics, for the operator port.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use forebay_net::client::availability::{Alarm, Outcome};
 use forebay_net::operator::status::Health;
 use forebay_net::operator::{Family, Labelled, RoleSource};
-use forebay_net::tls::NodeTls;
 use forebay_services::canary::Canary;
 use serde_json::json;
 
@@ -87,9 +85,5 @@ impl RoleSource for Report {
             family("alarm", false, "1 for each alarm that this canary has raised", alarms),
             family("probed_unix_seconds", false, "When the last probe ended", probed),
         ]
-    }
-
-    fn tls(&self) -> Option<Arc<NodeTls>> {
-        None
     }
 }

@@ -1,12 +1,11 @@
 //! The table services' health, status and metrics, which their threads publish for the node's operator port.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use forebay_core::global::PeerState;
 use forebay_net::operator::status::Health;
 use forebay_net::operator::{Family, Labelled, RoleSource};
-use forebay_net::tls::NodeTls;
 use forebay_services::{
     CoordinatorStats, IndexStats, PeerStats, PumpStats, RecoveryStats, TableStats,
 };
@@ -236,9 +235,5 @@ impl RoleSource for Report {
                 recovered.into(),
             ),
         ]
-    }
-
-    fn tls(&self) -> Option<Arc<NodeTls>> {
-        None
     }
 }
