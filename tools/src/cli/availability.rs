@@ -78,10 +78,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         })
     })?;
     let all = summary.finish(args.goal);
-    match args.json {
-        true => console::print_json(&all),
-        false => console::print(&printable(&render(&all))),
-    }
+    console::print_listing(args.json, &all, || printable(&render(&all)));
     if all.service.is_empty() && all.global_tables.is_empty() {
         let of =
             args.table.as_ref().map_or_else(String::new, |table| format!(" for table {table}"));

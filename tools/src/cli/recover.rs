@@ -20,6 +20,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::plural::counted;
 use forebay_net::node::salvage::{self, Found, Stage};
 use forebay_server::exit::{Exit, Failure};
+use forebay_server::logging::bytes_bar;
 use forebay_server::node::cluster_node;
 use forebay_server::{console, superseded};
 use forebay_storage::directory::{Reassignment, replace_file};
@@ -367,7 +368,7 @@ impl Bars {
         if self.stage.as_ref().is_none_or(|(before, _)| *before != stage) {
             self.end();
             let (what, bar) = match stage {
-                Stage::Log(shard) => (format!("reading the WAL of shard {shard}"), bytes_bar()),
+                Stage::Log(shard) => (format!("reading the WAL of shard {shard}"), bytes_bar("")),
                 Stage::Pages(shard) => {
                     (format!("checking the items of shard {shard}"), items_bar())
                 }
@@ -386,10 +387,6 @@ impl Bars {
             bar.finish_and_clear();
         }
     }
-}
-
-fn bytes_bar() -> ProgressBar {
-    forebay_server::logging::bytes_bar("")
 }
 
 fn items_bar() -> ProgressBar {

@@ -212,10 +212,6 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter_map(DevNode::node)
-    }
-
     /// Tells all nodes of each other.
     fn distribute_topology(&mut self, bootstrap: bool) -> Result<(), Failure> {
         let places = self.file.places.clone();
@@ -352,7 +348,7 @@ impl Running for Cluster {
     }
 
     fn reload(&mut self) -> Option<Result<(), Failure>> {
-        let reloaded = self.nodes().filter_map(Node::reload_certificates);
+        let reloaded = self.nodes().into_iter().filter_map(Node::reload_certificates);
         reloaded.reduce(Result::and).map(|all| all.map_err(Failure::from))
     }
 

@@ -104,6 +104,14 @@ impl Cluster {
         self.with_leader(|leader| Ok((leader, try_ask(leader, command)?)))
     }
 
+    /// The same for a command whose only response is that it was accepted.
+    pub fn submit(&self, command: &AdminCommand) -> Result<(), Failure> {
+        match self.ask(command)? {
+            (_, AdminAnswer::Accepted) => Ok(()),
+            (leader, _) => Err(unexpected(leader)),
+        }
+    }
+
     /// Calls `work` with the leader's address, and again after a temporary failure.
     pub fn with_leader<T>(
         &self,

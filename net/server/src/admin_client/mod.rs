@@ -222,6 +222,15 @@ pub fn describe_any(address: SocketAddr) -> Result<NodeDescription, Failure> {
     description_in(address, connection.ask(&AdminCommand::Describe).map_err(|it| it.failure)?)
 }
 
+/// The client addresses of all shards in the cluster of the node at `address`, or of that node if it is in none.
+pub fn all_shards(address: SocketAddr) -> Result<Vec<SocketAddr>, Failure> {
+    let node = describe(address)?;
+    Ok(match node.topology {
+        Some(list) => list.nodes.into_iter().flat_map(|node| node.native).collect(),
+        None => node_of(address, &node).native,
+    })
+}
+
 /// The cluster of a node, a router or a MemDS server, if this process may use it.
 pub fn identify(address: SocketAddr) -> Result<Affiliation, Failure> {
     Connection::open(address)?.identify().map_err(|it| it.failure)

@@ -37,6 +37,7 @@ const SETUP_SECONDS: u64 = 60;
 
 /// Never returns.
 pub(super) async fn run(shared: &Shared) {
+    let [transactions, indexes, streams] = NAMES;
     let (mut ticks, mut skipped) = (interval(INTERVAL), 0);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -51,15 +52,8 @@ pub(super) async fn run(shared: &Shared) {
                 let cause =
                     prepared.err().map_or("it is not active".to_owned(), |it| it.to_string());
                 let error = format!("cannot open table {CANARY_FEATURES_TABLE}: {cause}");
-                let (name, failed) = (Some("transactions".to_owned()), Outcome::ServerError);
-                record(
-                    shared,
-                    name,
-                    Step::Write,
-                    failed,
-                    failed,
-                    &Clue { leader_zone: None, error },
-                );
+                let (failed, clue) = (Outcome::ServerError, Clue { leader_zone: None, error });
+                record(shared, Some(transactions.to_owned()), Step::Write, failed, failed, &clue);
             }
             continue;
         };
@@ -67,9 +61,9 @@ pub(super) async fn run(shared: &Shared) {
         let zone = shared.config.zone.map_or_else(String::new, |it| it.to_string());
         let [a, b, c] = ["transaction", "index", "stream"].map(|it| format!("{it} {zone}"));
         tokio::join!(
-            probe(shared, "transactions", Step::Write, || transaction([&table, &plain], &a)),
-            probe(shared, "indexes", Step::EventualRead, || index(&table, &b)),
-            probe(shared, "streams", Step::EventualRead, || stream(&table, &c)),
+            probe(shared, transactions, Step::Write, || transaction([&table, &plain], &a)),
+            probe(shared, indexes, Step::EventualRead, || index(&table, &b)),
+            probe(shared, streams, Step::EventualRead, || stream(&table, &c)),
         );
     }
 }

@@ -89,10 +89,7 @@ pub(super) fn drain(
         set_kept_shards(&cluster, name, node_id, None)?;
     }
     let command = AdminCommand::Drain { node_id, cancel };
-    match cluster.ask(&command)? {
-        (_, AdminAnswer::Accepted) => {}
-        (leader, _) => return Err(unexpected(leader)),
-    }
+    cluster.submit(&command)?;
     if cancel {
         console::print(&format!(
             "the drain of {name} is cancelled; moves that have already started will finish\n"
@@ -148,10 +145,8 @@ fn set_kept_shards(
     keeps: Option<u16>,
 ) -> Result<(), Failure> {
     while entry(cluster, name, node_id)?.1.resize.keeps != keeps {
-        match cluster.ask(&AdminCommand::DrainShards { node_id, keeps })? {
-            (_, AdminAnswer::Accepted) => std::thread::sleep(POLL_INTERVAL / 10),
-            (leader, _) => return Err(unexpected(leader)),
-        }
+        cluster.submit(&AdminCommand::DrainShards { node_id, keeps })?;
+        std::thread::sleep(POLL_INTERVAL / 10);
     }
     Ok(())
 }

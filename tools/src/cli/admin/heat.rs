@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use forebay_core::plural::counted;
 use forebay_net::admin::{AdminAnswer, AdminCommand, PartitionHeat, SplitNote};
 use forebay_server::admin_client::heat::{Heat, Partition, merge_reports};
-use forebay_server::admin_client::{ask_all, describe, resolve, unexpected};
+use forebay_server::admin_client::{all_shards, ask_all, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
@@ -14,13 +14,7 @@ const SHOWN: usize = 32;
 
 /// Runs the command.
 pub(super) fn show(name: &str, table: &str, json: bool) -> Result<(), Failure> {
-    let node = resolve(name)?;
-    let known = describe(node)?;
-    let alone = || known.native_ports.iter().map(|port| SocketAddr::new(node.ip(), *port));
-    let shards: Vec<SocketAddr> = match &known.topology {
-        Some(list) => list.nodes.iter().flat_map(|node| node.native.iter().copied()).collect(),
-        None => alone().collect(),
-    };
+    let shards = all_shards(resolve(name)?)?;
     let (mut told, mut silent) = (Vec::new(), Vec::new());
     let answers = ask_all(&shards, &AdminCommand::Heat { table: table.to_owned() });
     for (shard, answer) in shards.iter().zip(answers) {
@@ -35,11 +29,7 @@ pub(super) fn show(name: &str, table: &str, json: bool) -> Result<(), Failure> {
         silent.push(format!("no reachable shard has a partition of table {table}"));
         return Err(Failure::new(Exit::Other, silent.join("\n")));
     }
-    if json {
-        console::print_json(&heat);
-    } else {
-        console::print(&render(&heat));
-    }
+    console::print_listing(json, &heat, || render(&heat));
     silent.iter().for_each(|message| console::note(message));
     Ok(())
 }

@@ -8,10 +8,7 @@ use forebay_server::exit::{Exit, Failure};
 pub(super) fn show(server: &str, json: bool) -> Result<(), Failure> {
     let problem = match identify(resolve(server)?)? {
         Affiliation::Cluster(identity) => {
-            match json {
-                true => console::print_json(&identity),
-                false => console::print(&format!("{}\n", identity.id)),
-            }
+            console::print_listing(json, &identity, || format!("{}\n", identity.id));
             return Ok(());
         }
         Affiliation::Unjoined => {

@@ -130,13 +130,9 @@ fn variable(name: &str) -> Result<String, Failure> {
 
 /// Returns when the change is durable, and routers have had time to learn of it.
 fn change(cluster: &Cluster, command: KeyCommand) -> Result<(), Failure> {
-    match cluster.ask(&AdminCommand::Keys(command))? {
-        (_, AdminAnswer::Accepted) => {
-            std::thread::sleep(PROPAGATION);
-            Ok(())
-        }
-        (leader, _) => Err(unexpected(leader)),
-    }
+    cluster.submit(&AdminCommand::Keys(command))?;
+    std::thread::sleep(PROPAGATION);
+    Ok(())
 }
 
 fn list(cluster: &Cluster) -> Result<Vec<KeyInfo>, Failure> {

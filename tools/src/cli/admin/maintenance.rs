@@ -5,8 +5,8 @@ use forebay_core::size::duration;
 use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, MaintenanceStatus, NodeDescription};
 use forebay_net::replication::Topology;
+use forebay_server::admin_client::ask;
 use forebay_server::admin_client::compat::{FINISH_UPGRADE, require};
-use forebay_server::admin_client::{ask, unexpected};
 use forebay_server::console;
 use forebay_server::exit::Failure;
 
@@ -26,10 +26,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
 pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Result<(), Failure> {
     let (cluster, list) = cluster_around(name, connection)?;
     require("maintenance requires", ClusterVersion::MAINTENANCE, list.version, FINISH_UPGRADE)?;
-    match cluster.ask(&AdminCommand::Maintenance { node_id: find(&list, name)?, seconds })? {
-        (_, AdminAnswer::Accepted) => {}
-        (leader, _) => return Err(unexpected(leader)),
-    }
+    cluster.submit(&AdminCommand::Maintenance { node_id: find(&list, name)?, seconds })?;
     console::print(&match seconds {
         0 => format!(
             "{name} is not in maintenance; if it is absent, its replicas are rebuilt on nodes that can take them\n"

@@ -223,11 +223,7 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
         let announced = maintenance.iter().find(|node| node.place == line.place);
         line.maintenance_seconds_left = announced.map(|node| node.seconds_left);
     }
-    if json {
-        console::print_json(&lines);
-    } else {
-        console::print(&table(&lines, list.version));
-    }
+    console::print_listing(json, &lines, || table(&lines, list.version));
     if known.seen.is_empty() {
         console::note(&format!(
             "{name} runs an older binary, which does not report reachability; ask another node"

@@ -13,8 +13,9 @@ use forebay_server::admin_client::region::Region;
 use forebay_server::admin_client::{Cluster, describe, has_certificate, resolve};
 use forebay_server::archive::block_on;
 use forebay_server::console;
-use forebay_server::exit::{Exit, Failure};
+use forebay_server::exit::Failure;
 
+use crate::api::usage;
 use crate::cli::connection::Connection;
 use crate::cli::status::block;
 use crate::common::certs::failed;
@@ -82,10 +83,6 @@ fn region_name(text: &str) -> Result<String, String> {
     check_region_name(text).map(|()| text.to_owned())
 }
 
-fn usage(message: impl Into<String>) -> Failure {
-    Failure::new(Exit::Usage, message.into())
-}
-
 pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     let node = resolve(connection.any_node())?;
     let cluster = Cluster::requiring(node, "regions", ClusterVersion::GLOBAL_TABLES)?;
@@ -113,10 +110,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         Command::Remove { region } => RegionCommand::Remove(region.clone()),
         Command::RemovedReplicas { action } => RegionCommand::DeleteRemoved(action == "delete"),
         Command::List { json } => {
-            match json {
-                true => console::print_json(&as_json(&before)),
-                false => console::print(&as_table(&before)),
-            }
+            console::print_listing(*json, &as_json(&before), || as_table(&before));
             return Ok(());
         }
     };

@@ -1,7 +1,7 @@
 //! `admin replace-transactions`: replaces the table of transactions although its nodes are running.
 
-use forebay_net::admin::{AdminAnswer, AdminCommand};
-use forebay_server::admin_client::{Cluster, describe, resolve, unexpected};
+use forebay_net::admin::AdminCommand;
+use forebay_server::admin_client::{Cluster, describe, resolve};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
@@ -24,10 +24,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     }
     let node = resolve(connection.with(&args.at).any_node())?;
     let cluster = Cluster::around(node, describe(node)?.topology.as_ref());
-    match cluster.ask(&AdminCommand::ReplaceTransactions)? {
-        (_, AdminAnswer::Accepted) => {}
-        (leader, _) => return Err(unexpected(leader)),
-    }
+    cluster.submit(&AdminCommand::ReplaceTransactions)?;
     console::print(&format!(
         "The cluster is replacing the table. `forebay tables describe {}` shows what it waits for.\n",
         forebay_core::transaction::HOME_TABLE

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use forebay_core::size::ByteSize;
 use forebay_net::admin::{AdminAnswer, AdminCommand, RouteDescription};
 use forebay_recovery::Unserved;
-use forebay_server::admin_client::{ask, describe, quorums, resolve, unexpected};
+use forebay_server::admin_client::{all_shards, ask, describe, quorums, resolve, unexpected};
 use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 
@@ -52,14 +52,7 @@ pub(super) fn collect(
     let (mut routes, complete) = fetch_routes(address, table)?;
     let mut silent = Vec::new();
     if complete.is_none() {
-        let node = describe(address)?;
-        let alone =
-            node.native_ports.iter().map(|port| SocketAddr::new(address.ip(), *port)).collect();
-        let listed = |topology: forebay_net::replication::Topology| {
-            topology.nodes.into_iter().flat_map(|node| node.native).collect()
-        };
-        let shards: Vec<SocketAddr> = node.topology.map_or(alone, listed);
-        for shard in shards {
+        for shard in all_shards(address)? {
             match fetch_routes(shard, table) {
                 Ok((more, _)) => routes.extend(more),
                 Err(failure) => silent.push(failure.message),
@@ -129,11 +122,7 @@ pub(super) fn show(name: &str, table: Option<&str>, json: bool) -> Result<(), Fa
         silent.push(format!("no reachable shard leads a partition of table {table}"));
         return Err(Failure::new(Exit::Other, silent.join("\n")));
     }
-    if json {
-        console::print_json(&routes);
-    } else {
-        console::print(&render(&routes));
-    }
+    console::print_listing(json, &routes, || render(&routes));
     silent.iter().for_each(|message| console::note(message));
     Ok(())
 }

@@ -358,6 +358,14 @@ impl Source {
         }
     }
 
+    /// The running cluster's folder, or else all folders.
+    async fn folders(&self, archive: &Archive) -> Result<Vec<ClusterId>, Failure> {
+        match &self.live {
+            Some(live) => Ok(vec![live.shards.id()]),
+            None => Ok(archive.clusters().await?),
+        }
+    }
+
     async fn tables_or_none(
         &self,
         archive: &Archive,
@@ -374,12 +382,8 @@ impl Source {
                     .map(|it| it.table),
             );
         }
-        let clusters = match &self.live {
-            Some(live) => vec![live.shards.id()],
-            None => archive.clusters().await?,
-        };
         let mut tables = Vec::new();
-        for cluster in clusters {
+        for cluster in self.folders(archive).await? {
             let mut keys = BTreeMap::from_iter(
                 archive.folder(cluster).table_keys().await?.into_iter().map(|it| (it, false)),
             );

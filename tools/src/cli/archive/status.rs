@@ -137,10 +137,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     }
     .await;
     status.error = read.as_ref().err().map(|failure| failure.message.clone());
-    match how.json {
-        true => console::print_json(&status),
-        false => console::print(&render(&status, unix_seconds())),
-    }
+    console::print_listing(how.json, &status, || render(&status, unix_seconds()));
     read?;
     verdict(
         status
@@ -154,11 +151,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
 /// Also fills in the sizes of the tables' backups.
 async fn cost(source: &Source, tables: &mut [Table], name: Option<&str>) -> Result<Cost, Failure> {
     let (archive, mut cost, mut read_bytes) = (source.open()?, Cost::default(), 0);
-    let folders = match &source.live {
-        Some(live) => vec![live.shards.id()],
-        None => archive.clusters().await?,
-    };
-    for folder in folders {
+    for folder in source.folders(&archive).await? {
         let backups = archive.backups_of(folder).stored_bytes(name).await?;
         cost.backup_bytes += backups.values().sum::<u64>();
         for table in tables.iter_mut().filter(|it| it.cluster == folder.to_string()) {

@@ -180,17 +180,13 @@ async fn verify_other_backups(
     verified: &BTreeSet<(TableKey, String)>,
 ) -> Result<Vec<BackupEntry>, Failure> {
     let mut entries = Vec::new();
-    let clusters = match &source.live {
-        Some(live) => vec![live.shards.id()],
-        None => archive.clusters().await?,
-    };
     // Only a cluster keeps the catalog complete.
     let filter = BackupFilter {
         table: how.table.as_deref(),
         is_thorough: source.live.is_none(),
         ..BackupFilter::default()
     };
-    for cluster in clusters {
+    for cluster in source.folders(archive).await? {
         for (id, manifest) in archive.backups_of(cluster).manifests(filter).await? {
             let table = manifest.as_ref().ok().map(|it| it.table.name().to_owned());
             let result = match manifest {

@@ -179,7 +179,7 @@ async fn explain_silence(cluster: &SystemClient) -> Failure {
     }
 }
 
-fn unexpected() -> Failure {
+pub(super) fn unexpected() -> Failure {
     Failure::new(Exit::Other, "a node sent an unexpected response")
 }
 

@@ -115,11 +115,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             ("node", points)
         }
     };
-    if args.json {
-        console::print_json(&points);
-    } else {
-        console::print(&table(&points));
-    }
+    console::print_listing(args.json, &points, || table(&points));
     match points.iter().filter(|point| point.verdict == Verdict::Bad).count() {
         0 => Ok(()),
         count => {

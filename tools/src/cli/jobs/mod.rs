@@ -49,10 +49,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     connection.use_operator_certificate()?;
     let jobs = Jobs::gather(&take_survey(&[resolve(connection.any_node())?])?);
-    match args.json {
-        true => console::print_json(&serde_json::json!(jobs)),
-        false => console::print(&render(&jobs)),
-    }
+    console::print_listing(args.json, &serde_json::json!(jobs), || render(&jobs));
     Ok(())
 }
 

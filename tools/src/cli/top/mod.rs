@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use forebay_core::admission::Capacity;
 use forebay_core::size::ByteSize;
 use forebay_net::admin::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, TableLoad};
-use forebay_server::admin_client::{ask_all, describe, resolve};
+use forebay_server::admin_client::{all_shards, ask_all, resolve};
 use forebay_server::console;
 use forebay_server::exit::Failure;
 use forebay_server::latencies::{self, Histogram, Loads};
@@ -153,11 +153,7 @@ fn drawn(lines: &[(String, Style)]) -> String {
 
 /// Asks every shard of the cluster.
 fn sample(node: SocketAddr) -> Result<Sample, Failure> {
-    let known = describe(node)?;
-    let shards: Vec<SocketAddr> = match &known.topology {
-        Some(list) => list.nodes.iter().flat_map(|node| node.native.iter().copied()).collect(),
-        None => known.native_ports.iter().map(|port| SocketAddr::new(node.ip(), *port)).collect(),
-    };
+    let shards = all_shards(node)?;
     let at = Instant::now();
     let load = |answer| match answer {
         Ok(AdminAnswer::Load(load)) => Some(load),

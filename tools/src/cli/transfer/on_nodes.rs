@@ -23,6 +23,7 @@ use serde_json::json;
 
 use super::definition::{Definition, Described};
 use super::settings;
+use crate::cli::backup::unexpected;
 use crate::cli::connection::Connection;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,10 +35,6 @@ const LISTED_MAX: usize = 25;
 pub(crate) struct Calls<'a> {
     pub(crate) cluster: SystemClient,
     table: &'a str,
-}
-
-fn unexpected() -> Failure {
-    Failure::new(Exit::Other, "a node sent an unexpected response")
 }
 
 impl Calls<'_> {
