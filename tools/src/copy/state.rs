@@ -124,3 +124,24 @@ impl StateDirectory {
         format!("to copy everything again, remove {self} and add --overwrite")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_of_release_0_3_keeps_its_fields() {
+        let stored = serde_json::json!({
+            "tables": ["a", "b"], "overwrites": false, "stream_view": null, "scans": [], "suspects": [],
+            "changed": ["key"], "repairs": 1, "differences": 2, "is_finished": false,
+            "shards": {
+                "arn": "arn", "listed_unix_seconds": 3, "polled_unix_seconds": 4, "is_unbroken": true,
+                "by_id": {"id": {
+                    "parent": null, "is_closed": false, "is_done": false, "first": "5", "is_continued": false,
+                    "iterator": null, "last": null, "complete_unix_seconds": 6,
+                }},
+            },
+        });
+        assert_eq!(serde_json::json!(State::deserialize(&stored).unwrap()), stored);
+    }
+}

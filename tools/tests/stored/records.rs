@@ -1,5 +1,7 @@
-//! JSON of format 15 that `forebay dev` and a standalone node never write. Never change these texts.
+//! JSON of formats 15 and 16 that the stored directories lack, or whose fields no command shows. Never change these texts.
 
+use forebay_core::archive::{ArchiveSettings, Hold};
+use forebay_net::admin::Pairings;
 use forebay_net::recover::Seal;
 use forebay_net::replication::Topology;
 use serde::Serialize;
@@ -35,5 +37,44 @@ fn a_node_list_keeps_its_lineage_and_host_names() {
             "peer": ["127.0.0.2:4800"],
             "location": {"serial": 2, "host": "db1", "is_certified": true, "previous": "127.0.0.1:4700"},
         }],
+    }));
+}
+
+#[test]
+fn a_seal_keeps_that_it_supersedes_archived_runs() {
+    assert_round_trip::<Seal>(&json!({
+        "source": "replica", "complete_micros": 5, "is_estimate": true, "floor_micros": 7, "era": 2, "supersedes": true,
+    }));
+}
+
+#[test]
+fn a_pairing_keeps_the_other_regions_id_nodes_and_certificates() {
+    assert_round_trip::<Pairings>(&json!({
+        "name": "eu",
+        "deletes_removed": true,
+        "peers": {"us": {
+            "nodes": ["us1:4700"],
+            "tls": null,
+            "cluster_id": "01".repeat(16),
+            "current_nodes": ["us2:4700"],
+            "issued": {"authority": "CA", "certificate": "PEM"},
+        }},
+    }));
+}
+
+#[test]
+fn holds_keep_their_jobs_and_times() {
+    assert_round_trip::<Vec<Hold>>(&json!([
+        {"table": 1, "id": "a", "holder": {"backup": "monday"}},
+        {"table": 2, "id": "b", "holder": "export", "secured_micros": 3},
+    ]));
+}
+
+#[test]
+fn the_archives_settings_keep_the_period_of_the_full_read() {
+    assert_round_trip::<ArchiveSettings>(&json!({
+        "url": "/a", "endpoint": null, "region": null, "path_style": null, "instance_credentials": false,
+        "interval_millis": 1, "retention_days": 2, "backlog_bytes": 3, "copy_bytes_per_second": 4,
+        "verify_seconds": 5, "verify_bytes_per_second": 6, "full_read_days": 30,
     }));
 }

@@ -147,3 +147,26 @@ fn a_bucket_needs_a_name_credentials_and_a_valid_endpoint() {
         assert!(open(url, local, &keys).contains("s3://BUCKET/PREFIX"));
     }
 }
+
+/// Only rare faults leave these records, so no stored archive has them. Never change the texts.
+#[test]
+fn records_of_faults_in_versions_15_and_16_keep_their_fields() {
+    fn round_trip<T: serde::Serialize + serde::de::DeserializeOwned>(json: &str) -> T {
+        let read = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), json);
+        read
+    }
+    round_trip::<crate::findings::Finding>(r#"{"vanished":{"from_micros":1}}"#);
+    assert_eq!(round_trip::<crate::GapCause>(r#""ambiguous""#), crate::GapCause::Ambiguous);
+    let empty = serde_json::to_string(&crate::index::Index::default()).unwrap();
+    let recoveries = concat!(
+        r#","recoveries":[{"name":{"micros":1,"random":2},"body":null},{"name":{"micros":3,"random":4},"#,
+        r#""body":{"range":["40",null],"doubted_micros":5,"pending_after_micros":6}}],"listed_recovery_micros":[3]}"#
+    );
+    round_trip::<crate::index::Index>(&[empty.strip_suffix('}').unwrap(), recoveries].concat());
+    round_trip::<crate::Verification>(concat!(
+        r#"{"finished_micros":1,"everything_read_micros":2,"time_micros":3,"recent_log_bytes":4,"#,
+        r#""totals":{"items":5,"bytes":6,"digest":"00000000000000000000000000000007"},"partitions":8,"#,
+        r#""compared_partitions":9,"mismatches":[],"problems":["a"],"backup_problems":["a"],"unread":["b"]}"#
+    ));
+}

@@ -216,6 +216,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_checkpoint_of_release_0_3_keeps_its_fields() {
+        let stored = r#"{"created_unix_millis":1,"source":"s","items":2,"run":{"end":9,"order":4,"items":5},"made_table":true}"#;
+        let read: Checkpoint = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), stored);
+    }
+
+    #[test]
     fn an_import_resumes_after_any_batch_with_runs_of_any_size_and_keeps_the_last_items() {
         let (file, schema) =
             (tempfile::NamedTempFile::new().unwrap(), KeySchema::partition_only("id", KeyType::S));

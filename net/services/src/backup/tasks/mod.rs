@@ -97,3 +97,17 @@ pub(crate) fn failure(BackupError { fault, message }: BackupError) -> (TaskFault
     };
     (fault, message)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each line is the body of an object `tasks/0` that release 0.3.0 wrote. Never change the file.
+    #[test]
+    fn stored_tasks_of_imports_exports_and_restores_keep_their_fields() {
+        for stored in include_str!("version-15.txt").lines() {
+            let tasks: Vec<Task> = serde_json::from_str(stored).unwrap();
+            assert_eq!(json!(tasks), stored.parse::<serde_json::Value>().unwrap());
+        }
+    }
+}

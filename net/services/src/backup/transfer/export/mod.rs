@@ -299,6 +299,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_stored_result_of_a_task_keeps_its_fields() {
+        let stored = r#"{"files":[{"dataFileS3Key":"out/AWSDynamoDB/01767225617419-7db4efa0/data/00001767225621209473-0000000-b9c8c4cdcee565a0-0000001.json.gz","itemCount":42,"md5Checksum":"tTtnJCFXGBzq9whkEm8xlg=="}],"snapshot_totals":{"bytes":18010440,"digest":"d30c631bd50453b00464372f83a77396","items":180},"text_bytes":18009330}"#;
+        let read: files::Written = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::json!(read), stored.parse::<serde_json::Value>().unwrap());
+    }
+
+    #[test]
     fn a_stored_step_is_read() {
         let golden = r#"{"source":{"name":"orders","key":{"cluster":"01010101010101010101010101010101","id":7},"time_micros":5,"backup":null},"number":1,"file":{"itemCount":3,"md5Checksum":"m","dataFileS3Key":"k"},"last_key":[1,2],"outcome":{"items":3,"read_items":0,"errors":0,"bytes":9,"unix_millis":4,"failure":null}}"#;
         let step: Step = serde_json::from_str(golden).unwrap();
