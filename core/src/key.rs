@@ -170,6 +170,7 @@ impl KeyBuf {
             return Err(KeyError::Empty { part: KeyPart::Partition });
         }
         self.bytes.clear();
+        self.bytes.reserve(size_of::<u64>() + size_of::<u16>() + partition_key.len());
         self.bytes.extend_from_slice(&partition_hash(seed, partition_key).to_be_bytes());
         self.bytes.extend_from_slice(&(partition_key.len() as u16).to_be_bytes());
         self.bytes.extend_from_slice(partition_key);

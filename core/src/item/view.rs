@@ -56,7 +56,7 @@ pub enum ValueRef<'a> {
 /// A map inside an encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct MapRef<'a> {
-    entries: &'a [u8],
+    pub(super) entries: &'a [u8],
 }
 
 /// A list inside an encoding.
@@ -532,8 +532,8 @@ impl<'a> Iterator for Members<'a> {
 impl FusedIterator for Members<'_> {}
 
 /// Name, encoded value and what follows.
-#[inline]
-fn split_entry(entries: &[u8]) -> (&[u8], &[u8], &[u8]) {
+#[inline(always)]
+pub(super) fn split_entry(entries: &[u8]) -> (&[u8], &[u8], &[u8]) {
     let name_bytes = usize::from(u16::from_le_bytes([entries[0], entries[1]]));
     let (name, value) = entries[NAME_LENGTH_BYTES..].split_at(name_bytes);
     let (value, rest) = value.split_at(encoded_bytes(value));

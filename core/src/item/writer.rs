@@ -2,7 +2,7 @@
 
 use super::error::ItemError;
 use super::format::{HEADER_BYTES, SIZE_AT, TOTAL_AT, VERSION, write_u24};
-use super::view::ValueRef;
+use super::view::{MapRef, ValueRef, split_entry};
 use crate::limits::{ATTRIBUTE_NAME_BYTES_MAX, ITEM_BYTES_MAX};
 
 /// An item under construction at the end of a buffer. Names must come in ascending order. Values
@@ -46,9 +46,7 @@ impl<'b> ItemWriter<'b> {
 
     /// Appends an attribute whose value is encoded and valid, as `get_encoded` gives it.
     pub fn push_encoded(&mut self, name: &str, encoded: &[u8]) -> Result<(), ItemError> {
-        let size = ValueRef::text_bytes(encoded)
-            .map_or_else(|| ValueRef::trusted(encoded).size_bytes(), <[u8]>::len);
-        self.push_name(name, size)?;
+        self.push_name(name, size_of_encoded(encoded))?;
         self.out.extend_from_slice(encoded);
         Ok(())
     }
@@ -82,4 +80,31 @@ impl<'b> ItemWriter<'b> {
         write_u24(self.out, self.start + SIZE_AT, self.size);
         Ok(&self.out[self.start..])
     }
+}
+
+impl MapRef<'_> {
+    /// Encodes the item whose attributes are this map's entries. Both have the same layout, so that takes one copy.
+    pub fn to_item_bytes(&self) -> Result<Vec<u8>, ItemError> {
+        const { assert!(ATTRIBUTE_NAME_BYTES_MAX >= u16::MAX as usize, "a map's names all fit") };
+        let (mut size, mut entries) = (0, self.entries);
+        while !entries.is_empty() {
+            let (name, value, rest) = split_entry(entries);
+            size += name.len() + size_of_encoded(value);
+            entries = rest;
+        }
+        if size > ITEM_BYTES_MAX {
+            return Err(ItemError::TooLarge { size, limit: ITEM_BYTES_MAX });
+        }
+        let mut item = Vec::with_capacity(HEADER_BYTES + self.entries.len());
+        let writer = ItemWriter { size, ..ItemWriter::new(&mut item) };
+        writer.out.extend_from_slice(self.entries);
+        writer.finish()?;
+        Ok(item)
+    }
+}
+
+/// A value's size by DynamoDB's rule, without another check of a text's UTF-8.
+#[inline(always)]
+fn size_of_encoded(value: &[u8]) -> usize {
+    ValueRef::text_bytes(value).map_or_else(|| ValueRef::trusted(value).size_bytes(), <[u8]>::len)
 }

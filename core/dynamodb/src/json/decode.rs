@@ -3,14 +3,13 @@
 use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use forebay_core::item::{
-    Container, ContainerWriter, ItemError, ItemWriter, Number, NumberError, ValueRef,
-};
+use forebay_core::item::{Container, ContainerWriter, ItemError, Number, NumberError, ValueRef};
 use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ITEM_BYTES_MAX, NESTING_DEPTH_MAX};
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess};
 
 use super::Raw;
 use super::params::Text;
+use super::scan::Scanner;
 use crate::error::{Error, Result, capitalized};
 
 /// Set members that a message about duplicates quotes.
@@ -21,13 +20,7 @@ pub(crate) fn decode_item(raw: Raw<'_>) -> Result<Vec<u8>> {
     // The item is decoded as a map, which does not count as a level of nesting.
     let map = decode(raw, Part::Container(Container::Map), NESTING_DEPTH_MAX + 1)?;
     let ValueRef::M(attributes) = ValueRef::trusted(&map) else { unreachable!("decoded as a map") };
-    let mut item = Vec::with_capacity(map.len() + 8);
-    let mut writer = ItemWriter::new(&mut item);
-    for (name, value) in attributes.iter_encoded() {
-        writer.push_encoded(name, value)?;
-    }
-    writer.finish()?;
-    Ok(item)
+    Ok(attributes.to_item_bytes()?)
 }
 
 /// The encoding of one attribute value.
@@ -40,13 +33,21 @@ pub(crate) fn decode_value(raw: Raw<'_>) -> Result<Vec<u8>> {
 }
 
 fn decode(raw: Raw<'_>, part: Part, levels: usize) -> Result<Vec<u8>> {
-    let mut output = Output {
-        bytes: Vec::with_capacity(raw.get().len().min(4096)),
-        binary: Vec::new(),
-        error: None,
-    };
-    let mut reader = serde_json::Deserializer::from_str(raw.get());
-    match (Decoder { output: &mut output, part, levels }).deserialize(&mut reader) {
+    let capacity = raw.get().len().min(4096);
+    decode_from(&mut Scanner::new(raw), capacity, part, levels).or_else(|_| {
+        decode_from(&mut serde_json::Deserializer::from_str(raw.get()), capacity, part, levels)
+    })
+}
+
+pub(super) fn decode_from<'a>(
+    reader: impl Deserializer<'a>,
+    capacity: usize,
+    part: Part,
+    levels: usize,
+) -> Result<Vec<u8>> {
+    let mut output =
+        Output { bytes: Vec::with_capacity(capacity), binary: Vec::new(), error: None };
+    match (Decoder { output: &mut output, part, levels }).deserialize(reader) {
         Ok(true) => Ok(output.bytes),
         Ok(false) => Err(Error::serialization("Expected an object of attributes, found null")),
         Err(error) => Err(output.error.unwrap_or_else(|| Error::serialization(error))),
@@ -91,7 +92,7 @@ impl Output {
 
 /// What the next JSON value must be.
 #[derive(Clone, Copy)]
-enum Part {
+pub(super) enum Part {
     /// An object such as `{"S": "text"}`.
     Typed,
     /// What follows `M`, `L`, `SS`, `NS` or `BS`.
