@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A leader executes a write only if its [`Stamp`] names the leader's own [`LeaderTerm`]. So a stamp without a term is a
-//! lookup. A retry by an SDK begins with one.
+//! lookup. A retry by an SDK begins with one, unless its router has throttled the previous attempt.
 //!
 //! **Rule (router's retry).** After an unknown outcome, a router has a write executed again only if a leader of a later
 //! term lacks its id, and has every id since before the lost send. That proves that the lost send never takes effect:
@@ -27,7 +27,7 @@
 //!
 //! **Rule (lookup first).** Until a leader has looked up a retried write, every failure of it is an unknown outcome. The
 //! lookup passes no throttle, lock or condition, and it sees the entries in flight. That leader refuses the write's
-//! earlier attempts from then on.
+//! earlier attempts from then on. A router may skip the lookup only if it knows that no earlier attempt had an effect.
 //!
 //! No router knows when an SDK sent its earlier attempt. So an SDK's retry is executed whenever the leader lacks its id.
 

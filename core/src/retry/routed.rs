@@ -25,6 +25,8 @@ pub struct RoutedWrite {
     nonce: u32,
     state: State,
     losses: u8,
+    /// An SDK's earlier attempt may have taken effect, or still be on its way.
+    has_rival: bool,
     /// The term that a leader has reported since the last send.
     reported: Option<LeaderTerm>,
     /// The term and the time of the last send that could be executed.
@@ -39,9 +41,23 @@ impl RoutedWrite {
         let unnamed =
             || Invocation { hash: u128::from(nonce) << 32 ^ u128::from(random()), attempt: 1 };
         let invocation = invocation.unwrap_or_else(unnamed);
-        let state = if invocation.attempt > 1 { State::Retried } else { State::Ready };
+        let has_rival = invocation.attempt > 1;
+        let state = if has_rival { State::Retried } else { State::Ready };
         let sent = (LeaderTerm::NONE, Nanos(0));
-        RoutedWrite { invocation, nonce: nonce as u32, state, losses: 0, reported: None, sent }
+        RoutedWrite {
+            invocation,
+            nonce: nonce as u32,
+            state,
+            losses: 0,
+            has_rival,
+            reported: None,
+            sent,
+        }
+    }
+
+    /// The SDK's earlier attempts are known to have had no effect, so the write is sent like a first attempt.
+    pub fn skip_lookup(&mut self) {
+        (self.state, self.has_rival) = (State::Ready, false);
     }
 
     /// Whether an earlier attempt may have taken effect, so that no error may say otherwise.
@@ -64,7 +80,7 @@ impl RoutedWrite {
         let attempt = WriteAttempt { id, nonce: self.nonce, number: self.invocation.attempt };
         let reported = self.reported.take();
         // After a redirect, an earlier attempt may have reached the next leader.
-        if self.state == State::Ready && attempt.is_retry() && reported.is_none() {
+        if self.state == State::Ready && self.has_rival && reported.is_none() {
             self.state = State::Retried;
         }
         if self.is_in_doubt() {

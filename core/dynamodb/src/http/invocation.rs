@@ -11,15 +11,15 @@ use super::Request;
 
 impl Request {
     /// The attempt that this request is, if its client has named the call.
-    pub(crate) fn invocation(&self, key_id: &str) -> Option<Invocation> {
+    #[must_use]
+    pub fn invocation(&self, key_id: &str) -> Option<Invocation> {
         let id = self.head.values("amz-sdk-invocation-id").next().filter(|id| !id.is_empty())?;
         let parts = [&self.body[..], self.target.as_bytes(), key_id.as_bytes()];
         Some(Invocation::new(id, &parts, self.attempt()))
     }
 
     /// Which attempt of its call the request says that it is, from 1 on.
-    #[must_use]
-    pub fn attempt(&self) -> u8 {
+    fn attempt(&self) -> u8 {
         self.head.values("amz-sdk-request").next().and_then(attempt_in).unwrap_or(1).max(1)
     }
 }

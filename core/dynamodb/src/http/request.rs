@@ -1,5 +1,6 @@
 //! Splits a connection's bytes into requests. The work is linear in the input, however it is cut.
 
+use std::borrow::Cow;
 use std::io::Read;
 use std::sync::LazyLock;
 
@@ -8,6 +9,7 @@ use memchr::memmem::Finder;
 
 use super::{Framing, Head, Response, split};
 use crate::error::Error;
+use crate::json::Params;
 
 /// DynamoDB's limit. It applies before and after decompression.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -92,6 +94,12 @@ impl Request {
     pub fn key_id(&self) -> Option<String> {
         let in_header = self.head.header("Authorization").and_then(after_credential);
         in_header.or(self.head.parameter("X-Amz-Credential"))?.split('/').next().map(str::to_owned)
+    }
+
+    /// The body's `TableName`, unvalidated.
+    #[must_use]
+    pub fn table_name(&self) -> Option<Cow<'_, str>> {
+        Params::of_body(&self.body).ok()?.text("TableName").ok()?
     }
 
     /// The bytes that a signature covers.

@@ -18,6 +18,7 @@ use super::batch::{self, Part};
 use super::lookups::BEAT_NANOS;
 use super::refusal::Refusal;
 use super::requests::{Caller, Origin, Stage};
+use super::retry;
 use super::routes::Route;
 use super::throttles;
 use super::upstreams::{At, Ended, Upstreams};
@@ -145,8 +146,11 @@ impl Router {
     fn throttle(&mut self, slot: u32) -> Result<(), Refusal> {
         let (in_flight, request) = (self.requests.count(), self.requests.at(slot));
         let is_crowded = self.limit.is_crowded_by(request.table, in_flight);
-        if !is_crowded && self.throttles.is_empty() || request.is_in_doubt() {
+        if !is_crowded && self.throttles.is_empty() {
             return Ok(());
+        }
+        if request.is_in_doubt() {
+            return self.admit_lookup(slot, is_crowded);
         }
         match throttles::key_of(request) {
             Some((_, true)) if is_crowded => {
@@ -251,7 +255,9 @@ impl Router {
             Step::Send { to, until } => {
                 let (correlation, stamp) =
                     (request.next_correlation(slot), request.next_stamp(now));
-                let (caller, payload) = (request.caller, &request.payload);
+                let lookup = stamp.and_then(|it| retry::short_lookup(request, it, &self.routes));
+                let (caller, payload) =
+                    (request.caller, lookup.as_ref().unwrap_or(&request.payload));
                 let number = self.upstreams.append(to, now, |out| {
                     let (start, mut version) = (frame::begin(out), caller.version);
                     if let Some(stamp) = stamp {
@@ -364,6 +370,7 @@ impl Router {
                 let route = request.route.as_deref().expect("its route is known");
                 let mut known = Known { route, upstreams: &mut self.upstreams, now: self.now };
                 request.attempt.as_ref().expect("it has begun").answered(&at, &mut known);
+                self.awaits_upgrade &= request.write.is_none();
                 if request.needs_leader && !request.caller.is_eventual() {
                     self.http.health.leader_responded(self.now);
                 }
@@ -613,7 +620,7 @@ impl Router {
             let outcome = Outcome::of_cause(code, reply.cause());
             self.by_table.count(caller.table, caller.kind, outcome);
             if outcome == Outcome::Throttled && caller.origin == Origin::Http {
-                self.http.note_throttle(conn, caller.table);
+                self.http.note_throttle(caller);
             }
         }
     }

@@ -149,6 +149,8 @@ pub struct Router {
     throttles: throttles::Throttles,
     /// Until then, writes are sent without ids.
     unstamped_until: Nanos,
+    /// No shard has accepted a stamp since one has refused it.
+    awaits_upgrade: bool,
     by_table: TableCounter,
     /// Requests that wait for a retry: time, slot, ticket.
     pauses: BinaryHeap<Reverse<(Nanos, u32, u32)>>,
@@ -192,6 +194,7 @@ impl Router {
             requests: Requests::default(),
             throttles: throttles::Throttles::default(),
             unstamped_until: Nanos(0),
+            awaits_upgrade: false,
             pauses: BinaryHeap::new(),
             now: Nanos(0),
             look_at: Nanos(0),

@@ -24,6 +24,8 @@ use crate::shedding::SHEDDABLE;
 pub(super) const REQUESTS_MAX: usize = 16 * 1024;
 /// The limit on their total size.
 pub(super) const REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The limit on those that bypass a throttle for their lookup.
+pub(super) const BYPASSING_MAX: usize = 1024;
 /// A buffer that grew beyond this for a large request is freed.
 const KEEP_BYTES: usize = 16 * 1024;
 
@@ -57,6 +59,10 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    pub(super) fn writes_item(&self) -> bool {
+        matches!(self.kind, Kind::Put | Kind::Delete | Kind::Update)
+    }
+
     /// Whether it is an eventually consistent read, which any replica may serve and whose response states its lag.
     pub(super) fn is_eventual(&self) -> bool {
         layout_of(self.version).0 == EVENTUAL_VERSION
@@ -129,6 +135,8 @@ pub(super) struct Request {
     pub(super) attempt: Option<Attempt<At>>,
     /// Only a write with an id has this.
     pub(super) write: Option<RoutedWrite>,
+    /// It counts in [`Requests::bypassing`].
+    is_bypassing: bool,
     pub(super) batch: Option<Box<Batch>>,
     /// The batch that this request is a part of.
     pub(super) part: Option<Box<Part>>,
@@ -170,6 +178,8 @@ pub(super) struct Requests {
     slots: Vec<Request>,
     free: Vec<u32>,
     bytes: usize,
+    /// The retries that have bypassed a throttle, and wait for their lookup.
+    bypassing: usize,
 }
 
 impl Requests {
@@ -204,6 +214,7 @@ impl Requests {
                 search: Search::default(),
                 attempt: None,
                 write: None,
+                is_bypassing: false,
                 batch: None,
                 part: None,
                 deadline,
@@ -263,8 +274,22 @@ impl Requests {
         request.payload = payload;
     }
 
+    /// Lets a retry bypass a throttle for its lookup. Returns false if too many do.
+    pub(super) fn begin_bypass(&mut self, slot: u32) -> bool {
+        self.end_bypass(slot);
+        let has_space = self.bypassing < BYPASSING_MAX;
+        self.at(slot).is_bypassing = has_space;
+        self.bypassing += usize::from(has_space);
+        has_space
+    }
+
+    pub(super) fn end_bypass(&mut self, slot: u32) {
+        self.bypassing -= usize::from(std::mem::take(&mut self.at(slot).is_bypassing));
+    }
+
     /// Frees the request's slot.
     pub(super) fn end(&mut self, slot: u32) {
+        self.end_bypass(slot);
         let request = &mut self.slots[slot as usize];
         debug_assert_ne!(request.stage, Stage::Free);
         request.stage = Stage::Free;

@@ -1,21 +1,46 @@
 //! Gives the writes of the DynamoDB API their ids, and carries out what [`RoutedWrite`] decides about their retries.
 
-use forebay_core::message::{ErrorCode, Kind};
+use forebay_core::message::{ErrorCode, Kind, PutRequest, ReturnValues};
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::{Absent, Invocation, RoutedWrite, Stamp};
+use forebay_core::retry::{Absent, Invocation, LeaderTerm, RoutedWrite, Stamp};
 use forebay_core::routing::Step;
 use forebay_core::time::Nanos;
 
-use super::Router;
 use super::refusal::Refusal;
-use super::requests::Caller;
+use super::requests::{Caller, Request};
+use super::routes::Routes;
 use super::upstreams::At;
+use super::{Router, batch};
 use crate::frame::PAYLOAD_BYTES_MAX;
+use crate::machine::SendBuf;
 
 /// Writes go without ids for so long after a shard has refused one, because the cluster's upgrade is not finished.
 const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
 /// The pause between a lost response and the first lookup.
 const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
+/// A smaller Put serves as its own lookup.
+const SHORTENED_BYTES_MIN: usize = 256;
+
+/// The Put with only its item's key, if the stamp makes it a lookup, which no leader executes.
+#[inline]
+pub(super) fn short_lookup(request: &Request, stamp: Stamp, routes: &Routes) -> Option<SendBuf> {
+    if stamp.term != LeaderTerm::NONE
+        || request.caller.kind != Kind::Put
+        || request.payload.len() < SHORTENED_BYTES_MIN
+    {
+        return None;
+    }
+    let mut key = Vec::with_capacity(SHORTENED_BYTES_MIN);
+    routes.table(request.table)?.schema.write_key(request.key.as_key(), &mut key).ok()?;
+    Some(batch::payload_of(&PutRequest {
+        table: request.table,
+        epoch: 0,
+        item: &key,
+        condition: None,
+        return_values: ReturnValues::None,
+        return_old_on_failure: false,
+    }))
+}
 
 impl Router {
     /// Like [`Router::submit`], for a request of the DynamoDB API.
@@ -26,13 +51,17 @@ impl Router {
         payload: &[u8],
         invocation: Option<Invocation>,
     ) {
-        if !matches!(caller.kind, Kind::Put | Kind::Delete | Kind::Update)
-            || self.now < self.unstamped_until
-            || payload.len() + Stamp::BYTES > PAYLOAD_BYTES_MAX
-        {
+        if !caller.writes_item() {
             return self.submit(caller, payload);
         }
-        let write = RoutedWrite::new(invocation, || self.random());
+        let follows_throttle = invocation.is_some_and(|it| self.http.note_write(caller.conn, it));
+        if self.now < self.unstamped_until || payload.len() + Stamp::BYTES > PAYLOAD_BYTES_MAX {
+            return self.submit(caller, payload);
+        }
+        let mut write = RoutedWrite::new(invocation, || self.random());
+        if follows_throttle {
+            write.skip_lookup();
+        }
         if write.is_in_doubt() && !self.requests.has_space(payload.len()) {
             return self.deliver_refusal(&caller, &self.undecided());
         }
@@ -40,6 +69,23 @@ impl Router {
             self.requests.at(slot).write = Some(write);
             self.locate(slot);
         }
+    }
+
+    /// Bounds the lookups of SDKs' retries whose first attempts would be throttled.
+    ///
+    /// The bound is on those in flight and not on their rate, because the others get status 500. Behind a load balancer,
+    /// that would be the usual response of a table that merely exceeds its capacity.
+    pub(super) fn admit_lookup(&mut self, slot: u32, is_crowded: bool) -> Result<(), Refusal> {
+        let request = self.requests.at(slot);
+        let group = request.route.as_ref().expect("its route is known").record().group;
+        let is_throttled = is_crowded || self.throttles.has_bucket((group, true));
+        if !is_throttled
+            || request.write.is_some_and(|it| it.is_lost())
+            || self.requests.begin_bypass(slot)
+        {
+            return Ok(());
+        }
+        Err(Refusal::constant(ErrorCode::Overloaded, "the router has too many retries in flight"))
     }
 
     /// Handles a write's unknown outcome. Returns whether the router now looks the write up.
@@ -56,6 +102,8 @@ impl Router {
 
     /// Handles the response of a leader that has neither executed nor recognised a write.
     pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, payload: &[u8]) {
+        self.awaits_upgrade = false;
+        self.requests.end_bypass(slot);
         let (now, request) = (self.now, self.requests.at(slot));
         let absent = Absent::from_payload(payload).unwrap_or(Absent::SUPERSEDED);
         // An SDK's retry has bypassed the throttles for its lookup.
@@ -72,7 +120,7 @@ impl Router {
 
     /// Sends a write again without its stamp, which a shard has refused.
     pub(super) fn stamp_refused(&mut self, slot: u32) {
-        self.unstamped_until = self.now + UNSTAMPED_NANOS;
+        (self.unstamped_until, self.awaits_upgrade) = (self.now + UNSTAMPED_NANOS, true);
         match self.requests.at(slot).write.take().is_some_and(|it| it.is_lost()) {
             true => self.refuse_undecided(slot),
             false => self.start(slot),
@@ -88,7 +136,21 @@ impl Router {
                 code,
                 InvalidExpression | InvalidItem | InvalidKey | InvalidRequest | ItemTooLarge
             )
+            && !self.precedes_upgrade(slot, code)
             && !planted::has(Bug::RefuseBeforeLookup)
+    }
+
+    /// Whether an SDK's retry gets this error as it did before cluster version 16, when there are no ids to look up.
+    fn precedes_upgrade(&mut self, slot: u32, code: ErrorCode) -> bool {
+        let Request { caller, write, .. } = *self.requests.at(slot);
+        // A shard has refused a stamp while the retry waited.
+        let is_certain = caller.asked_at < self.unstamped_until;
+        // Older news may be out of date. It suffices for status 503, after which the SDK keeps the id, but not for
+        // a batch's unprocessed items.
+        let is_likely = self.awaits_upgrade
+            && code == ErrorCode::NotLeader
+            && self.http.writes_one_item(caller.conn);
+        (is_certain || is_likely) && !write.is_some_and(|it| it.is_lost())
     }
 
     /// Completes a write with an unknown outcome.

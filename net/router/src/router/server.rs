@@ -9,6 +9,7 @@ use forebay_client::guard::SharedGuard;
 
 use super::api::{ApiPort, ApiShare};
 use super::drain::Drain;
+use super::http::throttled_calls::ThrottledCalls;
 use super::http::worker::Worker;
 use super::limit::{FULL, SPARE_CONNECTIONS};
 use super::{DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
@@ -102,6 +103,11 @@ impl RouterServer {
         memds.set(config.memds.clone());
         let drain = Arc::new(Drain::new(config.dynamodb.as_ref().and_then(|api| api.drain)));
         let metrics: Vec<Arc<RouterMetrics>> = (0..count).map(|_| Arc::default()).collect();
+        let shared = Shared {
+            memds: Arc::clone(&memds),
+            drain: Arc::clone(&drain),
+            throttled_calls: Arc::default(),
+        };
         let thread = |(wakeup, number): (Wakeup, u16)| {
             let context = RouterContext {
                 node_id,
@@ -114,7 +120,7 @@ impl RouterServer {
                 metrics: Arc::clone(&metrics[usize::from(number)]),
             };
             let share = shares.next().unwrap_or_default();
-            config.thread(number, wakeup, share, context, Arc::clone(&memds), Arc::clone(&drain))
+            config.thread(number, wakeup, share, context, shared.clone())
         };
         let threads = wakeups.into_iter().zip(0..).map(thread).collect::<Result<_, _>>()?;
         let plan = ServerPlan { threads, shares_port: false, tls: config.tls, http, handshaker };
@@ -149,6 +155,14 @@ impl RouterServer {
     }
 }
 
+/// What a router's threads have in common.
+#[derive(Clone)]
+struct Shared {
+    memds: Arc<AddressList>,
+    drain: Arc<Drain>,
+    throttled_calls: Arc<ThrottledCalls>,
+}
+
 impl RouterConfig {
     fn thread(
         &self,
@@ -156,8 +170,7 @@ impl RouterConfig {
         wakeup: Wakeup,
         share: ApiShare,
         context: RouterContext,
-        memds: Arc<AddressList>,
-        drain: Arc<Drain>,
+        shared: Shared,
     ) -> Result<ThreadPlan<WithTls<Router>>, RoleError> {
         let ApiShare { listener, role_tls } = share;
         let port = if self.listen.port() == 0 { 0 } else { self.listen.port() + number };
@@ -179,9 +192,10 @@ impl RouterConfig {
             machine: Box::new(move |addrs| {
                 let ports = addrs.iter().map(SocketAddr::port).collect();
                 let mut machine = Router::new(RouterContext { ports, ..context }).guarded(guard);
-                machine.memds_list = memds;
+                machine.memds_list = shared.memds;
                 machine.http.worker = worker;
-                machine.http.drain = drain;
+                machine.http.drain = shared.drain;
+                machine.http.throttled_calls = shared.throttled_calls;
                 machine.limit.connections_max = Some(connections_max as usize);
                 if let Some(config) = &dynamodb {
                     machine.serve_dynamodb(config);

@@ -63,6 +63,10 @@ impl Throttles {
         self.buckets.is_empty()
     }
 
+    pub(super) fn has_bucket(&self, key: Key) -> bool {
+        self.buckets.contains_key(&key)
+    }
+
     /// Takes a token for a request, or returns its error.
     pub(super) fn admit(&mut self, key: Key, now: Nanos) -> Result<(), Refusal> {
         let Some(bucket) = self.buckets.get_mut(&key) else { return Ok(()) };

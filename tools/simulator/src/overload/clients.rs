@@ -101,9 +101,22 @@ impl Load {
 
 struct Request {
     stream: &'static str,
+    /// Its number in the stream.
+    number: u64,
+    /// What follows the SDK's headers.
     bytes: Vec<u8>,
     due: Nanos,
     attempts: u32,
+}
+
+impl Request {
+    /// The request line of the next attempt, and the headers with which an SDK names it.
+    fn first_lines(&self) -> String {
+        let (Request { stream, number, .. }, attempt) = (self, self.attempts + 1);
+        format!(
+            "POST / HTTP/1.1\r\namz-sdk-invocation-id: {stream}-{number}\r\namz-sdk-request: attempt={attempt}\r\n"
+        )
+    }
 }
 
 /// An attempt on a connection.
@@ -159,7 +172,7 @@ impl Stream {
             ),
         };
         let head = format!(
-            "POST / HTTP/1.1\r\nHost: forebay\r\nX-Amz-Target: DynamoDB_20120810.{action}\r\n\
+            "Host: forebay\r\nX-Amz-Target: DynamoDB_20120810.{action}\r\n\
              Content-Type: application/x-amz-json-1.0\r\nAuthorization: AWS4-HMAC-SHA256 \
              Credential=key/20230101/local/dynamodb/aws4_request, SignedHeaders=host, Signature=0\r\n\
              Content-Length: {}",
@@ -209,8 +222,9 @@ impl Clients {
                         due
                     }
                 };
-                let bytes = stream.request(running.started, &mut self.random);
-                self.ready.push_back(Request { stream: name, bytes, due, attempts: 0 });
+                let number = running.started;
+                let bytes = stream.request(number, &mut self.random);
+                self.ready.push_back(Request { stream: name, number, bytes, due, attempts: 0 });
                 running.started += 1;
                 running.in_flight += 1;
             }
@@ -291,6 +305,7 @@ impl Machine for Clients {
         {
             let (request, mut out) =
                 (self.ready.pop_front().expect("there is one"), SendBuf::new());
+            out.extend_from_slice(request.first_lines().as_bytes());
             out.extend_from_slice(&request.bytes);
             fx.send.push((conn, out));
             self.last_number += 1;

@@ -3,6 +3,7 @@
 use std::mem::take;
 
 use forebay_net::metrics::{ShardMetrics, Stage};
+use forebay_net::shard::METRIC_NAMES;
 
 use super::bench::{Bench, OTHER, TABLE};
 use super::clients::{Operation, Pace, Stream, Tally};
@@ -182,13 +183,15 @@ fn routers_keep_most_of_a_throttled_tables_requests_from_the_shards() {
     bench.wait("the table", |it| it.load.borrow_mut().tally("create").successes == 1);
     bench.load.borrow_mut().start("puts", limited(Operation::Put, Pace::PerSecond(10 * LIMIT)));
     bench.pass(3);
-    let counts = |it: &Bench| {
-        [it.load.borrow_mut().tally("puts").successes, it.count(|it| it.writes_throttled.get())]
+    // A lookup of a retry's id counts as a Put.
+    let puts = |it: &ShardMetrics| {
+        it.requests[METRIC_NAMES.requests.iter().position(|name| *name == "put").unwrap()].get()
     };
+    let counts = |it: &Bench| [it.load.borrow_mut().tally("puts").successes, it.count(puts)];
     let before = counts(&bench);
     bench.pass(SECONDS);
-    let [accepted, throttled] = [0, 1].map(|at| (counts(&bench)[at] - before[at]) / SECONDS);
-    println!("{accepted} accepted and {throttled} throttled a second");
+    let [accepted, arrived] = [0, 1].map(|at| (counts(&bench)[at] - before[at]) / SECONDS);
+    println!("the shards accept {accepted} of {arrived} requests a second");
     assert!(accepted.abs_diff(LIMIT) <= LIMIT / 20, "{accepted} a second");
-    assert!((LIMIT / 2..=2 * LIMIT).contains(&throttled), "{throttled} a second");
+    assert!((LIMIT * 3 / 2..=3 * LIMIT).contains(&arrived), "{arrived} a second");
 }

@@ -25,6 +25,7 @@ use forebay_dynamodb::http::{Request, Response};
 use super::{Http, TURN_BYTES};
 use crate::machine::{ConnId, Effects};
 use crate::router::Router;
+use crate::router::requests::Caller;
 
 /// The thread has a backlog while more events of deferred connections wait for it.
 const BACKLOG_EVENTS: usize = 128;
@@ -53,12 +54,6 @@ struct Throttle {
 #[derive(Debug, Default)]
 pub(super) struct LastThrottles(IdMap<u64, Throttle>);
 
-#[derive(serde::Deserialize)]
-struct Named<'a> {
-    #[serde(rename = "TableName")]
-    table_name: &'a str,
-}
-
 impl Http {
     /// Whether the connection has written, or may be about to write, to a table whose writes are mostly throttled.
     #[inline]
@@ -73,9 +68,11 @@ impl Http {
     }
 
     /// A shard or a token bucket has throttled a request of the connection's call.
-    pub(in crate::router) fn note_throttle(&mut self, conn: ConnId, table: u64) {
-        if let Some(begun) = self.get(conn).and_then(|it| it.begun.as_mut()) {
-            begun.throttled_table = Some(table);
+    pub(in crate::router) fn note_throttle(&mut self, caller: &Caller) {
+        let Some(begun) = self.get(caller.conn).and_then(|it| it.begun.as_mut()) else { return };
+        begun.throttled_table = Some(caller.table);
+        if let Some(writes) = &mut begun.writes {
+            writes.unthrottled -= u32::from(caller.writes_item());
         }
     }
 
@@ -130,8 +127,7 @@ impl Router {
     /// The response to a request that is refused unread, if it is one.
     #[inline]
     pub(super) fn repeat_throttle(&mut self, conn: ConnId, request: &Request) -> Option<Response> {
-        // **Rule (lookup first).** An earlier attempt may have taken effect.
-        if self.http.deferred.len() <= BACKLOG_EVENTS || request.attempt() > 1 {
+        if self.http.deferred.len() <= BACKLOG_EVENTS {
             return None;
         }
         let connection = self.http.get(conn)?;
@@ -143,8 +139,16 @@ impl Router {
         });
         let mut throttles = throttles.peekable();
         throttles.peek()?;
-        let named: Named<'_> = serde_json::from_slice(&request.body).ok()?;
-        let (&table, throttle) = throttles.find(|(_, it)| it.table_name == named.table_name)?;
+        let table_name = request.table_name()?;
+        let (&table, throttle) = throttles.find(|(_, it)| it.table_name == table_name)?;
+        let key_id = self.http.access.as_ref().and_then(|_| request.key_id()).unwrap_or_default();
+        if let Some(invocation) = request.invocation(&key_id) {
+            // **Rule (lookup first).** An earlier attempt may have taken effect.
+            if invocation.attempt > 1 && !self.http.throttled_calls.take_previous(invocation) {
+                return None;
+            }
+            self.http.throttled_calls.insert(invocation);
+        }
         let response = throttle.response.clone();
         self.http.get(conn)?.throttled_table = Some(table);
         // Refusals must not use up the turn, or no write would be read at all.

@@ -3,6 +3,7 @@
 use forebay_core::time::Nanos;
 use forebay_dynamodb::http::{Method, Request};
 
+use super::throttled_calls::Writes;
 use crate::machine::ConnId;
 use crate::metrics::Slowest;
 use crate::router::Router;
@@ -37,6 +38,8 @@ pub(super) struct Begun {
     at: Nanos,
     /// The table that has throttled one of its requests.
     pub(super) throttled_table: Option<u64>,
+    /// None unless its client has named the call.
+    pub(super) writes: Option<Writes>,
 }
 
 impl Begun {
@@ -44,7 +47,7 @@ impl Begun {
     pub(super) fn of(request: &Request, now: Nanos) -> Option<Begun> {
         let name = request.target.rsplit('.').next().unwrap_or_default();
         let operation = OPERATIONS.iter().position(|it| *it == name).unwrap_or(OTHER);
-        let begun = Begun { operation, at: now, throttled_table: None };
+        let begun = Begun { operation, at: now, throttled_table: None, writes: None };
         (request.method == Method::Post).then_some(begun)
     }
 

@@ -15,6 +15,7 @@ mod backlog;
 pub(super) mod connection;
 pub(super) mod health;
 pub(super) mod latency;
+pub(super) mod throttled_calls;
 pub(super) mod worker;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -101,6 +102,7 @@ pub(super) struct Http {
     sweep_at: Nanos,
     slow: SlowLog<latency::SlowCall>,
     last_throttles: backlog::LastThrottles,
+    pub(super) throttled_calls: Arc<throttled_calls::ThrottledCalls>,
 }
 
 impl Http {
@@ -126,6 +128,11 @@ impl Http {
 
     pub(super) fn owns(&mut self, conn: ConnId) -> bool {
         self.get(conn).is_some()
+    }
+
+    /// Whether the connection's call is a PutItem, an UpdateItem or a DeleteItem.
+    pub(super) fn writes_one_item(&mut self, conn: ConnId) -> bool {
+        self.get(conn).and_then(|it| it.begun).is_some_and(|it| it.writes_one_item())
     }
 
     pub(super) fn opened(&mut self, conn: ConnId, is_refused: bool, now: Nanos) {
@@ -477,6 +484,7 @@ impl Router {
     ) {
         framing.keep_alive &= self.stop_by.is_none() && !self.http.drain.has_begun();
         if response.status == 400 {
+            self.http.keep_throttled_call(conn);
             self.http.keep_throttle(conn, &response, self.now);
         }
         self.time_call(conn, response.status);

@@ -1,6 +1,7 @@
 //! What clients see of an overloaded shard.
 
 use super::http::{post, put};
+use super::retry::named;
 use super::world::{MILLI, Overload, World};
 
 #[test]
@@ -79,9 +80,13 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
     };
     assert_eq!(refused_unread(&mut world, &requests[..129]), 0);
     assert_eq!(refused_unread(&mut world, &requests), 200 - 129);
-    let retry = invalid("PutItem\r\namz-sdk-request: attempt=2", "users");
-    let retries = Vec::from_iter(writers.iter().map(|it| (*it, retry.clone())));
-    assert_eq!(refused_unread(&mut world, &retries), 0);
+    // A retry is refused unread only if the attempt before it was.
+    for (number, refused) in [(2, 0), (1, 200 - 129), (2, 200 - 129), (3, 200 - 129), (5, 0)] {
+        let attempt =
+            |(conn, id): (&_, u64)| (*conn, named(invalid("PutItem", "users"), id, number));
+        let attempts = Vec::from_iter(writers.iter().zip(0..).map(attempt));
+        assert_eq!(refused_unread(&mut world, &attempts), refused, "attempt {number}");
+    }
 
     // Most of the table's writes succeed again.
     world.overload = None;

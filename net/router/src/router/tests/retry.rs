@@ -1,20 +1,53 @@
-//! What a router tells the client of a retried write that no leader looks up. The simulator tests the lookups.
+//! Which retried writes a router looks up, and what it tells the clients of the others. The simulator tests the leaders.
 
-use super::http::put;
+use super::http::{post, put};
 use super::world::{MILLI, Overload, World};
+use crate::router::requests::BYPASSING_MAX;
 
-fn attempt(id: u64, number: u8) -> Vec<u8> {
+/// The request as an attempt of an SDK's call.
+pub(super) fn named(request: Vec<u8>, id: u64, number: u8) -> Vec<u8> {
     let headers =
         format!("\r\namz-sdk-invocation-id: {id}\r\namz-sdk-request: attempt={number}\r\n");
-    String::from_utf8(put("users", id)).unwrap().replacen("\r\n", &headers, 1).into_bytes()
+    String::from_utf8(request).unwrap().replacen("\r\n", &headers, 1).into_bytes()
+}
+
+fn attempt(id: u64, number: u8) -> Vec<u8> {
+    named(put("users", id), id, number)
+}
+
+/// An attempt of a batch with two items of 1 KB.
+fn batch(id: u64, number: u8) -> Vec<u8> {
+    let text = "x".repeat(1_000);
+    let put = |key| {
+        format!(r#"{{"PutRequest":{{"Item":{{"k":{{"S":"{key}"}},"v":{{"S":"{text}"}}}}}}}}"#)
+    };
+    let body = format!(r#"{{"RequestItems":{{"users":[{},{}]}}}}"#, put(1), put(2));
+    named(post("BatchWriteItem", &body), id, number)
+}
+
+/// Sends requests on one connection. Returns their statuses, and the number of lookups.
+fn call(world: &mut World, requests: Vec<u8>, millis: u64) -> (Vec<u16>, usize) {
+    let conn = world.connect_http();
+    world.guard.lookups.clear();
+    world.send_http(conn, requests);
+    world.run_for(millis * MILLI);
+    (world.take_statuses(conn), world.guard.lookups.len())
+}
+
+/// A world whose shard has just throttled a write.
+fn overloaded(overload: Overload) -> World {
+    let mut world = World::new(1, 3, 1, None);
+    (world.guard.knows_stamps, world.overload) = (true, Some(overload));
+    assert_eq!(call(&mut world, put("users", 0), 50).0, [400]);
+    world
 }
 
 #[test]
 fn without_a_leader_a_first_attempt_had_no_effect_and_a_retry_has_an_unknown_outcome() {
     let mut world = World::new(1, 3, 1, None);
     world.guard.knows_stamps = true;
-    let (leader, conn) = (world.partitions[0].leader, world.connect_http());
-    world.nodes_up[leader] = false;
+    let conn = world.connect_http();
+    world.guard.is_electing = true;
     world.send_http(conn, [attempt(1, 1), attempt(2, 2)].concat());
     world.run_for(21_000 * MILLI);
     assert_eq!(world.take_statuses(conn), [503, 500]);
@@ -22,17 +55,68 @@ fn without_a_leader_a_first_attempt_had_no_effect_and_a_retry_has_an_unknown_out
 }
 
 #[test]
-fn a_retry_is_sent_for_its_lookup_while_the_router_throttles_first_attempts() {
-    let mut world = World::new(1, 3, 1, None);
-    (world.guard.knows_stamps, world.overload) = (true, Some(Overload::Sheds));
-    let conn = world.connect_http();
-    let throttled = [1, 2].map(|number| {
-        world.send_http(conn, Vec::from_iter((0..200).flat_map(|id| attempt(id, number))));
+fn a_retry_is_throttled_without_a_lookup_only_if_the_attempt_before_it_was() {
+    let mut world = overloaded(Overload::Sheds);
+    // Another router gets the fourth attempts, and a proxy repeats the sixth.
+    for (number, lookups) in [(1, 0), (2, 0), (3, 0), (5, 150), (6, 0), (6, 150)] {
+        let attempts = Vec::from_iter((0..150).flat_map(|id| attempt(id, number)));
+        assert_eq!(call(&mut world, attempts, 300), (vec![400; 150], lookups), "attempt {number}");
+    }
+    world.overload = None;
+    world.run_for(2_000 * MILLI);
+    let outcomes = [7, 7, 8].map(|number| call(&mut world, attempt(1, number), 20));
+    assert_eq!(outcomes, [0, 1, 1].map(|lookups| (vec![200], lookups)));
+}
+
+#[test]
+fn a_retried_batch_is_looked_up_by_its_keys_unless_all_of_it_was_throttled() {
+    let mut world = overloaded(Overload::IsFull);
+    assert_eq!(call(&mut world, batch(1, 1), 20), (vec![400], 0));
+    world.overload = Some(Overload::Sheds);
+    assert_eq!(call(&mut world, batch(1, 2), 20), (vec![200], 0));
+    assert_eq!(call(&mut world, batch(1, 3), 20), (vec![200], 2));
+    assert!(world.guard.lookups.iter().all(|bytes| *bytes < 200), "{:?}", world.guard.lookups);
+    assert_eq!(Vec::from_iter(world.items.values().map(|it| it.len() / 1_000)), [1]);
+}
+
+#[test]
+fn lookups_beyond_the_bound_of_a_throttled_partition_have_an_unknown_outcome() {
+    let mut world = overloaded(Overload::Sheds);
+    let conns = Vec::from_iter((0..BYPASSING_MAX + 3).map(|_| world.connect_http()));
+    let retry = |world: &mut World, number| {
+        let attempts = conns.iter().zip(0..).map(|(conn, id)| (*conn, attempt(id, number)));
+        world.send_http_at_once(&Vec::from_iter(attempts));
         world.run_for(100 * MILLI);
-        assert_eq!(world.take_statuses(conn).len(), 200);
-        world.metrics().throttled.get()
-    });
-    assert!(throttled[0] > 0 && throttled[1] == throttled[0], "{throttled:?}");
+        Vec::from_iter(conns.iter().flat_map(|conn| world.take_statuses(*conn)))
+    };
+    // Lookups that have ended do not count.
+    assert_eq!(retry(&mut world, 2).len(), conns.len());
+    world.mute.insert(world.partitions[0].leader);
+    assert_eq!(retry(&mut world, 4), [500; 3]);
+}
+
+#[test]
+fn a_retry_without_a_leader_gets_status_503_until_the_upgrade_is_finished() {
+    let mut world = World::new(1, 3, 1, None);
+    // The router cannot rule out that the upgrade was finished meanwhile, so a batch's items are never unprocessed.
+    for (is_finished, statuses) in [(false, [503, 500]), (true, [500, 500])] {
+        world.guard.knows_stamps = is_finished;
+        assert_eq!(call(&mut world, put("users", 0), 5_000).0, [200]);
+        world.guard.is_electing = true;
+        assert_eq!(call(&mut world, [attempt(1, 2), batch(2, 2)].concat(), 21_000).0, statuses);
+        world.guard.is_electing = false;
+    }
+}
+
+#[test]
+fn a_retried_batch_gets_status_503_if_a_shard_refuses_a_stamp_while_it_waits() {
+    let mut world = World::new(1, 3, 1, None);
+    let conn = world.connect_http();
+    world.guard.is_electing = true;
+    world.send_http(conn, batch(1, 2));
+    world.run_for(2_000 * MILLI);
+    call(&mut world, post("DeleteItem", r#"{"TableName":"users","Key":{"k":{"S":"1"}}}"#), 9_000);
+    assert_eq!(world.take_statuses(conn), [503]);
 }
 
 #[test]

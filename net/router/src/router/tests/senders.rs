@@ -2,6 +2,7 @@
 
 use forebay_core::message::compat::TABLES_LOADING;
 use forebay_core::message::{AdminReply, ArchivedAdminRequest, GrantsRequest};
+use forebay_core::retry::{Absent, LeaderTerm, STAMPED, Stamp};
 
 use super::*;
 use crate::admin::{AdminAnswer, AdminCommand};
@@ -14,6 +15,10 @@ use crate::router::refusal::Refusal;
 pub(super) struct Guard {
     /// Otherwise the shards refuse stamped writes, as before cluster version 16.
     pub(super) knows_stamps: bool,
+    /// No write finds a leader. A Delete's stamp is still checked, as another partition's leader would.
+    pub(super) is_electing: bool,
+    /// The size of each lookup of a write's id. None finds its id.
+    pub(super) lookups: Vec<usize>,
     /// None: they are of an earlier release.
     policy: Option<Policy>,
     /// Of each request that they have served: whether it had a tag.
@@ -54,12 +59,28 @@ impl Guard {
             frame::append(out, 0, &Refusal::constant(ErrorCode::ShuttingDown, "").reply());
             return None;
         }
-        if frame.message_version & forebay_core::retry::STAMPED != 0 && !self.knows_stamps {
+        let is_unstamped_delete =
+            frame.kind == Kind::Delete as u16 && frame.message_version & STAMPED == 0;
+        if self.is_electing && (frame.kind == Kind::Put as u16 || is_unstamped_delete) {
+            let refusal = Refusal::constant(ErrorCode::NotLeader, "").retry_after(20 * MILLI);
+            frame::append(out, frame.correlation, &refusal.reply());
+            return None;
+        }
+        if frame.message_version & STAMPED != 0 && !self.knows_stamps {
             frame::append(
                 out,
                 frame.correlation,
                 &Refusal::constant(ErrorCode::UnsupportedVersion, "").reply(),
             );
+            return None;
+        }
+        if frame.message_version & STAMPED != 0
+            && Stamp::from_payload(frame.payload).unwrap().term == LeaderTerm::NONE
+        {
+            self.lookups.push(frame.payload.len());
+            let (start, term) = (frame::begin(out), LeaderTerm { epoch: 1, ..LeaderTerm::NONE });
+            out.extend_from_slice(&Absent { term, complete_nanos: 0 }.to_bytes());
+            frame::seal(out, start, Kind::WriteReply as u16, STAMPED, frame.correlation);
             return None;
         }
         match &self.policy {
