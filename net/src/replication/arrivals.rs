@@ -14,6 +14,9 @@
 //!
 //! A member with buffered entries reports no gap to its leader. Entries after a gap are dropped, because the replica
 //! would reject them. They would fill the buffer and use up the checkpoint's pace, and so cause the next gap.
+//!
+//! The slowest shard always has buffered entries. They would take all the space that its checkpoint frees, and the
+//! partitions that it leads would stand still. So its leaders go first whenever they have had less than a third.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -36,6 +39,10 @@ use super::member::{A_MEMBER, Members, emptied};
 
 /// Members with buffered entries that one turn handles.
 const LOOKS_MAX: usize = 64;
+/// With three replicas, a shard takes so many bytes as a follower for each that it writes as a leader.
+const FOLLOWED_PER_LED: i64 = 2;
+/// The most that leaders or followers can save, which bounds the wait of the other side.
+const SURPLUS_BYTES_MAX: i64 = 256 << 10;
 
 /// A buffered Accept.
 #[derive(Debug)]
@@ -66,11 +73,25 @@ pub(super) struct Arrivals {
     late_bytes_max: usize,
     /// Approximate write units of the entries staged since the last call.
     taken_in: Units,
+    /// What followers have staged beyond their share; negative if the leaders are ahead.
+    surplus_bytes: i64,
 }
 
 impl Arrivals {
     pub(super) fn new(late_bytes_max: u64) -> Arrivals {
         Arrivals { late_bytes_max: late_bytes_max as usize, ..Arrivals::default() }
+    }
+
+    /// Counts an entry that a leader here has proposed.
+    #[inline]
+    pub(super) fn count_proposed(&mut self, bytes: usize) {
+        let surplus_bytes = self.surplus_bytes - FOLLOWED_PER_LED * bytes as i64;
+        self.surplus_bytes = surplus_bytes.max(-SURPLUS_BYTES_MAX);
+    }
+
+    fn count_staged(&mut self, bytes: usize, units: Units) {
+        self.taken_in += units;
+        self.surplus_bytes = SURPLUS_BYTES_MAX.min(self.surplus_bytes + bytes as i64);
     }
 }
 
@@ -99,6 +120,12 @@ impl Members {
     /// The write units of the entries that followers here have staged since the last call.
     pub fn taken_in(&mut self) -> Units {
         std::mem::take(&mut self.arrivals.taken_in)
+    }
+
+    /// Whether the leaders' stalled writes should get the store's space before the buffered entries do.
+    #[must_use]
+    pub fn do_leaders_go_first(&self) -> bool {
+        !self.arrivals.late.is_empty() && self.arrivals.surplus_bytes > 0
     }
 
     /// Passes a message and its entries to the replica, behind any buffered entries of the same ballot.
@@ -219,7 +246,7 @@ impl Members {
                     Some(
                         proposal
                             .stage(store, ordinal, decoded.envelope)
-                            .inspect(|_| self.arrivals.taken_in += units),
+                            .inspect(|_| self.arrivals.count_staged(arrived.bytes.len(), units)),
                     )
                 };
                 let is_replacement = arrived.slot <= last_held;
