@@ -9,7 +9,6 @@ use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqA
 
 use super::Raw;
 use super::params::Text;
-use super::scan::Scanner;
 use crate::error::{Error, Result, capitalized};
 
 /// Set members that a message about duplicates quotes.
@@ -33,21 +32,13 @@ pub(crate) fn decode_value(raw: Raw<'_>) -> Result<Vec<u8>> {
 }
 
 fn decode(raw: Raw<'_>, part: Part, levels: usize) -> Result<Vec<u8>> {
-    let capacity = raw.get().len().min(4096);
-    decode_from(&mut Scanner::new(raw), capacity, part, levels).or_else(|_| {
-        decode_from(&mut serde_json::Deserializer::from_str(raw.get()), capacity, part, levels)
-    })
-}
-
-pub(super) fn decode_from<'a>(
-    reader: impl Deserializer<'a>,
-    capacity: usize,
-    part: Part,
-    levels: usize,
-) -> Result<Vec<u8>> {
-    let mut output =
-        Output { bytes: Vec::with_capacity(capacity), binary: Vec::new(), error: None };
-    match (Decoder { output: &mut output, part, levels }).deserialize(reader) {
+    let mut output = Output {
+        bytes: Vec::with_capacity(raw.get().len().min(4096)),
+        binary: Vec::new(),
+        error: None,
+    };
+    let mut reader = serde_json::Deserializer::from_str(raw.get());
+    match (Decoder { output: &mut output, part, levels }).deserialize(&mut reader) {
         Ok(true) => Ok(output.bytes),
         Ok(false) => Err(Error::serialization("Expected an object of attributes, found null")),
         Err(error) => Err(output.error.unwrap_or_else(|| Error::serialization(error))),
@@ -92,7 +83,7 @@ impl Output {
 
 /// What the next JSON value must be.
 #[derive(Clone, Copy)]
-pub(super) enum Part {
+enum Part {
     /// An object such as `{"S": "text"}`.
     Typed,
     /// What follows `M`, `L`, `SS`, `NS` or `BS`.

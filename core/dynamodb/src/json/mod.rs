@@ -5,7 +5,6 @@ mod decode;
 mod encode;
 mod owned;
 mod params;
-mod scan;
 mod value_types;
 
 pub(crate) use decode::{decode_item, decode_value, number};

@@ -11,7 +11,6 @@ use serde::Deserialize;
 use serde::de::{self, MapAccess, SeqAccess};
 use serde_json::value::RawValue;
 
-use super::scan;
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
 
@@ -32,20 +31,7 @@ const NEVER_IGNORED: &str = "BillingMode DeletionProtectionEnabled Disassociate 
     TableClass TableClassOverride Update VectorIndexes VectorIndexOverride VectorIndexUpdates WarmThroughput";
 
 /// Well-formed JSON that has not been interpreted yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Raw<'a>(pub(super) &'a str);
-
-impl<'a> Raw<'a> {
-    pub(crate) fn get(self) -> &'a str {
-        self.0
-    }
-}
-
-impl<'a> Deserialize<'a> for Raw<'a> {
-    fn deserialize<D: de::Deserializer<'a>>(reader: D) -> std::result::Result<Self, D::Error> {
-        <&RawValue>::deserialize(reader).map(|raw| Raw(raw.get()))
-    }
-}
+pub(crate) type Raw<'a> = &'a RawValue;
 
 /// The members of an object, sorted by name.
 pub(crate) type Members<'a> = Vec<(Cow<'a, str>, Raw<'a>)>;
@@ -225,8 +211,7 @@ impl<'a> Params<'a> {
 
     pub(crate) fn elements(raw: Raw<'a>) -> Result<Vec<Raw<'a>>> {
         let mut reader = serde_json::Deserializer::from_str(raw.get());
-        scan::elements(raw, ENTRIES_MAX)
-            .or_else(|_| de::Deserializer::deserialize_seq(&mut reader, ElementsVisitor))
+        de::Deserializer::deserialize_seq(&mut reader, ElementsVisitor)
             .map_err(Error::serialization)
     }
 
@@ -330,11 +315,9 @@ fn camel_case(name: &str) -> String {
 }
 
 fn members(json: &str) -> Result<Members<'_>> {
-    let members = scan::members(json, ENTRIES_MAX).or_else(|_| {
-        let mut reader = serde_json::Deserializer::from_str(json);
-        let members = de::Deserializer::deserialize_map(&mut reader, MembersVisitor)?;
-        reader.end().map(|()| members)
-    });
+    let mut reader = serde_json::Deserializer::from_str(json);
+    let members = de::Deserializer::deserialize_map(&mut reader, MembersVisitor);
+    let members = members.and_then(|members| reader.end().map(|()| members));
     let mut members = members.map_err(Error::serialization)?;
     members.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     match members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
