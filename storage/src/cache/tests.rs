@@ -100,7 +100,7 @@ fn large_items_displace_small_ones(page_bytes: usize, populated: bool) {
         // Small and large items fill the cache in turns.
         let is_large = step % 800 >= 600 && random.chance(2, 3);
         let blocks = if is_large { 2 + random.below(30) } else { 1 };
-        let new = page(&mut cache, 101 * step, blocks).expect("most frames can be evicted");
+        let new = page(&mut cache, 100 * (step + 1), blocks).expect("most frames can be evicted");
         write_all(&mut cache, &mut op);
         if step < 480 && step % 12 == 0 {
             // One pinned block in nearly every kernel page of 64 KiB.

@@ -488,20 +488,22 @@ fn a_demotion_that_wal_corruption_undoes_leaves_a_replica_that_is_no_source_and_
 }
 
 #[test]
-fn a_demotion_that_a_replayed_split_undoes_leaves_the_child_complete() {
+fn a_demotion_that_a_replayed_split_undoes_leaves_neither_half_as_a_source() {
     let mut watch = with_a_checkpoint(0);
     assert!(watch.rig.store.demote(watch.group));
     let first = accept_split(&mut watch, 8);
     watch.settle();
     watch.rig.store.choose(watch.group, Slot(9));
-    let (lower, upper) = halves(&watch.items_at(Slot(8)));
+    let (lower, _) = halves(&watch.items_at(Slot(8)));
     let cut = Separator::from_bytes(lower.keys().nth(1).expect("three keys")).expect("a key");
     let members = ConfigurationAt { slot: Slot(9), configuration: founders() };
     let second = Split::new(2, first.lower(), members, cut).expect("it has two halves");
     skip_split_and_crash(&mut watch, &second, Slot(9));
-    let Rig { store, disk, now, .. } = &mut watch.rig;
-    let found = contents(store, disk, *now).expect("no damage");
-    assert_eq!(found[&first.child(GROUP).expect("it has one").group.0], upper);
+    // The child's birth record says that it has no items.
+    let groups = &watch.rig.store.groups;
+    let child = groups.ordinal(first.child(GROUP).expect("it has one").group).expect("it is there");
+    assert!(groups.is_behind(child) && !groups.member(child).tells_of_state());
+    assert_eq!(groups.stats(child).checkpoint_slot, Slot(0));
 }
 
 #[test]
