@@ -82,13 +82,6 @@ impl Arrivals {
         Arrivals { late_bytes_max: late_bytes_max as usize, ..Arrivals::default() }
     }
 
-    /// Counts an entry that a leader here has proposed.
-    #[inline]
-    pub(super) fn count_proposed(&mut self, bytes: usize) {
-        let surplus_bytes = self.surplus_bytes - FOLLOWED_PER_LED * bytes as i64;
-        self.surplus_bytes = surplus_bytes.max(-SURPLUS_BYTES_MAX);
-    }
-
     fn count_staged(&mut self, bytes: usize, units: Units) {
         self.taken_in += units;
         self.surplus_bytes = SURPLUS_BYTES_MAX.min(self.surplus_bytes + bytes as i64);
@@ -126,6 +119,12 @@ impl Members {
     #[must_use]
     pub fn do_leaders_go_first(&self) -> bool {
         !self.arrivals.late.is_empty() && self.arrivals.surplus_bytes > 0
+    }
+
+    /// Counts what the leaders have written by going first. Tables that are not paced thus use up nobody's turn.
+    pub fn count_gone_first(&mut self, bytes: u64) {
+        let surplus_bytes = self.arrivals.surplus_bytes - FOLLOWED_PER_LED * bytes as i64;
+        self.arrivals.surplus_bytes = surplus_bytes.max(-SURPLUS_BYTES_MAX);
     }
 
     /// Passes a message and its entries to the replica, behind any buffered entries of the same ballot.

@@ -179,7 +179,6 @@ impl Members {
 
     /// Charges a proposed entry to flow control.
     pub(super) fn wrote(&mut self, ordinal: GroupOrdinal, bytes: usize, takes_space: bool) {
-        self.arrivals.count_proposed(bytes);
         let bytes = bytes as u64 + ENTRY_OVERHEAD_BYTES;
         let loan_bytes = if self.flow.holds() { bytes } else { 0 };
         self.flow.lent_bytes += loan_bytes;

@@ -33,9 +33,7 @@ impl Shard {
             self.fail_everything(now);
             None
         } else {
-            if self.groups.replication.as_ref().is_some_and(|it| it.members.do_leaders_go_first()) {
-                self.resume_stalled();
-            }
+            self.resume_stalled_before_followers();
             self.begin_replicating(now, fx);
             self.resume_waiting_requests(now)
         };

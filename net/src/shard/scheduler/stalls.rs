@@ -52,6 +52,16 @@ impl Shard {
         self.stalled_lanes = lanes;
     }
 
+    /// Runs stalled writes if it is their turn to go before the entries that followers here have buffered.
+    pub(in crate::shard) fn resume_stalled_before_followers(&mut self) {
+        let due = self.groups.replication.as_deref().filter(|it| it.members.do_leaders_go_first());
+        let Some(before_bytes) = due.map(Replication::proposed_bytes) else { return };
+        self.shed_expired();
+        self.resume_stalled();
+        let replication = self.groups.replication.as_deref_mut().expect("it was just found");
+        replication.members.count_gone_first(replication.proposed_bytes() - before_bytes);
+    }
+
     /// When elastic work next looks for slack, if any waits.
     pub(in crate::shard) fn elastic_due_at(&self) -> Option<Nanos> {
         let waiting = &self.requests.waiting;
