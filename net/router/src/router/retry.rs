@@ -16,6 +16,8 @@ use crate::machine::SendBuf;
 
 /// Writes go without ids for so long after a shard has refused one, because the cluster's upgrade is not finished.
 const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
+/// For so much longer, the upgrade counts as probably unfinished.
+const UPGRADE_NEWS_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// The pause between a lost response and the first lookup.
 const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
 /// A smaller Put serves as its own lookup.
@@ -51,15 +53,14 @@ impl Router {
         payload: &[u8],
         invocation: Option<Invocation>,
     ) {
-        if !caller.writes_item() {
-            return self.submit(caller, payload);
-        }
-        let follows_throttle = invocation.is_some_and(|it| self.http.note_write(caller.conn, it));
-        if self.now < self.unstamped_until || payload.len() + Stamp::BYTES > PAYLOAD_BYTES_MAX {
+        if !caller.writes_item()
+            || self.now < self.unstamped_until
+            || payload.len() + Stamp::BYTES > PAYLOAD_BYTES_MAX
+        {
             return self.submit(caller, payload);
         }
         let mut write = RoutedWrite::new(invocation, || self.random());
-        if follows_throttle {
+        if invocation.is_some_and(|it| self.http.note_write(caller.conn, it)) {
             write.skip_lookup();
         }
         if write.is_in_doubt() && !self.requests.has_space(payload.len()) {
@@ -148,6 +149,7 @@ impl Router {
         // Older news may be out of date. It suffices for status 503, after which the SDK keeps the id, but not for
         // a batch's unprocessed items.
         let is_likely = self.awaits_upgrade
+            && caller.asked_at < self.unstamped_until + UPGRADE_NEWS_NANOS
             && code == ErrorCode::NotLeader
             && self.http.writes_one_item(caller.conn);
         (is_certain || is_likely) && !write.is_some_and(|it| it.is_lost())

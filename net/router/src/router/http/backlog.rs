@@ -71,8 +71,11 @@ impl Http {
     pub(in crate::router) fn note_throttle(&mut self, caller: &Caller) {
         let Some(begun) = self.get(caller.conn).and_then(|it| it.begun.as_mut()) else { return };
         begun.throttled_table = Some(caller.table);
-        if let Some(writes) = &mut begun.writes {
-            writes.unthrottled -= u32::from(caller.writes_item());
+        if let Some(invocation) = begun.invocation
+            && caller.writes_item()
+            && begun.writes_one_item()
+        {
+            self.throttled_calls.insert(invocation);
         }
     }
 

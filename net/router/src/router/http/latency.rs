@@ -1,9 +1,9 @@
 //! Times the calls of the DynamoDB API by operation, and logs the slow ones.
 
+use forebay_core::retry::Invocation;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::http::{Method, Request};
 
-use super::throttled_calls::Writes;
 use crate::machine::ConnId;
 use crate::metrics::Slowest;
 use crate::router::Router;
@@ -38,8 +38,8 @@ pub(super) struct Begun {
     at: Nanos,
     /// The table that has throttled one of its requests.
     pub(super) throttled_table: Option<u64>,
-    /// None unless its client has named the call.
-    pub(super) writes: Option<Writes>,
+    /// None until it has submitted a write with its client's id.
+    pub(super) invocation: Option<Invocation>,
 }
 
 impl Begun {
@@ -47,7 +47,7 @@ impl Begun {
     pub(super) fn of(request: &Request, now: Nanos) -> Option<Begun> {
         let name = request.target.rsplit('.').next().unwrap_or_default();
         let operation = OPERATIONS.iter().position(|it| *it == name).unwrap_or(OTHER);
-        let begun = Begun { operation, at: now, throttled_table: None, writes: None };
+        let begun = Begun { operation, at: now, throttled_table: None, invocation: None };
         (request.method == Method::Post).then_some(begun)
     }
 

@@ -484,7 +484,6 @@ impl Router {
     ) {
         framing.keep_alive &= self.stop_by.is_none() && !self.http.drain.has_begun();
         if response.status == 400 {
-            self.http.keep_throttled_call(conn);
             self.http.keep_throttle(conn, &response, self.now);
         }
         self.time_call(conn, response.status);

@@ -4,6 +4,9 @@
 //! has taken effect, so each throttle vouches for all attempts up to its own. The next attempt may then be throttled
 //! like a first one. If it is admitted, its leader still looks for the id before it executes the write.
 //!
+//! Batches are never remembered. A delayed or duplicated attempt can take effect after a throttle, and an application
+//! would send the batch's unprocessed items again under a new id.
+//!
 //! All threads share the memory, because an SDK retries on any of its connections. A call that was overwritten, or
 //! throttled by another router, costs a lookup.
 
@@ -42,32 +45,12 @@ fn fingerprint(hash: u128, attempt: u8) -> u64 {
     (hash >> 64) as u64 ^ u64::from(attempt)
 }
 
-/// The writes that one attempt of a call has submitted.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Writes {
-    invocation: Invocation,
-    follows_throttle: bool,
-    /// Those that may have taken effect.
-    pub(super) unthrottled: u32,
-}
-
 impl Http {
-    /// Counts a write of the connection's call. Returns whether the call's previous attempt was throttled.
+    /// The connection's call submits a write. Returns whether the call's previous attempt was throttled.
     #[inline]
     pub(in crate::router) fn note_write(&mut self, conn: ConnId, invocation: Invocation) -> bool {
-        let follows_throttle = self.throttled_calls.take_previous(invocation);
         let Some(begun) = self.get(conn).and_then(|it| it.begun.as_mut()) else { return false };
-        let writes =
-            begun.writes.get_or_insert(Writes { invocation, follows_throttle, unthrottled: 0 });
-        writes.unthrottled += 1;
-        writes.follows_throttle
-    }
-
-    /// Remembers the connection's call, which has failed, if all its writes were throttled.
-    pub(super) fn keep_throttled_call(&mut self, conn: ConnId) {
-        let writes = self.get(conn).and_then(|it| it.begun?.writes);
-        if let Some(Writes { invocation, unthrottled: 0, .. }) = writes {
-            self.throttled_calls.insert(invocation);
-        }
+        begun.invocation = Some(invocation);
+        self.throttled_calls.take_previous(invocation)
     }
 }

@@ -69,12 +69,11 @@ fn a_retry_is_throttled_without_a_lookup_only_if_the_attempt_before_it_was() {
 }
 
 #[test]
-fn a_retried_batch_is_looked_up_by_its_keys_unless_all_of_it_was_throttled() {
+fn a_retried_batch_is_looked_up_by_its_keys_even_if_all_of_it_was_throttled() {
     let mut world = overloaded(Overload::IsFull);
     assert_eq!(call(&mut world, batch(1, 1), 20), (vec![400], 0));
     world.overload = Some(Overload::Sheds);
-    assert_eq!(call(&mut world, batch(1, 2), 20), (vec![200], 0));
-    assert_eq!(call(&mut world, batch(1, 3), 20), (vec![200], 2));
+    assert_eq!(call(&mut world, batch(1, 2), 20), (vec![200], 2));
     assert!(world.guard.lookups.iter().all(|bytes| *bytes < 200), "{:?}", world.guard.lookups);
     assert_eq!(Vec::from_iter(world.items.values().map(|it| it.len() / 1_000)), [1]);
 }
@@ -99,9 +98,11 @@ fn lookups_beyond_the_bound_of_a_throttled_partition_have_an_unknown_outcome() {
 fn a_retry_without_a_leader_gets_status_503_until_the_upgrade_is_finished() {
     let mut world = World::new(1, 3, 1, None);
     // The router cannot rule out that the upgrade was finished meanwhile, so a batch's items are never unprocessed.
-    for (is_finished, statuses) in [(false, [503, 500]), (true, [500, 500])] {
+    for (is_finished, idle_millis, statuses) in
+        [(false, 62_000, [500, 500]), (false, 5_000, [503, 500]), (true, 5_000, [500, 500])]
+    {
         world.guard.knows_stamps = is_finished;
-        assert_eq!(call(&mut world, put("users", 0), 5_000).0, [200]);
+        assert_eq!(call(&mut world, put("users", 0), idle_millis).0, [200]);
         world.guard.is_electing = true;
         assert_eq!(call(&mut world, [attempt(1, 2), batch(2, 2)].concat(), 21_000).0, statuses);
         world.guard.is_electing = false;
