@@ -38,12 +38,12 @@ fn read(dir: &Path, name: &str) -> Result<Value, BenchError> {
 /// None if a report lacks a result.
 fn draw(disturb: &Value, production: &Value) -> Option<String> {
     let charts = [
-        (timeline(disturb)?, [0.0, 0.0, 600.0, 380.0]),
+        (timeline(disturb)?, [0.0, 0.0, 680.0, 380.0]),
         (
             peaks(production, "puts", "Writes per second, with an index")?,
-            [600.0, 0.0, 320.0, 200.0],
+            [680.0, 0.0, 320.0, 200.0],
         ),
-        (peaks(production, "gets", "Consistent reads per second")?, [600.0, 180.0, 320.0, 200.0]),
+        (peaks(production, "gets", "Consistent reads per second")?, [680.0, 180.0, 320.0, 200.0]),
     ];
     let caption = [
         format!(
@@ -67,6 +67,7 @@ fn timeline(disturb: &Value) -> Option<Chart> {
     let windows = [
         ("calm", "calm"),
         ("overload", &overload),
+        ("recovery", "recovery"),
         ("backfill", "index backfill"),
         ("node-death", "a node dies"),
     ];
@@ -108,6 +109,12 @@ fn peaks(production: &Value, workload: &str, title: &str) -> Option<Chart> {
     }
     let mut chart = headline::chart(title, &rates);
     chart.y.label.clear();
+    for mark in &mut chart.marks {
+        // The axis names the stores, so a legend adds nothing.
+        if let Mark::Bars { name, .. } = mark {
+            name.clear();
+        }
+    }
     (!rates.is_empty()).then_some(chart)
 }
 
@@ -119,7 +126,7 @@ mod tests {
 
     #[test]
     fn the_picture_shows_medians_and_failures_and_needs_every_phase() {
-        let windows = ["calm", "overload", "backfill", "node-death"]
+        let windows = ["calm", "overload", "recovery", "backfill", "node-death"]
             .map(|name| json!({ "name": name, "from_s": 1, "to_s": 21 }));
         let row = json!({ "phase": "node-death", "t_s": 2, "ops": 0, "p99_us": 0, "errors": 7 });
         let mut disturb = json!({

@@ -69,10 +69,15 @@ pub(super) fn remove_all() {
         }
     }
     if let Some(own) = own {
-        let _ = fs::write(parent.join("cgroup.subtree_control"), "-memory")
-            .and_then(|()| fs::write(parent.join("cgroup.procs"), process::id().to_string()))
-            .and_then(|()| fs::remove_dir(own));
+        move_back(&parent, &own);
     }
+}
+
+/// Returns this process to the group in which it started, and removes its `own`.
+fn move_back(parent: &Path, own: &Path) {
+    let _ = fs::write(parent.join("cgroup.subtree_control"), "-memory");
+    let _ = fs::write(parent.join("cgroup.procs"), process::id().to_string());
+    let _ = fs::remove_dir(own);
 }
 
 fn refused(error: io::Error) -> BenchError {
@@ -117,8 +122,9 @@ impl Groups {
         }
         let own = parent.join(format!("forebay-bench-{pid}"));
         fs::create_dir(&own)?;
-        fs::write(own.join("cgroup.procs"), pid)?;
-        fs::write(parent.join("cgroup.subtree_control"), "+memory")?;
+        fs::write(own.join("cgroup.procs"), pid)
+            .and_then(|()| fs::write(parent.join("cgroup.subtree_control"), "+memory"))
+            .inspect_err(|_| move_back(&parent, &own))?;
         let limits = [("memory.max", bytes), ("memory.swap.max", 0)];
         Ok(Groups { parent, own: Some(own), limits, servers })
     }

@@ -263,6 +263,9 @@ fn run(words: &[String], core: Option<usize>) -> Result<String, BenchError> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
-    let message = format!("{}  {}", String::from_utf8_lossy(&output.stderr), shown(words, core));
+    // pgbench repeats an error for each connection.
+    let errors =
+        String::from_iter(String::from_utf8_lossy(&output.stderr).split_inclusive('\n').take(8));
+    let message = format!("{errors}  {}", shown(words, core));
     Err(BenchError::Io { what: "PostgreSQL", source: std::io::Error::other(message) })
 }

@@ -34,6 +34,8 @@ pub(super) struct Loaded {
     pub(super) cluster: Cluster,
     /// The arguments that `load` and `run` share.
     data: String,
+    /// An older binary may lack `forebay jobs`.
+    is_older: bool,
 }
 
 /// Starts the nodes, and loads the table. The first call decides the number of `records`.
@@ -82,13 +84,13 @@ pub(super) fn load(
     cluster.client(CREATE_INDEX)?;
     quiet(&cluster)?;
     bench.progress(&format!("{name}: waiting for its jobs"));
-    let loaded = Loaded { cluster, data };
+    let loaded = Loaded { cluster, data, is_older: place.program.is_some() };
     loaded.settle().map(|()| loaded)
 }
 
 impl Servers for Loaded {
     fn run(&self, round: Round<'_>, seed: u64) -> Result<Measured, BenchError> {
-        let (Loaded { cluster, data }, Round { args, workload, seconds, .. }) = (self, round);
+        let (Loaded { cluster, data, .. }, Round { args, workload, seconds, .. }) = (self, round);
         // pgbench has no other arrivals.
         let rate = round.offered_ops_s.map(|rate| format!(" --rate {rate} --arrivals poisson"));
         let words = format!(
@@ -101,11 +103,19 @@ impl Servers for Loaded {
         let checkpoints = Metrics::read(cluster.https()[0])?.grown(&metrics, "checkpoint_number");
         let mut index_wait_s = 0.0;
         if workload != "gets" {
+            // The backlog's gauge falls about a second after the last delivery.
+            let (mut delivered, mut delivered_at) = (0.0, ring::now());
             wait_until("waiting for the index", POLL_INTERVAL, || {
-                Ok(cluster.metrics()?.iter().all(|it| it.of("indexer_backlog_bytes") == 0.0))
+                let nodes = cluster.metrics()?;
+                let count: f64 =
+                    nodes.iter().map(|it| it.of("indexer_delivered_changes_total")).sum();
+                if count != delivered {
+                    (delivered, delivered_at) = (count, ring::now());
+                }
+                Ok(nodes.iter().all(|it| it.of("indexer_backlog_bytes") == 0.0))
             })?;
             let ended_s = report.began_boottime_s + report.warmup_s + report.duration_s;
-            index_wait_s = (ring::now().0 as f64 / 1e9 - ended_s).max(0.0);
+            index_wait_s = (delivered_at.0 as f64 / 1e9 - ended_s).max(0.0);
         }
         let latencies = |kind| report.ops.get(kind).map_or([0.0; 2], |it| [it.p50_us, it.p99_us]);
         Ok(Measured {
@@ -125,8 +135,10 @@ impl Servers for Loaded {
     fn settle(&self) -> Result<(), BenchError> {
         let list = format!("jobs {} --json", self.cluster.natives()[0]);
         wait_until("waiting for the nodes' jobs", 10 * POLL_INTERVAL, || {
-            // An older binary may lack the command.
-            let listed = self.cluster.with_certificates(&list).unwrap_or_default();
+            let listed = match self.cluster.with_certificates(&list) {
+                Err(_) if self.is_older => return Ok(true),
+                listed => listed?,
+            };
             let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
             Ok(listed["jobs"].get(0).is_none())
         })
@@ -149,7 +161,7 @@ impl Servers for Loaded {
 fn wait_until(
     what: &'static str,
     interval: Duration,
-    holds: impl Fn() -> Result<bool, BenchError>,
+    mut holds: impl FnMut() -> Result<bool, BenchError>,
 ) -> Result<(), BenchError> {
     let began = Instant::now();
     while !holds()? {

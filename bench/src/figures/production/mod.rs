@@ -30,7 +30,7 @@ const CONTROL: &str = "forebay-other";
 const ALONE: &str = " alone";
 /// With less data, relative to the memory limit, caches serve much of the load.
 const TIMES_LIMIT_MIN: f64 = 5.0;
-/// A round of writes with fewer checkpoints does not show Forebay's steady state.
+/// A round of writes with fewer checkpoints does not show a store's steady state.
 const CHECKPOINTS_MIN: f64 = 2.0;
 
 /// One store's rounds under one load: a row of a table, and of `production.json`.
@@ -160,6 +160,12 @@ fn measure_peaks<'a>(bench: &mut Bench<'a>, stores: &[Store]) -> Result<Vec<Row<
         bench.progress(&format!("{title}: choosing the number of connections"));
         for store in stores.iter().filter(|it| !it.name.ends_with(ALONE)) {
             let load = Round { seconds, connections: store.best_connections(trial)?, ..trial };
+            if store.connections.len() > 1 && load.connections == store.connections[0] {
+                warnings += &format!(
+                    "\n\"{title}, {}\" was fastest with the most connections that `--connections` and its memory allow.\n",
+                    store.name
+                );
+            }
             rows.push(Row { store: store.name, load, rounds: Vec::new() });
         }
         alternate(bench, title, stores, &mut rows)?;
@@ -181,14 +187,14 @@ fn measure_peaks<'a>(bench: &mut Bench<'a>, stores: &[Store]) -> Result<Vec<Row<
                 row.load.connections.to_string(),
             ];
             peaks.cells([&cells[..], &row.conditions()].concat());
-            if by_cause.is_empty() {
-                continue;
-            }
             if workload != "gets" && row.rounds.iter().any(|it| it.checkpoints < CHECKPOINTS_MIN) {
                 warnings += &format!(
                     "\n**Not a steady state:** a round of \"{label}\" had fewer than {CHECKPOINTS_MIN} checkpoints. \
                      Raise `--duration`.\n"
                 );
+            }
+            if by_cause.is_empty() {
+                continue;
             }
             let cells = by_cause.chunks(2).map(|it| format!("{} / {}", bytes(it[0]), bytes(it[1])));
             causes.cells([label].into_iter().chain(cells).collect());

@@ -19,9 +19,11 @@ const OTHERS: [&str; 8] =
 
 const DIFFERENCES: &str = "pgbench sends prepared SQL over TLS straight to the primary: PostgreSQL has no HTTP, JSON, \
     signatures, router or archive, and it updates its index within the write. Its rate does not wait for the standbys' \
-    replay or for autovacuum. Its costs include both, but not the kernel's writeback threads.";
-/// A server gets at most one connection for this much of its memory limit, because each is a process.
-const MIB_PER_CONNECTION: u64 = 4;
+    replay or for autovacuum. Its costs include both, but not the kernel's writeback threads. The server \
+    computes each row's random values, which Forebay gets from its client.";
+/// A server gets at most one connection for this much of its memory limit, because each is a process. With 4,
+/// the kernel killed the primary.
+const MIB_PER_CONNECTION: u64 = 6;
 /// The search halves the number of connections down to this.
 const CONNECTIONS_MIN: u32 = 4;
 /// A round without any transaction is repeated at twice the length, unless it was this long.

@@ -64,7 +64,7 @@ pub(super) trait Servers {
 
 pub(super) struct Store {
     pub(super) name: &'static str,
-    /// The numbers of connections among which its best is searched.
+    /// The numbers of connections among which its best is searched, from the highest down.
     pub(super) connections: Vec<u32>,
     pub(super) servers: Box<dyn Servers>,
 }
@@ -102,7 +102,8 @@ impl Store {
     /// The number of connections with which a trial reaches the highest rate.
     pub(super) fn best_connections(&self, trial: Round<'_>) -> Result<u32, BenchError> {
         let mut best = (0.0, self.connections[0]);
-        for &connections in self.connections.iter().filter(|_| self.connections.len() > 1) {
+        // The lowest number is the least likely to win, so it gets the cold cache.
+        for &connections in self.connections.iter().rev().filter(|_| self.connections.len() > 1) {
             let ops_s = self.measure(Round { connections, ..trial }, &[])?.ops_s;
             if ops_s > best.0 {
                 best = (ops_s, connections);
