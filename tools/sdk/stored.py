@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+import threading
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,7 +18,7 @@ from copying import item, key
 from support import CLIENTS, FOREBAY, eventually
 
 STORED = Path(__file__).resolve().parents[1] / "tests/stored"
-FAKETIME = next(iter(glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")), None)
+FAKETIME = next((it for folder in ["lib*", "lib/*"] for it in glob.glob(f"/usr/{folder}/faketime/libfaketimeMT.so.1")), None)
 # A cluster stores its archive's absolute path, and this one holds wherever the directory is unpacked.
 ARCHIVE = '[archive]\nurl = "/proc/self/cwd/archive"\ninterval_seconds = 1\nallowed_buckets = ["/proc/self/cwd/files"]\n'
 # Calls with ids, one for each kind of response that a WAL record can hold: the item's number, and ReturnValues.
@@ -57,9 +58,9 @@ def count(client, number, returned, attempt):
 class Site(ExitStack):
     """A scratch directory and the processes in it. Their clocks start at `unix_seconds`, so that no record has expired."""
 
-    def __init__(self, unix_seconds):
+    def __init__(self, unix_seconds, parent=CLIENTS):
         super().__init__()
-        self.path, self.offset = Path(tempfile.mkdtemp(prefix="forebay-stored-", dir=CLIENTS)), int(unix_seconds - time.time())
+        self.path, self.offset = Path(tempfile.mkdtemp(prefix="forebay-stored-", dir=parent)), int(unix_seconds - time.time())
         self.callback(shutil.rmtree, self.path)
         clock = {"LD_PRELOAD": FAKETIME, "FAKETIME": f"{self.offset:+}", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
         self.options = {"cwd": self.path, "env": os.environ | clock, "text": True}
@@ -88,7 +89,10 @@ class Site(ExitStack):
         return (self.path / "log").read_text()
 
     def ready(self, process):
+        timeout = threading.Timer(120, process.kill)
+        timeout.start()
         line = process.stdout.readline()
+        timeout.cancel()
         assert line.startswith("ready "), self.log()
         return dict(field.split("=") for field in line.split()[1:])
 

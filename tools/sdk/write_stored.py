@@ -163,7 +163,8 @@ def removed(site, version, facts):
 
 
 def write(version, case):
-    with Site(UNIX_SECONDS) as site:
+    # A node stores the paths of its drives, which must not name the checkout.
+    with Site(UNIX_SECONDS, "/var/tmp") as site:
         facts = {}
         try:
             folders = case(site, version, facts)
