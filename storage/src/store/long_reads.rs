@@ -111,8 +111,7 @@ impl LongReads<'_> {
         absent.last().copied()
     }
 
-    /// Like [`Store::fetch`], for work that reads many pages at once. The read may wait while
-    /// [other requests go first](crate::store::PageStore::put_requests_first).
+    /// Like [`Store::fetch`], for work that reads many pages at once. The read may wait behind other such reads.
     pub fn fetch_in_bulk(&mut self, page: PageRef, reader: BulkReader) -> PageId {
         self.0.pages.fetch_in_bulk(page, reader, &mut self.0.disk)
     }

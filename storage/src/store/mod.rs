@@ -391,7 +391,7 @@ impl Store {
             self.scrubber.step(now, &mut work, groups, pages, checkpointer, receiver, disk);
             wal.seal(now, &mut work, disk);
             self.marks.step(now, &mut work, wal, checkpointer, disk);
-            pages.bulk_reads.release(pages.requests_first_until.is_some(), disk);
+            pages.bulk_reads.release(disk);
         }
         self.memtable.recent.set_time(now);
         self.marks.persist_rollback(&self.wal, &mut self.disk);

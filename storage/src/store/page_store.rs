@@ -139,7 +139,7 @@ impl PageStore {
     }
 
     /// Call it when a request that does not itself wait for the merge reads a page. A submitted read cannot be
-    /// overtaken, so merges and bulk reads keep few reads in flight for a while.
+    /// overtaken, so merges keep few reads in flight for a while.
     pub fn put_requests_first(&mut self, now: Nanos) {
         self.requests_first_until = Some(now + REQUESTS_FIRST_NANOS);
     }
@@ -223,8 +223,8 @@ impl PageStore {
         reader: BulkReader,
         disk: &mut DiskQueue,
     ) {
-        if self.requests_first_until.is_none() || self.is_unreadable(page) {
-            return self.prefetch(page, disk);
+        if self.is_unreadable(page) {
+            return;
         }
         let op = disk.next_op();
         if let ReadStart::Started(read) = self.cache.begin_read(&page, op) {

@@ -146,14 +146,13 @@ impl Overload {
     pub(super) fn expires(&mut self, caller: Caller, is_held: bool, now: Nanos) -> bool {
         let Some(backlog) = self.tables.get_mut(&caller.table) else { return false };
         let is_held_long = is_held && backlog.hold(now) > self.target_nanos / 2;
-        let (waited_nanos, is_long) = (now.since(caller.arrived_at), backlog.writes > WRITES_MIN);
-        if waited_nanos <= self.target_nanos {
+        if now.since(caller.arrived_at) <= self.target_nanos {
             return false;
         }
-        if is_held_long && is_long {
+        if is_held_long && backlog.writes > WRITES_MIN {
             backlog.overloaded_until = now + OVERLOAD_NANOS;
         }
-        (is_long || waited_nanos > self.target_nanos / 2 * 3) && backlog.refuses(now)
+        backlog.refuses(now)
     }
 
     /// An admitted write has its response. One that was refused says nothing about the shard's speed.
