@@ -1,7 +1,5 @@
 //! `admin heat`: the load of a table and its indexes per partition during the last second.
 
-use std::net::SocketAddr;
-
 use forebay_core::plural::counted;
 use forebay_net::admin::{AdminAnswer, AdminCommand, PartitionHeat, SplitNote};
 use forebay_server::admin_client::heat::{Heat, Partition, merge_reports};
@@ -118,6 +116,8 @@ fn section(kind: &str, heat: &Heat) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use forebay_core::admission::Capacity;
     use forebay_net::admin::TableHeat;
 
