@@ -609,7 +609,7 @@ impl Router {
         }
         if kind != Kind::ErrorReply as u16 {
             self.by_table.count(caller.table, caller.kind, Outcome::Succeeded);
-            self.http.note_success(caller.table, caller.kind);
+            self.http.note_success(caller);
             return self.context.metrics.answered();
         }
         let Ok(reply) = super::keys::message::<ArchivedErrorReply<'_>>(payload) else { return };

@@ -6,7 +6,8 @@
 //! so one hot key does not cost the whole table its writes.
 //!
 //! The connections that carry such writes are *deferred*: each turn serves all others first, and then only a few of
-//! these. Turns therefore stay short, and other clients' requests do not wait in the backlog.
+//! these. Turns therefore stay short, and other clients' requests do not wait in the backlog. If even the refusals exceed
+//! a turn, the thread refuses the oldest requests and reads the newest, whose clients still have time to wait for a shard.
 //!
 //! A client that times out retries on a new connection. If those cost the full price, the thread would never catch up,
 //! and all further requests would time out too. So new connections are deferred as well while any table is throttled.
@@ -14,7 +15,7 @@
 //! A refused request is not authenticated. So it gets the response only if its connection has had one for the same
 //! table, or names an access key that has.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use forebay_client::availability::Outcome;
 use forebay_core::ids::IdMap;
@@ -27,10 +28,12 @@ use crate::machine::{ConnId, Effects};
 use crate::router::Router;
 use crate::router::requests::Caller;
 
-/// The thread has a backlog while more events of deferred connections wait for it.
-const BACKLOG_EVENTS: usize = 128;
-/// The events of deferred connections that one turn handles, besides those beyond [`BACKLOG_EVENTS`].
-const DEFERRED_EVENTS: usize = 16;
+/// The thread has a backlog while more deferred connections wait for it.
+const BACKLOG_POLLS: usize = 128;
+/// The deferred connections that one turn serves as usual.
+const SERVED_POLLS: usize = 16;
+/// The connections beyond [`BACKLOG_POLLS`] that one turn handles besides those. Their writes may be refused.
+const EXCESS_POLLS: usize = 48;
 /// A response is repeated for so long after the last real throttle.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The bound of [`Throttle::excess`] in both directions, so that it reflects only recent writes.
@@ -55,16 +58,18 @@ struct Throttle {
 pub(super) struct LastThrottles(IdMap<u64, Throttle>);
 
 impl Http {
-    /// Whether the connection has written, or may be about to write, to a table whose writes are mostly throttled.
+    /// Queues a connection after an event. It is deferred if it has written, or may be about to write, to a throttled table.
     #[inline]
-    pub(super) fn is_deferred(&mut self, conn: ConnId) -> bool {
-        match self.get(conn).map(|it| (it.throttled_table, it.is_new)) {
-            Some((Some(table), _)) => {
-                self.last_throttles.0.get(&table).is_some_and(|it| it.excess > 0)
-            }
-            Some((None, true)) => self.last_throttles.0.values().any(|it| it.excess > 0),
-            _ => false,
-        }
+    pub(super) fn queue_poll(&mut self, conn: ConnId) {
+        let Some(connection) = self.get(conn).filter(|it| !it.is_queued) else { return };
+        connection.is_queued = true;
+        let is_deferred =
+            match (connection.has_input(), connection.throttled_table, connection.is_new) {
+                (true, Some(table), _) => self.last_throttles.0.contains_key(&table),
+                (true, None, true) => !self.last_throttles.0.is_empty(),
+                _ => false,
+            };
+        if is_deferred { &mut self.deferred } else { &mut self.ready }.push_back(conn);
     }
 
     /// A shard or a token bucket has throttled a request of the connection's call.
@@ -81,12 +86,14 @@ impl Http {
 
     /// A shard has accepted a request.
     #[inline]
-    pub(in crate::router) fn note_success(&mut self, table: u64, kind: Kind) {
-        if !self.last_throttles.0.is_empty()
-            && matches!(kind, Kind::Put | Kind::Update | Kind::Delete)
-            && let Some(throttle) = self.last_throttles.0.get_mut(&table)
+    pub(in crate::router) fn note_success(&mut self, caller: &Caller) {
+        let Some(throttle) = self.last_throttles.0.get_mut(&caller.table) else { return };
+        throttle.excess = (throttle.excess - i32::from(caller.writes_item())).max(-EXCESS_MAX);
+        // Otherwise one hot key would defer a whole pool in the end.
+        if throttle.excess <= 0
+            && let Some(connection) = self.get(caller.conn)
         {
-            throttle.excess = (throttle.excess - 1).max(-EXCESS_MAX);
+            connection.throttled_table = None;
         }
     }
 
@@ -117,20 +124,33 @@ impl Router {
     /// Serves this turn's share of the deferred connections.
     pub(super) fn poll_deferred(&mut self, fx: &mut Effects) {
         self.http.turn_bytes = 0;
-        let mut events = DEFERRED_EVENTS + self.http.deferred.len().saturating_sub(BACKLOG_EVENTS);
-        while events > 0
+        let excess = self.http.deferred.len().saturating_sub(BACKLOG_POLLS);
+        self.http.is_refusing = true;
+        self.poll_some(excess.min(EXCESS_POLLS), VecDeque::pop_front, fx);
+        self.http.is_refusing = false;
+        let pop = if excess > EXCESS_POLLS { VecDeque::pop_back } else { VecDeque::pop_front };
+        self.poll_some(SERVED_POLLS, pop, fx);
+    }
+
+    fn poll_some(
+        &mut self,
+        mut polls: usize,
+        pop: fn(&mut VecDeque<ConnId>) -> Option<ConnId>,
+        fx: &mut Effects,
+    ) {
+        while polls > 0
             && self.http.turn_bytes < TURN_BYTES
-            && let Some(conn) = self.http.deferred.pop_front()
+            && let Some(conn) = pop(&mut self.http.deferred)
         {
             self.poll_connection(conn, fx);
-            events -= 1;
+            polls -= 1;
         }
     }
 
     /// The response to a request that is refused unread, if it is one.
     #[inline]
     pub(super) fn repeat_throttle(&mut self, conn: ConnId, request: &Request) -> Option<Response> {
-        if self.http.deferred.len() <= BACKLOG_EVENTS {
+        if !self.http.is_refusing {
             return None;
         }
         let connection = self.http.get(conn)?;

@@ -57,6 +57,8 @@ pub(super) struct Connection {
     pub(super) is_new: bool,
     /// The hash of the access key id in its first request, unverified.
     pub(super) key_hash: Option<u64>,
+    /// An event has queued it for a poll.
+    pub(super) is_queued: bool,
     is_paused: bool,
 }
 
@@ -76,6 +78,7 @@ impl Connection {
             throttled_table: None,
             is_new: true,
             key_hash: None,
+            is_queued: false,
             is_paused: false,
         }
     }
@@ -109,7 +112,8 @@ impl Connection {
         }
     }
 
-    pub(super) fn sent(&mut self, mut buf: SendBuf, now: Nanos) {
+    /// Returns whether the connection has more to do.
+    pub(super) fn sent(&mut self, mut buf: SendBuf, now: Nanos) -> bool {
         buf.clear();
         match buf.capacity() > KEEP_BYTES {
             true => large_buffers::recycle(buf),
@@ -117,10 +121,11 @@ impl Connection {
         }
         self.work_bytes = 0;
         if let State::Sending { keep_alive } = self.state {
-            // An idle connection that is overdue is closed at the end of the turn.
+            // An idle connection that is overdue is closed at its next poll.
             (self.state, self.deadline) =
                 (State::Idle, if keep_alive { now + IDLE_NANOS } else { now });
         }
+        self.has_input() || self.has_input_ended || self.is_overdue(now)
     }
 
     /// Does what is due. Returns the next request, or a response that ends the connection. Without `has_memory`,
@@ -131,6 +136,7 @@ impl Connection {
         now: Nanos,
         fx: &mut Effects,
     ) -> Option<Result<Request, Response>> {
+        self.is_queued = false;
         let pause = self.is_busy() && self.decoder.buffered_bytes() > READ_AHEAD_BYTES;
         if std::mem::replace(&mut self.is_paused, pause) != pause {
             if pause { &mut fx.pause_receive } else { &mut fx.resume_receive }.push(self.id);

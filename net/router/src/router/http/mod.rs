@@ -85,6 +85,8 @@ pub(super) struct Http {
     ready: VecDeque<ConnId>,
     /// Those that [go last](backlog), because they have been writing to a throttled table.
     deferred: VecDeque<ConnId>,
+    /// Whether the request that is being polled may be refused unread.
+    is_refusing: bool,
     /// Each with its task's index.
     completions: VecDeque<(ConnId, usize, Completion)>,
     /// Large requests to shards that exceed their turn's bytes, each with its caller.
@@ -121,11 +123,6 @@ impl Http {
         Some(result)
     }
 
-    /// The same for an event, after which the connection is polled.
-    fn notify(&mut self, conn: ConnId, event: impl FnOnce(&mut Connection)) -> bool {
-        self.update(conn, event).map(|()| self.ready.push_back(conn)).is_some()
-    }
-
     pub(super) fn owns(&mut self, conn: ConnId) -> bool {
         self.get(conn).is_some()
     }
@@ -147,18 +144,20 @@ impl Http {
 
     pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8]) {
         if self.update(conn, |connection| connection.received(bytes)).is_some() {
-            if self.is_deferred(conn) { &mut self.deferred } else { &mut self.ready }
-                .push_back(conn);
+            self.queue_poll(conn);
         }
     }
 
     pub(super) fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
-        self.notify(conn, |connection| connection.sent(buf, now));
+        if self.update(conn, |connection| connection.sent(buf, now)) == Some(true) {
+            self.queue_poll(conn);
+        }
     }
 
     /// True for an HTTP connection: it still gets the responses to what it has sent.
     pub(super) fn input_ended(&mut self, conn: ConnId) -> bool {
-        self.notify(conn, |connection| connection.has_input_ended = true)
+        let ended = self.update(conn, |connection| connection.has_input_ended = true);
+        ended.map(|()| self.queue_poll(conn)).is_some()
     }
 
     pub(super) fn closed(&mut self, conn: ConnId) {

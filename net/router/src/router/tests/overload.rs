@@ -4,6 +4,9 @@ use super::http::{post, put};
 use super::retry::named;
 use super::world::{MILLI, Overload, World};
 
+/// Of 200 writes that arrive together, 128 may wait, and the first turn reads the newest 16.
+const REFUSED: u64 = 200 - 128 - 16;
+
 #[test]
 fn an_overloaded_shard_throttles_a_put_but_takes_a_batchs_first_item_and_native_writes() {
     let mut world = World::new(1, 3, 1, None);
@@ -79,9 +82,9 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
         world.router.context.metrics.throttled.get() - before
     };
     assert_eq!(refused_unread(&mut world, &requests[..129]), 0);
-    assert_eq!(refused_unread(&mut world, &requests), 200 - 129);
+    assert_eq!(refused_unread(&mut world, &requests), REFUSED);
     // A retry is refused unread only if the attempt before it was.
-    for (number, refused) in [(2, 0), (1, 200 - 129), (2, 200 - 129), (3, 200 - 129), (5, 0)] {
+    for (number, refused) in [(2, 0), (1, REFUSED), (2, REFUSED), (3, REFUSED), (5, 0)] {
         let attempt =
             |(conn, id): (&_, u64)| (*conn, named(invalid("PutItem", "users"), id, number));
         let attempts = Vec::from_iter(writers.iter().zip(0..).map(attempt));
@@ -93,6 +96,33 @@ fn with_a_backlog_a_throttled_tables_writes_are_refused_unread_but_nothing_else(
     (0..64).for_each(|id| world.put(id, "native"));
     world.run_until_answered(0..64);
     assert_eq!(refused_unread(&mut world, &requests), 0);
+}
+
+#[test]
+fn a_turn_serves_other_clients_and_only_the_oldest_and_newest_of_a_long_backlog() {
+    for is_mostly_throttled in [true, false] {
+        let mut world = World::new(1, 3, 1, None);
+        let conns = Vec::from_iter((0..=1_000).map(|_| world.connect_http()));
+        let invalid = post("PutItem", r#"{"TableName":"users"}"#);
+        world.overload = Some(Overload::Sheds);
+        world.send_http(conns[1_000], invalid.clone());
+        conns[..1_000].iter().for_each(|it| world.send_http(*it, put("users", 1)));
+        world.run_for(50 * MILLI);
+        assert!(conns.iter().all(|it| world.take_statuses(*it) == [400]));
+        if !is_mostly_throttled {
+            world.overload = None;
+            (0..64).for_each(|id| world.put(id, "native"));
+            world.run_until_answered(0..64);
+        }
+
+        world.send_http_at_once(&Vec::from_iter(conns.iter().map(|it| (*it, invalid.clone()))));
+        let answered = |world: &mut World| {
+            Vec::from_iter((0..conns.len()).filter(|at| world.take_statuses(conns[*at]) == [400]))
+        };
+        assert_eq!(answered(&mut world), Vec::from_iter((0..48).chain(984..=1_000)));
+        world.run_for(MILLI);
+        assert_eq!(answered(&mut world), Vec::from_iter(48..984));
+    }
 }
 
 #[test]
@@ -108,7 +138,7 @@ fn writes_on_new_connections_are_refused_unread_only_if_their_access_key_was_thr
     world.send_http(first, with_key("WRITER", put("users", 1)));
     world.run_for(50 * MILLI);
     assert_eq!(world.take_statuses(first), [400]);
-    for (pool, (id, refused)) in pools.iter().zip([("STRANGER", 0), ("WRITER", 200 - 129)]) {
+    for (pool, (id, refused)) in pools.iter().zip([("STRANGER", 0), ("WRITER", REFUSED)]) {
         let invalid = with_key(id, post("PutItem", r#"{"TableName":"users"}"#));
         let before = world.router.context.metrics.throttled.get();
         world.send_http_at_once(&Vec::from_iter(pool.iter().map(|it| (*it, invalid.clone()))));
