@@ -228,7 +228,7 @@ pub struct NodeConfig {
     pub split_bytes: u64,
     /// Partitions that use more than their part are divided; otherwise only where an operator asks.
     pub split_by_load: bool,
-    /// An overloaded shard refuses the DynamoDB API's writes that would wait longer than this.
+    /// An overloaded shard refuses the DynamoDB API's writes that would take longer than this.
     pub write_queue_millis: u32,
     /// The least time between two deliveries to a global index.
     pub index_linger_millis: u32,

@@ -109,7 +109,7 @@ memory = "auto"
 # On-demand tables need this to grow. If it is false, the default, `forebay admin heat` only shows the split.
 split_by_load = true
 
-# An overloaded shard throttles the DynamoDB API's writes that would wait longer than this. Keep it at about half of
+# An overloaded shard throttles the DynamoDB API's writes that would take longer than this. Keep it at about half of
 # your applications' timeout.
 # write_queue_milliseconds = 500
 

@@ -114,7 +114,7 @@ impl Caller {
     /// Ends a wait. The shard's clock stands still while a request runs, so this wait is all of the request's time that
     /// no earlier wait has had.
     #[inline]
-    pub(super) fn end_wait(&mut self, stage: Stage, now: Nanos) {
+    pub(in crate::shard) fn end_wait(&mut self, stage: Stage, now: Nanos) {
         let total_micros = now.since(self.arrived_at) / Nanos::PER_MICRO;
         let own = self.waited[stage as usize].get();
         let others = self.waited.iter().map(|it| it.get()).sum::<u64>() - own;
@@ -124,6 +124,11 @@ impl Caller {
     #[inline]
     pub(super) fn has_waited(self) -> bool {
         self.waited != [Micros(0); _]
+    }
+
+    #[inline]
+    pub(in crate::shard) fn waited_nanos(self, stage: Stage) -> u64 {
+        self.waited[stage as usize].get() * Nanos::PER_MICRO
     }
 
     /// Each stage in which the request has waited, with that time in nanoseconds.

@@ -2,8 +2,8 @@
 //!
 //! A queue absorbs bursts, and slows a loader with bounded concurrency. But applications that write faster than the shard
 //! for long would fill any queue, time out, and send their writes again. So a table counts as *overloaded* once its writes
-//! in flight keep growing beyond what the shard completes in the target time. Further writes are then refused on arrival,
-//! and so are those that have waited for the whole target.
+//! in flight keep growing beyond what the shard completes in the target time. Further writes are then refused on arrival.
+//! A queued write is refused once too little of the target is left for its page reads and its quorum.
 //!
 //! This applies only to the writes that a router [marks](crate::shedding::SHEDDABLE). An election or a pause of the
 //! process is no overload, because the queue shrinks as soon as the shard serves again.
@@ -13,6 +13,7 @@ use std::ops::Range;
 use forebay_core::ids::IdMap;
 use forebay_core::time::Nanos;
 
+use crate::metrics::Stage;
 use crate::shard::Caller;
 
 /// The default target.
@@ -26,12 +27,20 @@ const GROWING_INTERVALS: u32 = 2;
 /// In each of those, writes must wait for this part of the target on average. That excludes one partition's election
 /// while the table's other partitions serve.
 const WAIT_PART: u64 = 4;
+/// A write may queue for this part of the target, however long its other stages take.
+const QUEUE_PART_MIN: u64 = 4;
 /// The completion rate is averaged over about this time.
 const AVERAGED_NANOS: f64 = 400e6;
-/// An overload ends so long after the last refusal.
-const OVERLOAD_NANOS: u64 = Nanos::PER_SECOND;
+/// An overload ends so long after the last refusal beyond [`WRITES_MIN`]. While a brake holds all writes, routers send
+/// only a few, so the overload must outlast such a hold.
+const OVERLOAD_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// A hold has ended if no check has seen it for so long.
 const HOLD_GAP_NANOS: u64 = 200 * Nanos::PER_MILLI;
+
+/// A write's time so far in the stages in which it cannot be refused.
+fn service_nanos(caller: Caller) -> u64 {
+    caller.waited_nanos(Stage::PageRead) + caller.waited_nanos(Stage::Quorum)
+}
 
 #[derive(Debug)]
 struct Interval {
@@ -39,6 +48,7 @@ struct Interval {
     writes_at_begin: u32,
     completed: u64,
     waited_nanos: u64,
+    service_nanos_max: u64,
 }
 
 /// One table's sheddable writes in flight.
@@ -46,8 +56,10 @@ struct Interval {
 struct Backlog {
     writes: u32,
     interval: Interval,
-    /// Completions for each nanosecond; None during the first interval.
+    /// Completions for each nanosecond; None during the first two intervals.
     rate: Option<f64>,
+    /// The longest recent [`service_nanos`]. It decays like the rate.
+    service_nanos_max: u64,
     growing_intervals: u32,
     overloaded_until: Nanos,
     /// The latest time during which a brake or the pacer has held writes without a break.
@@ -56,7 +68,7 @@ struct Backlog {
 
 impl Interval {
     fn new(began_at: Nanos, writes_at_begin: u32) -> Interval {
-        Interval { began_at, writes_at_begin, completed: 0, waited_nanos: 0 }
+        Interval { began_at, writes_at_begin, completed: 0, waited_nanos: 0, service_nanos_max: 0 }
     }
 }
 
@@ -67,6 +79,7 @@ impl Backlog {
             writes: 0,
             interval,
             rate: None,
+            service_nanos_max: 0,
             growing_intervals: 0,
             overloaded_until: now,
             held: now..now,
@@ -77,10 +90,11 @@ impl Backlog {
         self.writes >= WRITES_MIN.max((self.rate.unwrap_or(0.0) * target_nanos as f64) as u32)
     }
 
-    /// Whether the table is overloaded. If so, a refusal follows, which prolongs that.
-    fn refuses(&mut self, now: Nanos) -> bool {
+    /// Whether the table is overloaded, with so many writes in flight. If so, a refusal follows. A loader's refusals must not
+    /// prolong the overload, or it would last as long as the loader runs.
+    fn refuses(&mut self, writes: u32, now: Nanos) -> bool {
         let is_overloaded = now < self.overloaded_until;
-        if is_overloaded {
+        if is_overloaded && writes > WRITES_MIN {
             self.overloaded_until = now + OVERLOAD_NANOS;
         }
         is_overloaded
@@ -93,16 +107,23 @@ impl Backlog {
         now.since(self.held.start)
     }
 
-    fn complete(&mut self, waited_nanos: u64, target_nanos: u64, now: Nanos) {
+    fn complete(&mut self, caller: Caller, target_nanos: u64, now: Nanos) {
+        self.interval.service_nanos_max =
+            self.interval.service_nanos_max.max(service_nanos(caller));
         self.interval.completed += 1;
-        self.interval.waited_nanos += waited_nanos;
+        self.interval.waited_nanos += now.since(caller.arrived_at);
         if now.since(self.interval.began_at) < INTERVAL_NANOS {
             return;
         }
         let ended = std::mem::replace(&mut self.interval, Interval::new(now, self.writes));
         let nanos = now.since(ended.began_at) as f64;
         let (rate, weight) = (ended.completed as f64 / nanos, nanos / (nanos + AVERAGED_NANOS));
-        self.rate = Some(self.rate.map_or(rate, |old| old + weight * (rate - old)));
+        // The first interval includes the wait for the first quorum.
+        if ended.writes_at_begin > 0 {
+            self.rate = Some(self.rate.map_or(rate, |old| old + weight * (rate - old)));
+        }
+        let decayed_nanos = (self.service_nanos_max as f64 * (1.0 - weight)) as u64;
+        self.service_nanos_max = ended.service_nanos_max.max(decayed_nanos);
         let is_growing = self.writes > ended.writes_at_begin
             && self.is_full(target_nanos)
             && ended.waited_nanos / ended.completed >= target_nanos / WAIT_PART;
@@ -119,7 +140,7 @@ pub(in crate::shard) struct Overload {
     pub(in crate::shard) target_nanos: u64,
     /// When the queues are next checked for [expired](super::expiry) writes.
     pub(super) check_at: Nanos,
-    /// None of them is empty.
+    /// An empty one stays only if its table was overloaded.
     tables: IdMap<u64, Backlog>,
 }
 
@@ -134,7 +155,8 @@ impl Overload {
     /// Counts an arriving write until [`Overload::end`], unless it is to be refused.
     pub(in crate::shard) fn admit(&mut self, table: u64, now: Nanos) -> bool {
         let backlog = self.tables.entry(table).or_insert_with(|| Backlog::new(now));
-        let is_admitted = !(backlog.is_full(self.target_nanos) && backlog.refuses(now));
+        let is_admitted =
+            !(backlog.is_full(self.target_nanos) && backlog.refuses(backlog.writes + 1, now));
         backlog.writes += u32::from(is_admitted);
         is_admitted
     }
@@ -146,29 +168,35 @@ impl Overload {
     pub(super) fn expires(&mut self, caller: Caller, is_held: bool, now: Nanos) -> bool {
         let Some(backlog) = self.tables.get_mut(&caller.table) else { return false };
         let is_held_long = is_held && backlog.hold(now) > self.target_nanos / 2;
-        if now.since(caller.arrived_at) <= self.target_nanos {
-            return false;
-        }
-        if is_held_long && backlog.writes > WRITES_MIN {
+        let waited_nanos = now.since(caller.arrived_at);
+        if is_held_long && waited_nanos > self.target_nanos && backlog.writes > WRITES_MIN {
             backlog.overloaded_until = now + OVERLOAD_NANOS;
         }
-        backlog.refuses(now)
+        let left_nanos = backlog.service_nanos_max.saturating_sub(service_nanos(caller));
+        waited_nanos > self.target_nanos / QUEUE_PART_MIN
+            && waited_nanos + left_nanos > self.target_nanos
+            && backlog.refuses(backlog.writes, now)
     }
 
     /// An admitted write has its response. One that was refused says nothing about the shard's speed.
     pub(in crate::shard) fn end(&mut self, caller: Caller, is_refused: bool, now: Nanos) {
         let Some(backlog) = self.tables.get_mut(&caller.table) else { return };
         backlog.writes -= 1;
-        if backlog.writes == 0 {
+        if backlog.writes == 0 && now >= backlog.overloaded_until {
             self.tables.remove(&caller.table);
         } else if !is_refused {
-            backlog.complete(now.since(caller.arrived_at), self.target_nanos, now);
+            backlog.complete(caller, self.target_nanos, now);
         }
     }
 
     /// Whether no admitted write is without its response.
     pub(in crate::shard) fn is_empty(&self) -> bool {
-        self.tables.is_empty()
+        self.tables.values().all(|it| it.writes == 0)
+    }
+
+    /// Forgets the tables that have had no write since their overload.
+    pub(super) fn forget_idle(&mut self, now: Nanos) {
+        self.tables.retain(|_, it| it.writes > 0 || now < it.overloaded_until);
     }
 }
 
@@ -185,6 +213,9 @@ mod tests {
         overload: Overload,
         queue: VecDeque<Caller>,
         now: Nanos,
+        /// Served writes, and when each has its quorum.
+        proposed: VecDeque<(Nanos, Caller)>,
+        quorum_millis: u64,
         served: u64,
         refused: u64,
         wait_millis_max: u64,
@@ -206,12 +237,21 @@ mod tests {
             self.now = self.now + Nanos::PER_MILLI;
             let end = self.served + writes;
             while self.served < end
-                && let Some(caller) = self.queue.pop_front()
+                && let Some(mut caller) = self.queue.pop_front()
             {
-                let is_refused = self.overload.expires(caller, false, self.now);
-                self.overload.end(caller, is_refused, self.now);
-                self.refused += u64::from(is_refused);
-                self.served += u64::from(!is_refused);
+                caller.end_wait(Stage::Pacer, self.now);
+                if self.overload.expires(caller, false, self.now) {
+                    self.overload.end(caller, true, self.now);
+                    self.refused += 1;
+                } else {
+                    let chosen_at = self.now + self.quorum_millis * Nanos::PER_MILLI;
+                    self.proposed.push_back((chosen_at, caller));
+                    self.served += 1;
+                }
+            }
+            while let Some((_, mut caller)) = self.proposed.pop_front_if(|it| it.0 <= self.now) {
+                caller.end_wait(Stage::Quorum, self.now);
+                self.overload.end(caller, false, self.now);
                 let millis = self.now.since(caller.arrived_at) / Nanos::PER_MILLI;
                 self.wait_millis_max = self.wait_millis_max.max(millis);
             }
@@ -227,11 +267,12 @@ mod tests {
 
     #[test]
     fn at_any_overload_writes_wait_about_the_target_and_the_shard_stays_busy() {
-        for arrivals in [11, 20, 50, 200] {
-            let mut model = Model::default();
+        for (arrivals, quorum_millis) in [(11, 0), (20, 0), (50, 0), (200, 0), (20, 300)] {
+            let mut model = Model { quorum_millis, ..Model::default() };
             model.run(10_000, arrivals, 10);
             assert_eq!(model.served, 100_000, "{arrivals} a millisecond");
             assert!(model.wait_millis_max < 600, "{arrivals}: {} ms", model.wait_millis_max);
+            model.quorum_millis = 0;
             model.run(2_000, 4, 10);
             assert!(model.overload.is_empty());
         }
@@ -246,6 +287,34 @@ mod tests {
             model.serve(u64::from(millis % 10 == 0));
         }
         assert!(model.refused == 0 && model.wait_millis_max > 2_000);
+    }
+
+    #[test]
+    fn an_overload_ends_although_a_slow_loader_goes_on() {
+        let mut model = Model::default();
+        model.run(2_000, 5, 1);
+        let refused = [0, 1].map(|_| {
+            for millis in 0..6_000 {
+                model.arrive((WRITES_MIN as usize).saturating_sub(model.queue.len()));
+                model.serve(u64::from(millis % 4 == 0));
+            }
+            std::mem::take(&mut model.refused)
+        });
+        assert!(refused[0] > 0 && refused[1] == 0, "{refused:?}");
+    }
+
+    #[test]
+    fn a_few_held_writes_expire_only_soon_after_an_overload() {
+        let expires = [2_000, 6_000].map(|idle_millis| {
+            let mut model = Model::default();
+            model.run(2_000, 5, 1);
+            model.run(idle_millis, 0, 1);
+            model.overload.forget_idle(model.now);
+            model.arrive(1);
+            model.run(600, 0, 0);
+            model.overload.expires(model.queue[0], true, model.now)
+        });
+        assert_eq!(expires, [true, false]);
     }
 
     #[test]
