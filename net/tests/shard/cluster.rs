@@ -63,6 +63,8 @@ pub(crate) struct Node {
     pub(crate) stopped: bool,
     /// Nothing on its log completes.
     pub(crate) log_hangs: bool,
+    /// The same for its pages.
+    pub(crate) pages_hang: bool,
     /// The time that the lease check at the end of a turn reads. At 0, no lease expires during a turn.
     pub(crate) turn_end_nanos: Arc<AtomicU64>,
     pub(crate) metrics: Option<Arc<ShardMetrics>>,
@@ -115,6 +117,7 @@ impl Cluster {
             incarnations: 0,
             stopped: false,
             log_hangs: false,
+            pages_hang: false,
             turn_end_nanos: Arc::default(),
             metrics: None,
         };
@@ -288,7 +291,12 @@ impl Cluster {
         let Some(shard) = node.shard.as_mut().filter(|_| !node.stopped) else { return };
         let ops: Vec<OpId> = node.disk.in_flight().collect();
         for op in ops {
-            if !(node.log_hangs && node.disk.file_of(op) == Some(ShardFile::Log)) {
+            let hangs = match node.disk.file_of(op) {
+                Some(ShardFile::Log) => node.log_hangs,
+                Some(ShardFile::Pages) => node.pages_hang,
+                _ => false,
+            };
+            if !hangs {
                 shard.disk_done(node.disk.complete(op).expect("it is in flight"), now);
             }
         }
@@ -369,6 +377,14 @@ impl Cluster {
         self.send(place, &bytes)
     }
 
+    /// Sends frames to a running node on a new wire, and returns the wire.
+    pub(crate) fn connect_and_send(&mut self, place: usize, frames: &[u8]) -> u64 {
+        let conn = self.opens(place, 0, None);
+        let id = self.wire([End::Node(place, conn), End::Test]);
+        self.wires.get_mut(&id).expect("just made").to[0].extend_from_slice(frames);
+        id
+    }
+
     /// Sends frames to a running node at once, and waits for one response.
     pub(crate) fn send(&mut self, place: usize, frames: &[u8]) -> Option<(Kind, Vec<u8>)> {
         self.send_and(place, frames, |_| {})
@@ -381,9 +397,7 @@ impl Cluster {
         frames: &[u8],
         meanwhile: impl FnOnce(&mut Cluster),
     ) -> Option<(Kind, Vec<u8>)> {
-        let conn = self.opens(place, 0, None);
-        let id = self.wire([End::Node(place, conn), End::Test]);
-        self.wires.get_mut(&id).expect("just made").to[0].extend_from_slice(frames);
+        let id = self.connect_and_send(place, frames);
         (self.answer, self.inbox) = (None, Inbox::default());
         meanwhile(self);
         for _ in 0..1000 {

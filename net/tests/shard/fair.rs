@@ -2,7 +2,11 @@
 
 use forebay_core::derived::{family_of, index_table_name, stream_table_name};
 use forebay_core::time::Nanos;
+use forebay_net::frame;
+use forebay_net::machine::SendBuf;
+use forebay_net::metrics::Stage;
 
+use crate::cluster::Cluster;
 use crate::requests::{bytes, get, item, key, put};
 use crate::shell::{Client, Reply, Sim, SimConfig};
 
@@ -127,6 +131,36 @@ fn tables_share_the_merge_rate_equally_whatever_their_writes_in_flight() {
         (1_000..10_000).contains(&deep) && deep.abs_diff(shallow) < deep / 10,
         "{deep} to {shallow}"
     );
+}
+
+#[test]
+fn the_slowest_shard_gives_a_third_of_its_rate_to_the_partitions_that_it_leads() {
+    let mut cluster = Cluster::new(4, &[0, 1, 2], 3);
+    let table = cluster.create_table("busy", 3).id.0;
+    cluster.millis(2_000);
+    let mut frames = SendBuf::new();
+    for id in 1..9_000 {
+        frame::append(
+            &mut frames,
+            id,
+            &put(table, &bytes(&item(&id.to_string(), "x".repeat(900)))),
+        );
+    }
+    // Each node takes the writes of the partitions that it leads.
+    (0..3).for_each(|place| _ = cluster.connect_and_send(place, &frames));
+    let [before, after] = [250, 1_000].map(|steps| {
+        for step in 0..steps {
+            cluster.nodes[0].pages_hang = step % 25 != 0;
+            cluster.step();
+        }
+        [0, 1, 2].map(|place| {
+            let metrics = cluster.nodes[place].metrics.as_ref().unwrap();
+            metrics.timings.of(Stage::Quorum).snapshot().len()
+        })
+    });
+    let writes = [0, 1, 2].map(|place| after[place] - before[place]);
+    assert!(after.iter().all(|it| *it < 2_500), "a leader has run out of writes: {after:?}");
+    assert!((25..45).contains(&(100 * writes[0] / writes.iter().sum::<u64>())), "{writes:?}");
 }
 
 #[test]

@@ -10,6 +10,8 @@ use super::clients::{Operation, Pace, Stream, Tally};
 
 const ITEMS: u64 = 20_000;
 const OTHER_ITEMS: u64 = 500;
+/// Latency must be normal so long after an overload.
+const RECOVERY_SECONDS: u64 = 5;
 
 fn puts(pace: Pace) -> Stream {
     Stream { table: TABLE, operation: Operation::Put, keys: ITEMS, pace }
@@ -127,7 +129,7 @@ impl Bench {
         );
         let lag_millis = over.lag_micros_max / 1_000;
         findings.require(lag_millis < 5_000, format!("{times} × peak: a lag of {lag_millis} ms"));
-        self.offer_for(5, peak * 2 / 5);
+        self.offer_for(RECOVERY_SECONDS, peak * 2 / 5);
         let after = self.offer_for(3, peak * 2 / 5);
         for (what, tally, calm) in [
             ("the other table's Gets", &over.other_gets, &calm.other_gets),
@@ -151,7 +153,8 @@ fn latency_stays_flat_through_a_backfill_and_overload() {
     bench.backfill(&mut findings);
     let peak = bench.peak(&mut findings);
 
-    bench.offer_for(1, peak * 4 / 5);
+    // The closed loop was an overload too: writes are paced until the slowest follower has caught up.
+    bench.offer_for(RECOVERY_SECONDS, peak * 4 / 5);
     let Period { heavy, stalls, .. } = bench.offer_for(4, peak * 4 / 5);
     findings.require(
         stalls * 50 <= heavy.successes,
