@@ -11,7 +11,6 @@ use crate::findings::Finding;
 use crate::folders::TableFolder;
 use crate::format::json;
 use crate::layout::{Folder, Name};
-use crate::store::DELETIONS_MAX;
 use crate::timeline::Timeline;
 use crate::work::Work;
 
@@ -102,7 +101,7 @@ impl Archive {
                 .map_ok(
                     |(name, _)| async move { self.store.delete(&table.hourly(folder, name)).await },
                 )
-                .try_buffered(DELETIONS_MAX)
+                .try_buffered(self.store.deletions_max())
                 .try_collect::<()>()
                 .await?;
         }

@@ -249,9 +249,13 @@ impl CheckedStore {
         self.request(path, || self.objects.delete(path)).await
     }
 
+    pub(crate) fn deletions_max(&self) -> usize {
+        self.objects.deletions_max()
+    }
+
     pub(crate) async fn delete_all(&self, paths: Vec<String>) -> Result<(), Error> {
         let deletions = stream::iter(&paths).map(|path| self.delete(path));
-        deletions.buffered(REQUESTS_MAX).try_collect().await
+        deletions.buffered(REQUESTS_MAX.min(self.deletions_max())).try_collect().await
     }
 
     /// Deletes the objects directly in `folder`.
@@ -286,7 +290,7 @@ impl CheckedStore {
                 continue;
             }
             let deletions = stream::iter(&objects).map(|path| self.delete(path));
-            deletions.buffer_unordered(DELETIONS_MAX).try_collect::<()>().await?;
+            deletions.buffer_unordered(self.deletions_max()).try_collect::<()>().await?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Tests that need no cluster. Those with a model cluster are in `forebay_services::archiver`.
 
+mod deletions;
 mod encryption;
 mod formats;
 mod s3;

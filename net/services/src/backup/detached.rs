@@ -11,18 +11,22 @@ type Request = Box<dyn FnOnce(Bucket) + Send>;
 type Response<'a, T> = LocalBoxFuture<'a, Result<T, ObjectError>>;
 
 /// Dropping it ends the thread and its requests.
-pub(super) struct Detached(mpsc::UnboundedSender<Request>);
+pub(super) struct Detached {
+    sender: mpsc::UnboundedSender<Request>,
+    deletions_max: usize,
+}
 
 impl Detached {
     pub(super) fn start(bucket: Bucket) -> io::Result<Detached> {
         let (sender, mut requests) = mpsc::unbounded_channel::<Request>();
+        let deletions_max = bucket.deletions_max();
         let serve = async move {
             while let Some(request) = requests.recv().await {
                 request(bucket.clone());
             }
         };
         std::thread::Builder::new().name("archive-io".to_owned()).spawn(|| block_on(serve))?;
-        Ok(Detached(sender))
+        Ok(Detached { sender, deletions_max })
     }
 
     fn send<T: Send + 'static>(
@@ -32,7 +36,7 @@ impl Detached {
     ) -> Response<'_, T> {
         let (path, (sender, receiver)) = (path.to_owned(), oneshot::channel());
         Box::pin(async move {
-            let _ = self.0.send(Box::new(move |bucket| {
+            let _ = self.sender.send(Box::new(move |bucket| {
                 tokio::task::spawn_local(async move {
                     drop(sender.send(request(&bucket, &path).await))
                 });
@@ -66,5 +70,9 @@ impl Objects for Detached {
 
     fn delete<'a>(&'a self, path: &'a str) -> Response<'a, ()> {
         self.send(path, Objects::delete)
+    }
+
+    fn deletions_max(&self) -> usize {
+        self.deletions_max
     }
 }

@@ -72,6 +72,11 @@ pub trait Objects {
     /// Deletes an object. It succeeds if there is none.
     fn delete<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<(), ObjectError>>;
 
+    /// The deletions that one task may have in flight.
+    fn deletions_max(&self) -> usize {
+        crate::store::DELETIONS_MAX
+    }
+
     /// Deletes objects with few requests. After false, the caller must delete them one by one.
     fn delete_in_bulk<'a>(&'a self, _paths: &'a [String]) -> LocalBoxFuture<'a, bool> {
         Box::pin(async { false })
