@@ -30,7 +30,6 @@ impl Shard {
             return;
         }
         let overload = &mut self.requests.overload;
-        overload.forget_idle(now);
         let pause_nanos = overload.target_nanos / CHECKS_PER_TARGET;
         overload.check_at = now + pause_nanos.clamp(CHECK_NANOS_MIN, CHECK_NANOS_MAX);
         let lanes = self.requests.waiting.lanes().filter(|it| it.class == Class::Client);

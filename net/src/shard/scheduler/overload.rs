@@ -86,6 +86,10 @@ impl Backlog {
         }
     }
 
+    fn is_over(&self, now: Nanos) -> bool {
+        self.writes == 0 && now >= self.overloaded_until
+    }
+
     fn is_full(&self, target_nanos: u64) -> bool {
         self.writes >= WRITES_MIN.max((self.rate.unwrap_or(0.0) * target_nanos as f64) as u32)
     }
@@ -140,7 +144,7 @@ pub(in crate::shard) struct Overload {
     pub(in crate::shard) target_nanos: u64,
     /// When the queues are next checked for [expired](super::expiry) writes.
     pub(super) check_at: Nanos,
-    /// An empty one stays only if its table was overloaded.
+    /// One that empties during an overload stays until its table's next write.
     tables: IdMap<u64, Backlog>,
 }
 
@@ -155,6 +159,9 @@ impl Overload {
     /// Counts an arriving write until [`Overload::end`], unless it is to be refused.
     pub(in crate::shard) fn admit(&mut self, table: u64, now: Nanos) -> bool {
         let backlog = self.tables.entry(table).or_insert_with(|| Backlog::new(now));
+        if backlog.is_over(now) {
+            *backlog = Backlog::new(now);
+        }
         let is_admitted =
             !(backlog.is_full(self.target_nanos) && backlog.refuses(backlog.writes + 1, now));
         backlog.writes += u32::from(is_admitted);
@@ -182,7 +189,7 @@ impl Overload {
     pub(in crate::shard) fn end(&mut self, caller: Caller, is_refused: bool, now: Nanos) {
         let Some(backlog) = self.tables.get_mut(&caller.table) else { return };
         backlog.writes -= 1;
-        if backlog.writes == 0 && now >= backlog.overloaded_until {
+        if backlog.is_over(now) {
             self.tables.remove(&caller.table);
         } else if !is_refused {
             backlog.complete(caller, self.target_nanos, now);
@@ -192,11 +199,6 @@ impl Overload {
     /// Whether no admitted write is without its response.
     pub(in crate::shard) fn is_empty(&self) -> bool {
         self.tables.values().all(|it| it.writes == 0)
-    }
-
-    /// Forgets the tables that have had no write since their overload.
-    pub(super) fn forget_idle(&mut self, now: Nanos) {
-        self.tables.retain(|_, it| it.writes > 0 || now < it.overloaded_until);
     }
 }
 
@@ -309,7 +311,6 @@ mod tests {
             let mut model = Model::default();
             model.run(2_000, 5, 1);
             model.run(idle_millis, 0, 1);
-            model.overload.forget_idle(model.now);
             model.arrive(1);
             model.run(600, 0, 0);
             model.overload.expires(model.queue[0], true, model.now)
