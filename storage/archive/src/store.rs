@@ -12,13 +12,11 @@ use crate::error::Error;
 use crate::format::{FormatError, Keys, json};
 use crate::layout::Name;
 use crate::objects::retries::Retries;
-use crate::objects::{Entry, ObjectError, Objects, PAGE_ENTRIES};
+use crate::objects::{DELETIONS_MAX, Entry, ObjectError, Objects, PAGE_ENTRIES};
 use crate::runtime::Runtime;
 
 /// Requests that one task has in flight, to hide the store's latency.
 pub(crate) const REQUESTS_MAX: usize = 8;
-/// Deletions that one task has in flight. They hold no memory, so there can be more of them.
-pub(crate) const DELETIONS_MAX: usize = 64;
 /// A request costs about as much as transferring this many bytes.
 pub(crate) const REQUEST_COST_BYTES: u64 = 16 << 10;
 /// Versions that [`CheckedStore::prune`] keeps, so that a corrupt one has a substitute.

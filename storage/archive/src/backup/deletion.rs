@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use super::{BEGUN, Backups, COMPLETE, PINNED, check_id, chunks_folder, path};
 use crate::error::{Error, time};
 use crate::layout::ClusterId;
+use crate::objects::DELETIONS_MAX;
 use crate::owner::Owner;
-use crate::store::DELETIONS_MAX;
 
 /// After this time, a cancelled backup's tasks have stopped writing, and a deletion has removed the manifests or failed.
 const SETTLED_MICROS: u64 = 60_000_000;

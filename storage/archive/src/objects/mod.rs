@@ -12,6 +12,8 @@ pub use traffic::TrafficCounter;
 
 /// The most entries that one request to S3 lists.
 pub const PAGE_ENTRIES: usize = 1000;
+/// Deletions that one task has in flight. They hold no memory, so there can be many.
+pub(crate) const DELETIONS_MAX: usize = 64;
 
 /// Why an operation on the object store failed. A put or delete may have taken effect nevertheless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +76,7 @@ pub trait Objects {
 
     /// The deletions that one task may have in flight.
     fn deletions_max(&self) -> usize {
-        crate::store::DELETIONS_MAX
+        DELETIONS_MAX
     }
 
     /// Deletes objects with few requests. After false, the caller must delete them one by one.

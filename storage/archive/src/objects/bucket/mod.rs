@@ -395,7 +395,7 @@ impl Objects for Bucket {
 
     /// A file system may discard a deleted file's blocks at once. A WAL on that device would wait for all such discards.
     fn deletions_max(&self) -> usize {
-        if self.directory.is_some() { 1 } else { crate::store::DELETIONS_MAX }
+        if self.directory.is_some() { 1 } else { super::DELETIONS_MAX }
     }
 
     fn delete_in_bulk<'a>(&'a self, paths: &'a [String]) -> LocalBoxFuture<'a, bool> {
