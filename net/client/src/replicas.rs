@@ -101,6 +101,7 @@ impl Table {
     }
 
     /// Begins to compare the table with a region's replica. [`ReplicaDescription::verified_at`] is None until that ends.
+    /// If it is None already, the comparison under way continues instead.
     pub async fn verify_replica(&self, region: &str) -> Result<(), ClientError> {
         self.change_replica(ReplicaAction::Verify, region).await
     }

@@ -519,7 +519,8 @@ impl<'a> Overseer<'a> {
         let (client, replicas) = (self.client, replicas.ok_or(ClusterError::Stale)?);
         let (table, remote) = (replicas.regions.table, self.remotes.get(client, &region)?);
         // The findings for an operator's earlier request must not answer this one.
-        if pass.follows == 0 {
+        let follows = pass.follows;
+        if follows == 0 {
             pass.follows = client.runtime.random();
         }
         let order = || {
@@ -533,7 +534,10 @@ impl<'a> Overseer<'a> {
                 .await?;
         let own = client.survey(&[table], |found| cover_all(found)).await;
         let its = remote.survey(&[pass.target], |found| cover_all(found)).await;
-        if !cover_all(&own) || !cover_all(&its) {
+        // Nor must this pass answer a request that has arrived since it began.
+        let peer = self.replicas(&table_name).and_then(|mut it| it.peers.remove(&region));
+        let is_superseded = peer.map_or(0, |it| it.verified_micros) != follows;
+        if is_superseded || !cover_all(&own) || !cover_all(&its) {
             return Err(ClusterError::Stale);
         }
         let coverage = Coverage {

@@ -121,6 +121,8 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
             }
             Command::List { .. } => show(&table, &table.replicas().await.map_err(failed)?),
             Command::Verify { .. } => {
+                // A request would join such a comparison, which may have read the table before the latest writes.
+                wait_for(&table, "finishing an earlier comparison with", is_comparing).await?;
                 verify(&table, &format!("run `forebay replicas repair {}`", table.name())).await?
             }
             Command::Repair { trust, restore_missing, .. } => {
@@ -199,12 +201,15 @@ async fn is_deleted(table: &Table) -> bool {
     }
 }
 
+fn is_comparing(replica: &ReplicaDescription) -> bool {
+    !replica.is_local && replica.verified_at.is_none()
+}
+
 async fn verify(table: &Table, advice: &str) -> Result<(), Failure> {
     for peer in table.replicas().await.map_err(failed)?.iter().filter(|it| !it.is_local) {
         table.verify_replica(&peer.region).await.map_err(failed)?;
     }
-    let replicas =
-        wait_for(table, "comparing with", |it| !it.is_local && it.verified_at.is_none()).await?;
+    let replicas = wait_for(table, "comparing with", is_comparing).await?;
     show(table, &replicas);
     if replicas.iter().any(|it| it.differences > 0) {
         return Err(Failure::new(Exit::Damage, format!("the replicas differ; {advice}")));
