@@ -75,4 +75,11 @@ impl Objects for Detached {
     fn deletions_max(&self) -> usize {
         self.deletions_max
     }
+
+    fn delete_in_bulk<'a>(&'a self, paths: &'a [String]) -> LocalBoxFuture<'a, bool> {
+        let paths = paths.to_vec();
+        let is_deleted = self
+            .send("", |bucket, _| Box::pin(async move { Ok(bucket.delete_in_bulk(&paths).await) }));
+        Box::pin(async { is_deleted.await.unwrap_or(false) })
+    }
 }

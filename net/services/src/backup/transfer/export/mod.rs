@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Bucket, ObjectError, Recipe, Runtime, Totals};
+use forebay_archive::{Archive, Bucket, ObjectError, Objects as _, Recipe, Runtime, Totals};
 use forebay_core::digest::Digest;
 use forebay_core::plural::counted;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
@@ -38,7 +38,6 @@ use files::{Files, STARTED, Written, count};
 const RELEASED_FILE_BYTES: u64 = 64 << 20;
 /// How much larger than its items a table's text can be, but for tables of numbers such as 1e-130.
 const TEXT_FACTOR: u64 = 8;
-const DELETIONS_MAX: usize = 32;
 
 /// Fixes the state. Release 0.2.0 needs the other members, and adds a step for each file.
 #[derive(Serialize, Deserialize)]
@@ -145,7 +144,7 @@ async fn delete_except(
     let kept = BTreeSet::from_iter(kept.iter().map(|file| &file.key));
     let others = bucket.find(prefix).await?.try_filter(|(key, _)| ready(!kept.contains(key)));
     others
-        .try_for_each_concurrent(DELETIONS_MAX, |(key, _)| async move {
+        .try_for_each_concurrent(bucket.deletions_max(), |(key, _)| async move {
             bucket.remove(runtime, &key).await
         })
         .await
