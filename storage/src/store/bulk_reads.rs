@@ -2,13 +2,19 @@
 //!
 //! They come in bursts of hundreds, and a submitted read cannot be overtaken. So only a few are in flight, and the rest
 //! wait here. That also holds while this shard has no other reads, because its WAL and other shards share the device.
+//!
+//! Reads are submitted once a turn, so long turns would leave the device idle. The limit therefore rises while the device
+//! completes all reads between two turns.
 
 use std::collections::BTreeMap;
 
 use super::disk_queue::DiskQueue;
 use crate::block::{DiskOp, OpId};
 
-const IN_FLIGHT_MAX: usize = 16;
+/// The reads that may be in flight on a busy device.
+const IN_FLIGHT: usize = 16;
+/// The most that an idle device adds to those.
+const EXTRA_MAX: usize = 48;
 /// Owed reads overtake the others of so many earlier disk operations. Without a bound, an index that catches up would
 /// hold accepted writes beyond their clients' timeouts.
 const OVERTAKEN_OPS_MAX: u64 = 512;
@@ -34,6 +40,10 @@ impl BulkReader {
 pub(super) struct BulkReads {
     held: BTreeMap<(u64, OpId), DiskOp>,
     in_flight: Vec<OpId>,
+    /// The reads that may be in flight beyond [`IN_FLIGHT`].
+    extra: usize,
+    /// The last turn has left reads waiting.
+    was_limited: bool,
 }
 
 impl BulkReads {
@@ -50,12 +60,17 @@ impl BulkReads {
 
     /// Submits as many held reads as may be in flight.
     pub(super) fn release(&mut self, disk: &mut DiskQueue) {
-        while self.in_flight.len() < IN_FLIGHT_MAX
+        self.extra = match self.was_limited && self.in_flight.is_empty() {
+            true => EXTRA_MAX.min(self.extra + IN_FLIGHT),
+            false => self.extra.saturating_sub(1),
+        };
+        while self.in_flight.len() < IN_FLIGHT + self.extra
             && let Some(((_, op), read)) = self.held.pop_first()
         {
             self.in_flight.push(op);
             disk.push(read);
         }
+        self.was_limited = !self.held.is_empty();
     }
 
     /// Any page read has ended.
@@ -92,5 +107,20 @@ mod tests {
         (0..4).for_each(|op| reads.read_done(OpId(op)));
         reads.release(&mut disk);
         assert_eq!(submitted(&mut disk), [7, 8, op.0, 9]);
+    }
+
+    #[test]
+    fn more_reads_are_in_flight_only_while_the_device_completes_all_between_turns() {
+        let (mut reads, mut disk) = (BulkReads::default(), DiskQueue::default());
+        for op in (0..1_000).map(OpId) {
+            reads.hold(BulkReader::Other, op, DiskOp::Flush { op, file: ShardFile::Pages });
+        }
+        let mut turn = |completed: usize| {
+            reads.in_flight.clone().into_iter().take(completed).for_each(|op| reads.read_done(op));
+            reads.release(&mut disk);
+            reads.in_flight.len()
+        };
+        assert_eq!([usize::MAX; 5].map(&mut turn), [16, 32, 48, 64, 64]);
+        assert_eq!([4; 60].map(&mut turn)[47..], [16; 13]);
     }
 }
