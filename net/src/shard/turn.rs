@@ -164,6 +164,7 @@ impl Shard {
         self.shed_expired();
         self.resume_stalled();
         self.resume_braked();
+        self.resume_gated();
         self.resume_fair_queue();
         self.resume_slices();
         fence_at

@@ -1,9 +1,12 @@
 //! What a shard does with a router's writes when it cannot keep up. The simulator's tests measure the whole path.
 
+use std::collections::HashMap;
+
 use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::message::transact::{
     Action, Address, Attempt, Decide, Identity, Step, TransactReply, Verb,
 };
+use forebay_core::message::{PutRequest, ReturnValues};
 use forebay_core::time::Nanos;
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
@@ -12,6 +15,7 @@ use forebay_net::shedding::{SHEDDABLE, append_greeting};
 use crate::fair::two_tables_on;
 use crate::requests::{bytes, get, item, key, put};
 use crate::shell::{Client, Reply, Sim, SimConfig};
+use crate::waiting::{ITEMS, cold, row};
 
 /// A shard with a router's connection, and the ids of a busy and a quiet table.
 fn routed() -> (Sim, Client, [u64; 2]) {
@@ -19,10 +23,14 @@ fn routed() -> (Sim, Client, [u64; 2]) {
     let config =
         SimConfig { segments: 64, checkpoint_interval_nanos: interval, ..SimConfig::SMALL };
     let (mut sim, [(router, busy), (_, quiet)]) = two_tables_on(Sim::new(config, 1));
+    greet_as_router(&mut sim, router);
+    (sim, router, [busy, quiet])
+}
+
+fn greet_as_router(sim: &mut Sim, client: Client) {
     let mut greeting = SendBuf::new();
     append_greeting(&mut greeting);
-    sim.send_bytes(router, &greeting);
-    (sim, router, [busy, quiet])
+    sim.send_bytes(client, &greeting);
 }
 
 /// Sends a Put whose key is its correlation id.
@@ -118,4 +126,32 @@ fn a_standing_queue_refuses_only_the_writes_that_a_router_has_marked() {
     assert_eq!(sim.hosts[0].metrics.writes_shed.get(), (refused + rejected) as u64);
     assert_eq!(refusals(&mut sim, router, busy, &unmarked), 0);
     assert_eq!(refusals(&mut sim, native, busy, &direct), 0);
+}
+
+#[test]
+fn slow_page_reads_do_not_hold_an_overloaded_tables_writes_beyond_the_target() {
+    const TARGET_MILLIS: u64 = 200;
+    let (mut sim, router, table) = cold(1);
+    greet_as_router(&mut sim, router);
+    sim.hosts[0].shard.set_write_queue_nanos(TARGET_MILLIS * Nanos::PER_MILLI);
+    let (mut sent_at, mut millis_max, mut written) = (HashMap::new(), 0, 0);
+    // A step takes 0.1 ms on average: 2,000 writes a second meet about 450 page reads.
+    for step in 1..40_000_u64 {
+        if step % 5 == 0 {
+            let (item, mut out) = (bytes(&row(sim.random.below(ITEMS))), SendBuf::new());
+            let request = PutRequest { return_values: ReturnValues::AllOld, ..put(table, &item) };
+            frame::append(&mut out, step << 32 | SHEDDABLE, &request);
+            sim.send_bytes(router, &out);
+            sent_at.insert(step << 32 | SHEDDABLE, sim.now);
+        }
+        sim.hosts[0].hold_pages = step % 100 != 0;
+        sim.step();
+        let replies = std::mem::take(&mut sim.peer(router).replies);
+        // The first half includes the start of the overload.
+        for (correlation, reply) in replies.into_iter().filter(|(it, _)| it >> 32 > 20_000) {
+            millis_max = millis_max.max(sim.now.since(sent_at[&correlation]) / Nanos::PER_MILLI);
+            written += u64::from(!matches!(reply, Reply::Error(_)));
+        }
+    }
+    assert!(millis_max < 2 * TARGET_MILLIS && written > 500, "{millis_max} ms; {written} written");
 }

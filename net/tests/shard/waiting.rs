@@ -19,7 +19,7 @@ use crate::requests::*;
 use crate::shell::{Client, Got, Reply, Sim, SimConfig};
 
 /// A data set several times larger than the cache.
-const ITEMS: usize = 3_000;
+pub(crate) const ITEMS: usize = 3_000;
 
 pub(crate) fn row(n: usize) -> Item {
     Item::new()

@@ -106,8 +106,10 @@ impl Shard {
         if wait == Wait::Space {
             wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
         }
-        let is_client_stall =
-            matches!(wait, Wait::Brake(_) | Wait::Stalled(Lane { class: Class::Client, .. }));
+        let is_client_stall = matches!(
+            wait,
+            Wait::Brake(_) | Wait::Gate(_) | Wait::Stalled(Lane { class: Class::Client, .. })
+        );
         let bytes = payload.len() + progress.as_deref().map_or(0, Progress::bytes);
         let waiting = &self.requests.waiting;
         if is_client_stall

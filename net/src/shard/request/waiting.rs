@@ -65,6 +65,8 @@ pub(in crate::shard) enum Wait {
     Stalled(Lane),
     /// Deliveries to this partition's lagging index or stream.
     Brake(GroupOrdinal),
+    /// The end of other writes of this overloaded table, at its [gate](crate::shard::scheduler::gate).
+    Gate(u64),
     /// The end of this group's split, or the group's first election.
     Fence(GroupOrdinal),
     /// Log entries to be chosen and applied.
@@ -87,7 +89,7 @@ impl Wait {
         match self {
             Wait::Chosen(_) => Stage::Quorum,
             Wait::Page(_) => Stage::PageRead,
-            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) => Stage::Pacer,
+            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) | Wait::Gate(_) => Stage::Pacer,
             Wait::Share(_)
             | Wait::Fence(_)
             | Wait::Outbox(_)
@@ -199,7 +201,7 @@ impl Counts {
         match wait {
             Wait::Share(_) => (&mut self.share, &mut self.held_bytes),
             Wait::Page(_) => (&mut self.page, &mut self.held_bytes),
-            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) => {
+            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) | Wait::Gate(_) => {
                 (&mut self.space, &mut self.held_bytes)
             }
             Wait::Fence(_) => (&mut self.fence, &mut self.fence_bytes),
@@ -252,6 +254,8 @@ impl Queue {
 struct Queues {
     /// None of them is empty.
     stalled: BTreeMap<Lane, Queue>,
+    /// By table. None of them is empty.
+    gates: BTreeMap<u64, Queue>,
     tickets: Queue,
     /// By group.
     slots: Vec<Queue>,
@@ -265,6 +269,7 @@ impl Queues {
     fn of(&mut self, wait: Wait) -> &mut Queue {
         match wait {
             Wait::Stalled(lane) => self.stalled.entry(lane).or_default(),
+            Wait::Gate(table) => self.gates.entry(table).or_default(),
             Wait::Chosen(Mark::Ticket(_)) => &mut self.tickets,
             Wait::Chosen(Mark::Slot(group, ..)) => {
                 let index = group.0 as usize;
@@ -324,12 +329,18 @@ impl Waiting {
             && self.counts.held_bytes < HELD_BYTES_MAX
     }
 
-    /// Whether any write waits in this lane, or for this brake.
+    /// Whether any write waits in this lane, for this brake, or at this gate.
     pub(in crate::shard) fn has(&self, wait: Wait) -> bool {
         match wait {
             Wait::Stalled(lane) => self.queues.stalled.contains_key(&lane),
+            Wait::Gate(table) => self.queues.gates.contains_key(&table),
             _ => self.queues.others.contains_key(&wait),
         }
+    }
+
+    /// Each table with writes at its gate, and their number.
+    pub(in crate::shard) fn gates(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.queues.gates.iter().map(|(table, queue)| (*table, queue.len))
     }
 
     pub(in crate::shard) fn lanes(&self) -> impl Iterator<Item = Lane> {
@@ -352,7 +363,9 @@ impl Waiting {
         let counts = &self.counts;
         match wait {
             Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
-            Wait::Page(_) | Wait::Space | Wait::Stalled(_) | Wait::Brake(_) => self.may_stall(),
+            Wait::Page(_) | Wait::Space | Wait::Stalled(_) | Wait::Brake(_) | Wait::Gate(_) => {
+                self.may_stall()
+            }
             Wait::Locks => counts.locks < STALLED_MAX,
             Wait::Turn(_) => counts.turn < STALLED_MAX && counts.held_bytes < HELD_BYTES_MAX,
             Wait::Queues => counts.queues < STALLED_MAX,
@@ -426,6 +439,7 @@ impl Waiting {
             Wait::Stalled(lane) => {
                 return self.queues.stalled.remove(&lane).unwrap_or_default();
             }
+            Wait::Gate(table) => return self.queues.gates.remove(&table).unwrap_or_default(),
             _ => return self.queues.others.remove(&over).unwrap_or_default(),
         };
         let rest = self.queues.of(over);

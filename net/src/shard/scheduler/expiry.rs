@@ -35,7 +35,8 @@ impl Shard {
         let lanes = self.requests.waiting.lanes().filter(|it| it.class == Class::Client);
         let stalled = lanes.map(|it| (Wait::Stalled(it), !self.groups.has_space(it.tenant)));
         let braked = self.groups.brakes.groups().map(|it| (Wait::Brake(it), true));
-        for (wait, is_held) in Vec::from_iter(stalled.chain(braked)) {
+        let gated = self.requests.waiting.gates().map(|(table, _)| (Wait::Gate(table), false));
+        for (wait, is_held) in Vec::from_iter(stalled.chain(braked).chain(gated)) {
             self.shed_expired_in(wait, is_held);
         }
     }

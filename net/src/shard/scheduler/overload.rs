@@ -29,6 +29,10 @@ const GROWING_INTERVALS: u32 = 2;
 const WAIT_PART: u64 = 4;
 /// A write may queue for this part of the target, however long its other stages take.
 const QUEUE_PART_MIN: u64 = 4;
+/// Under overload, the writes beyond the [gate](super::gate) are what the shard completes in this part of the target.
+const BEGUN_PART: u64 = 4;
+/// They are at least so many, so that they keep the device busy and share WAL batches.
+const BEGUN_MIN: u32 = 32;
 /// The completion rate is averaged over about this time.
 const AVERAGED_NANOS: f64 = 400e6;
 /// An overload ends so long after the last refusal beyond [`WRITES_MIN`]. While a brake holds all writes, routers send
@@ -90,8 +94,13 @@ impl Backlog {
         self.writes == 0 && now >= self.overloaded_until
     }
 
+    /// The writes that the shard completes in this time, at the recent rate.
+    fn writes_in(&self, nanos: u64) -> u32 {
+        (self.rate.unwrap_or(0.0) * nanos as f64) as u32
+    }
+
     fn is_full(&self, target_nanos: u64) -> bool {
-        self.writes >= WRITES_MIN.max((self.rate.unwrap_or(0.0) * target_nanos as f64) as u32)
+        self.writes >= WRITES_MIN.max(self.writes_in(target_nanos))
     }
 
     /// Whether the table is overloaded, with so many writes in flight. If so, a refusal follows. A loader's refusals must not
@@ -166,6 +175,14 @@ impl Overload {
             !(backlog.is_full(self.target_nanos) && backlog.refuses(backlog.writes + 1, now));
         backlog.writes += u32::from(is_admitted);
         is_admitted
+    }
+
+    /// Whether a write may pass the table's [gate](super::gate), at which so many admitted writes are `waiting`.
+    #[inline]
+    pub(super) fn may_begin(&self, table: u64, waiting: u32, now: Nanos) -> bool {
+        self.tables.get(&table).filter(|it| now < it.overloaded_until).is_none_or(|it| {
+            it.writes - waiting < BEGUN_MIN.max(it.writes_in(self.target_nanos / BEGUN_PART))
+        })
     }
 
     /// Whether a sheddable write in a queue is to be refused, because its client will soon give up.
