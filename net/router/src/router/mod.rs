@@ -426,13 +426,13 @@ impl Machine for Router {
         (self.now, self.is_calm) = (now, false);
         match self.upstreams.of(conn) {
             Some(at) => self.receive_from_upstream(at, conn, bytes),
-            None if self.http.owns(conn) => self.http.received(conn, bytes),
+            None if self.http.owns(conn) => self.http.received(conn, bytes, now),
             None => self.receive_from_client(conn, bytes),
         }
     }
 
     fn input_ended(&mut self, conn: ConnId) -> bool {
-        self.http.input_ended(conn)
+        self.http.input_ended(conn, self.now)
     }
 
     fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
@@ -452,7 +452,7 @@ impl Machine for Router {
                 let ended = self.upstreams.closed(at, now, random);
                 self.ended(ended);
             }
-            None if self.http.owns(conn) => self.http.closed(conn),
+            None if self.http.owns(conn) => self.http.closed(conn, now),
             None => self.clients.closed(conn),
         }
     }

@@ -29,7 +29,7 @@ use crate::router::Router;
 use crate::router::requests::Caller;
 
 /// The thread has a backlog while more deferred connections wait for it.
-const BACKLOG_POLLS: usize = 128;
+pub(super) const BACKLOG_POLLS: usize = 128;
 /// The deferred connections that one turn serves as usual.
 const SERVED_POLLS: usize = 16;
 /// The connections beyond [`BACKLOG_POLLS`] that one turn handles besides those. Their writes may be refused.
@@ -40,6 +40,17 @@ const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const EXCESS_MAX: i32 = 64;
 /// The access keys that are remembered for one table.
 const KEYS_MAX: usize = 64;
+
+/// Which requests are refused unread while a connection is polled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Refusing {
+    #[default]
+    Nothing,
+    /// The writes to a table whose writes are mostly throttled.
+    Throttled,
+    /// All calls, because they are [stale](super::stale).
+    All,
+}
 
 /// A table's last throttling response to the write of a single item.
 #[derive(Debug)]
@@ -60,9 +71,9 @@ pub(super) struct LastThrottles(IdMap<u64, Throttle>);
 impl Http {
     /// Queues a connection after an event. It is deferred if it has written, or may be about to write, to a throttled table.
     #[inline]
-    pub(super) fn queue_poll(&mut self, conn: ConnId) {
-        let Some(connection) = self.get(conn).filter(|it| !it.is_queued) else { return };
-        connection.is_queued = true;
+    pub(super) fn queue_poll(&mut self, conn: ConnId, now: Nanos) {
+        let Some(connection) = self.get(conn).filter(|it| it.queued_at.is_none()) else { return };
+        connection.queued_at = Some(now);
         let is_deferred =
             match (connection.has_input(), connection.throttled_table, connection.is_new) {
                 (true, Some(table), _) => self.last_throttles.0.contains_key(&table),
@@ -125,9 +136,9 @@ impl Router {
     pub(super) fn poll_deferred(&mut self, fx: &mut Effects) {
         self.http.turn_bytes = 0;
         let excess = self.http.deferred.len().saturating_sub(BACKLOG_POLLS);
-        self.http.is_refusing = true;
+        self.http.refusing = Refusing::Throttled;
         self.poll_some(excess.min(EXCESS_POLLS), VecDeque::pop_front, fx);
-        self.http.is_refusing = false;
+        self.http.refusing = Refusing::Nothing;
         let pop = if excess > EXCESS_POLLS { VecDeque::pop_back } else { VecDeque::pop_front };
         self.poll_some(SERVED_POLLS, pop, fx);
     }
@@ -150,7 +161,7 @@ impl Router {
     /// The response to a request that is refused unread, if it is one.
     #[inline]
     pub(super) fn repeat_throttle(&mut self, conn: ConnId, request: &Request) -> Option<Response> {
-        if !self.http.is_refusing {
+        if self.http.refusing == Refusing::Nothing {
             return None;
         }
         let connection = self.http.get(conn)?;

@@ -57,8 +57,8 @@ pub(super) struct Connection {
     pub(super) is_new: bool,
     /// The hash of the access key id in its first request, unverified.
     pub(super) key_hash: Option<u64>,
-    /// An event has queued it for a poll.
-    pub(super) is_queued: bool,
+    /// When an event has queued it for its next poll.
+    pub(super) queued_at: Option<Nanos>,
     is_paused: bool,
 }
 
@@ -78,7 +78,7 @@ impl Connection {
             throttled_table: None,
             is_new: true,
             key_hash: None,
-            is_queued: false,
+            queued_at: None,
             is_paused: false,
         }
     }
@@ -136,14 +136,14 @@ impl Connection {
         now: Nanos,
         fx: &mut Effects,
     ) -> Option<Result<Request, Response>> {
-        self.is_queued = false;
+        let queued_at = self.queued_at.take().unwrap_or(now);
         let pause = self.is_busy() && self.decoder.buffered_bytes() > READ_AHEAD_BYTES;
         if std::mem::replace(&mut self.is_paused, pause) != pause {
             if pause { &mut fx.pause_receive } else { &mut fx.resume_receive }.push(self.id);
         }
         match self.state {
             State::Idle | State::Sending { .. } if self.is_overdue(now) => self.close(fx),
-            State::Idle | State::Receiving => return self.read(has_memory, now, fx),
+            State::Idle | State::Receiving => return self.read(has_memory, (queued_at, now), fx),
             State::Calling { .. } | State::Waiting | State::Sending { .. } | State::Closed => {}
         }
         None
@@ -152,13 +152,13 @@ impl Connection {
     fn read(
         &mut self,
         has_memory: bool,
-        now: Nanos,
+        (queued_at, now): (Nanos, Nanos),
         fx: &mut Effects,
     ) -> Option<Result<Request, Response>> {
         let is_over = self.has_input_ended || self.is_overdue(now);
         match self.decoder.next_event() {
             Some(Event::Request(request)) => {
-                self.begun = Begun::of(&request, now);
+                self.begun = Begun::of(&request, queued_at);
                 if std::mem::take(&mut self.is_new) {
                     let hasher = BuildHasherDefault::<DefaultHasher>::new();
                     self.key_hash = request.key_id().map(|id| hasher.hash_one(id));

@@ -15,6 +15,7 @@ mod backlog;
 pub(super) mod connection;
 pub(super) mod health;
 pub(super) mod latency;
+mod stale;
 pub(super) mod throttled_calls;
 pub(super) mod worker;
 
@@ -85,8 +86,9 @@ pub(super) struct Http {
     ready: VecDeque<ConnId>,
     /// Those that [go last](backlog), because they have been writing to a throttled table.
     deferred: VecDeque<ConnId>,
-    /// Whether the request that is being polled may be refused unread.
-    is_refusing: bool,
+    refusing: backlog::Refusing,
+    /// Until then, [stale] requests are refused.
+    sheds_until: Nanos,
     /// Each with its task's index.
     completions: VecDeque<(ConnId, usize, Completion)>,
     /// Large requests to shards that exceed their turn's bytes, each with its caller.
@@ -142,25 +144,27 @@ impl Http {
         self.connections[slot] = Some(Box::new(Connection::new(conn, now)));
     }
 
-    pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8]) {
+    pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8], now: Nanos) {
         if self.update(conn, |connection| connection.received(bytes)).is_some() {
-            self.queue_poll(conn);
+            self.queue_poll(conn, now);
         }
     }
 
     pub(super) fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
         if self.update(conn, |connection| connection.sent(buf, now)) == Some(true) {
-            self.queue_poll(conn);
+            self.queue_poll(conn, now);
         }
     }
 
     /// True for an HTTP connection: it still gets the responses to what it has sent.
-    pub(super) fn input_ended(&mut self, conn: ConnId) -> bool {
+    pub(super) fn input_ended(&mut self, conn: ConnId, now: Nanos) -> bool {
+        self.note_hangup(conn, now);
         let ended = self.update(conn, |connection| connection.has_input_ended = true);
-        ended.map(|()| self.queue_poll(conn)).is_some()
+        ended.map(|()| self.queue_poll(conn, now)).is_some()
     }
 
-    pub(super) fn closed(&mut self, conn: ConnId) {
+    pub(super) fn closed(&mut self, conn: ConnId, now: Nanos) {
+        self.note_hangup(conn, now);
         let Some(connection) = self.connections[conn.slot as usize].take() else { return };
         self.open_count -= 1;
         let counted_bytes = connection.counted_bytes;
@@ -285,11 +289,14 @@ impl Router {
         }
         self.send_unsent();
         self.take_results(fx);
+        let mut polls = self.shed_stale(fx);
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES
+            && polls > 0
             && let Some(conn) = self.http.ready.pop_front()
         {
             self.poll_connection(conn, fx);
+            polls -= 1;
         }
         self.poll_deferred(fx);
         self.http.turn_bytes = 0;
@@ -354,6 +361,9 @@ impl Router {
                 return self.check_health(conn, framing);
             }
             Method::Get => Err(Response::unavailable("No MemDS server is ready yet")),
+            Method::Post if self.http.refusing == backlog::Refusing::All => {
+                Err(self.refuse_stale(conn, &request))
+            }
             Method::Post if !self.http.has_room(body_bytes) => Err(out_of_memory()),
             Method::Post if self.http.is_large(body_bytes) => {
                 return self.http.parse_on_worker(conn, request, framing);

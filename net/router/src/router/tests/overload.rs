@@ -161,3 +161,34 @@ fn a_router_that_is_slow_itself_does_not_take_a_shard_for_dead() {
     world.run_until_answered([2]);
     assert_eq!(world.replies[&2].code(), None);
 }
+
+#[test]
+fn a_slow_router_refuses_stale_requests_only_after_a_client_has_given_up() {
+    let large = |id: u64| {
+        let item = format!(r#"{{"k":{{"S":"{id}"}},"id":{{"N":"{id}"}}}}"#);
+        post("PutItem", &format!("{:4096}", format!(r#"{{"TableName":"users","Item":{item}}}"#)))
+    };
+    for (gives_up, pause_millis, refused) in
+        [(false, 900, 0), (true, 200, 0), (true, 300, 500 - 32 - 128)]
+    {
+        let mut world = World::new(1, 3, 1, None);
+        let conns = Vec::from_iter((0..500).map(|_| world.connect_http()));
+        let impatient = world.connect_http();
+        world.send_http(impatient, put("users", 500));
+        world.run_for(50 * MILLI);
+        world.send_http_at_once(&[(impatient, put("users", 501))]);
+        if gives_up {
+            world.router.input_ended(impatient);
+        }
+        world.run_for(50 * MILLI);
+        // Without a hangup, the first turn reads 64 requests, and with one, 32.
+        world.send_http_at_once(&Vec::from_iter(conns.iter().copied().zip((0..).map(large))));
+        world.pause_router(pause_millis * MILLI);
+        world.run_for(200 * MILLI);
+        for (conn, id) in conns.iter().zip(0..) {
+            let is_refused = (32..32 + refused).contains(&id);
+            assert_eq!(world.take_statuses(*conn), [if is_refused { 503 } else { 200 }], "{id}");
+            assert_eq!(world.written.contains_key(&id), !is_refused, "{id}");
+        }
+    }
+}
