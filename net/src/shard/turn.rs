@@ -162,9 +162,9 @@ impl Shard {
         self.resume_all(Wait::Chosen(Mark::Ticket(self.groups.store.wal.durable_ticket())));
         self.control.resume_system(&mut self.groups, &mut self.requests, now);
         self.shed_expired();
+        self.resume_gated();
         self.resume_stalled();
         self.resume_braked();
-        self.resume_gated();
         self.resume_fair_queue();
         self.resume_slices();
         fence_at

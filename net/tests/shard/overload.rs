@@ -136,8 +136,8 @@ fn slow_page_reads_do_not_hold_an_overloaded_tables_writes_beyond_the_target() {
     sim.hosts[0].shard.set_write_queue_nanos(TARGET_MILLIS * Nanos::PER_MILLI);
     let (mut sent_at, mut millis_max, mut written) = (HashMap::new(), 0, 0);
     // A step takes 0.1 ms on average: 2,000 writes a second meet about 450 page reads.
-    for step in 1..40_000_u64 {
-        if step % 5 == 0 {
+    for step in 1..45_000_u64 {
+        if step % 5 == 0 && step < 40_000 {
             let (item, mut out) = (bytes(&row(sim.random.below(ITEMS))), SendBuf::new());
             let request = PutRequest { return_values: ReturnValues::AllOld, ..put(table, &item) };
             frame::append(&mut out, step << 32 | SHEDDABLE, &request);
@@ -147,11 +147,14 @@ fn slow_page_reads_do_not_hold_an_overloaded_tables_writes_beyond_the_target() {
         sim.hosts[0].hold_pages = step % 100 != 0;
         sim.step();
         let replies = std::mem::take(&mut sim.peer(router).replies);
-        // The first half includes the start of the overload.
-        for (correlation, reply) in replies.into_iter().filter(|(it, _)| it >> 32 > 20_000) {
-            millis_max = millis_max.max(sim.now.since(sent_at[&correlation]) / Nanos::PER_MILLI);
-            written += u64::from(!matches!(reply, Reply::Error(_)));
+        for (correlation, reply) in replies {
+            // The first half includes the start of the overload.
+            if let Some(at) = sent_at.remove(&correlation).filter(|_| correlation >> 32 > 20_000) {
+                millis_max = millis_max.max(sim.now.since(at) / Nanos::PER_MILLI);
+                written += u64::from(!matches!(reply, Reply::Error(_)));
+            }
         }
     }
+    assert_eq!(sent_at.len(), 0);
     assert!(millis_max < 2 * TARGET_MILLIS && written > 500, "{millis_max} ms; {written} written");
 }

@@ -534,7 +534,7 @@ impl<'a> Overseer<'a> {
                 .await?;
         let own = client.survey(&[table], |found| cover_all(found)).await;
         let its = remote.survey(&[pass.target], |found| cover_all(found)).await;
-        // Nor must this pass answer a request that has arrived since it began.
+        // Nor must this pass answer a request that has arrived since it began, unless the catalog has yet to show it.
         let peer = self.replicas(&table_name).and_then(|mut it| it.peers.remove(&region));
         let is_superseded = peer.map_or(0, |it| it.verified_micros) != follows;
         if is_superseded || !cover_all(&own) || !cover_all(&its) {

@@ -274,10 +274,6 @@ impl Shard {
             }
             caller.mode =
                 if caller.is_stamped() { Mode::StampedSheddable } else { Mode::Sheddable };
-            if self.must_wait_at_gate(table) {
-                let payload = Payload::Arrived(frame.payload);
-                return self.suspend(Wait::Gate(table), caller, payload, None);
-            }
         }
         let is_saturated =
             self.requests.fair.is_saturated(self.items.metering.admission.served_halves());
@@ -302,13 +298,7 @@ impl Shard {
                 let progress = Progress::Audited(requests.connections.sender(conn, tag));
                 return self.run(caller, Payload::Arrived(frame.payload), Some(Box::new(progress)));
             }
-            _ => {
-                return self.throttle_and_run(
-                    caller,
-                    Payload::Arrived(frame.payload),
-                    is_saturated,
-                );
-            }
+            _ => return self.throttle_and_run(caller, frame.payload, is_saturated),
         };
         if outcome.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::UnknownTable) {
             // Another shard of this node may have the table.
@@ -338,26 +328,18 @@ impl Shard {
 
     /// The general path: throttles the request, queues it if its partition is braked or the shard is saturated, and otherwise
     /// runs it.
-    pub(in crate::shard) fn throttle_and_run(
-        &mut self,
-        caller: Caller,
-        payload: Payload<'_>,
-        is_saturated: bool,
-    ) {
-        let target = match self.items.throttle(&self.groups, caller, payload.bytes()) {
+    fn throttle_and_run(&mut self, caller: Caller, payload: &[u8], is_saturated: bool) {
+        let target = match self.items.throttle(&self.groups, caller, payload) {
             Ok(target) => target,
-            Err(refusal) => {
-                self.requests.refuse(caller, &refusal);
-                return self.requests.done_with(payload);
-            }
+            Err(refusal) => return self.requests.refuse(caller, &refusal),
         };
-        if let Some(group) = self.braked_by(caller, payload.bytes()) {
+        if let Some(group) = self.braked_by(caller, payload) {
             self.items.metering.admission.count_queued(group.0);
-            return self.suspend(Wait::Brake(group), caller, payload, None);
+            return self.suspend(Wait::Brake(group), caller, Payload::Arrived(payload), None);
         }
         if is_saturated
             && let Some(target) =
-                target.or_else(|| self.items.target_of(&self.groups, caller, payload.bytes()))
+                target.or_else(|| self.items.target_of(&self.groups, caller, payload))
         {
             let wait = Wait::Share(target.group);
             let can_queue = self.requests.waiting.can_queue(wait, payload.len());
@@ -368,10 +350,10 @@ impl Shard {
             // If the queue is full, a table with less than its share of the queue is served at
             // once.
             if can_queue || self.requests.fair.holds_its_share(target.table) {
-                return self.suspend(wait, caller, payload, None);
+                return self.suspend(wait, caller, Payload::Arrived(payload), None);
             }
         }
-        self.run(caller, payload, None);
+        self.run(caller, Payload::Arrived(payload), None);
     }
 
     /// Rejects any request if the shard is stopping, has failed, or has full queues. Capacity is

@@ -61,6 +61,11 @@ impl Shard {
             Ok(Outcome::Wait(wait, progress)) => {
                 return self.suspend(wait, caller, payload, progress);
             }
+            Ok(Outcome::Fetch(_, progress))
+                if caller.is_sheddable() && !self.is_gate_open(caller.table) =>
+            {
+                return self.suspend(Wait::Gate(caller.table), caller, payload, progress);
+            }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
                 // The writes of the busiest tables wait for the merge anyway.
                 let (store, tables) = (&mut self.groups.store, &self.groups.tables);
@@ -106,10 +111,8 @@ impl Shard {
         if wait == Wait::Space {
             wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
         }
-        let is_client_stall = matches!(
-            wait,
-            Wait::Brake(_) | Wait::Gate(_) | Wait::Stalled(Lane { class: Class::Client, .. })
-        );
+        let is_client_stall =
+            matches!(wait, Wait::Brake(_) | Wait::Stalled(Lane { class: Class::Client, .. }));
         let bytes = payload.len() + progress.as_deref().map_or(0, Progress::bytes);
         let waiting = &self.requests.waiting;
         if is_client_stall

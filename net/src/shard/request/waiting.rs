@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use forebay_core::ids::TableId;
+use forebay_core::ids::{IdMap, TableId};
 use forebay_core::message::StepIndexUnits;
 use forebay_core::message::transact::TransactReply;
 use forebay_core::message::{ChangeReply, FeedReply};
@@ -65,7 +65,7 @@ pub(in crate::shard) enum Wait {
     Stalled(Lane),
     /// Deliveries to this partition's lagging index or stream.
     Brake(GroupOrdinal),
-    /// The end of other writes of this overloaded table, at its [gate](crate::shard::scheduler::gate).
+    /// Other writes' page reads, at this overloaded table's [gate](crate::shard::scheduler::gate).
     Gate(u64),
     /// The end of this group's split, or the group's first election.
     Fence(GroupOrdinal),
@@ -294,6 +294,8 @@ pub(in crate::shard) struct Waiting {
     free: Vec<u32>,
     queues: Queues,
     counts: Counts,
+    /// By table. None of them is 0.
+    reading_writes: IdMap<u64, u32>,
     pool: Vec<SendBuf>,
     /// The time of the current event, at which waits end.
     pub(super) now: Nanos,
@@ -329,18 +331,22 @@ impl Waiting {
             && self.counts.held_bytes < HELD_BYTES_MAX
     }
 
-    /// Whether any write waits in this lane, for this brake, or at this gate.
+    /// Whether any write waits in this lane, or for this brake.
     pub(in crate::shard) fn has(&self, wait: Wait) -> bool {
         match wait {
             Wait::Stalled(lane) => self.queues.stalled.contains_key(&lane),
-            Wait::Gate(table) => self.queues.gates.contains_key(&table),
             _ => self.queues.others.contains_key(&wait),
         }
     }
 
-    /// Each table with writes at its gate, and their number.
-    pub(in crate::shard) fn gates(&self) -> impl Iterator<Item = (u64, u32)> {
-        self.queues.gates.iter().map(|(table, queue)| (*table, queue.len))
+    /// The tables that have writes at their gates.
+    pub(in crate::shard) fn gates(&self) -> impl Iterator<Item = u64> {
+        self.queues.gates.keys().copied()
+    }
+
+    /// The table's sheddable writes that wait for pages.
+    pub(in crate::shard) fn reading_writes(&self, table: u64) -> u32 {
+        self.reading_writes.get(&table).copied().unwrap_or(0)
     }
 
     pub(in crate::shard) fn lanes(&self) -> impl Iterator<Item = Lane> {
@@ -408,6 +414,9 @@ impl Waiting {
         let (count, bytes) = self.counts.of(wait);
         *count += 1;
         *bytes += request.then.bytes();
+        if matches!(wait, Wait::Page(_)) && request.caller.is_sheddable() {
+            *self.reading_writes.entry(request.caller.table).or_default() += 1;
+        }
         let node = Node { wait, request: Some(request), next: 0 };
         let at = match self.free.pop() {
             Some(at) => {
@@ -466,6 +475,12 @@ impl Waiting {
         let (count, bytes) = self.counts.of(node.wait);
         *count -= 1;
         *bytes -= request.then.bytes();
+        if matches!(node.wait, Wait::Page(_))
+            && request.caller.is_sheddable()
+            && let Some(writes @ 2..) = self.reading_writes.remove(&request.caller.table)
+        {
+            self.reading_writes.insert(request.caller.table, writes - 1);
+        }
         Some(request)
     }
 

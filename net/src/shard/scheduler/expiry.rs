@@ -35,7 +35,7 @@ impl Shard {
         let lanes = self.requests.waiting.lanes().filter(|it| it.class == Class::Client);
         let stalled = lanes.map(|it| (Wait::Stalled(it), !self.groups.has_space(it.tenant)));
         let braked = self.groups.brakes.groups().map(|it| (Wait::Brake(it), true));
-        let gated = self.requests.waiting.gates().map(|(table, _)| (Wait::Gate(table), false));
+        let gated = self.requests.waiting.gates().map(|it| (Wait::Gate(it), false));
         for (wait, is_held) in Vec::from_iter(stalled.chain(braked).chain(gated)) {
             self.shed_expired_in(wait, is_held);
         }
@@ -58,7 +58,9 @@ impl Shard {
             let may_refuse =
                 caller.is_sheddable() && !progress.as_deref().is_some_and(has_had_effect);
             if may_refuse && self.requests.overload.expires(caller, is_held, now) {
-                self.end_stall(caller);
+                if !matches!(wait, Wait::Gate(_)) {
+                    self.end_stall(caller);
+                }
                 self.shed(caller, Payload::Copied(payload));
             } else {
                 let then = Then::Run(payload, progress);

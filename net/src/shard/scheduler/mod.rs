@@ -1,9 +1,9 @@
 //! The write scheduler: decides which writes go first when the shard cannot take all of them.
 //!
 //! ```text
-//!                  owed work ──────────────────────────────────────────────► lane ─┐ first
-//!   backfills, restores, sweeps ── slack, or a guaranteed minimum ─────────► lane ─┼─► pacer, flow control ─► log
-//!   clients' writes ─► overload? ─► gate ─► index lags? ─► brake's queue ──► lane ─┘ last
+//!                  owed work ─────────────────────────────────────► lane ─┐ first
+//!   backfills, restores, sweeps ── slack, or a guaranteed minimum ─► lane ─┼─► pacer, flow control ─► log
+//!   clients' writes ─► overload? ─► index lags? ─► brake's queue ──► lane ─┘ last
 //!                         └─► throttle
 //! ```
 //!
@@ -14,7 +14,7 @@
 //! |---|---|
 //! | [`stalls`] | queues writes, and resumes them in order |
 //! | [`overload`] | decides when a table's writes wait longer than a target time |
-//! | [`gate`] | lets only a few of that table's writes begin at a time |
+//! | [`gate`] | lets only a few of that table's writes wait for page reads |
 //! | [`expiry`] | refuses those that have waited too long |
 //! | [`brakes`] | holds clients' writes while an index or a stream lags |
 //! | [`elastic`] | limits background work to the slack, and a minimum |

@@ -29,10 +29,10 @@ const GROWING_INTERVALS: u32 = 2;
 const WAIT_PART: u64 = 4;
 /// A write may queue for this part of the target, however long its other stages take.
 const QUEUE_PART_MIN: u64 = 4;
-/// Under overload, the writes beyond the [gate](super::gate) are what the shard completes in this part of the target.
-const BEGUN_PART: u64 = 4;
-/// They are at least so many, so that they keep the device busy and share WAL batches.
-const BEGUN_MIN: u32 = 32;
+/// Under overload, as many writes may wait for pages as the shard completes in this part of the target.
+const READING_PART: u64 = 4;
+/// So many always may, which keeps the device busy.
+const READING_WRITES_MIN: u32 = 32;
 /// The completion rate is averaged over about this time.
 const AVERAGED_NANOS: f64 = 400e6;
 /// An overload ends so long after the last refusal beyond [`WRITES_MIN`]. While a brake holds all writes, routers send
@@ -177,12 +177,10 @@ impl Overload {
         is_admitted
     }
 
-    /// Whether a write may pass the table's [gate](super::gate), at which so many admitted writes are `waiting`.
-    #[inline]
-    pub(super) fn may_begin(&self, table: u64, waiting: u32, now: Nanos) -> bool {
-        self.tables.get(&table).filter(|it| now < it.overloaded_until).is_none_or(|it| {
-            it.writes - waiting < BEGUN_MIN.max(it.writes_in(self.target_nanos / BEGUN_PART))
-        })
+    /// How many of the table's writes its [gate](super::gate) lets wait for pages. None unless the table is overloaded.
+    pub(super) fn reading_writes_max(&self, table: u64, now: Nanos) -> Option<u32> {
+        let backlog = self.tables.get(&table).filter(|it| now < it.overloaded_until)?;
+        Some(READING_WRITES_MIN.max(backlog.writes_in(self.target_nanos / READING_PART)))
     }
 
     /// Whether a sheddable write in a queue is to be refused, because its client will soon give up.

@@ -107,7 +107,7 @@ impl Shard {
         self.requests.waiting.put_back(wait, queue);
     }
 
-    /// Counts a client's write that begins to wait for space, a brake or a gate. A service's request does not count, because
+    /// Counts a client's write that begins to wait for space or for a brake. A service's request does not count, because
     /// it pauses no connection, and waits on purpose.
     pub(in crate::shard) fn begin_stall(&mut self, caller: Caller) {
         self.requests.connections.stalled(caller.conn, self.requests.waiting.is_crowded());

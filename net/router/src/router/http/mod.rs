@@ -87,6 +87,8 @@ pub(super) struct Http {
     /// Those that [go last](backlog), because they have been writing to a throttled table.
     deferred: VecDeque<ConnId>,
     refusing: backlog::Refusing,
+    /// The calls that their clients have abandoned since the last check of the deadlines.
+    hangups: u32,
     /// Until then, [stale] requests are refused.
     sheds_until: Nanos,
     /// Each with its task's index.
@@ -258,7 +260,7 @@ impl Http {
         let over = self.sleeps.extract_if(.., |(at, ..)| *at <= now);
         self.completions.extend(over.map(|(_, conn, index)| (conn, index, Completion::Slept)));
         if now >= self.sweep_at {
-            self.sweep_at = now + SWEEP_NANOS;
+            (self.sweep_at, self.hangups) = (now + SWEEP_NANOS, 0);
             let overdue = self.connections.iter().flatten().filter(|it| it.is_overdue(now));
             self.ready.extend(overdue.map(|connection| connection.id));
         }
@@ -323,8 +325,9 @@ impl Router {
     /// Begins the connection's next request, if it has one.
     fn poll_connection(&mut self, conn: ConnId, fx: &mut Effects) {
         let (has_memory, now) = (self.http.has_room(0), self.now);
+        let is_stale = self.http.refusing == backlog::Refusing::All;
         match self.http.update(conn, |connection| connection.poll(has_memory, now, fx)).flatten() {
-            Some(Ok(request)) if request.compressed_body.is_none() => {
+            Some(Ok(request)) if request.compressed_body.is_none() || is_stale => {
                 self.http_request(conn, request, fx)
             }
             Some(Ok(request)) if has_memory => self.http.decompress_on_worker(conn, request),

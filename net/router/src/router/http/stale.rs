@@ -3,7 +3,7 @@
 //! A queue in arrival order grows until every request in it times out. Each timeout then adds a new connection and a
 //! lookup to the thread's work, so the thread would not catch up even after the cause has gone.
 //!
-//! A thread therefore *sheds* once a client has closed its connection during a call. It refuses the *stale* requests of its
+//! A thread therefore *sheds* once several clients have closed their connections during calls. It refuses the *stale* requests of its
 //! backlog without authenticating or converting them. It also serves only a few others in each turn, so that a backlog
 //! in the kernel moves into the thread's queues, where its age is known.
 //!
@@ -21,8 +21,10 @@ use crate::router::Router;
 
 /// A request is stale after this wait for the thread. A shard's queue may add twice as much.
 const STALE_NANOS: u64 = 250 * Nanos::PER_MILLI;
-/// The thread sheds for so long after a client has given up, or after it has refused a stale request.
-const SHEDDING_NANOS: u64 = 2 * Nanos::PER_SECOND;
+/// Shedding begins with so many hangups in a second. A few are normal, as from probes and cancelled calls.
+const HANGUPS_MIN: u32 = 16;
+/// It lasts so long. Refusals do not prolong it, or it would last as long as a loader runs.
+const SHEDDING_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// The connections that a shedding turn serves besides the deferred ones. The ring delivers more in each turn.
 const SHEDDING_POLLS: usize = 32;
 
@@ -32,7 +34,11 @@ type Queue = fn(&mut Http) -> &mut VecDeque<ConnId>;
 impl Http {
     /// The client has closed the connection, or has ended its input.
     pub(super) fn note_hangup(&mut self, conn: ConnId, now: Nanos) {
-        if self.get(conn).is_some_and(|it| it.is_calling() || it.has_input()) {
+        if !self.get(conn).is_some_and(|it| it.is_calling() || it.has_input()) {
+            return;
+        }
+        self.hangups += 1;
+        if self.hangups >= HANGUPS_MIN {
             self.sheds_until = now + SHEDDING_NANOS;
         }
     }
@@ -65,9 +71,8 @@ impl Router {
         SHEDDING_POLLS
     }
 
-    /// The response to a stale request. An SDK keeps its call's id after status 503, so a retry needs no lookup first.
+    /// The response to a stale request. Status 503 says nothing about earlier attempts, so even a retry needs no lookup.
     pub(super) fn refuse_stale(&mut self, conn: ConnId, request: &Request) -> Response {
-        self.http.sheds_until = self.now + SHEDDING_NANOS;
         self.repeat_throttle(conn, request).unwrap_or_else(|| {
             Response::unavailable("The router is overloaded; send fewer requests, or add routers")
         })

@@ -3,6 +3,7 @@
 use super::http::{post, put};
 use super::retry::named;
 use super::world::{MILLI, Overload, World};
+use crate::machine::Machine as _;
 
 /// Of 200 writes that arrive together, 128 may wait, and the first turn reads the newest 16.
 const REFUSED: u64 = 200 - 128 - 16;
@@ -163,25 +164,23 @@ fn a_router_that_is_slow_itself_does_not_take_a_shard_for_dead() {
 }
 
 #[test]
-fn a_slow_router_refuses_stale_requests_only_after_a_client_has_given_up() {
+fn a_slow_router_refuses_stale_requests_only_soon_after_several_clients_have_given_up() {
     let large = |id: u64| {
         let item = format!(r#"{{"k":{{"S":"{id}"}},"id":{{"N":"{id}"}}}}"#);
         post("PutItem", &format!("{:4096}", format!(r#"{{"TableName":"users","Item":{item}}}"#)))
     };
-    for (gives_up, pause_millis, refused) in
-        [(false, 900, 0), (true, 200, 0), (true, 300, 500 - 32 - 128)]
+    // The first turn reads 32 requests, and 128 may wait.
+    let stale = 500 - 32 - 128;
+    for (hangups, calm_millis, pause_millis, refused) in
+        [(16, 50, 300, stale), (15, 50, 900, 0), (16, 50, 200, 0), (16, 5_000, 300, 0)]
     {
         let mut world = World::new(1, 3, 1, None);
         let conns = Vec::from_iter((0..500).map(|_| world.connect_http()));
-        let impatient = world.connect_http();
-        world.send_http(impatient, put("users", 500));
+        let calls = Vec::from_iter((0..hangups).map(|_| (world.connect_http(), put("users", 500))));
         world.run_for(50 * MILLI);
-        world.send_http_at_once(&[(impatient, put("users", 501))]);
-        if gives_up {
-            world.router.input_ended(impatient);
-        }
-        world.run_for(50 * MILLI);
-        // Without a hangup, the first turn reads 64 requests, and with one, 32.
+        world.send_http_at_once(&calls);
+        calls.iter().for_each(|(conn, _)| _ = world.router.input_ended(*conn));
+        world.run_for(calm_millis * MILLI);
         world.send_http_at_once(&Vec::from_iter(conns.iter().copied().zip((0..).map(large))));
         world.pause_router(pause_millis * MILLI);
         world.run_for(200 * MILLI);
