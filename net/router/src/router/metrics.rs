@@ -75,6 +75,7 @@ values! {
     Counter dynamodb_responses: "Responses of the DynamoDB API",
     Counter dynamodb_client_errors: "Responses of the DynamoDB API with a status from 400 to 499",
     Counter dynamodb_server_errors: "Responses of the DynamoDB API with status 500 or 503",
+    Counter dynamodb_calls_shed: "Calls of the DynamoDB API that were refused because they had waited too long for this overloaded router",
     Gauge access_keys: "Access keys that the DynamoDB API accepts",
     Gauge access_keys_age_seconds: "Time since the system group last confirmed the access keys, or since the start",
     Gauge lookups_waiting: "Lookups queued for the next frame",

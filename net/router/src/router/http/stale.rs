@@ -32,9 +32,10 @@ const SHEDDING_POLLS: usize = 32;
 type Queue = fn(&mut Http) -> &mut VecDeque<ConnId>;
 
 impl Http {
-    /// The client has closed the connection, or has ended its input.
+    /// The client has closed the connection, or has ended its input. Over TCP, the two look the same at first.
     pub(super) fn note_hangup(&mut self, conn: ConnId, now: Nanos) {
-        if !self.get(conn).is_some_and(|it| it.is_calling() || it.has_input()) {
+        let connection = self.get(conn).filter(|it| !it.has_input_ended);
+        if !connection.is_some_and(|it| it.is_calling() || it.has_input()) {
             return;
         }
         self.hangups += 1;
@@ -73,6 +74,7 @@ impl Router {
 
     /// The response to a stale request. Status 503 says nothing about earlier attempts, so even a retry needs no lookup.
     pub(super) fn refuse_stale(&mut self, conn: ConnId, request: &Request) -> Response {
+        self.context.metrics.dynamodb_calls_shed.add(1);
         self.repeat_throttle(conn, request).unwrap_or_else(|| {
             Response::unavailable("The router is overloaded; send fewer requests, or add routers")
         })

@@ -184,6 +184,7 @@ fn a_slow_router_refuses_stale_requests_only_soon_after_several_clients_have_giv
         world.send_http_at_once(&Vec::from_iter(conns.iter().copied().zip((0..).map(large))));
         world.pause_router(pause_millis * MILLI);
         world.run_for(200 * MILLI);
+        assert_eq!(world.router.context.metrics.dynamodb_calls_shed.get(), refused);
         for (conn, id) in conns.iter().zip(0..) {
             let is_refused = (32..32 + refused).contains(&id);
             assert_eq!(world.take_statuses(*conn), [if is_refused { 503 } else { 200 }], "{id}");
