@@ -1,11 +1,13 @@
 //! How leaders treat stamped writes: what they recognise, what they refuse, and for which time they vouch.
 
+use forebay_core::admission::Capacity;
 use forebay_core::item::Item;
 use forebay_core::message::{ArchivedWriteReply, ErrorCode, Kind, ReturnValues, UpdateRequest};
 use forebay_core::retry::{Absent, LeaderTerm, STAMPED, Stamp, WriteAttempt};
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
+use forebay_net::admin::AdminCommand;
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
 
@@ -108,6 +110,24 @@ fn the_next_leader_repeats_a_writes_response_and_executes_nothing_of_an_earlier_
     assert_eq!([counter.add(2, 2, next.term), counter.add(3, 1, next.term)], [count(2), count(3)]);
     let metrics = counter.cluster.nodes[counter.leader].metrics.as_ref().unwrap();
     assert_eq!(metrics.retries_recognised.get(), 2);
+}
+
+#[test]
+fn a_write_that_names_another_term_uses_no_capacity() {
+    let mut counter = Counter::new(ClusterVersion::NEWEST);
+    let earlier = counter.absent().term;
+    counter.cluster.kill(counter.leader);
+    counter.leader = counter.cluster.leader_of_last();
+    let capacity = Some(Capacity::Provisioned { read_units: 1, write_units: 1 });
+    let limit = AdminCommand::Table { name: "counters".to_owned(), capacity };
+    (0..3).for_each(|place| _ = counter.cluster.admin(place, &limit));
+    counter.cluster.millis(2_000);
+    for id in 1..20 {
+        assert!(matches!(counter.add(id, 1, earlier), Response::Absent(_)), "write {id}");
+    }
+    let term = counter.absent().term;
+    assert_eq!(counter.add(1, 1, term), count(1));
+    assert!((2..20).any(|id| counter.add(id, 1, term) == Response::Error(ErrorCode::Overloaded)));
 }
 
 #[test]

@@ -64,6 +64,10 @@ impl Items {
         if !self.metering.inspects_requests() || needs_leader && !groups.leads(group) {
             return Ok(());
         }
+        // A write that names another term is only looked up. Its router sends it again.
+        if caller.is_stamped() && groups.replica(group).leader_term() != Some(self.stamp.term) {
+            return Ok(());
+        }
         let Metering { admission, sample, .. } = &mut self.metering;
         let (is_sampled, minimum) = (sample.should_sample(), cost.minimum());
         if !is_sampled && admission.admit_fast((table, group.0), operation, minimum, groups.now) {

@@ -1,6 +1,6 @@
 //! Lets only a few of an [overloaded](super::overload) table's writes wait for page reads at a time.
 //!
-//! A write is not refused once it has asked for a page, because reads for refused writes would keep the device from all
+//! A write is not refused while it waits for a page, because reads for refused writes would keep the device from all
 //! others. With hundreds of such writes, a dip in the shard's speed would make all of them time out. So further writes that
 //! miss the cache wait at the table's *gate*, where they [expire](super::expiry) in time.
 
