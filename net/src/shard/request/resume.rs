@@ -111,11 +111,9 @@ impl Shard {
         if wait == Wait::Space {
             wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
         }
-        let is_client_stall =
-            matches!(wait, Wait::Brake(_) | Wait::Stalled(Lane { class: Class::Client, .. }));
         let bytes = payload.len() + progress.as_deref().map_or(0, Progress::bytes);
         let waiting = &self.requests.waiting;
-        if is_client_stall
+        if wait.is_client_stall()
             && progress.is_none()
             && !waiting.may_stall_routed()
             && waiting.has(wait)
@@ -143,7 +141,7 @@ impl Shard {
             self.cut_short(caller, progress, &refusal);
             return self.requests.done_with(payload);
         }
-        if is_client_stall {
+        if wait.is_client_stall() {
             self.begin_stall(caller);
         }
         let then = Then::Run(self.requests.keep(payload), progress);

@@ -15,6 +15,7 @@
 //! other requests. A leader whose disk hangs keeps its fence for as long as the hang lasts, and
 //! serves the lower half meanwhile.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use forebay_core::ids::{IdMap, TableId};
@@ -31,7 +32,7 @@ use crate::partition::Mark;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::control::table_changes::Step;
-use crate::shard::scheduler::Lane;
+use crate::shard::scheduler::{Class, Lane};
 
 /// Requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
@@ -84,6 +85,11 @@ pub(in crate::shard) enum Wait {
 }
 
 impl Wait {
+    /// Whether a client's write that waits here counts as stalled.
+    pub(in crate::shard) fn is_client_stall(self) -> bool {
+        matches!(self, Wait::Brake(_) | Wait::Stalled(Lane { class: Class::Client, .. }))
+    }
+
     #[inline(always)]
     fn stage(self) -> Stage {
         match self {
@@ -477,9 +483,12 @@ impl Waiting {
         *bytes -= request.then.bytes();
         if matches!(node.wait, Wait::Page(_))
             && request.caller.is_sheddable()
-            && let Some(writes @ 2..) = self.reading_writes.remove(&request.caller.table)
+            && let Entry::Occupied(mut writes) = self.reading_writes.entry(request.caller.table)
         {
-            self.reading_writes.insert(request.caller.table, writes - 1);
+            *writes.get_mut() -= 1;
+            if *writes.get() == 0 {
+                writes.remove();
+            }
         }
         Some(request)
     }

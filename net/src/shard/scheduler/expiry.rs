@@ -58,7 +58,7 @@ impl Shard {
             let may_refuse =
                 caller.is_sheddable() && !progress.as_deref().is_some_and(has_had_effect);
             if may_refuse && self.requests.overload.expires(caller, is_held, now) {
-                if !matches!(wait, Wait::Gate(_)) {
+                if wait.is_client_stall() {
                     self.end_stall(caller);
                 }
                 self.shed(caller, Payload::Copied(payload));

@@ -137,21 +137,22 @@ impl Router {
         self.http.turn_bytes = 0;
         let excess = self.http.deferred.len().saturating_sub(BACKLOG_POLLS);
         self.http.refusing = Refusing::Throttled;
-        self.poll_some(excess.min(EXCESS_POLLS), VecDeque::pop_front, fx);
+        self.poll_some(excess.min(EXCESS_POLLS), |http| http.deferred.pop_front(), fx);
         self.http.refusing = Refusing::Nothing;
         let pop = if excess > EXCESS_POLLS { VecDeque::pop_back } else { VecDeque::pop_front };
-        self.poll_some(SERVED_POLLS, pop, fx);
+        self.poll_some(SERVED_POLLS, |http| pop(&mut http.deferred), fx);
     }
 
-    fn poll_some(
+    /// Serves up to `polls` connections from `pop`, while the turn's bytes last.
+    pub(super) fn poll_some(
         &mut self,
         mut polls: usize,
-        pop: fn(&mut VecDeque<ConnId>) -> Option<ConnId>,
+        pop: impl Fn(&mut Http) -> Option<ConnId>,
         fx: &mut Effects,
     ) {
         while polls > 0
             && self.http.turn_bytes < TURN_BYTES
-            && let Some(conn) = pop(&mut self.http.deferred)
+            && let Some(conn) = pop(&mut self.http)
         {
             self.poll_connection(conn, fx);
             polls -= 1;

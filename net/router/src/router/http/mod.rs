@@ -291,15 +291,9 @@ impl Router {
         }
         self.send_unsent();
         self.take_results(fx);
-        let mut polls = self.shed_stale(fx);
+        let polls = self.shed_stale(fx);
         self.http.turn_bytes = 0;
-        while self.http.turn_bytes < TURN_BYTES
-            && polls > 0
-            && let Some(conn) = self.http.ready.pop_front()
-        {
-            self.poll_connection(conn, fx);
-            polls -= 1;
-        }
+        self.poll_some(polls, |http| http.ready.pop_front(), fx);
         self.poll_deferred(fx);
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES

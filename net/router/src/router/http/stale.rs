@@ -3,9 +3,9 @@
 //! A queue in arrival order grows until every request in it times out. Each timeout then adds a new connection and a
 //! lookup to the thread's work, so the thread would not catch up even after the cause has gone.
 //!
-//! A thread therefore *sheds* once several clients have closed their connections during calls. It refuses the *stale* requests of its
-//! backlog without authenticating or converting them. It also serves only a few others in each turn, so that a backlog
-//! in the kernel moves into the thread's queues, where its age is known.
+//! A thread therefore *sheds* once several clients have closed their connections during calls. It refuses the *stale*
+//! requests of its backlog without authenticating or converting them. It also serves only a few others in each turn, so
+//! that a backlog in the kernel moves into the thread's queues, where its age is known.
 //!
 //! While no client gives up, nothing is refused here, because a loader with bounded concurrency only needs to wait.
 
