@@ -280,9 +280,11 @@ fn each_alert_calls_when_it_should_and_not_before() {
     if !has("promtool") {
         return;
     }
-    fs::write(dir.path().join("rules.yml"), rules).unwrap();
-    let mut tests = "rule_files: [rules.yml]\nevaluation_interval: 1m\ntests:\n".to_owned();
-    for &(name, series, values) in CASES {
+    // promtool evaluates every rule in every case, so each case gets only its own rule.
+    let (head, alerts) = rules.split_once("      - alert: ").unwrap();
+    for (&(name, series, values), alert) in CASES.iter().zip(alerts.split("      - alert: ")) {
+        fs::write(dir.path().join("rules.yml"), format!("{head}      - alert: {alert}")).unwrap();
+        let mut tests = "rule_files: [rules.yml]\nevaluation_interval: 1m\ntests:\n".to_owned();
         // Some alerts combine two series.
         let beside = match name {
             "ForebayDamage" => {
@@ -306,8 +308,8 @@ fn each_alert_calls_when_it_should_and_not_before() {
              - expr: '{called}'\n        eval_time: {}m\n        exp_samples: [{{labels: '{{}}', value: 1}}]\n",
             if values.ends_with("x90") { 110 } else { 50 }
         );
+        promtool_test(dir.path(), &tests);
     }
-    promtool_test(dir.path(), &tests);
 }
 
 #[test]
