@@ -52,7 +52,7 @@ fn draw(disturb: &Value, production: &Value) -> Option<String> {
             disturb["settings"]["rate"]
         ),
         format!(
-            "Right: three servers of each store, items of 1 KB. {}",
+            "Right, in another run: three servers of each store, TLS, items of 1 KB. {}",
             production["memory"].as_str()?
         ),
         format!("All servers and clients share one machine: {}", disturb["hardware"].as_str()?),

@@ -209,7 +209,9 @@ impl Cluster {
                     let made = std::fs::create_dir(&path).and_then(|()| path.canonicalize());
                     made.map_err(|source| BenchError::File { path, source })
                 };
-                sections = format!("[archive]\nurl = {:?}\n", create("archive")?);
+                // The hourly verification would fall into a round of another store.
+                sections =
+                    format!("[archive]\nurl = {:?}\nverify_seconds = 86400\n", create("archive")?);
                 if let Some(bucket) = shape.bucket {
                     sections += &format!("allowed_buckets = [{:?}]\n", create(bucket)?);
                 }

@@ -97,13 +97,15 @@ pub(super) fn production(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 fn measure_all(bench: &mut Bench<'_>, memory: &str) -> Result<(), BenchError> {
     let mut stores = load_all(bench)?;
     let peaks = measure_peaks(bench, &stores)?;
+    let (report, version) = (&bench.args.bench.report, super::headline::VERSION);
+    let save = |curve: &[Row<'_>]| {
+        let all = serde_json::json!({ "version": version, "memory": memory, "peaks": peaks, "curve": curve });
+        report.iter().try_for_each(|dir| write_json(dir, "production.json", &all))
+    };
+    // A failure in the curve must not lose the peaks.
+    save(&[])?;
     stores.retain(|it| it.name != CONTROL);
-    let curve = measure_curve(bench, &stores, &peaks)?;
-    let Some(dir) = &bench.args.bench.report else { return Ok(()) };
-    let version = super::headline::VERSION;
-    let all =
-        serde_json::json!({ "version": version, "memory": memory, "peaks": peaks, "curve": curve });
-    write_json(dir, "production.json", &all).map(drop)
+    save(&measure_curve(bench, &stores, &peaks)?)
 }
 
 fn load_all(bench: &mut Bench<'_>) -> Result<Vec<Store>, BenchError> {
