@@ -136,7 +136,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ADDR")]
     http: Option<HttpAt>,
     /// Memory for all nodes' recent writes and page caches, allocated at startup as in production;
-    /// the process uses up to 64 MiB more per shard [default: 512MiB, allocated as needed]
+    /// the process uses up to 84 MiB more per shard [default: 512MiB, allocated as needed]
     #[arg(long, value_name = "BYTES")]
     pub(crate) memory: Option<ByteSize>,
     /// The WAL size per shard, for a new directory; a multiple of 16MiB [default: 64MiB; with

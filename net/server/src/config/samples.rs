@@ -36,7 +36,7 @@ shards = "auto"
 # Operator HTTP (health, metrics, status), or "off". It has no authentication.
 # http = "127.0.0.1:4690"
 
-# Memory for the recent writes and page caches of all shards. The process uses up to 64 MiB more per shard.
+# Memory for the recent writes and page caches of all shards. The process uses up to 84 MiB more per shard.
 # With "auto", the node takes three quarters of the memory of the machine or the container. Default: 512MiB.
 memory = "auto"
 
