@@ -51,7 +51,9 @@ fn item(shape: Shape, number: u64) -> Item {
         (_, 0..4) => 3_000,
         _ => 300,
     };
-    let mut body = (!number).to_le_bytes().repeat(bytes / 8 + 1);
+    // Tests are not optimised, so computing each byte would be slow.
+    let period: Vec<u8> = (0..256).map(|at| (number % 251 * 31 + at * 7) as u8).collect();
+    let mut body = period.repeat(bytes / 256 + 1);
     body.truncate(bytes);
     Item::new().with("k", name(number)).with("body", body)
 }

@@ -296,8 +296,9 @@ async fn a_mixed_cluster_splits_limits_and_drains() {
     check(&table, &written).await;
     let limit = ["table", &names[0], "ledger", "--read-units", "2000", "--write-units", "500"];
     let set = admin(&nodes, &limit);
-    // The released command printed this, and releases differ in the words around it.
-    assert!(set.contains(" 4 partition") && set.contains("500 write units"), "{set}");
+    // The released command printed this; e6edb9c has the second wording.
+    let has_partitions = set.contains("with 4 partition") || set.contains("of 4 partition(s)");
+    assert!(has_partitions && set.contains("500 write units"), "{set}");
     let show = [&limit[..3], &["--json"]].concat();
     let shown = admin(&nodes, &show);
     nodes.operator = None;
