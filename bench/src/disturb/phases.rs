@@ -147,10 +147,21 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             window.measure(create_tables(bench, more, 1)).await?;
         }
         Phase::NodeDeath => {
+            // The node with the most groups may lead none that the light client uses.
+            let before = cluster.metrics()?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let nodes = cluster.metrics()?.into_iter().zip(&before);
+            let received =
+                Vec::from_iter(nodes.map(|(now, it)| now.grown(it, "requests_total") as u64));
             // The first node stays, because it serves the API.
-            let led = cluster.metrics()?.into_iter().map(|it| it.shard("groups_led") as u64);
-            let (groups, pid) = led.zip(cluster.pids()).skip(1).max().expect("three nodes run");
-            bench.say(&format!("killing the leader of {groups} groups"));
+            let (requests, pid) =
+                received.iter().zip(cluster.pids()).skip(1).max().expect("three nodes run");
+            let share = *requests as f64 / received.iter().sum::<u64>().max(1) as f64;
+            window.results.killed_node_share = Some(share);
+            bench.say(&format!(
+                "killing a node that receives {:.0} % of the requests",
+                100.0 * share
+            ));
             let death = async {
                 crate::sys::signal(pid, libc::SIGKILL);
                 tokio::time::sleep(Duration::from_secs(args.duration_s)).await;

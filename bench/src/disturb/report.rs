@@ -40,6 +40,8 @@ pub(super) struct Results {
     pub(super) took_s: BTreeMap<&'static str, f64>,
     /// When the base load began.
     pub(super) overload_from_s: Option<f64>,
+    /// The share of the shards' requests that went to the node of `node-death`, just before it was killed.
+    pub(super) killed_node_share: Option<f64>,
 }
 
 /// A pause of the whole machine.
@@ -119,6 +121,7 @@ impl Results {
             pauses: Vec::new(),
             took_s: BTreeMap::new(),
             overload_from_s: None,
+            killed_node_share: None,
         })
     }
 
@@ -264,6 +267,13 @@ impl Results {
         }
         if self.times_cache < 1.0 {
             warnings.push("the table fits in the page cache; raise --records".to_owned());
+        }
+        // One of the busy table's three partitions gets a sixth of the light client's requests.
+        if self.killed_node_share.is_some_and(|share| share < 0.1) {
+            warnings.push(
+                "the killed node received few requests, so its death may have caused no failover"
+                    .to_owned(),
+            );
         }
         if !self.is_sleeper_realtime {
             warnings.push(
