@@ -20,6 +20,8 @@ const RESTORED: &str = "restored";
 const SECOND_INDEX: &str = "by-field2";
 /// A shorter window has too few operations for a p99. `--duration` can lower this.
 const WINDOW_SECONDS_MIN: u64 = 5;
+/// A shard with writes begins a checkpoint at least every 30 s.
+const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(40);
 /// The tables that `many-tables` creates in its window, one after the other.
 const MEASURED_TABLES: u32 = 50;
 /// The tables that its preparation creates at once.
@@ -135,7 +137,18 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             }
             let delete = async {
                 command(format!("tables delete {RESTORED} --yes"))?;
-                bench.wait_for("waiting for the deletion", || bench.pages_to_free()).await
+                let (began, before) = (Instant::now(), cluster.metrics()?);
+                let obstacle = || {
+                    // A node lists the pages to free only in its next checkpoint. A drained node may have none.
+                    let mut nodes = cluster.metrics()?.into_iter().zip(&before);
+                    let is_unlisted =
+                        nodes.any(|(now, it)| now.grown(it, "checkpoint_number") == 0.0);
+                    if is_unlisted && began.elapsed() < CHECKPOINT_WAIT_MAX {
+                        return Ok(Some("a node has not checkpointed".to_owned()));
+                    }
+                    bench.pages_to_free()
+                };
+                bench.wait_for("waiting for the deletion", obstacle).await
             };
             window.measure(delete).await?;
         }
