@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use super::bench::{BUCKET, Bench, NODES};
 use super::report::Results;
 use super::{TABLE, light, overload};
+use crate::compare::statistics::quotient;
 use crate::error::BenchError;
 use crate::protocols::Target;
 use crate::runner::tables;
@@ -169,7 +170,7 @@ pub(super) async fn run<T: Target<Codec: Send>>(
             // The first node stays, because it serves the API.
             let (requests, pid) =
                 received.iter().zip(cluster.pids()).skip(1).max().expect("three nodes run");
-            let share = *requests as f64 / received.iter().sum::<u64>().max(1) as f64;
+            let share = quotient(*requests as f64, received.iter().sum::<u64>() as f64);
             window.results.killed_node_share = Some(share);
             bench.say(&format!(
                 "killing a node that receives {:.0} % of the requests",
