@@ -140,10 +140,11 @@ pub(super) async fn run<T: Target<Codec: Send>>(
                 command(format!("tables delete {RESTORED} --yes"))?;
                 let (began, before) = (Instant::now(), cluster.metrics()?);
                 let obstacle = || {
-                    // A node lists the pages to free only in its next checkpoint. A drained node may have none.
+                    // A node lists the pages to free only in its next checkpoint. A drained node has neither.
                     let mut nodes = cluster.metrics()?.into_iter().zip(&before);
-                    let is_unlisted =
-                        nodes.any(|(now, it)| now.grown(it, "checkpoint_number") == 0.0);
+                    let is_unlisted = nodes.any(|(now, it)| {
+                        now.shard("members") > 0.0 && now.grown(it, "checkpoint_number") == 0.0
+                    });
                     if is_unlisted && began.elapsed() < CHECKPOINT_WAIT_MAX {
                         return Ok(Some("a node has not checkpointed".to_owned()));
                     }
