@@ -23,6 +23,8 @@ const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// Autovacuum starts at once, so that it runs in the round that has made it necessary. Checkpoints are rare,
 /// because each makes the WAL repeat full pages, and their timer also runs during the other stores' rounds.
+/// The default sample of an automatic ANALYZE takes over 50 MB, with which the primary exceeds a small memory limit.
+/// No plan of the workload needs statistics.
 const SETTINGS: &str = "\
 listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
@@ -35,6 +37,7 @@ max_wal_size = 4GB
 random_page_cost = 1.1
 autovacuum_naptime = 1s
 autovacuum_vacuum_cost_delay = 0
+default_statistics_target = 10
 log_checkpoints = on
 ";
 
