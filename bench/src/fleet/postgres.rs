@@ -23,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// Autovacuum starts at once, so that it runs in the round that has made it necessary. Checkpoints are rare,
 /// because each makes the WAL repeat full pages, and their timer also runs during the other stores' rounds.
-/// The default sample of an automatic ANALYZE takes over 50 MB, with which the primary exceeds a small memory limit.
+/// With the default sample, an automatic ANALYZE's process takes about 50 MB, and can exceed a small memory limit.
 /// No plan of the workload needs statistics.
 const SETTINGS: &str = "\
 listen_addresses = '127.0.0.1'
