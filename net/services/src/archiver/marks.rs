@@ -178,7 +178,7 @@ impl Marker<'_> {
     }
 }
 
-/// The size of the records that the table's leaders hold for the archive, and whether some leaders have not responded.
+/// The size of the records that the table's leaders hold for the archive, and whether some partitions are missing from it.
 pub async fn backlog(cluster: &Shards, runtime: &dyn Runtime, table: u64) -> (u64, bool) {
     let lists = join_all(
         cluster
@@ -199,7 +199,7 @@ pub fn describe_backlog(bytes: u64, is_partial: bool) -> String {
     format!(
         "{}{}",
         ByteSize(bytes),
-        if is_partial { " or more (a leader is unreachable)" } else { "" }
+        if is_partial { " or more (a partition has not reported)" } else { "" }
     )
 }
 

@@ -84,7 +84,7 @@ pub(super) fn render(status: &NodeStatus) -> String {
                 ]
             },
         ),
-        ("cache", &["shard", "used", "of", "hits", "misses", "evictions", "page reads"], &|s| {
+        ("cache", &["shard", "used", "of", "hits", "misses", "evictions", "in flight"], &|s| {
             vec![
                 s.shard.to_string(),
                 size(s.cache.used_bytes),
