@@ -178,7 +178,7 @@ impl Marker<'_> {
     }
 }
 
-/// The size of the records that the table's leaders hold for the archive, and whether some partitions are missing from it.
+/// The size of the records that the table's leaders hold for the archive, and whether that sum omits some partitions.
 pub async fn backlog(cluster: &Shards, runtime: &dyn Runtime, table: u64) -> (u64, bool) {
     let lists = join_all(
         cluster

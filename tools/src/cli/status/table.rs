@@ -84,7 +84,7 @@ pub(super) fn render(status: &NodeStatus) -> String {
                 ]
             },
         ),
-        ("cache", &["shard", "used", "of", "hits", "misses", "evictions", "in flight"], &|s| {
+        ("cache", &["shard", "used", "of", "hits", "misses", "evictions", "pages awaited"], &|s| {
             vec![
                 s.shard.to_string(),
                 size(s.cache.used_bytes),
