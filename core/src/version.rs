@@ -90,8 +90,10 @@ impl ClusterVersion {
     pub const ARCHIVE_CATALOG: ClusterVersion = ClusterVersion(16);
     /// A pairing follows the other region's nodes, its CAs, and the renewals of its certificate.
     pub const PAIRING_UPDATES: ClusterVersion = ClusterVersion(16);
+    /// Shards report which of their peers are slow or stalled, and stalled replicas are replaced.
+    pub const CONDITIONS: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::SHARED_ZONES;
+    pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;
 
     /// Its number in a link's handshake.
     #[must_use]
