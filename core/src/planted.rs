@@ -138,6 +138,14 @@ bugs! {
         RebuildAtOnce,
         /// A zone counts as lost after half of the rebuild delay.
         ShareZoneEarly,
+        /// A router sends eventually consistent reads without a bound on their staleness.
+        ReadAnyReplica,
+        /// A follower takes an acknowledgement that has overtaken queued entries as proof that it is up to date.
+        IgnoreLinkQueue,
+        /// A leader gives up a member although the remaining voters need a stalled one for their quorum.
+        RelyOnStalled,
+        /// A stalled replica is rebuilt on a disk that is almost full.
+        RebuildOntoFullDisk,
         /// A leader whose log stands still goes on leading.
         LeadOnDeadDisk,
         /// A client sends a write again whose connection ended before the answer.

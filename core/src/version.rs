@@ -90,8 +90,11 @@ impl ClusterVersion {
     pub const ARCHIVE_CATALOG: ClusterVersion = ClusterVersion(16);
     /// A pairing follows the other region's nodes, its CAs, and the renewals of its certificate.
     pub const PAIRING_UPDATES: ClusterVersion = ClusterVersion(16);
-    /// Shards report which of their peers are slow or stalled, and stalled replicas are replaced.
+    /// A shard [reports](crate::message::peer::MemberStep::Stalled) that its disk stalls it, and its replicas are replaced.
     pub const CONDITIONS: ClusterVersion = ClusterVersion(17);
+    /// Links begin with a [probe](crate::message::peer::Probe), and mark acknowledgements that overtake. A link uses
+    /// both as soon as its two ends support this version.
+    pub const LINK_PROBES: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;
 

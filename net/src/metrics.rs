@@ -13,6 +13,7 @@
 //! A second writer of one value would lose updates, but could not corrupt memory.
 
 mod histogram;
+mod notes;
 mod partition;
 mod refusal_log;
 mod tables;
@@ -26,6 +27,7 @@ use forebay_client::availability::TableCounts;
 use forebay_core::ids::ShardId;
 use forebay_core::message::peer::HelloRefusal;
 pub use histogram::{LatencyHistogram, LatencySum};
+pub use notes::{ConditionNote, LeaveNote, RiskNote};
 pub use partition::PartitionStatus;
 pub use refusal_log::{Line, ShardsLog};
 pub use tables::{TableCounter, table_of};
@@ -38,31 +40,6 @@ use crate::link::handshake::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::rejections::RefusalDetails;
 use crate::replication::CopyStatus;
-
-/// Groups led by a shard that could not outlive the loss of another member, for one reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RiskNote {
-    /// How many.
-    pub groups: u64,
-    /// Some of them.
-    pub named: Vec<u64>,
-    /// Why, for people.
-    pub reason: String,
-    /// Since when, by CLOCK_BOOTTIME.
-    pub since_boottime_nanoseconds: u64,
-}
-
-/// Whether a shard whose node is about to stop can go.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum LeaveNote {
-    /// It was not told to, or has not heard from the others yet.
-    #[default]
-    Unknown,
-    /// Groups would stop; which, for people.
-    Kept(String),
-    /// Others go on without it.
-    Free,
-}
 
 /// A number that only grows. One writer.
 #[derive(Debug, Default)]
@@ -225,6 +202,7 @@ macro_rules! shard_metrics {
             partitions: Mutex<Vec<PartitionStatus>>,
             risks: Mutex<Vec<RiskNote>>,
             nodes_down: Mutex<Vec<[u8; 16]>>,
+            conditions: Mutex<Vec<ConditionNote>>,
             heat: Mutex<Vec<TableHeat>>,
             jobs_json: Mutex<String>,
             /// Where the node serves these metrics. That port opens after the shards have started.
@@ -256,6 +234,7 @@ macro_rules! shard_metrics {
                     partitions: Mutex::new(Vec::new()),
                     risks: Mutex::new(Vec::new()),
                     nodes_down: Mutex::default(),
+                    conditions: Mutex::default(),
                     heat: Mutex::default(),
                     jobs_json: Mutex::default(),
                     http_addr: Default::default(),
@@ -316,6 +295,10 @@ shard_metrics! {
     Gauge groups_at_risk;
     /// Groups led here whose acknowledged writes may be in one zone only, in a cluster that has had three zones.
     Gauge groups_in_one_zone;
+    /// Shards that this one finds far slower than the others, which may include itself.
+    Gauge shards_slow;
+    /// Shards that run but cannot follow their leaders, as this one sees them, which may include itself.
+    Gauge shards_stalled;
     /// Members that wait for a snapshot, because their peers have trimmed the entries that they need.
     Gauge members_awaiting_snapshot;
     /// The largest number of chosen but unapplied entries of any member.
@@ -689,33 +672,6 @@ impl ShardMetrics {
         self.refusal_details.lock().unwrap_or_else(PoisonError::into_inner).take(name)
     }
 
-    /// Publishes why groups that are led here could not outlive another loss. Never blocks: when a reader
-    /// holds the list at this moment, it is published with the next look.
-    pub fn publish_risks(&self, risks: Vec<RiskNote>) {
-        if let Ok(mut held) = self.risks.try_lock() {
-            *held = risks;
-        }
-    }
-
-    /// The risks as last published.
-    #[must_use]
-    pub fn risks(&self) -> Vec<RiskNote> {
-        self.risks.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Publishes the ids of the nodes that are down. Never blocks, like the others.
-    pub fn publish_nodes_down(&self, nodes: Vec<[u8; 16]>) {
-        if let Ok(mut held) = self.nodes_down.try_lock() {
-            *held = nodes;
-        }
-    }
-
-    /// The nodes that are down, as last published. Only shard 0 publishes them.
-    #[must_use]
-    pub fn nodes_down(&self) -> Vec<[u8; 16]> {
-        self.nodes_down.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     /// Gives the shard the node's background jobs, in JSON. It blocks, so no shard calls it.
     pub fn publish_jobs(&self, json: String) {
         *self.jobs_json.lock().unwrap_or_else(PoisonError::into_inner) = json;
@@ -747,19 +703,6 @@ impl ShardMetrics {
     #[must_use]
     pub fn heat(&self) -> Vec<TableHeat> {
         self.heat.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Publishes whether the shard can go. Never blocks, like the others: it is said again soon.
-    pub fn publish_leave(&self, note: LeaveNote) {
-        if let Ok(mut held) = self.leave.try_lock() {
-            *held = note;
-        }
-    }
-
-    /// Whether the shard can go, as last published.
-    #[must_use]
-    pub fn leave(&self) -> LeaveNote {
-        self.leave.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Publishes which members move, where this shard decides that. Never blocks: if a reader holds it, the next

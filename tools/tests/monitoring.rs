@@ -149,6 +149,8 @@ const CASES: &[(&str, &str, &str)] = &[
         "0x30 9x30",
     ),
     ("ForebayAtRisk", "forebay_shard_groups_at_risk{instance=\"a\"}", "0x30 3x30"),
+    ("ForebayStalled", "forebay_shard_shards_stalled{instance=\"a\"}", "0x30 1x30"),
+    ("ForebaySlowNode", "forebay_shard_shards_slow{instance=\"a\"}", "0x30 1x30"),
     ("ForebaySharedZone", "forebay_shard_groups_in_one_zone{instance=\"a\"}", "0x30 3x30"),
     (
         "ForebayConnectionsMax",

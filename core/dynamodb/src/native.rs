@@ -4,8 +4,9 @@ use forebay_core::admission::Units;
 use forebay_core::item::ItemRef;
 use forebay_core::message::transact::{self, TransactReply};
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCause, ErrorCode, HasCause,
-    IndexUnits, Kind, Message, PageBudget, asking_version, compat, split_consumed, versions_of,
+    ArchivedErrorReply, ArchivedGetReply, ArchivedLagging, ArchivedPageReply,
+    BUDGET_VERSION_OFFSET, EVENTUAL_VERSION, ErrorCause, ErrorCode, GetReply, HasCause, IndexUnits,
+    Kind, Message, PageBudget, asking_version, compat, layout_of, split_consumed, versions_of,
 };
 use forebay_core::retry::Invocation;
 use forebay_core::routing::BoundaryQuery;
@@ -114,6 +115,19 @@ impl NativeReply {
         let (archive, consumed) =
             split_consumed(self.version, &self.payload).ok_or_else(unreadable)?;
         Ok((access(archive)?, consumed.unwrap_or_default()))
+    }
+
+    /// Like [`NativeReply::read`], for a Get. The reply states its lag if the router has limited the read's staleness.
+    pub(crate) fn read_get(
+        &self,
+        table_arn: impl FnOnce() -> String,
+    ) -> Result<(&ArchivedGetReply<'_>, Units)> {
+        if layout_of(self.version).0 != EVENTUAL_VERSION {
+            return self.read(Kind::GetReply, table_arn);
+        }
+        let (lagging, consumed) =
+            self.read::<ArchivedLagging<GetReply<'_>>>(Kind::GetReply, table_arn)?;
+        Ok((&lagging.reply, consumed))
     }
 
     /// What the write that this reply acknowledges cost its table's indexes, if it asked.

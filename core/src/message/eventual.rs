@@ -12,7 +12,10 @@
 //! DynamoDB calls this choice ConsistentRead, and does not report the age of an eventual read.
 //! Forebay reports it, and lets the reader set a limit.
 
+use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
+
+use super::layout_of;
 
 /// Of the messages here, beside version 1 of the ones that they wrap.
 pub const EVENTUAL_VERSION: u16 = 2;
@@ -26,6 +29,20 @@ pub struct Eventual<R> {
     pub staleness_max_millis: u32,
 }
 
+/// Appends the payload of a Get, Query, Scan or BatchGet of this version as an [`Eventual`] read with this limit, and
+/// returns its new version. An archive's root is at its end, so the limit can follow without serializing the read again.
+pub fn append_with_staleness_max(
+    out: &mut AlignedVec,
+    (version, payload): (u16, &[u8]),
+    staleness_max_millis: u32,
+) -> u16 {
+    let limit = u64::from(staleness_max_millis).to_le_bytes();
+    let is_wrapped = layout_of(version).0 == EVENTUAL_VERSION;
+    out.extend_from_slice(&payload[..payload.len() - if is_wrapped { limit.len() } else { 0 }]);
+    out.extend_from_slice(&limit);
+    version + u16::from(!is_wrapped)
+}
+
 /// How far a replica's state may be behind the leader's.
 ///
 /// | offset | bytes | field | meaning |
@@ -33,8 +50,8 @@ pub struct Eventual<R> {
 /// | 0 | 8 | `behind_slots` | entries that the leader has told of and that are not in the state |
 /// | 8 | 8 | `age_millis` | since the replica last knew that its state was everything chosen; all ones: it never knew |
 ///
-/// The leader itself says 0 and 0. What a follower knows is what its leader's messages and answered
-/// heartbeats say, by its own clock: a message that is still on its way is not counted.
+/// The leader reports 0 and 0. A follower derives both from its leader's messages and acknowledged heartbeats, by its
+/// own clock. The age includes the time that entries are queued on the link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize)]
 #[rkyv(derive(Clone, Copy, Debug))]
 pub struct Lag {

@@ -55,6 +55,7 @@ pub use error::{
 };
 pub use eventual::{
     ArchivedEventual, ArchivedLag, ArchivedLagging, EVENTUAL_VERSION, Eventual, Lag, Lagging,
+    append_with_staleness_max,
 };
 pub use feed::{
     ArchivedFeedReply, ArchivedFeedRequest, FeedCommand, FeedReply, FeedRequest, PartitionFeed,

@@ -3,7 +3,9 @@
 //! ```text
 //!   dialer ── Hello ─────────────────────►  acceptor
 //!          ◄─ Welcome, or HelloRefused ──              then, in both directions:
+//!          ── Probe ─────────────────────►             first, to show that full-size packets arrive
 //!          ── Heartbeat Ack Ask Answer ──►             core::liveness, one message each
+//!          ── EarlyAck ──────────────────►             an Ack that overtakes queued messages
 //!          ── Remembered ────────────────►             the last known durable position of the receiver's WAL
 //!          ── Standing GroupBatch ───────►             the sender's durable position; a turn's Paxos messages
 //!          ── TableStep ─────────────────►             creates or drops the members of a table's groups
@@ -70,11 +72,11 @@ pub use hello::{
 };
 pub use leave::{ArchivedLeaveStep, LeaveAnswer, LeaveMessage, LeaveStep, Leaves};
 pub use load::{GroupLoad, LOADS_MAX};
-pub use member::{ArchivedMemberFrame, GroupReport, Marks, MemberFrame, MemberStep};
+pub use member::{ArchivedMemberFrame, DiskFault, GroupReport, Marks, MemberFrame, MemberStep};
 pub use mesh::{Absence, MeshStep, Relay, ShardReport};
 pub use pair::{
     Ack, Answer, ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive,
-    Ask, CLAIMS_MAX, Heartbeat, KeepAlive,
+    Ask, CLAIMS_MAX, EarlyAck, Heartbeat, KeepAlive, Probe,
 };
 pub use ranges::{Differences, RangeRequest, RangeResponse, Ranges};
 pub use snapshot::{
@@ -145,6 +147,10 @@ crate::listed_enum! {
         MeshStep = 0x4091,
         /// [`Relay`]
         Relay = 0x4092,
+        /// [`Probe`]
+        Probe = 0x4005,
+        /// [`EarlyAck`]
+        EarlyAck = 0x4015,
     }
 }
 
@@ -179,7 +185,7 @@ macro_rules! peer_messages {
 
 peer_messages! { Hello, Welcome, HelloRefused, KeepAlive, Heartbeat<'a>, Ack, Ask, Answer<'a>,
 TableStep<'a>, SnapshotAsk<'a>, SnapshotPart<'a>, SnapshotNote, DigestStep, Standing, Remembered,
-LeaveStep, ClockStep, MeshStep, RangeRequest<'a>, RangeResponse<'a>, }
+LeaveStep, ClockStep, MeshStep, RangeRequest<'a>, RangeResponse<'a>, Probe<'a>, EarlyAck, }
 
 impl PeerMessage for MemberFrame<'_> {
     const KIND: PeerKind = PeerKind::MemberStep;

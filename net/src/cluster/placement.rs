@@ -32,16 +32,18 @@
 //! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
 //! those moves, after all lost replicas are replaced.
 //!
-//! **Members on an absent node** are rebuilt elsewhere only after a delay: see module `absence`.
+//! **Members on an absent node** are rebuilt elsewhere only after a delay: see module `absence`. So are those on a
+//! shard with a full or hung disk: see module `stalls`.
 //!
 //! Asserted invariants: an order to a group's leader names the configuration that it was derived from; a member is
-//! removed only if it is dead, or one of four; no group is left with only log replicas.
+//! removed only if it is dead or stalled, or one of four; no group is left with only log replicas.
 
 mod absence;
 mod after_split;
 mod maintenance;
 mod moving;
 mod selection;
+mod stalls;
 mod zones;
 
 use std::collections::btree_map::Entry;
@@ -49,7 +51,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::ids::{GroupId, ShardId, Slot};
 use forebay_core::liveness::Peer;
-use forebay_core::message::peer::{GroupReport, MemberStep};
+use forebay_core::message::peer::{DiskFault, GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::time::Nanos;
@@ -152,8 +154,11 @@ pub(crate) struct Placement {
     sparing: BTreeSet<GroupId>,
     /// The group that each shard is currently rebuilding.
     filling: BTreeMap<Peer, GroupId>,
+    /// The shards that respond, and whose disks do not hang. Replicas can still move away from a full disk.
     heard: BTreeSet<Peer>,
     dead: BTreeSet<Peer>,
+    /// The stalled shards, and whether each has been so for the replacement timeout.
+    stalled: BTreeMap<Peer, bool>,
     /// Broken links, as (from, to), and since when.
     cuts: BTreeMap<(Peer, Peer), Nanos>,
     /// Links that have been broken for at least the replacement timeout.
@@ -177,6 +182,8 @@ pub(crate) struct Placement {
 pub(crate) struct Seen<'a> {
     /// How long it has been unreachable; 0 if it is reachable.
     pub(crate) missed_nanos: u64,
+    /// The fault of its disk, and how long that has stalled it.
+    pub(crate) stall: Option<(DiskFault, u64)>,
     /// The peers that it reaches.
     pub(crate) reaches: &'a [Peer],
     /// The shards of its groups that it does not reach, and since when. None if all shards exchange heartbeats: only
@@ -239,6 +246,7 @@ impl Placement {
             filling: BTreeMap::new(),
             heard: BTreeSet::new(),
             dead: BTreeSet::new(),
+            stalled: BTreeMap::new(),
             cuts: BTreeMap::new(),
             apart: BTreeSet::new(),
             looked_at: None,
@@ -450,7 +458,7 @@ impl Placement {
         mut random: impl FnMut() -> u64,
         orders: &mut Vec<(Peer, MemberStep)>,
     ) -> bool {
-        self.time_absences(now, |peer| see(peer).missed_nanos);
+        self.time_absences(now, |peer| see(peer).unusable_nanos());
         self.look(now, see);
         self.expire_maintenance(now);
         self.occupied.retain(|(_, _, until)| now < *until);
@@ -523,9 +531,13 @@ impl Placement {
             (0..node.shards).map(move |shard| peer_of(place, ShardId(shard)))
         });
         let shards: Vec<(Peer, u64)> = shards.map(|peer| (peer, see(peer).missed_nanos)).collect();
+        let mut stalled = BTreeMap::new();
         for (peer, missed) in &shards {
+            let stall = see(*peer).stall;
+            stalled.extend(stall.map(|(_, nanos)| (*peer, nanos >= patience(*peer))));
             match *missed {
                 _ if self.absences.is_driveless(*peer) => _ = dead.insert(*peer),
+                0 if matches!(stall, Some((DiskFault::Hung, _))) => {}
                 0 => _ = heard.insert(*peer),
                 missed if missed >= patience(*peer) => _ = dead.insert(*peer),
                 _ => {}
@@ -562,15 +574,21 @@ impl Placement {
             lasted >= patience(*to)
         });
         let apart = lasting.map(|(pair, _)| *pair).collect();
-        if (&heard, &dead, &apart) != (&self.heard, &self.dead, &self.apart) {
-            (self.heard, self.dead, self.apart) = (heard, dead, apart);
+        if (&heard, &dead, &stalled, &apart)
+            != (&self.heard, &self.dead, &self.stalled, &self.apart)
+        {
+            (self.heard, self.dead, self.stalled, self.apart) = (heard, dead, stalled, apart);
             self.all_from = Some(GroupId(0));
             self.moving.changed_at = Some(now);
         }
     }
 
-    /// Whether every other storage replica among `members` has been unable to reach `lost` for the timeout.
+    /// Whether `lost` has been stalled for the timeout, or every other storage replica among `members` has been unable to
+    /// reach it for as long.
     fn is_lost_to(&self, members: &[Member], lost: &Member) -> bool {
+        if self.stalled.get(&lost.peer) == Some(&true) {
+            return true;
+        }
         let able = |member: &&Member| member.role == MemberRole::Storage && member.id != lost.id;
         let mut able = members.iter().filter(able);
         able.all(|it| self.apart.contains(&(it.peer, lost.peer)) || self.dead.contains(&it.peer))
@@ -706,7 +724,7 @@ impl Placement {
 
     /// Whether a new member of the group may be on that shard, next to the members `left`.
     fn is_free(&self, group: GroupId, peer: Peer, left: &[Member]) -> bool {
-        self.heard.contains(&peer) && !self.is_occupied(group, peer) && self.fits_beside(peer, left)
+        self.is_working(peer) && !self.is_occupied(group, peer) && self.fits_beside(peer, left)
     }
 
     fn is_occupied(&self, group: GroupId, peer: Peer) -> bool {

@@ -407,8 +407,8 @@ fn a_node_is_struck_out_when_nobody_hears_it_and_it_holds_nothing() {
     let missed = std::cell::Cell::new(0);
     let heard_by = std::cell::Cell::new(&[][..]);
     let see = |peer: Peer| match gone.contains(&peer) {
-        true => Seen { missed_nanos: missed.get(), reaches: &[], unreached: None },
-        false => Seen { missed_nanos: 0, reaches: heard_by.get(), unreached: None },
+        true => Seen { missed_nanos: missed.get(), stall: None, reaches: &[], unreached: None },
+        false => Seen { missed_nanos: 0, stall: None, reaches: heard_by.get(), unreached: None },
     };
     let strike = |world: &World, place: u8| {
         world.state.without_node(&known, &[place; 16], Some(0), true, see).map_err(|it| {

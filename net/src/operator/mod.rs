@@ -24,6 +24,7 @@
 //! all bounded. A panic in a handler results in a 500 and is counted. The port has no authentication or TLS, so it
 //! binds to loopback by default.
 
+pub mod conditions;
 mod exposition;
 pub mod outages;
 mod pages;

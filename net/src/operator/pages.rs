@@ -11,10 +11,11 @@ use hyper::body::Bytes;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
+use super::conditions::{UnhealthyNode, unhealthy_nodes};
 use super::outages::Outage;
 use super::server::{ControlCounters, Readiness, json};
 use super::status::{Health, NodeStatus};
-use super::{ControlSource, exposition};
+use super::{ControlSource, boottime_nanos, exposition};
 use crate::admin::TableHeat;
 use crate::tls::NodeTls;
 
@@ -120,6 +121,8 @@ struct Answer {
     health: Health,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     refuses: Vec<Outage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unhealthy: Vec<UnhealthyNode>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     roles: BTreeMap<&'static str, Health>,
 }
@@ -133,11 +136,11 @@ struct StatusWithRoles {
     roles: Vec<serde_json::Value>,
 }
 
-fn health(
-    mut health: Health,
-    refuses: Vec<Outage>,
-    roles: &[Arc<dyn RoleSource>],
-) -> Response<Full<Bytes>> {
+/// The response of `/health`. A process without shards has no `node`.
+fn health(mut health: Health, node: Option<&dyn ControlSource>) -> Response<Full<Bytes>> {
+    let (refuses, shards, roles) =
+        node.map(|it| (it.outages(), it.metrics(), it.roles())).unwrap_or_default();
+    let unhealthy = unhealthy_nodes(shards.iter().map(Arc::as_ref), boottime_nanos());
     let roles: BTreeMap<_, _> = roles.iter().map(|role| (role.role(), role.health())).collect();
     // A load balancer must not send clients to a router that cannot route yet. MemDS and GAC servers do not count:
     // the loss of another node would take all of them out at once.
@@ -145,7 +148,7 @@ fn health(
         health = Health { at_risk: health.at_risk, ..router.clone() };
     }
     let code = if health.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    json(code, &Answer { health, refuses, roles })
+    json(code, &Answer { health, refuses, unhealthy, roles })
 }
 
 /// Of a node.
@@ -157,7 +160,7 @@ impl Pages for OfNode {
     }
 
     fn health(&self) -> Response<Full<Bytes>> {
-        health(self.0.health(), self.0.outages(), &self.0.roles())
+        health(self.0.health(), Some(&*self.0))
     }
 
     fn ready(&self, replicas: Option<&Readiness>) -> Response<Full<Bytes>> {
@@ -168,7 +171,7 @@ impl Pages for OfNode {
         {
             (own.ready, own.state, own.reason) = (false, "catching_up".to_owned(), Some(reason));
         }
-        health(own, self.0.outages(), &self.0.roles())
+        health(own, Some(&*self.0))
     }
 
     fn status(&self) -> Response<Full<Bytes>> {
@@ -210,7 +213,7 @@ impl Pages for OfRole {
     }
 
     fn health(&self) -> Response<Full<Bytes>> {
-        health(self.0.health(), Vec::new(), &[])
+        health(self.0.health(), None)
     }
 
     fn status(&self) -> Response<Full<Bytes>> {

@@ -6,6 +6,7 @@ use std::time::{Instant, SystemTime};
 
 use forebay_core::size::duration;
 
+use super::conditions::unhealthy_nodes;
 use super::outages::{self, NO_CLUSTER_ADVICE, Outage};
 use super::status::{Health, NodeStatus, ShardStatus};
 use super::{ControlSource, RoleSource};
@@ -86,6 +87,7 @@ impl ControlSource for NodeSource {
             pinned: self.pinned,
             health: self.health(),
             refuses: self.outages(),
+            unhealthy: unhealthy_nodes(self.shards.iter().map(|(_, metrics)| &**metrics), now),
             clock_problems: self.clock_problems(),
             shards: shards.map(|(at, m)| ShardStatus::of_metrics(at.to_string(), m, now)).collect(),
         }

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::conditions::UnhealthyNode;
 use super::outages::Outage;
 use crate::admin::MovesStatus;
 use crate::link::{hello_refusal_names, link_refusal_names};
@@ -90,6 +91,9 @@ pub struct NodeStatus {
     /// What clients are refused although the node runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refuses: Vec<Outage>,
+    /// The nodes that it finds slow, stalled or unreachable, which may include itself.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unhealthy: Vec<UnhealthyNode>,
     /// What is wrong with its time of day.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clock_problems: Vec<String>,

@@ -255,7 +255,9 @@ impl Members {
                 match staged {
                     Ok(staged) => handle = staged,
                     Err(refused) => {
-                        is_full = matches!(refused, Refused::Overloaded | Refused::DiskFull { .. });
+                        let is_disk_full = matches!(refused, Refused::DiskFull { .. });
+                        self.conditions.has_refused_entry |= is_disk_full;
+                        is_full = is_disk_full || refused == Refused::Overloaded;
                         break;
                     }
                 }

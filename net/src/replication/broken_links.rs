@@ -5,6 +5,7 @@ use forebay_core::paxos::Member as ConfiguredMember;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
+use super::conditions::Condition;
 use super::member::Members;
 use crate::cluster::{APART_NANOS, successor};
 
@@ -48,15 +49,16 @@ impl BrokenLinks {
         for (index, member) in members.list.iter().enumerate() {
             let Some(member) = member.as_deref().filter(|member| member.serves) else { continue };
             let Some(known) = member.replica.configuration() else { continue };
-            let members = known.configuration.members();
+            let listed = known.configuration.members();
             let waits = now < member.hand_over_at || member.replica.is_changing();
-            if waits || members.iter().all(|other| !apart.contains(&other.peer)) {
+            if waits || listed.iter().all(|other| !apart.contains(&other.peer)) {
                 continue;
             }
             let able = |other: &ConfiguredMember| {
-                liveness.reaches(other.peer, now) && member.replica.may_promote(other.id)
+                members.condition(other.peer, now) == Condition::Current
+                    && member.replica.may_promote(other.id)
             };
-            if let Some(next) = successor(members, liveness.me(), reaches).find(able) {
+            if let Some(next) = successor(listed, liveness.me(), reaches).find(able) {
                 yields.push((GroupOrdinal(index as u32), next.peer));
             }
         }

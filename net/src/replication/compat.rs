@@ -19,6 +19,8 @@ pub(super) struct Features {
     pub(super) sparse_links: bool,
     /// Shards relay that a router cannot connect.
     pub(super) router_reports: bool,
+    /// Otherwise a stalled shard keeps its replicas.
+    pub(super) stall_notices: bool,
 }
 
 impl Features {
@@ -32,6 +34,7 @@ impl Features {
             full_disk_notices: version >= ClusterVersion::COMPLETENESS,
             sparse_links: version >= ClusterVersion::SPARSE_LINKS,
             router_reports: version >= ClusterVersion::REACHABILITY,
+            stall_notices: version >= ClusterVersion::CONDITIONS,
         }
     }
 }

@@ -58,7 +58,12 @@ impl Replication {
         };
         let missed_nanos = self.missed_nanos(peer, now);
         let unreached = if missed_nanos == 0 { self.mesh.roster.unreached_by(peer) } else { &[] };
-        Seen { missed_nanos, reaches, unreached: self.mesh.is_sparse.then_some(unreached) }
+        let stall = self
+            .members
+            .conditions
+            .disk_stall(peer)
+            .map(|(fault, since)| (fault, now.since(since)));
+        Seen { missed_nanos, stall, reaches, unreached: self.mesh.is_sparse.then_some(unreached) }
     }
 
     /// The shards that this one reaches.
@@ -175,12 +180,6 @@ impl Replication {
     #[must_use]
     pub fn places(&self) -> u32 {
         self.members.list.len() as u32
-    }
-
-    /// Whether that shard's WAL keeps up with the groups that are led here.
-    #[must_use]
-    pub fn keeps_up(&self, peer: Peer) -> bool {
-        self.members.flow.trouble(peer).is_none()
     }
 
     /// Proposes a membership change of a group that is led here. It was planned for the configuration of `slot`.
@@ -310,7 +309,7 @@ impl Replication {
         let leader = self.members.get(group);
         let is_unreached = move |other: &&Member| {
             let cause = risks::problem_of(&self.members, leader, other, Slot(0), now);
-            leader.serves && matches!(cause, Some(Cause::Away | Cause::Missing | Cause::Stuck))
+            leader.serves && cause.is_some_and(Cause::blocks_entries)
         };
         self.members_of(group).filter(is_unreached).map(|other| other.peer)
     }

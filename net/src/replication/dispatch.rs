@@ -90,6 +90,10 @@ impl Sink for Arrival<'_> {
         liveness.receive(from, message, self.now, pair_effects);
     }
 
+    fn caught_up(&mut self, from: Peer, echo: Nanos) {
+        self.members.caught_up_at.insert(from, echo);
+    }
+
     fn group(&mut self, from: Peer, message: &GroupMessage<'_>) {
         if self.wal_check.waits()
             || !self.members.may_exchange_with(from)

@@ -2,12 +2,14 @@
 //! disk.
 
 use forebay_core::ids::Slot;
+use forebay_core::message::peer::DiskFault;
 use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
+use super::conditions::{Condition, Stall};
 use super::flow::Trouble;
 use super::member::Members;
 
@@ -100,6 +102,7 @@ impl Members {
                 && !member.is_incomplete(other)
                 && self.liveness.reaches(other.peer, now)
                 && self.flow.is_well(other.peer)
+                && !self.conditions.disk_hangs(other.peer)
         });
         let progress = able.filter_map(|other| {
             let progress = member.replica.progress_of(other.id)?;
@@ -111,14 +114,17 @@ impl Members {
         able.into_iter().map(|(.., id)| id).collect()
     }
 
-    /// Transfers leadership of all groups if this shard's WAL stalls, or is far slower than the others.
+    /// Transfers leadership of all groups while this shard is slow or stalled.
     pub(super) fn yield_if_slow(&mut self, store: &mut Store, now: Nanos) {
-        let Some(trouble) = self.flow.own_trouble().filter(|_| now >= self.yield_at) else {
-            return;
-        };
-        if planted::has(Bug::LeadOnDeadDisk) {
+        let condition = self.condition(self.liveness.me(), now);
+        if condition == Condition::Current
+            || now < self.yield_at
+            || planted::has(Bug::LeadOnDeadDisk)
+        {
             return;
         }
+        let is_full = condition == Condition::Stalled(Stall::Disk(DiskFault::Full));
+        let is_wal_stuck = self.flow.own_trouble() == Some(Trouble::Stuck);
         self.yield_at = now + YIELDS_NANOS;
         for index in 0..self.list.len() {
             let Some(member) = self.list[index].as_deref_mut() else { continue };
@@ -127,11 +133,18 @@ impl Members {
             }
             member.hand_over_at = now + OFFER_AGAIN_NANOS;
             let ordinal = GroupOrdinal(index as u32);
-            let Some(to) = self.successors(ordinal, now).first().copied() else { continue };
+            // Where all disks are full, leadership moves only for a write that another disk can take.
+            let is_better = |id: &MemberId| {
+                let peer = self.get(ordinal).replica.peer_of(*id);
+                !is_full || peer.is_some_and(|peer| !self.full_disks.is_full(peer))
+            };
+            let Some(to) = self.successors(ordinal, now).into_iter().find(is_better) else {
+                continue;
+            };
             // A failed transfer is retried later.
-            let _ = self.command(store, ordinal, now, |replica, at, effects| match trouble {
-                Trouble::Stuck => replica.step_aside(to, at, effects),
-                Trouble::Slow => replica.hand_over(to, at, effects),
+            let _ = self.command(store, ordinal, now, |replica, at, effects| match is_wal_stuck {
+                true => replica.step_aside(to, at, effects),
+                false => replica.hand_over(to, at, effects),
             });
         }
     }

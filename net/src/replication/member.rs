@@ -7,7 +7,7 @@
 mod leadership;
 mod reads;
 
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
 use forebay_core::ids::{GroupId, IdMap, Slot};
 use forebay_core::liveness::{Liveness, PairEffect, Peer};
@@ -24,6 +24,7 @@ use forebay_storage::store::{AcceptedEntry, GroupOrdinal, Refused, Store};
 
 use super::arrivals::{Arrivals, Late};
 use super::compare::Compared;
+use super::conditions::Conditions;
 use super::elections::{Elections, RUNNING_MAX};
 use super::flow::Flow;
 use super::followers::Ahead;
@@ -143,6 +144,10 @@ pub struct Members {
     pub(super) ahead: Vec<GroupOrdinal>,
     pub(super) looked_at: Nanos,
     pub(super) yield_at: Nanos,
+    /// The evidence of which shards are stalled.
+    pub conditions: Conditions,
+    /// For each peer, the last [heartbeat](crate::link::Sink::caught_up) before which all its messages have arrived.
+    pub(super) caught_up_at: BTreeMap<Peer, Nanos>,
     /// The peers with full disks.
     pub full_disks: FullDisks,
     /// The shards that routers cannot reach.
@@ -207,6 +212,8 @@ impl Members {
             ahead: Vec::new(),
             looked_at: Nanos(0),
             yield_at: Nanos(0),
+            conditions: Conditions::default(),
+            caught_up_at: BTreeMap::new(),
             full_disks: FullDisks::default(),
             reachability: Reachability::default(),
             persisted: VecDeque::new(),

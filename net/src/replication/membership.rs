@@ -4,7 +4,7 @@
 //! ```text
 //!   leads a group ───────► reports it until acknowledged, and again after each change
 //!   receives an order ───► executes it only under the configuration that it was planned for, one at a time;
-//!                          never removes a reachable member unless three others have the state
+//!                          never removes a current member unless three others have the state
 //!   has a member that ───► was removed, was never added, or has long had no leader: asks whether to drop it
 //! ```
 //!
@@ -21,6 +21,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
 
 use super::compat::Features;
+use super::conditions::Conditions;
 use super::member::{A_MEMBER, Member, Members};
 use super::mesh::Mesh;
 use super::roster::Watcher;
@@ -59,11 +60,12 @@ pub(super) struct Watched {
     is_news: bool,
 }
 
-/// What every report depends on besides its member: whom it goes to, and who is reached.
+/// What every report depends on besides its member: its recipient, and the shards that are reached or stalled.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Reporting {
     watcher: Option<Watcher>,
     reached: Vec<Peer>,
+    stalled: Vec<Peer>,
 }
 
 impl Watched {
@@ -112,13 +114,14 @@ impl Member {
     fn report(
         &self,
         (me, features): (Peer, Features),
-        liveness: &Liveness,
+        (liveness, conditions): (&Liveness, &Conditions),
         now: Nanos,
     ) -> Option<GroupReport> {
         let at = *self.replica.configuration()?;
         let mut marks = Marks::default();
         for (place, member) in at.configuration.members().iter().enumerate() {
-            if member.peer != me && !liveness.reaches(member.peer, now) {
+            let is_stalled = conditions.does_without(&at.configuration, member.peer, liveness, now);
+            if member.peer != me && (is_stalled || !liveness.reaches(member.peer, now)) {
                 marks.set_unreached(place);
             }
             if self.watched.is_lost(member.id, now) {
@@ -146,11 +149,11 @@ impl Member {
         &mut self,
         me: (Peer, Features),
         watcher: Watcher,
-        liveness: &Liveness,
+        peers: (&Liveness, &Conditions),
         now: Nanos,
         reports: &mut Vec<(Peer, GroupReport)>,
     ) -> bool {
-        let report = self.report(me, liveness, now).filter(|_| self.serves);
+        let report = self.report(me, peers, now).filter(|_| self.serves);
         let Some(report) = report else { return true };
         let told = self.watched.told;
         let known = told.filter(|(to, told, _, _)| (*to, *told) == (watcher, report));
@@ -165,23 +168,40 @@ impl Member {
         true
     }
 
-    /// Whether its group, which it leads, may remove this one: it has no vote, or its state is gone, or it has been
-    /// silent, or three others that are reached have the state (**Rule (membership)**).
+    /// Whether its group, which it leads, may remove this one: it has no vote, or its state is gone, or it is silent or
+    /// stalled, or three others that are reached have the state (**Rule (membership)**).
     fn check_removal(
         &self,
         known: &Configuration,
         id: MemberId,
-        liveness: &Liveness,
+        (liveness, conditions): (&Liveness, &Conditions),
         now: Nanos,
     ) -> Result<(), String> {
         let Some(removed) = known.find(id).filter(|_| !known.is_learner(id)) else { return Ok(()) };
+        // **Rule (healing).** A full disk accepts the change, unless an earlier entry waits for space.
+        let chosen = self.replica.figures().chosen_slot;
+        let is_blocked = |other: &ConfiguredMember| {
+            conditions.disk_hangs(other.peer)
+                || conditions.disk_stall(other.peer).is_some()
+                    && !self.replica.is_durable_at(other.id, chosen)
+        };
+        if let Some(blocked) = known.voters().find(|it| it.id != id && is_blocked(it))
+            && !known.has_quorum(|it| it.id != id && !is_blocked(it))
+            && !planted::has(Bug::RelyOnStalled)
+        {
+            return Err(format!(
+                "the group would depend on member {}, which is stalled",
+                blocked.id.0
+            ));
+        }
         let has_state = |other: &&ConfiguredMember| {
             let reached = liveness.reaches(other.peer, now) && self.replica.may_promote(other.id);
             other.role == MemberRole::Storage && (other.id == self.id || reached)
         };
         let others = known.members().iter().filter(|other| other.id != id);
         let is_spared = others.filter(has_state).count() >= MEMBERS_WANTED
-            || self.may_displace(known, id, liveness, now);
+            || self.may_displace(known, id, liveness, now)
+            || conditions.does_without(known, removed.peer, liveness, now);
         if is_spared || planted::has(Bug::RemoveNeeded) || self.watched.is_lost(id, now) {
             return Ok(());
         }
@@ -324,7 +344,7 @@ impl Members {
         azs: u16,
         now: Nanos,
     ) -> Result<(), String> {
-        let Members { liveness, list, effects, .. } = self;
+        let Members { liveness, conditions, list, effects, .. } = self;
         let member = list[group.0 as usize].as_deref_mut().expect(A_MEMBER);
         let at = At { now, liveness, random: 0 };
         let known = member.replica.configuration().filter(|known| known.slot == slot);
@@ -334,7 +354,7 @@ impl Members {
             ));
         };
         if let Change::Remove { id } | Change::Demote { id } = change {
-            member.check_removal(&known.configuration, id, at.liveness, now)?;
+            member.check_removal(&known.configuration, id, (at.liveness, conditions), now)?;
         }
         // **Rule (one vote per node).**
         let other_voter = match change {
@@ -433,16 +453,17 @@ impl Reporting {
         let (Some(watcher), me) = (mesh.roster.watcher, (mesh.me, mesh.features)) else { return };
         let liveness = &members.liveness;
         let reached = liveness.peers().filter(|peer| liveness.reaches(*peer, now)).collect();
-        let reporting = Reporting { watcher: Some(watcher), reached };
+        let stalled = members.conditions.stalled().collect();
+        let reporting = Reporting { watcher: Some(watcher), reached, stalled };
         if *self != reporting {
             *self = reporting;
             (0..members.list.len() as u32).for_each(|it| members.is_news(GroupOrdinal(it)));
         }
-        let Members { liveness, list, news, .. } = members;
+        let Members { liveness, conditions, list, news, .. } = members;
         news.retain(|ordinal| {
             let Some(member) = list[ordinal.0 as usize].as_deref_mut() else { return false };
             let waits = reports.len() >= REPORTS_MAX
-                || member.tell_news(me, watcher, liveness, now, reports);
+                || member.tell_news(me, watcher, (liveness, conditions), now, reports);
             member.watched.is_news = member.serves && waits;
             member.watched.is_news
         });

@@ -154,6 +154,7 @@ impl Mesh {
         for peer in Vec::from_iter(self.all_peers().filter(|peer| !lists(next, *peer))) {
             self.links.remove_peer(peer, now);
             members.liveness.remove_peer(peer);
+            members.caught_up_at.remove(&peer);
             self.kept_until.remove(&peer);
             self.roster.forget(peer);
         }

@@ -17,7 +17,7 @@
 //! | part | job | modules |
 //! |---|---|---|
 //! | `Members` | steps the Paxos replicas | `member`, `outbox`, `arrivals`, `elections`, `trim` |
-//! | | slow, full and unreachable shards | `flow`, `followers`, `full_disks`, `reachability` |
+//! | | slow, stalled and unreachable shards | `conditions`, `flow`, `followers`, `full_disks`, `reachability` |
 //! | | membership changes and splits | `membership`, `splitting`, `halves` |
 //! | `Mesh` | the topology, and which shards have links | `mesh`, `partners`, `roster`, `compat` |
 //! | `StateTransfers` | rebuilds and snapshots | [`state_transfer`], `repair` |
@@ -65,6 +65,7 @@ mod arrivals;
 mod broken_links;
 mod compare;
 mod compat;
+mod conditions;
 mod control;
 mod dispatch;
 mod elections;
@@ -121,6 +122,7 @@ use state_transfer::StateTransfers;
 
 pub use crate::cluster::security::encryption::NodeEncryption;
 pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
+pub use conditions::{Condition, Stall};
 pub use identity::ReplicationIdentity;
 pub use ignored::IgnoredMessages;
 pub use member::NotProposed;
@@ -334,6 +336,8 @@ impl Replication {
             liveness.tick_asking(now, |peer| partners.followers_of(peer, list), pair_effects);
             let random = self.members.draw();
             self.mesh.links.tick(now, random, fx);
+            let awaits_copy = || self.transfers.receivers().next().is_some();
+            self.members.check_conditions(&mut self.mesh, store, awaits_copy, now);
         } else {
             self.members.liveness.beat(now, &mut self.members.pair_effects);
             fx.run_again = true;

@@ -129,6 +129,12 @@ impl Replication {
         self.members.lag(group, now)
     }
 
+    /// Whether this shard's disk hangs, so that a read of a page that is not cached would hang too.
+    #[must_use]
+    pub fn disk_hangs(&self) -> bool {
+        self.members.conditions.disk_hangs(self.me.peer)
+    }
+
     /// Whether this member leads the group and serves.
     #[must_use]
     pub fn leads(&self, group: GroupOrdinal) -> bool {

@@ -12,7 +12,6 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Configuration, Member as ConfiguredMember, MemberRole};
 use forebay_core::time::Nanos;
 
-use super::flow::Trouble;
 use super::member::{Member, Members};
 use crate::cluster::{MEMBERS_WANTED, Topology};
 
@@ -57,6 +56,12 @@ forebay_core::listed_enum! {
         Few,
         /// Its shard responds, but does not have it.
         Missing,
+        /// Its disk has no space for the entries.
+        FullDisk,
+        /// Its disk does not complete an operation.
+        HungDisk,
+        /// Its link loses large packets.
+        LargePackets,
     }
 }
 
@@ -85,7 +90,19 @@ impl Cause {
             Cause::Behind => format!("{node} is catching up"),
             Cause::Few => "the group has fewer than three replicas".to_owned(),
             Cause::Missing => format!("{node} does not have its replica"),
+            Cause::FullDisk => format!("the WAL of {node} accepts no writes: its disk is full"),
+            Cause::HungDisk => format!("the WAL of {node} accepts no writes: its disk hangs"),
+            Cause::LargePackets => {
+                format!(
+                    "the link to {node} loses large packets; check the MTU of the network between the nodes"
+                )
+            }
         }
+    }
+
+    /// Whether the member cannot acknowledge any entry.
+    pub(super) fn blocks_entries(self) -> bool {
+        !matches!(self, Cause::Slow | Cause::Copying | Cause::Behind | Cause::Few)
     }
 }
 
@@ -236,20 +253,22 @@ pub(super) fn problem_of(
     if other.id == leader.id {
         return None;
     }
-    if !members.liveness.reaches(other.peer, now) {
-        return Some(Cause::Away);
+    let cause = members.condition(other.peer, now).cause();
+    if matches!(cause, Some(Cause::Away | Cause::LargePackets | Cause::HungDisk)) {
+        return cause;
     }
     // In an idle group, its last progress still looks current.
     if leader.watched.is_missing(other.id, now) {
         return Some(Cause::Missing);
     }
     let progress = leader.replica.progress_of(other.id)?;
-    match members.flow.trouble(other.peer) {
+    let lags = progress.durable < leader.chosen_earlier.slot;
+    match cause {
+        // A full disk still takes deletes.
+        Some(Cause::FullDisk) if lags => cause,
         _ if !progress.answered => Some(Cause::Behind),
         _ if progress.durable < trimmed => Some(Cause::Copying),
-        Some((Trouble::Stuck, _)) => Some(Cause::Stuck),
-        Some((Trouble::Slow, _)) => Some(Cause::Slow),
-        None if progress.durable < leader.chosen_earlier.slot => Some(Cause::Behind),
-        None => members.flow.is_far_behind(other.peer).then_some(Cause::Behind),
+        Some(Cause::Stuck | Cause::Slow) => cause,
+        _ => (lags || members.flow.is_far_behind(other.peer)).then_some(Cause::Behind),
     }
 }

@@ -22,8 +22,9 @@
 //! A leader may remove a member that it cannot reach, and then sends it nothing. So after any loss of contact,
 //! earlier announcements do not count, and the leader announces again (core's `paxos::replication`).
 //!
-//! The bound omits entries that are queued on the link or lost with a connection. That adds at most the link's
-//! queue and the leader's retransmission delay.
+//! An acknowledgement may overtake the announcements that are queued on the link, so a heartbeat counts only once those
+//! have [arrived](crate::link::Sink::caught_up). The bound omits an announcement that is lost with its connection,
+//! until the leader repeats it on the next one.
 //!
 //! Invariants: the times only grow, and a new leader or a new incarnation of its shard restarts the tracking.
 

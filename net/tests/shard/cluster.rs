@@ -47,6 +47,8 @@ struct Wire {
     ends: [End; 2],
     /// Bytes on their way to each end.
     to: [Vec<u8>; 2],
+    /// A packet to that end was lost, so nothing behind it arrives.
+    is_blocked: [bool; 2],
 }
 
 /// A node: a process with one shard, and what it stands on.
@@ -65,6 +67,8 @@ pub(crate) struct Node {
     pub(crate) log_hangs: bool,
     /// The same for its pages.
     pub(crate) pages_hang: bool,
+    /// Its peers get none of its sends that need a full-size packet.
+    pub(crate) loses_large_packets: bool,
     /// The time that the lease check at the end of a turn reads. At 0, no lease expires during a turn.
     pub(crate) turn_end_nanos: Arc<AtomicU64>,
     pub(crate) metrics: Option<Arc<ShardMetrics>>,
@@ -118,6 +122,7 @@ impl Cluster {
             stopped: false,
             log_hangs: false,
             pages_hang: false,
+            loses_large_packets: false,
             turn_end_nanos: Arc::default(),
             metrics: None,
         };
@@ -249,7 +254,8 @@ impl Cluster {
 
     fn wire(&mut self, ends: [End; 2]) -> u64 {
         self.next_wire += 1;
-        self.wires.insert(self.next_wire, Wire { ends, to: Default::default() });
+        self.wires
+            .insert(self.next_wire, Wire { ends, to: Default::default(), is_blocked: [false; 2] });
         self.next_wire
     }
 
@@ -313,7 +319,11 @@ impl Cluster {
             let wire = self.wires.values_mut().find(|wire| wire.ends.contains(&here));
             if let Some(wire) = wire {
                 let there = usize::from(wire.ends[0] == here);
-                wire.to[there].extend_from_slice(&buf);
+                let is_lost = self.nodes[place].loses_large_packets && buf.len() > 1_300;
+                wire.is_blocked[there] |= is_lost && wire.ends[there] != End::Test;
+                if !wire.is_blocked[there] {
+                    wire.to[there].extend_from_slice(&buf);
+                }
             }
             self.nodes[place].shard.as_mut().expect("it runs").sent(conn, buf, now);
         }

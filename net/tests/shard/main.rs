@@ -23,6 +23,7 @@
 //! | `overload` | which writes an overloaded shard refuses |
 //! | `slices`, `lists` | turns and messages are bounded |
 //! | `splits` | partitions divide under reads and writes |
+//! | `stalls` | nodes with a full or hung disk, or a network that loses large packets |
 //! | `feeds` | change feeds: records, bases, budgets |
 //! | `transactions` | locks meet plain writes, restarts, splits, feeds and full disks |
 //! | `lifecycle` | clean stops, restarts, tables through power cuts, several shards |
@@ -55,6 +56,7 @@ mod shell;
 mod slices;
 mod splits;
 mod stages;
+mod stalls;
 mod sweeps;
 mod throughput;
 mod transactions;

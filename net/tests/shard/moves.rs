@@ -17,7 +17,7 @@ fn order(cluster: &mut Cluster, command: &AdminCommand) {
     panic!("nobody takes {command:?}");
 }
 
-fn drain(cluster: &mut Cluster, place: usize) {
+pub(crate) fn drain(cluster: &mut Cluster, place: usize) {
     let node_id = cluster.described(place).node_id;
     order(cluster, &AdminCommand::Drain { node_id, cancel: false });
 }

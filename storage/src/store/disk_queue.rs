@@ -1,8 +1,12 @@
-//! The disk queue: operations that the store has yet to hand to the shell, and whether it still accepts work.
+//! The disk queue: operations that the store has yet to hand to the shell, the ages of those in flight, and whether
+//! the store still accepts work.
 //!
 //! Invariants:
 //! * operations leave in the order in which they were pushed;
 //! * the first failure is final, and it discards the operations that have not left yet.
+
+use forebay_core::ids::IdMap;
+use forebay_core::time::Nanos;
 
 use super::StoreFailure;
 use crate::block::{DiskOp, OpId};
@@ -25,6 +29,8 @@ pub(super) mod ops {
 #[derive(Debug, Default)]
 pub(super) struct DiskQueue {
     ops: Vec<DiskOp>,
+    /// When each read, write and flush in flight was handed out.
+    in_flight: IdMap<u64, Nanos>,
     issued: u64,
     failure: Option<StoreFailure>,
     closing: bool,
@@ -41,9 +47,30 @@ impl DiskQueue {
         self.ops.push(op);
     }
 
-    /// For code that appends several operations, and for the turn that hands them out.
+    /// For code that appends several operations.
     pub(super) fn ops_mut(&mut self) -> &mut Vec<DiskOp> {
         &mut self.ops
+    }
+
+    /// Moves the queued operations to `out`. Those that change a file's allocation are not timed, because a sound
+    /// file system may need seconds for them.
+    pub(super) fn hand_out(&mut self, out: &mut Vec<DiskOp>, now: Nanos) {
+        for queued in &self.ops {
+            if let DiskOp::Read { op, .. } | DiskOp::Write { op, .. } | DiskOp::Flush { op, .. } =
+                queued
+            {
+                self.in_flight.insert(op.0, now);
+            }
+        }
+        out.append(&mut self.ops);
+    }
+
+    pub(super) fn completed(&mut self, op: OpId) {
+        self.in_flight.remove(&op.0);
+    }
+
+    pub(super) fn oldest_in_flight(&self) -> Option<Nanos> {
+        self.in_flight.values().copied().min()
     }
 
     /// Ends the store's service.

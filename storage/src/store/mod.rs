@@ -395,13 +395,14 @@ impl Store {
         }
         self.memtable.recent.set_time(now);
         self.marks.persist_rollback(&self.wal, &mut self.disk);
-        out.append(self.disk.ops_mut());
+        self.disk.hand_out(out, now);
         work
     }
 
     /// Passes the completion of a disk operation to the part that started it.
     pub fn disk_done(&mut self, done: DiskDone, now: Nanos) {
         let Store { groups, wal, memtable, pages, checkpointer, receiver, repair, disk, .. } = self;
+        disk.completed(done.op);
         if wal.log().owns(done.op) {
             if let Err(failed) = wal.write_done(done, now) {
                 disk.fail(StoreFailure::Log(failed));
@@ -428,6 +429,12 @@ impl Store {
                 checkpointer.merger.publish(groups, pages, receiver, &mut self.reports);
             }
         }
+    }
+
+    /// When the oldest read, write or flush that the disk has not completed was handed out.
+    #[must_use]
+    pub fn oldest_disk_op_at(&self) -> Option<Nanos> {
+        self.disk.oldest_in_flight()
     }
 
     /// Acts on every pending record that has become durable.

@@ -33,20 +33,6 @@ impl World {
             if planned.fault.disturbs_memds(nodes) {
                 self.disturbs_memds(self.now + planned.nanos);
             }
-            // Plots cut links, too.
-            let holds_back = matches!(
-                planned.fault,
-                Fault::Cut { .. }
-                    | Fault::CutBothWays { .. }
-                    | Fault::Isolate { .. }
-                    | Fault::Sever { .. }
-                    | Fault::SlowLink { .. }
-                    | Fault::Plot { .. }
-                    | Fault::Ambush { .. }
-            );
-            if holds_back && !planned.fault.is_beside_nodes(nodes) {
-                self.work.staleness.held_back(self.now, self.now + planned.nanos);
-            }
             self.begin_fault(index, planned.fault, planned.nanos);
         } else {
             self.end_fault(index, planned.fault);

@@ -65,6 +65,7 @@
 //! | an item is intact, and belongs to its key | each answer | `items` |
 //! | a range read has what was there at its beginning once, in order | each page, and its end | `client::ranges` |
 //! | an eventual read holds what was acknowledged before its reported age, within 100 ms; older than asked for, it is refused | in the end, all answers | `staleness` |
+//! | an eventual read of the DynamoDB API is at most a second old, unless its router counts it as stale | runs with `--retries`, in the end | `retries` |
 //! | two members never hold different chosen entries in one slot | each entry that is applied, after restarts too | `agreement` |
 //! | replicas at the same slot have the same content digest | each checkpoint | `agreement` |
 //! | a member takes back no checkpoint, unless it gives up its state | each checkpoint | `agreement` |

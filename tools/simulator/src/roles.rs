@@ -25,7 +25,7 @@ use forebay_core::planted::{self, Bug};
 use forebay_net::machine::Machine;
 use forebay_router::gac::{Gac, GacMetrics};
 use forebay_router::memds::{Memds, MemdsMetrics};
-use forebay_router::router::{Router, RouterContext, RouterMetrics};
+use forebay_router::router::{Router, RouterContext, RouterMetrics, STALENESS_MAX_MILLIS};
 use forebay_storage::sim_disk::SimRandom;
 
 use super::archive::Archiving;
@@ -154,6 +154,8 @@ pub(super) struct Role {
     started_at: u64,
     /// Writes that its earlier processes have retried, if it is a router.
     retried_before: u64,
+    /// The same for its reads that found no fresh replica.
+    stale_before: u64,
 }
 
 impl Role {
@@ -172,6 +174,7 @@ impl Role {
             counted: Counted::Nothing,
             started_at: 0,
             retried_before: 0,
+            stale_before: 0,
         }
     }
 
@@ -179,6 +182,12 @@ impl Role {
     pub(super) fn retried_writes(&self) -> u64 {
         let Counted::Router { metrics, .. } = &self.counted else { return 0 };
         self.retried_before + metrics.writes_retried.get()
+    }
+
+    /// The reads of the DynamoDB API for which this router has found no fresh replica.
+    pub(super) fn stale_reads(&self) -> u64 {
+        let Counted::Router { metrics, .. } = &self.counted else { return 0 };
+        self.stale_before + metrics.stale_reads.get()
     }
 
     /// All of a run.
@@ -235,7 +244,7 @@ impl Role {
             ),
             Duty::Router => {
                 let metrics = Arc::new(RouterMetrics::default());
-                let router = Router::new(RouterContext {
+                let mut router = Router::new(RouterContext {
                     node_id: u128::from(seed).to_be_bytes(),
                     ports: vec![address(self.number).port()],
                     memds: of_duty(Duty::Memds).map(address).collect(),
@@ -245,6 +254,7 @@ impl Role {
                     random_seed: seed,
                     metrics: Arc::clone(&metrics),
                 });
+                router.limit_staleness(STALENESS_MAX_MILLIS);
                 (Box::new(router), Counted::Router { metrics, seen: (0, 0) })
             }
             Duty::Memds => {
@@ -260,7 +270,7 @@ impl Role {
                 (Box::new(Gac::new(nodes, metrics, seed, local)), Counted::Nothing)
             }
         };
-        self.retried_before = self.retried_writes();
+        (self.retried_before, self.stale_before) = (self.retried_writes(), self.stale_reads());
         (self.machine, self.counted, self.started_at) = (Some(machine), counted, now);
         (self.shell.runs, self.shell.paused_until) = (true, 0);
     }

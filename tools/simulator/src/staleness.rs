@@ -15,10 +15,6 @@
 //! The age is by the replica's clock, whose rate may be wrong, and counts from what its leader has told
 //! it: [`ALLOWED_NANOS`] is what a leader may take to say a thing again that a broken connection lost. What
 //! it says again may be lost with the next connection, so each break since then has its own.
-//!
-//! A link that is cut or slow may deliver the leader's word that it lives before the entries that came first:
-//! they are on connections of their own. What a replica then takes for its age is no older than the fault, so
-//! everything acknowledged before that must show.
 
 use forebay_core::liveness::DRIFT_PER_MILLE_MAX;
 
@@ -29,8 +25,6 @@ use super::shell::Host;
 const MILLI: u64 = 1_000_000;
 /// How much older than its reported age a read may be.
 const ALLOWED_NANOS: u64 = 100 * MILLI;
-/// From the end of a fault of a link until nothing that it held back is still on its way.
-const HELD_BACK_NANOS: u64 = 1_200 * MILLI;
 /// The most that an age can be too short by for the clock's sake, as a part of it.
 const DRIFT_PART: u64 = 100;
 /// The same in a run in which clocks are corrected as fast as they may be.
@@ -55,9 +49,8 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// What was acknowledged by then must show, if connections broke at these times, and links held back
-    /// what they carried in these.
-    fn complete_until(&self, breaks: &[u64], held_back: &[(u64, u64)], slewed: bool) -> u64 {
+    /// What was acknowledged by then must show, if connections broke at these times.
+    fn complete_until(&self, breaks: &[u64], slewed: bool) -> u64 {
         let age = self.age_millis.saturating_mul(MILLI);
         let old = age.saturating_add(age / if slewed { SLEW_PART } else { DRIFT_PART });
         let mut until = self.asked_at.saturating_sub(old.saturating_add(ALLOWED_NANOS));
@@ -68,12 +61,6 @@ impl Answer {
                 break;
             }
             until = until.saturating_sub(ALLOWED_NANOS);
-        }
-        // From the last to the first, because one may reach back into another.
-        for (from, to) in held_back.iter().rev() {
-            if *from < self.answered_at && until < to + HELD_BACK_NANOS {
-                until = until.min(from.saturating_sub(ALLOWED_NANOS));
-            }
         }
         until
     }
@@ -97,8 +84,6 @@ pub(super) struct Staleness {
     answers: Vec<Answer>,
     /// When connections between nodes broke, in order.
     breaks: Vec<u64>,
-    /// When links between nodes were cut or slow, in the order of the beginnings.
-    held_back: Vec<(u64, u64)>,
     /// Clocks were corrected.
     slewed: bool,
 }
@@ -126,15 +111,10 @@ impl Staleness {
         self.breaks.push(now);
     }
 
-    /// From now until then, a link is cut or slow.
-    pub(super) fn held_back(&mut self, now: u64, until: u64) {
-        self.held_back.push((now, until));
-    }
-
     /// The first answer that was older than it said, or of what nobody wrote; when it came.
     pub(super) fn check(&self, ledger: &Ledger, keys: &[&[Op]]) -> Option<(u64, String)> {
         self.answers.iter().find_map(|answer| {
-            let until = answer.complete_until(&self.breaks, &self.held_back, self.slewed);
+            let until = answer.complete_until(&self.breaks, self.slewed);
             let problem = match answer.read {
                 Read::Entry { entry, found } => {
                     let since = ledger.there_since(entry);
@@ -147,9 +127,32 @@ impl Staleness {
         })
     }
 
+    /// What is wrong with a read of a key that is never deleted. The DynamoDB API reports no age, so the answer has the
+    /// router's limit instead.
+    pub(super) fn check_undeleted(&self, answer: &Answer, ops: &[Op]) -> Option<String> {
+        let until = answer.complete_until(&self.breaks, self.slewed);
+        let problem = match answer.read {
+            Read::Register { found: Some(value), .. } => overwritten(ops, value, answer, until)?,
+            _ => {
+                let written = ops.iter().find(|op| is_certain_write(op) && op.ended_at < until)?;
+                format!("it was there since {:.6} s", written.ended_at as f64 / 1e9)
+            }
+        };
+        Some(format!("{}: {problem}", answer.describe()))
+    }
+
     /// Answers.
     pub(super) fn len(&self) -> u64 {
         self.answers.len() as u64
+    }
+}
+
+/// A write that was not acknowledged may take effect at any later time.
+fn is_certain_write(op: &Op) -> bool {
+    match (op.call, op.outcome) {
+        (Call::Exchange(_), Outcome::Found(_)) => true,
+        (Call::Read, _) => false,
+        (_, outcome) => outcome == Outcome::Done,
     }
 }
 
@@ -164,14 +167,8 @@ fn overwritten(ops: &[Op], value: u64, answer: &Answer, until: u64) -> Option<St
     if written.outcome == Outcome::NoEffect {
         return Some("that was refused without effect".to_owned());
     }
-    // One that was not acknowledged may take effect at any later time.
-    let certain = |op: &&Op| match (op.call, op.outcome) {
-        (Call::Exchange(_), Outcome::Found(_)) => true,
-        (Call::Read, _) => false,
-        (_, outcome) => outcome == Outcome::Done,
-    };
     let later = |op: &&Op| op.began_at > written.ended_at && op.ended_at < until;
-    let over = ops.iter().filter(certain).rfind(later)?;
+    let over = ops.iter().filter(|op| is_certain_write(op)).rfind(later)?;
     Some(format!("it was overwritten, as was known at {:.6} s", over.ended_at as f64 / 1e9))
 }
 
@@ -189,26 +186,13 @@ mod tests {
         let answer = answer(2_000 * MILLI, 0, Read::Entry { entry: 0, found: false });
         let until = |breaks: &[u64]| {
             let breaks: Vec<u64> = breaks.iter().map(|millis| millis * MILLI).collect();
-            answer.complete_until(&breaks, &[], false) / MILLI
+            answer.complete_until(&breaks, false) / MILLI
         };
         assert_eq!(until(&[]), 1_900);
         assert_eq!(until(&[1_950]), 1_900, "one loss is always allowed for");
         assert_eq!(until(&[1_910, 1_950]), 1_800);
         assert_eq!(until(&[1_700, 1_850, 1_910, 1_950, 2_300]), 1_600);
         assert_eq!(until(&[1_500, 1_950]), 1_900, "that was made good long ago");
-    }
-
-    #[test]
-    fn what_a_link_held_back_may_be_missing_since_the_links_fault_began() {
-        let answer = answer(5_000 * MILLI, 0, Read::Entry { entry: 0, found: false });
-        let until = |faults: &[(u64, u64)]| {
-            let faults: Vec<_> = faults.iter().map(|(a, b)| (a * MILLI, b * MILLI)).collect();
-            answer.complete_until(&[], &faults, false) / MILLI
-        };
-        assert_eq!(until(&[(1_000, 2_000)]), 4_900, "all of it has arrived since");
-        assert_eq!(until(&[(4_000, 4_500)]), 3_900);
-        assert_eq!(until(&[(2_500, 3_000), (4_000, 4_500)]), 2_400);
-        assert_eq!(until(&[(5_500, 6_000)]), 4_900, "it is still to come");
     }
 
     #[test]

@@ -85,6 +85,7 @@ forebay_core::catches! {
     Bug::KeepDifferentState => by_seed(mixed, 5, "has another content"),
     Bug::IgnoreMarks => by_seed(mixed, 16, "as if its log had not lost"),
     Bug::IgnoreObservers => by_seed(mixed, 1, "an older copy of its data"),
+    Bug::ReadAnyReplica => by_seed(retries, 0, "staler than the router's limit"),
     Bug::NeverYield => by_seed(heavy, 0, "beside expensive requests"),
     Bug::MoveOlderItem => by_seed(page_moves, 1, "content"),
     Bug::EndAtBorder => by_seed(splits, 0, "a range read misses"),

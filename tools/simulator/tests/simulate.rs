@@ -318,7 +318,7 @@ fn a_call_that_routers_and_the_sdk_retry_is_one_operation() {
     for options in (0..or_soak(2, 8)).map(runs::retries).chain([moves]) {
         sum.add(&clean(&options).retries);
     }
-    assert!(sum.by_sdk > 200 && sum.by_routers > 20, "{sum}");
+    assert!(sum.by_sdk > 200 && sum.by_routers > 20 && sum.eventual_reads > 200, "{sum}");
     assert!(sum.forgotten + sum.delayed < sum.by_sdk / 2, "{sum}");
 }
 

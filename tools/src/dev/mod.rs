@@ -391,6 +391,7 @@ impl Args {
                 })),
                 may_move: given.is_none(),
                 enforce_capacity: self.throttle,
+                staleness_max_millis: None,
                 is_dev: true,
                 is_like_local: self.like_dynamodb_local || self.shared_db,
                 separates_tables: self.like_dynamodb_local && !self.shared_db,

@@ -2,7 +2,7 @@
 
 use forebay_core::item::ItemRef;
 use forebay_core::limits::BATCH_GET_ITEMS_MAX;
-use forebay_core::message::{ArchivedGetReply, GetRequest, Kind};
+use forebay_core::message::GetRequest;
 
 use super::batch::{Tables, Tally, request_items};
 use super::capacity::Report;
@@ -132,11 +132,9 @@ impl Operation for BatchGet {
     fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
         let read = &mut self.reads[index];
         let table_arn = || context.table_arn(&self.tables.names[read.table]);
-        let found = reply.read::<ArchivedGetReply<'_>>(Kind::GetReply, table_arn).and_then(
-            |(reply, consumed)| {
-                Ok((reply.item.as_ref().map(|item| native::item(item)).transpose()?, consumed))
-            },
-        );
+        let found = reply.read_get(table_arn).and_then(|(reply, consumed)| {
+            Ok((reply.item.as_ref().map(|item| native::item(item)).transpose()?, consumed))
+        });
         match found {
             Err(error) => self.tally.failed(error),
             Ok((item, consumed)) => {

@@ -1,8 +1,6 @@
 //! GetItem, PutItem, UpdateItem and DeleteItem: one native request each, besides those for collection metrics.
 
-use forebay_core::message::{
-    ArchivedGetReply, ArchivedWriteReply, ErrorCause, GetRequest, Kind, ReturnValues,
-};
+use forebay_core::message::{ArchivedWriteReply, ErrorCause, GetRequest, Kind, ReturnValues};
 
 use super::capacity::{Consumed, Report};
 use super::clauses::{Clause, Clauses, Containers, Source};
@@ -60,8 +58,7 @@ impl Operation for Get {
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let [name] = &self.table_name;
-        let (reply, consumed) =
-            reply.read::<ArchivedGetReply<'_>>(Kind::GetReply, || context.table_arn(name))?;
+        let (reply, consumed) = reply.read_get(|| context.table_arn(name))?;
         // Enough for base64, and for the punctuation of most items.
         let item_bytes = reply.item.as_ref().map_or(0, |item| item.len());
         let mut body = ObjectWriter::with_capacity(128 + item_bytes * 3 / 2);

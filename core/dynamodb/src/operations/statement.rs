@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use forebay_core::expression::{ArchivedCondition, Condition, Path, Projection};
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::limits::EXPRESSION_VALUE_BYTES_MAX;
-use forebay_core::message::{ArchivedGetReply, ArchivedWriteReply, GetRequest, Kind};
+use forebay_core::message::{ArchivedWriteReply, GetRequest, Kind};
 use forebay_core::table::TableRecord;
 use rkyv::rancor::Failure;
 
@@ -201,8 +201,7 @@ impl Prepared {
     ) -> Result<(Option<Vec<u8>>, Consumed)> {
         let table_arn = || context.table_arn(self.table_name());
         if let ItemAction::Get(read) = action {
-            let (reply, consumed) =
-                reply.read::<ArchivedGetReply<'_>>(Kind::GetReply, table_arn)?;
+            let (reply, consumed) = reply.read_get(table_arn)?;
             let row = reply.item.as_ref().map(|item| read.row(native::item(item)?));
             return Ok((row.transpose()?.flatten(), consumed.into()));
         }

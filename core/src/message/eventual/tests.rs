@@ -185,3 +185,44 @@ fn an_answer_of_several_looks_is_as_late_as_the_latest() {
     assert_eq!(lag(1, 50).max(lag(7, 20)), lag(7, 50));
     assert_eq!(Lag::NONE.max(lag(0, Lag::UNKNOWN_AGE)).age_millis, Lag::UNKNOWN_AGE);
 }
+
+#[test]
+fn appending_a_limit_to_a_serialized_read_equals_serializing_it_with_that_limit() {
+    macro_rules! check {
+        ($read:expr) => {
+            let plain = to_bytes::<Error>(&$read).unwrap();
+            let [unlimited, limited] = [0, 1_000].map(|staleness_max_millis| {
+                to_bytes::<Error>(&Eventual { read: $read, staleness_max_millis }).unwrap()
+            });
+            for (version, payload) in [(1, &plain), (2, &unlimited), (3, &plain), (5, &plain)] {
+                let mut out = AlignedVec::new();
+                let wrapped = append_with_staleness_max(&mut out, (version, payload), 1_000);
+                assert_eq!((wrapped, &out[..]), (version.next_multiple_of(2), &limited[..]));
+            }
+        };
+    }
+    let (table, epoch, resume) = (7, 3, Some(&b"resume"[..]));
+    check!(GetRequest { table, epoch, key: b"key", projection: None, consistent: false });
+    check!(QueryRequest {
+        table,
+        epoch,
+        partition_key: b"key",
+        sort_key: None,
+        descending: true,
+        limit: 5,
+        filter: None,
+        projection: None,
+        resume,
+        consistent: false,
+    });
+    check!(ScanRequest {
+        table,
+        epoch,
+        hash_first: 1,
+        hash_last: 2,
+        limit: 5,
+        filter: None,
+        projection: None,
+        resume,
+    });
+}

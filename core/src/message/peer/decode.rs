@@ -17,7 +17,10 @@ use super::hello::{
 use super::leave::{ArchivedLeaveStep, LeaveMessage};
 use super::member::{ArchivedMemberFrame, MemberStep};
 use super::mesh::{ArchivedMeshStep, MeshStep, Relay};
-use super::pair::{ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive};
+use super::pair::{
+    ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedEarlyAck, ArchivedHeartbeat,
+    ArchivedKeepAlive, ArchivedProbe,
+};
 use super::ranges::{ArchivedRangeRequest, ArchivedRangeResponse};
 use super::snapshot::{
     ArchivedSnapshotAsk, ArchivedSnapshotNote, ArchivedSnapshotPart, SnapshotMessage,
@@ -41,6 +44,10 @@ pub enum PeerFrame<'a> {
     KeepAlive,
     /// For [`crate::liveness::Liveness::receive`].
     Pair(PairMessage),
+    /// The same, for an acknowledgement that has overtaken other messages.
+    EarlyAck(PairMessage),
+    /// The path carries full-size packets.
+    Probe,
     /// For the groups.
     Groups(BatchReader<'a>),
     /// For the tables; the description is only bounded.
@@ -123,6 +130,13 @@ pub fn decode(kind: u16, version: u16, payload: &[u8]) -> Result<PeerFrame<'_>, 
             PeerFrame::Pair(payload.access::<ArchivedHeartbeat<'_>>()?.to_message()?)
         }
         PeerKind::Ack => PeerFrame::Pair(payload.access::<ArchivedAck>()?.to_message()),
+        PeerKind::EarlyAck => {
+            PeerFrame::EarlyAck(payload.access::<ArchivedEarlyAck>()?.0.to_message())
+        }
+        PeerKind::Probe => {
+            payload.access::<ArchivedProbe<'_>>()?;
+            PeerFrame::Probe
+        }
         PeerKind::Ask => PeerFrame::Pair(payload.access::<ArchivedAsk>()?.to_message()),
         PeerKind::Answer => PeerFrame::Pair(payload.access::<ArchivedAnswer<'_>>()?.to_message()?),
         PeerKind::TableStep => {

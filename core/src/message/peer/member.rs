@@ -61,6 +61,7 @@
 //!
 //! Partition uses only its body, a bare [`PartitionRecord`]. Recorded has the epoch in `ballot`.
 //! DiskFull has the claim in `ballot`, or `u64::MAX`, and the longest extent in `slot`, or 0.
+//! Stalled has the fault in `az`, and the duration in `member`.
 //! Loads has the disk's free space in `ballot`, its size or 0 in `member`, the drive in `az`, and the
 //! [loads](super::load) in its body.
 //!
@@ -107,7 +108,7 @@ const PLACES: u32 = (1 << MEMBERS_MAX) - 1;
 const _: () = assert!(PLACES < 1 << LOST_SHIFT && PLACES << LOST_SHIFT < CHANGING);
 
 impl Marks {
-    /// The leader does not hear the member's shard.
+    /// The leader does not hear the member's shard, or that shard is stalled and the group can do without it.
     pub fn set_unreached(&mut self, place: usize) {
         self.0 |= 1 << place;
     }
@@ -150,6 +151,15 @@ impl Marks {
     pub fn is_changing(self) -> bool {
         self.0 & CHANGING != 0
     }
+}
+
+/// Why a disk stalls its shard. The numbers are the wire's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskFault {
+    /// It has no space for the entries of the shard's leaders.
+    Full = 1,
+    /// It does not complete an operation.
+    Hung = 2,
 }
 
 /// A report or an order about a group's members.
@@ -313,6 +323,13 @@ pub enum MemberStep {
     /// The sender's drive has failed, so it takes no members. It repeats this while that lasts. Since
     /// [`DRIVES`](crate::version::ClusterVersion::DRIVES).
     NoDrive,
+    /// The sender cannot follow its leaders. It repeats this while that lasts. Since cluster version 17.
+    Stalled {
+        /// The cause.
+        fault: DiskFault,
+        /// The duration so far.
+        nanos: u64,
+    },
     /// A router cannot connect to the receiver. Since [`REACHABILITY`](crate::version::ClusterVersion::REACHABILITY).
     RouterFails {
         /// Its random id, in the field `member`.
@@ -485,6 +502,9 @@ impl MemberStep {
                 frame.ballot = *epoch;
             }
             MemberStep::NoDrive => frame.step = 30,
+            MemberStep::Stalled { fault, nanos } => {
+                (frame.step, frame.az, frame.member) = (31, *fault as u16, *nanos);
+            }
             MemberStep::RouterFails { router } => (frame.step, frame.member) = (40, *router),
             MemberStep::Unreachable { routers } => (frame.step, frame.az) = (41, *routers),
             MemberStep::DiskFull { rejected, run_blocks_max } => {
@@ -586,6 +606,11 @@ impl ArchivedMemberFrame<'_> {
             }
             19 => MemberStep::Recorded { group, epoch: ballot.0 },
             30 => MemberStep::NoDrive,
+            31 => {
+                let is_full = self.az.to_native() == DiskFault::Full as u16;
+                let fault = if is_full { DiskFault::Full } else { DiskFault::Hung };
+                MemberStep::Stalled { fault, nanos: member.0 }
+            }
             40 => MemberStep::RouterFails { router: member.0 },
             41 => MemberStep::Unreachable { routers: self.az.to_native() },
             24 => {
@@ -683,6 +708,8 @@ mod tests {
             MemberStep::DiskFull { rejected: Some(Claim::Deletion), run_blocks_max: None },
             MemberStep::DiskFull { rejected: None, run_blocks_max: Some(7) },
             MemberStep::NoDrive,
+            MemberStep::Stalled { fault: DiskFault::Full, nanos: 3 },
+            MemberStep::Stalled { fault: DiskFault::Hung, nanos: u64::MAX },
             MemberStep::RouterFails { router: u64::MAX },
             MemberStep::Unreachable { routers: 2 },
             MemberStep::Learn { group, slot, member, peer: Peer(256), az: Az(2) },

@@ -17,6 +17,19 @@ pub struct KeepAlive {
     pub count: u64,
 }
 
+/// The first message after the handshake. It arrives only if the path carries full-size packets.
+#[derive(Debug, Archive, Serialize)]
+pub struct Probe<'a> {
+    /// Zeros.
+    #[rkyv(with = InlineAsBox)]
+    pub padding: &'a [u8],
+}
+
+impl Probe<'_> {
+    /// A probe that fills a jumbo frame of 9,000 bytes.
+    pub const FULL_SIZE: Probe<'static> = Probe { padding: &[0; 9_000] };
+}
+
 /// [`PairMessage::Heartbeat`]
 #[derive(Debug, Archive, Serialize)]
 pub struct Heartbeat<'a> {
@@ -41,6 +54,10 @@ pub struct Ack {
     /// Of the epoch.
     pub epoch_count: u32,
 }
+
+/// An [`Ack`] that overtakes queued messages. The same `Ack` follows behind those messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
+pub struct EarlyAck(pub Ack);
 
 /// [`PairMessage::Ask`]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]

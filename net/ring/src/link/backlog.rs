@@ -16,6 +16,7 @@
 
 use std::collections::VecDeque;
 
+use forebay_core::liveness::Peer;
 use forebay_core::message::peer::PeerKind;
 use forebay_core::time::Nanos;
 
@@ -26,8 +27,8 @@ use crate::machine::{ConnId, SendBuf};
 /// One connection's backlog of batches.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
-    /// Each frame's message version and payload.
-    frames: VecDeque<(u16, SendBuf)>,
+    /// Each frame's message version and payload, and the echo of the last acknowledgement that arrived just behind it.
+    frames: VecDeque<(u16, SendBuf, Option<Nanos>)>,
     bytes: usize,
 }
 
@@ -62,11 +63,25 @@ impl Links {
         let mut payload = SendBuf::with_capacity(frame.payload.len());
         payload.extend_from_slice(frame.payload);
         waiting.bytes += payload.len();
-        waiting.frames.push_back((frame.message_version, payload));
+        waiting.frames.push_back((frame.message_version, payload, None));
         if is_first {
             self.behind.push_back(conn);
         }
         true
+    }
+
+    /// Calls [`Sink::caught_up`] for an acknowledgement that has arrived in order, once the backlog before it is delivered.
+    pub(super) fn report_caught_up(
+        &mut self,
+        conn: ConnId,
+        from: Peer,
+        echo: Nanos,
+        sink: &mut impl Sink,
+    ) {
+        match self.conn(conn).and_then(|found| found.waiting.frames.back_mut()) {
+            Some((.., behind)) => *behind = Some(echo),
+            None => sink.caught_up(from, echo),
+        }
     }
 
     /// Delivers backlogged batches, round-robin over connections, up to the turn's limit. Returns true if some
@@ -76,11 +91,11 @@ impl Links {
             && let Some(conn) = self.behind.pop_front()
         {
             let Some(found) = self.conn(conn) else { continue };
-            let Some((message_version, payload)) = found.waiting.frames.pop_front() else {
+            let Some((message_version, payload, echo)) = found.waiting.frames.pop_front() else {
                 continue;
             };
             found.waiting.bytes -= payload.len();
-            let more = !found.waiting.frames.is_empty();
+            let (more, from) = (!found.waiting.frames.is_empty(), found.peer);
             let frame = Frame {
                 kind: PeerKind::GroupBatch as u16,
                 message_version,
@@ -89,6 +104,9 @@ impl Links {
                 frame_bytes: payload.len(),
             };
             self.take_frame(conn, &frame, now, sink);
+            if let Some((from, echo)) = from.zip(echo).filter(|_| self.is_open(conn)) {
+                sink.caught_up(from, echo);
+            }
             if more {
                 self.behind.push_back(conn);
             }

@@ -55,6 +55,8 @@ impl Links {
             unfinished_since: None,
             said_at: now,
             keep_alives: 0,
+            is_silent: false,
+            marks_early_acks: false,
         }));
         self.due = self.due.min(now + self.settings.hello_nanos_max);
         match token {
@@ -130,15 +132,14 @@ impl Links {
         let link = &mut self.links[place];
         link.dialing = Dialing::Waiting { until: None };
         let (expected, dials) = (link.info.expected, link.dials);
-        let hello = self.me_on(conn).hello(&expected, dials);
-        let welcome = Welcome { hello, protocol };
+        let welcome = Welcome { hello: self.me_on(conn).hello(&expected, dials), protocol };
         let settings = self.settings;
         self.strangers -= 1;
         let found = self.conn(conn).expect("it greeted");
         found.peer = Some(peer);
         found.outbox.push_urgent(&welcome, &settings);
         self.mark(conn);
-        self.establish(conn, peer, now);
+        self.establish(conn, hello, now);
     }
 
     /// Records the peer's newest version, even if the handshake failed because of the version.
@@ -219,7 +220,7 @@ impl Links {
         let link = self.link(peer).expect("it was just there");
         link.seen = link.seen.max((hello.incarnation, hello.dial));
         link.dialing = Dialing::Waiting { until: None };
-        self.establish(conn, peer, now);
+        self.establish(conn, hello, now);
     }
 
     /// Handles a peer's rejection of this shard's Hello or Welcome. A rejected Welcome matters if connections open
@@ -249,7 +250,9 @@ impl Links {
         }
     }
 
-    fn establish(&mut self, conn: ConnId, peer: Peer, now: Nanos) {
+    fn establish(&mut self, conn: ConnId, peer_hello: &Hello, now: Nanos) {
+        let peer = Peer(peer_hello.from);
+        self.begin_probe(conn, peer_hello);
         let found = self.conn(conn).expect("it was greeted");
         found.phase = Phase::Established;
         let link = self.link(peer).expect("it was greeted");
@@ -302,7 +305,7 @@ impl Links {
     fn end_after(&mut self, conn: ConnId, is_told: bool, now: Nanos) {
         let stable_nanos = self.settings.stable_nanos;
         let Some(found) = self.conn(conn) else { return };
-        let (phase, peer) = (found.phase, found.peer);
+        let (phase, peer, is_silent) = (found.phase, found.peer, found.is_silent);
         if matches!(phase, Phase::Closing { .. }) {
             return;
         }
@@ -319,6 +322,9 @@ impl Links {
         let peer = link.peer;
         if link.established == Some(conn) {
             link.established = None;
+            if is_silent {
+                link.silent_connections.add(link.up_since, now);
+            }
             if now.since(link.up_since) >= stable_nanos {
                 link.failures = 0;
             }

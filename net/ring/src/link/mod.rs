@@ -34,6 +34,8 @@
 //! 3. A connection is established once the Welcome is sent or received. Later failures show as a closed connection
 //!    or a timeout.
 //!
+//! An established connection first shows that it carries full-size packets (`probe`).
+//!
 //! A shard accepts every listed peer, but dials only those that it wants ([`Links::set_wanted`]). Control messages
 //! reach the others through shard 0 (`relay`).
 //!
@@ -74,6 +76,7 @@ mod counters;
 pub mod handshake;
 mod outbox;
 mod pause;
+mod probe;
 mod receive;
 mod relay;
 mod send;
@@ -175,6 +178,10 @@ struct Conn {
     unfinished_since: Option<Nanos>,
     said_at: Nanos,
     keep_alives: u64,
+    /// It began with a probe, and nothing but the peer's probe has arrived since.
+    is_silent: bool,
+    /// The peer's release knows `EarlyAck`.
+    marks_early_acks: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,6 +218,7 @@ struct Link {
     dials: u64,
     failures: u32,
     times_established: u64,
+    silent_connections: probe::SilentConnections,
     /// It is not sent this shard's WAL position yet, which would overwrite the one that it remembers.
     is_hushed: bool,
     /// It is not dialed, even if it is wanted.
@@ -423,6 +431,7 @@ impl Links {
                     dials: 0,
                     failures: 0,
                     times_established: 0,
+                    silent_connections: Default::default(),
                     is_hushed: false,
                     is_deferred: false,
                     relayed: (0, 0),

@@ -12,12 +12,12 @@
 //! frame, and so do those of many turns if the peer is slow. Queued and in-flight bytes are bounded. Entries are
 //! cut off at one limit, and messages without entries are dropped at a higher one, because responses to a slow
 //! peer's members are worth more than entries that would only wait. Handshake and liveness messages never queue
-//! behind either.
+//! behind either. A new connection holds all of them back until its [probe](super::probe) has succeeded.
 
 use std::collections::VecDeque;
 
 use forebay_core::ids::{Ballot, Slot};
-use forebay_core::message::peer::{BatchBuilder, PeerKind, PeerMessage, Route, Standing};
+use forebay_core::message::peer::{BatchBuilder, PeerKind, PeerMessage, Probe, Route, Standing};
 use forebay_core::paxos::{EntryKind, Message};
 
 use super::LinkSettings;
@@ -40,6 +40,10 @@ pub(super) struct Outgoing {
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
+    /// The end of the handshake and the probe, which go first.
+    opening: VecDeque<SendBuf>,
+    /// Nothing else is sent.
+    is_held: bool,
     urgent: SendBuf,
     urgent_messages: u64,
     queue: VecDeque<Outgoing>,
@@ -77,7 +81,26 @@ impl Outbox {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.urgent.is_empty() && self.queue.is_empty() && self.batch.is_empty()
+        self.opening.is_empty() && self.urgent.is_empty() && !self.has_queue()
+    }
+
+    /// Whether an urgent message would overtake others.
+    pub(super) fn has_queue(&self) -> bool {
+        !self.queue.is_empty() || !self.batch.is_empty()
+    }
+
+    /// Sends the handshake and then the probe, and nothing else until [`Outbox::release`]. They are separate sends, so
+    /// that the handshake is not part of a full-size packet.
+    pub(super) fn hold_behind(&mut self, probe: &Probe<'_>) {
+        let mut buffer = SendBuf::new();
+        frame::append_peer(&mut buffer, probe);
+        let handshake = Some(std::mem::take(&mut self.urgent)).filter(|it| !it.is_empty());
+        self.opening.extend(handshake.into_iter().chain([buffer]));
+        self.is_held = true;
+    }
+
+    pub(super) fn release(&mut self) {
+        self.is_held = false;
     }
 
     pub(super) fn is_sending(&self) -> bool {
@@ -214,7 +237,12 @@ impl Outbox {
         if self.sending {
             return None;
         }
-        let outgoing = if !self.urgent.is_empty() {
+        let outgoing = if let Some(buffer) = self.opening.pop_front() {
+            self.closed_bytes += buffer.len();
+            Outgoing { buffer, messages: 0 }
+        } else if self.is_held {
+            return None;
+        } else if !self.urgent.is_empty() {
             let next = self.spares.pop().unwrap_or_default();
             let buffer = std::mem::replace(&mut self.urgent, next);
             self.closed_bytes += buffer.len();
@@ -265,6 +293,7 @@ impl Outbox {
         let queued: usize = self.queue.iter().map(|outgoing| outgoing.buffer.len()).sum();
         self.closed_bytes -= queued;
         self.queue.clear();
+        self.opening.clear();
         self.batch.abandon();
         self.batch_begun = false;
         if !keep_urgent {

@@ -4,8 +4,8 @@ use forebay_core::ids::{Slot, TableId};
 use forebay_core::liveness::{PairMessage, Peer};
 use forebay_core::message::peer::{
     ClockStep, DigestMessage, GroupMessage, HANDSHAKE_FRAME_BYTES_MAX, Hello, LeaveMessage,
-    MemberStep, MeshStep, PeerError, PeerFrame, Remembered, Route, SnapshotMessage, Standing,
-    StepKind, decode,
+    MemberStep, MeshStep, PeerError, PeerFrame, PeerKind, Remembered, Route, SnapshotMessage,
+    Standing, StepKind, decode,
 };
 use forebay_core::time::Nanos;
 
@@ -18,6 +18,9 @@ use crate::machine::ConnId;
 pub trait Sink {
     /// For `Liveness::receive`.
     fn pair(&mut self, from: Peer, message: &PairMessage);
+    /// Every group message has been delivered that the peer had queued when it acknowledged the heartbeat that this shard
+    /// sent at `echo`.
+    fn caught_up(&mut self, _from: Peer, _echo: Nanos) {}
     /// A message for the replica that `message.route` names. Its entries borrow from the received frame, and are
     /// valid only during the call.
     fn group(&mut self, from: Peer, message: &GroupMessage<'_>);
@@ -117,6 +120,9 @@ impl Links {
     ) {
         let Some(found) = self.conn(conn) else { return };
         let (phase, mut from) = (found.phase, found.peer);
+        if found.is_silent {
+            self.end_probe(conn, frame.kind == PeerKind::Probe as u16);
+        }
         let mut decoded = decode(frame.kind, frame.message_version, frame.payload);
         if let Ok(PeerFrame::Relay(relay, payload)) = decoded
             && phase == Phase::Established
@@ -138,10 +144,19 @@ impl Links {
             }
         };
         match (phase, from, &decoded) {
-            (Phase::Established, Some(_), PeerFrame::KeepAlive) => {}
+            (Phase::Established, Some(_), PeerFrame::KeepAlive | PeerFrame::Probe) => {}
+            (Phase::Established, Some(peer), PeerFrame::EarlyAck(message)) => {
+                self.counters.messages_received += 1;
+                sink.pair(peer, message);
+            }
             (Phase::Established, Some(peer), PeerFrame::Pair(message)) => {
                 self.counters.messages_received += 1;
                 sink.pair(peer, message);
+                if let PairMessage::Ack { incarnation, echo, .. } = *message
+                    && incarnation == self.me.incarnation
+                {
+                    self.report_caught_up(conn, peer, echo, sink);
+                }
             }
             (Phase::Established, Some(peer), PeerFrame::Groups(batch)) => {
                 self.counters.messages_received += batch.messages() as u64;

@@ -2,8 +2,9 @@
 
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::{PairMessage, Peer};
-use forebay_core::message::peer::{Ack, Answer, Ask, Heartbeat, PeerMessage, Route};
+use forebay_core::message::peer::{Ack, Answer, Ask, EarlyAck, Heartbeat, PeerMessage, Route};
 use forebay_core::paxos::{EntryKind, Message};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::outbox::Outbox;
@@ -22,6 +23,10 @@ impl Links {
             claims.extend(of.iter().map(|peer| peer.0));
         }
         let settings = self.settings;
+        let conn = self.link(to).and_then(|link| link.established);
+        let marks_early_acks =
+            conn.and_then(|conn| self.conn(conn)).is_some_and(|it| it.marks_early_acks)
+                && !planted::has(Bug::IgnoreLinkQueue);
         let gave_way = self.outbox_of(to).map(|outbox| match message {
             PairMessage::Heartbeat { incarnation, sent_at, .. } => {
                 // Peers that exchange no group messages with this shard get the position too: they may be the only
@@ -41,7 +46,12 @@ impl Links {
                     epoch_incarnation: epoch.incarnation,
                     epoch_count: epoch.count,
                 };
-                outbox.push_urgent(&ack, &settings)
+                if !marks_early_acks || !outbox.has_queue() {
+                    return outbox.push_urgent(&ack, &settings);
+                }
+                // The lease needs the acknowledgement at once, but a follower's staleness bound needs it in order.
+                outbox.push_large(|out| frame::append_peer(out, &ack), &settings);
+                outbox.push_urgent(&EarlyAck(ack), &settings)
             }
             PairMessage::Ask { about } => outbox.push_urgent(&Ask { about: about.0 }, &settings),
             PairMessage::Answer { about, hears, .. } => outbox

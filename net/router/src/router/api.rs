@@ -20,6 +20,8 @@ pub struct DynamoDbConfig {
     pub may_move: bool,
     /// The capacity that CreateTable and UpdateTable declare is enforced.
     pub enforce_capacity: bool,
+    /// See [`Router::limit_staleness`](super::Router::limit_staleness). None in `dev`, whose reads go to the leader.
+    pub staleness_max_millis: Option<u32>,
     /// For `dev` only: any credentials are accepted, and shards are in the router's process.
     pub is_dev: bool,
     /// For `dev` only: see [`Options::is_like_local`](forebay_dynamodb::Options::is_like_local).

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use forebay_client::availability::Outcome;
 use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, HasCause, Kind, version_of,
+    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, HasCause, Kind,
+    append_with_staleness_max, version_of,
 };
 use forebay_core::planted::{self, Bug};
 use forebay_core::retry::STAMPED;
@@ -180,16 +181,9 @@ impl Router {
     }
 
     pub(super) fn begin_attempt(&mut self, slot: u32) {
+        let turn = if self.requests.at(slot).needs_leader { 0 } else { self.first_replica(slot) };
         let request = self.requests.at(slot);
-        let route = request.route.as_ref().expect("its route is known");
         let kind = routing::Request::new(request.caller.kind, request.needs_leader);
-        let turn = match request.needs_leader || route.is_near() {
-            true => 0,
-            false => {
-                self.turn = self.turn.wrapping_add(1);
-                self.turn
-            }
-        };
         request.attempt = Some(Attempt::new(kind, POLICY, request.deadline, turn));
     }
 
@@ -253,6 +247,8 @@ impl Router {
             }
             Step::GiveUp(reason) => self.give_up(slot, &reason),
             Step::Send { to, until } => {
+                let staleness_max = self.next_staleness_max(slot);
+                let request = self.requests.at(slot);
                 let (correlation, stamp) =
                     (request.next_correlation(slot), request.next_stamp(now));
                 let lookup = stamp.and_then(|it| retry::short_lookup(request, it, &self.routes));
@@ -264,7 +260,12 @@ impl Router {
                         out.extend_from_slice(&stamp.to_bytes());
                         version |= STAMPED;
                     }
-                    out.extend_from_slice(payload);
+                    match staleness_max {
+                        Some(millis) => {
+                            version = append_with_staleness_max(out, (version, payload), millis)
+                        }
+                        None => out.extend_from_slice(payload),
+                    }
                     if let Some(tag) = &request.sender {
                         out.extend_from_slice(tag);
                         version |= TAGGED;
@@ -371,6 +372,9 @@ impl Router {
                 let mut known = Known { route, upstreams: &mut self.upstreams, now: self.now };
                 request.attempt.as_ref().expect("it has begun").answered(&at, &mut known);
                 self.awaits_upgrade &= request.write.is_none();
+                if request.accepts_stale {
+                    self.context.metrics.stale_reads.add(1);
+                }
                 if request.needs_leader && !request.caller.is_eventual() {
                     self.http.health.leader_responded(self.now);
                 }
@@ -389,6 +393,10 @@ impl Router {
         {
             self.requests.at(slot).sender = None;
             return self.start(slot);
+        }
+        let is_stale = code == ErrorCode::TooStale && self.requests.at(slot).is_eventual_api_read();
+        if is_stale {
+            self.note_stale_replica(slot, at);
         }
         let leader = refusal.leader.and_then(|leader| self.upstreams.shard(leader));
         let event = Event::Refused(routing::Refusal {
@@ -428,6 +436,10 @@ impl Router {
             ErrorCode::Overloaded if let Some(nanos) = self.hold_nanos(slot, frame) => {
                 self.begin_attempt(slot);
                 self.carry_out(slot, Step::Wait { nanos });
+            }
+            // The group's only replica may be about to lead again.
+            ErrorCode::TooStale if is_stale => {
+                self.carry_out(slot, Step::Wait { nanos: NO_LEADER_NANOS })
             }
             // The reply names a shard's address, which the router's clients must not use.
             ErrorCode::NotLeader if frame.kind == Kind::NotLeaderReply as u16 => {

@@ -67,6 +67,8 @@ values! {
     Counter interrupted: "Requests whose connection to a shard closed",
     Counter writes_retried: "Writes of the DynamoDB API whose outcome the router had to look up, because a shard failed or did not respond",
     Counter retries_undecided: "Retried writes that got status 500, because no leader could tell whether an attempt took effect",
+    Counter stale_replicas_skipped: "Times that a replica was too stale for an eventually consistent read of the DynamoDB API",
+    Counter stale_reads: "Eventually consistent reads of the DynamoDB API that a replica of any age served, because no fresh one was found in 300 ms",
     Counter batches_divided: "Batches that were split across partitions",
     Counter foreign_connections: "Connections that were closed because the server belongs to another cluster",
     Counter connections_lost: "Connections to shards and MemDS servers that closed or failed to open",

@@ -15,6 +15,7 @@
 //! | `resolve` | the first half of a request: from a client's frame to a route |
 //! | `forward` | the second half: from the route to the response |
 //! | `retry` | the ids and retries of the DynamoDB API's writes |
+//! | `staleness` | the limit on the age of its eventually consistent reads |
 //! | `keys` | extracts the key that selects a request's partition |
 //! | `routes` | the cache of tables and routes |
 //! | `lookups` | batched lookups on MemDS servers |
@@ -56,6 +57,7 @@ mod retry;
 mod routes;
 mod senders;
 mod server;
+mod staleness;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -91,6 +93,7 @@ use names::Names;
 use requests::Requests;
 use routes::Routes;
 pub use server::{RouterConfig, RouterServer};
+pub use staleness::STALENESS_MAX_MILLIS;
 pub use status::RouterRole;
 use upstreams::{At, Ended, Upstreams};
 
@@ -162,6 +165,8 @@ pub struct Router {
     random: u64,
     /// A round-robin counter for reads that any replica may serve.
     turn: usize,
+    /// See [`Router::limit_staleness`].
+    staleness_max_millis: Option<u32>,
     stop_by: Option<Nanos>,
     ended: Vec<Ended>,
     late: Vec<(u32, u32)>,
@@ -202,6 +207,7 @@ impl Router {
             by_table: TableCounter::default(),
             random: context.random_seed,
             turn: 0,
+            staleness_max_millis: None,
             stop_by: None,
             ended: Vec::new(),
             late: Vec::new(),
@@ -225,6 +231,7 @@ impl Router {
         self.http.faults = config.is_dev.then(Default::default);
         self.http.allowed_origins.clone_from(&config.allowed_origins);
         self.http.unix_micros = Some(api::unix_micros);
+        self.staleness_max_millis = config.staleness_max_millis;
         match config.is_dev {
             true => self.upstreams.extra_silence_nanos = DEV_EXTRA_SILENCE_NANOS,
             false => self.http.access = Some(Access::new(api::unix_seconds)),

@@ -127,6 +127,10 @@ pub(super) struct Request {
     pub(super) sender: Option<Arc<[u8]>>,
     pub(super) table: u64,
     pub(super) needs_leader: bool,
+    /// When a replica first refused it as [too stale](super::staleness).
+    pub(super) refused_stale_at: Option<Nanos>,
+    /// Its last send had no limit on staleness, because it had found no fresh replica.
+    pub(super) accepts_stale: bool,
     pub(super) key: KeyBuf,
     /// The keys of a batch's first writes, during [`Stage::Validation`].
     pub(super) validated: Vec<KeyBuf>,
@@ -208,6 +212,8 @@ impl Requests {
                 sender: None,
                 table: 0,
                 needs_leader: true,
+                refused_stale_at: None,
+                accepts_stale: false,
                 key: KeyBuf::new(),
                 validated: Vec::new(),
                 route: None,
@@ -300,6 +306,7 @@ impl Requests {
         }
         (request.route, request.attempt, request.batch, request.part) = (None, None, None, None);
         request.search = Search::default();
+        (request.refused_stale_at, request.accepts_stale) = (None, false);
         (request.sender, request.write) = (None, None);
         self.free.push(slot);
     }

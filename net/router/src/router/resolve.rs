@@ -156,7 +156,7 @@ impl Router {
         };
         let (table, ticket) = (subject.table, request.ticket);
         // Tests written for DynamoDB Local expect to read their writes, so in `dev` HTTP reads go to the leader.
-        let is_dev = caller.origin == Origin::Http && self.http.access.is_none();
+        let is_dev = caller.origin == Origin::Http && self.staleness_max_millis.is_none();
         let needs_leader = subject.needs_leader || is_dev;
         (request.table, request.needs_leader) = (table, needs_leader);
         request.search = Search::default();

@@ -95,6 +95,11 @@ impl Route {
         self.members.len()
     }
 
+    /// The number of storage replicas, which are the first members.
+    pub(super) fn storage_count(&self) -> usize {
+        self.members.partition_point(|member| member.serves)
+    }
+
     pub(super) fn member(&self, number: usize) -> Option<At> {
         self.members.get(number).map(|member| member.at)
     }

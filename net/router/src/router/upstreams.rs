@@ -77,6 +77,8 @@ struct Upstream {
     probed: bool,
     failures: u32,
     wanted_at: Nanos,
+    /// Until then, [eventually consistent reads](super::staleness) prefer other shards.
+    avoided_until: Nanos,
 }
 
 /// A connection ended, or could not be made.
@@ -154,6 +156,7 @@ impl Upstreams {
             probed: false,
             failures: 0,
             wanted_at: Nanos(0),
+            avoided_until: Nanos(0),
         });
         (self.all.len() - 1) as At
     }
@@ -164,6 +167,14 @@ impl Upstreams {
 
     pub(super) fn is_open(&self, at: At) -> bool {
         self.all[at as usize].phase == Phase::Open
+    }
+
+    pub(super) fn avoid_for_reads(&mut self, at: At, until: Nanos) {
+        self.all[at as usize].avoided_until = until;
+    }
+
+    pub(super) fn is_avoided(&self, at: At, now: Nanos) -> bool {
+        now < self.all[at as usize].avoided_until
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = At> {

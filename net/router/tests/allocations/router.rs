@@ -252,6 +252,7 @@ fn api_allocations(attributes: usize) -> [u64; 2] {
         listen: shard(),
         may_move: false,
         enforce_capacity: false,
+        staleness_max_millis: Some(1_000),
         is_dev: false,
         is_like_local: false,
         separates_tables: false,

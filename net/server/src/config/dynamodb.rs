@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use forebay_net::tls::{HttpsFiles, TlsFiles};
-use forebay_router::router::DynamoDbConfig;
+use forebay_router::router::{DynamoDbConfig, STALENESS_MAX_MILLIS};
 use serde::Deserialize;
 
 use crate::address;
@@ -24,6 +24,7 @@ pub(crate) struct FileDynamoDb {
     #[serde(default)]
     plain_text: bool,
     enforce_capacity: Option<bool>,
+    staleness_max_millis: Option<u32>,
     drain_seconds: Option<u16>,
     #[serde(default)]
     allowed_origins: Vec<String>,
@@ -60,6 +61,7 @@ impl FileDynamoDb {
             listen,
             may_move: false,
             enforce_capacity,
+            staleness_max_millis: Some(self.staleness_max_millis.unwrap_or(STALENESS_MAX_MILLIS)),
             is_dev: false,
             is_like_local: false,
             separates_tables: false,

@@ -295,6 +295,9 @@ const DYNAMODB: &str = r#"
 # plain_text = false
 # Enforce the capacity that CreateTable and UpdateTable declare.
 # enforce_capacity = true
+# How old a replica may be that serves an eventually consistent read; 0 allows any age. Below about 300, most such
+# reads go to the leader.
+# staleness_max_millis = 1000
 # How long a stopping router serves while its health check fails. Default: 5 if it gets health checks, else 0.
 # drain_seconds = 5
 # Browsers let pages from these origins call the API, such as "https://app.example.com".

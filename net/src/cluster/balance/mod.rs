@@ -48,7 +48,7 @@ use forebay_core::time::Nanos;
 
 use crate::cluster::nodes::topology::{node_of, peer_of};
 pub(crate) use choose::{Move, Sight};
-pub(crate) use zones::{SHARED_FILL_PERCENT, ZoneFacts, ZoneRule};
+pub(crate) use zones::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 
 /// What a member costs its shard beside its bytes: so that empty ones are spread, too.
 const MEMBER_BYTES: u64 = 1 << 20;

@@ -13,7 +13,7 @@ use forebay_core::size::ByteSize;
 
 use super::choose::has_room;
 use super::zones::reserve_bytes;
-use super::{Balance, SHARED_FILL_PERCENT, ZoneRule, shard_of};
+use super::{Balance, FILL_PERCENT_MAX, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
 /// Why a node cannot be emptied.
@@ -63,7 +63,7 @@ pub(crate) enum Refusal {
     /// Let a node join.
     #[error(
         "its member of group {group} would have to share an AZ, and would fill a disk there beyond \
-         {SHARED_FILL_PERCENT} %: free up disk space, or add a node (`forebay admin join`)"
+         {FILL_PERCENT_MAX} %: free up disk space, or add a node (`forebay admin join`)"
     )]
     SharedRoom {
         /// The group.

@@ -9,8 +9,8 @@ use forebay_core::paxos::{Az, VOTERS_PER_AZ_MAX};
 use super::{Balance, Group, node_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
-/// Replicas that share a zone fill a disk only up to this share. The rest is left for the clients' writes.
-pub(crate) const SHARED_FILL_PERCENT: u64 = 80;
+/// Replicas that share a zone or replace stalled ones fill a disk only up to this share. The rest is left for the clients' writes.
+pub(crate) const FILL_PERCENT_MAX: u64 = 80;
 
 /// Where a group's new voter may be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(crate) struct ZoneFacts {
 
 /// The free bytes that replicas in a shared zone must leave on a disk of this size.
 pub(super) fn reserve_bytes(drive_bytes: Option<u64>) -> u64 {
-    drive_bytes.unwrap_or(0) / 100 * (100 - SHARED_FILL_PERCENT)
+    drive_bytes.unwrap_or(0) / 100 * (100 - FILL_PERCENT_MAX)
 }
 
 impl Balance {
@@ -109,9 +109,9 @@ impl Balance {
         members.filter(|it| self.az(**it) == Some(self.nodes[place].az)).count()
     }
 
-    /// Tells which shards of a node can take the group as a second member in their zone. The copies that are queued
+    /// Tells which shards of a node can take the group within [`FILL_PERCENT_MAX`]. The copies that are queued
     /// for a disk count as stored. A disk of unknown size sets no limit.
-    pub(crate) fn space_to_share(&self, place: usize, id: GroupId) -> impl Fn(Peer) -> bool {
+    pub(crate) fn space_within_limit(&self, place: usize, id: GroupId) -> impl Fn(Peer) -> bool {
         let mut queued = BTreeMap::<u16, u64>::new();
         for shard in &self.nodes[place].shards {
             *queued.entry(shard.drive).or_default() += shard.incoming_bytes;
@@ -129,6 +129,6 @@ impl Balance {
     pub(super) fn may_fill(&self, id: GroupId, from: Peer, to: Peer) -> bool {
         self.zone_rule != ZoneRule::Pairs
             || self.members_near(&self.groups[&id], Some(from), node_of(to)) == 0
-            || self.space_to_share(node_of(to), id)(to)
+            || self.space_within_limit(node_of(to), id)(to)
     }
 }

@@ -159,18 +159,25 @@ impl Placement {
         let mut members = configuration.members().iter();
         let demoted = members.find(|member| self.would_complete(configuration, member))?;
         let peer = demoted.peer;
-        if self.balance.drains(node_of(peer)) || self.balance.is_full(peer) {
+        if self.balance.drains(node_of(peer))
+            || self.balance.is_full(peer) && !self.is_stalled(peer)
+        {
             return None;
         }
         self.set_spare(id, None);
-        if self.heard.contains(&peer) && !misses(&report, |member| member.id == demoted.id) {
+        if self.is_working(peer) && !misses(&report, |member| member.id == demoted.id) {
             // Most returning members only catch up, so they do not queue like copies.
             let order = MemberStep::Promote { group: id, slot, member: demoted.id };
             return Some(Next::Order(leader, order, PROMOTE_RETRY_NANOS));
         }
         // **Rule (absence).**
-        let is_in_doubt =
-            report.marks.is_incomplete() || misses(&report, |it| it.role == MemberRole::Storage);
+        let is_storage = |it: &Member| it.role == MemberRole::Storage;
+        let is_unfit = |it: &Member| {
+            self.is_stalled(it.peer) || self.is_stalled(peer) && self.balance.is_full(it.peer)
+        };
+        let is_in_doubt = report.marks.is_incomplete()
+            || misses(&report, is_storage)
+            || voters.iter().any(|it| is_storage(it) && is_unfit(it));
         let waits = self.is_in_maintenance(peer)
             || (self.may_return(peer) && !self.absences.is_overdue(id, stand_in.id, peer));
         if !waits || planted::has(Bug::RebuildAtOnce) {
@@ -188,7 +195,7 @@ impl Placement {
     /// The copy that a group can make although no shard is free to replace its lost member.
     pub(super) fn copy_without_spare(&self, voters: &[Member]) -> Option<Next> {
         let log =
-            voters.iter().find(|it| it.role == MemberRole::Log && self.heard.contains(&it.peer))?;
+            voters.iter().find(|it| it.role == MemberRole::Log && self.is_working(it.peer))?;
         Some(Next::Promote(log.id, log.peer))
     }
 }

@@ -159,14 +159,13 @@ impl Placement {
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let mut seats: Vec<Seat> = members.iter().map(seat).collect();
         let mut logs = members.iter().filter(|member| member.role == MemberRole::Log);
-        // A stand-in that shares its zone reserves disk space, although the absent member is listed before it.
-        let shares = |it: &&Member| {
+        // A stand-in under the disk limit reserves its space, although the absent member is listed before it.
+        let reserves = |it: &&Member| {
             let near = configuration.voters().filter(|other| other.az == it.az);
-            self.balance.zone_rule() != ZoneRule::Any
-                && !configuration.is_learner(it.id)
-                && near.count() > 1
+            let shares_zone = self.balance.zone_rule() != ZoneRule::Any && near.count() > 1;
+            !configuration.is_learner(it.id) && (shares_zone || self.replaces_stalled(id, None))
         };
-        let copies = logs.clone().find(shares).or_else(|| logs.next());
+        let copies = logs.clone().find(reserves).or_else(|| logs.next());
         let mut incoming = copies.map(|member| member.peer);
         if let Some(spare) = group.spare.filter(|spare| seats.iter().all(|s| s.peer != spare.peer))
         {

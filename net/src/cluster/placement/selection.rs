@@ -37,15 +37,14 @@ impl Placement {
         self.choose_with(id, dead, left, true)
     }
 
-    /// Whether the group would find a shard without the disk limit for shared zones.
+    /// Whether the group would find a shard without the limit on how full a disk may get.
     pub(super) fn lacks_only_space(
         &self,
         id: GroupId,
         dead: Option<Member>,
         left: &[Member],
     ) -> bool {
-        self.balance.zone_rule() == ZoneRule::Pairs
-            && self.choose_with(id, dead, left, false).is_some()
+        self.limits_space() && self.choose_with(id, dead, left, false).is_some()
     }
 
     fn choose_with(
@@ -58,13 +57,16 @@ impl Placement {
         let is_shared = |az: Az| left.iter().any(|member| member.az == az);
         let is_pair = |az: Az| self.balance.zone_rule() == ZoneRule::Pairs && is_shared(az);
         let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
+        let replaces_stalled = self.replaces_stalled(id, dead);
         let shard_on = |place: usize| {
             // The system group is small, and all others depend on it.
-            let is_limited = limits_space && id != GroupId::SYSTEM && is_pair(self.nodes[place].az);
+            let is_limited = limits_space
+                && id != GroupId::SYSTEM
+                && (replaces_stalled || is_pair(self.nodes[place].az));
             if is_limited && self.awaits_sizes() {
                 return None;
             }
-            let limit = is_limited.then(|| self.balance.space_to_share(place, id));
+            let limit = is_limited.then(|| self.balance.space_within_limit(place, id));
             let has_space = |peer: &Peer| limit.as_ref().is_none_or(|allows| allows(*peer));
             let own = dead.filter(|it| node_of(it.peer) == place && self.stays_on_shard(it));
             if let Some(own) = own {
@@ -73,7 +75,7 @@ impl Placement {
                 Some(peer_of(place, self.groups[&id].shard)).filter(has_space)
             } else {
                 let is_usable =
-                    |peer| !self.is_dead(peer) && !self.is_occupied(id, peer) && has_space(&peer);
+                    |peer| !self.is_down(peer) && !self.is_occupied(id, peer) && has_space(&peer);
                 self.balance.best_shard(place, &beside, means, is_usable)
             }
         };
@@ -112,7 +114,7 @@ impl Placement {
         let (balance, places) = (&self.balance, self.founding_nodes(index));
         let numbers = places.iter().map(|place| balance.usable_shards(*place)).max().unwrap_or(1);
         let shards = |number: u16| places.iter().map(move |place| balance.fold(*place, number));
-        let is_unfit = |peer: &Peer| self.is_dead(*peer) || balance.is_full(*peer);
+        let is_unfit = |peer: &Peer| self.is_down(*peer) || balance.is_full(*peer);
         let means = balance.means();
         let rank = |number: &u16| {
             let own: u32 = shards(*number).map(&of_table).sum();
@@ -162,10 +164,15 @@ impl Placement {
         chosen
     }
 
-    /// How many of the node's shards that can found groups are not dead.
+    /// How many of the node's shards that can found groups are not down.
     fn live_shards(&self, place: usize) -> u64 {
         let shards = (0..self.balance.usable_shards(place)).map(ShardId);
-        shards.filter(|it| !self.is_dead(peer_of(place, *it))).count() as u64
+        shards.filter(|it| !self.is_down(peer_of(place, *it))).count() as u64
+    }
+
+    /// Whether the shard is dead or stalled.
+    pub(super) fn is_down(&self, peer: Peer) -> bool {
+        self.is_dead(peer) || self.is_stalled(peer)
     }
 }
 

@@ -417,6 +417,7 @@ impl World {
         let reached: Vec<Vec<Peer>> = nodes.iter().map(reached).collect();
         let see = |peer: Peer| Seen {
             unreached: None,
+            stall: None,
             missed_nanos: missed[node_of(peer)],
             reaches: &reached[node_of(peer)],
         };

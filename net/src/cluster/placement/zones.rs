@@ -6,7 +6,7 @@
 //!   {A B C}   ─────► {A B A'}   ─────────────────────► {A B A'} c ─► {A B A' C} ─► {A B C}
 //! ```
 //!
-//! A node is *lost* when all its shards have been unreachable or without a drive for the rebuild delay, unless it is
+//! A node is *lost* when all its shards have been unreachable, stalled or without a drive for the rebuild delay, unless it is
 //! in announced maintenance. While fewer than three zones have a node that is neither lost nor draining, a new voter
 //! may share its zone with one other ([`ZoneRule::Pairs`]). Replacements, drains and new tables all follow that
 //! rule, and [`balance`](crate::cluster::balance) spreads the groups again when a third zone is usable.
@@ -25,7 +25,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use super::{Placement, Seen, Topology, node_of, peer_of};
-use crate::cluster::balance::{SHARED_FILL_PERCENT, ZoneFacts, ZoneRule};
+use crate::cluster::balance::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 use crate::cluster::nodes::zones::Shortage;
 
 /// A new leader has learned all disks and the sizes of all groups after this long. A group that it lacks counts as empty.
@@ -61,7 +61,7 @@ pub(crate) enum Obstacle {
     Nodes(Shortage),
     /// A zone is down, but not lost yet.
     Delay,
-    /// This many groups have found no disk within the limit for shared zones.
+    /// This many groups have found no disk that would stay within [`FILL_PERCENT_MAX`].
     Space(usize),
 }
 
@@ -81,8 +81,8 @@ impl fmt::Display for Obstacle {
             ),
             Obstacle::Space(groups) => write!(
                 f,
-                "the third replica of {groups} {} would fill a disk in the remaining zones beyond \
-                 {SHARED_FILL_PERCENT} %; add a node or disk space",
+                "the third replica of {groups} {} would fill a disk beyond \
+                 {FILL_PERCENT_MAX} %; add a node or disk space",
                 if *groups == 1 { "group" } else { "groups" }
             ),
         }
@@ -135,7 +135,7 @@ impl Placement {
                 self.zones.reached_at.insert(place, now);
             }
             let is_unusable = |peer| {
-                see(peer).missed_nanos.max(self.absences.driveless_nanos(peer)) >= delay_nanos
+                see(peer).unusable_nanos().max(self.absences.driveless_nanos(peer)) >= delay_nanos
             };
             if (0..node.shards).all(|number| is_unusable(peer_of(place, ShardId(number))))
                 && self.zones.reached_at.get(&place).is_none_or(|at| now.since(*at) >= delay_nanos)
@@ -153,9 +153,14 @@ impl Placement {
         }
     }
 
-    /// Whether the disk limit for shared zones still lacks reports. It also needs the sizes of the queued groups.
+    /// Whether some new members may fill a disk only up to [`FILL_PERCENT_MAX`].
+    pub(super) fn limits_space(&self) -> bool {
+        self.balance.zone_rule() == ZoneRule::Pairs || !self.stalled.is_empty()
+    }
+
+    /// Whether that limit still lacks reports. It also needs the sizes of the queued groups.
     pub(super) fn awaits_sizes(&self) -> bool {
-        self.balance.zone_rule() == ZoneRule::Pairs && self.zones.observed_nanos < SIZES_KNOWN_NANOS
+        self.limits_space() && self.zones.observed_nanos < SIZES_KNOWN_NANOS
     }
 
     /// Whether a vote for this learner would be the third in its zone, if only until another member has left.
@@ -175,7 +180,7 @@ impl Placement {
         topology: &Topology,
         hears: impl Fn(Peer) -> bool,
     ) -> Option<Obstacle> {
-        let is_up = |place| topology.peers_of(place).any(|it| hears(it) && !self.is_dead(it));
+        let is_up = |place| topology.peers_of(place).any(|it| hears(it) && !self.is_down(it));
         if let Some(shortage) = topology.shortage(self.zones.is_sharing_enabled, is_up) {
             return Some(Obstacle::Nodes(shortage));
         }

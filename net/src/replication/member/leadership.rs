@@ -7,6 +7,7 @@ use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::{A_MEMBER, Members};
 use crate::cluster::{MEMBERS_WANTED, Rejected};
+use crate::replication::Condition;
 
 impl Members {
     /// Transfers the group's leadership to the member on shard `to`.
@@ -38,6 +39,25 @@ impl Members {
         }
     }
 
+    /// Transfers the group's leadership as the system group has ordered, unless the shard `to` is slow or stalled. That
+    /// shard may lead few groups only because it has given them up.
+    pub fn hand_over_if_current(
+        &mut self,
+        store: &mut Store,
+        ordinal: GroupOrdinal,
+        to: Peer,
+        now: Nanos,
+    ) {
+        let known = self.get(ordinal).replica.configuration();
+        // A transfer that cannot start now is ordered again.
+        if self.condition(to, now) == Condition::Current {
+            let _ = self.hand_over(store, ordinal, to, now);
+        } else if known.is_some_and(|it| it.configuration.votes() > MEMBERS_WANTED) {
+            // A move cannot end until its old replica has stopped leading.
+            self.hand_over_to(store, ordinal, now, |other| other.peer != to);
+        }
+    }
+
     /// Transfers the leadership of every group to a live member, so that no group waits for a lease to expire.
     /// Returns how many groups this shard still leads.
     pub fn hand_over_all(&mut self, store: &mut Store, now: Nanos) -> usize {
@@ -63,13 +83,15 @@ impl Members {
         now: Nanos,
         may: impl Fn(&ConfiguredMember) -> bool,
     ) -> Option<Result<(), NotBegun>> {
-        let Members { liveness, list, effects, reachability, .. } = self;
-        let replica = &mut list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER).replica;
-        let at = At { now, liveness, random: 0 };
-        let known = replica.configuration().map(|known| known.configuration);
+        let known = self.get(ordinal).replica.configuration().map(|known| known.configuration);
         let members = known.iter().flat_map(Configuration::members);
         let mut candidates = Vec::from_iter(members.filter(|other| may(other)));
-        candidates.sort_by_key(|other| reachability.failing_routers(other.peer));
+        candidates.sort_by_key(|it| {
+            (self.condition(it.peer, now), self.reachability.failing_routers(it.peer))
+        });
+        let Members { liveness, list, effects, .. } = self;
+        let replica = &mut list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER).replica;
+        let at = At { now, liveness, random: 0 };
         let mut begun = None;
         for other in candidates {
             begun = Some(replica.hand_over(other.id, at, effects));

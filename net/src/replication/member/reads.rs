@@ -56,9 +56,12 @@ impl Members {
         let follows = member.replica.follows();
         let lead = member.fresh.lead().filter(|lead| Some(lead.member) == follows);
         let lead = lead.filter(|lead| self.lead_of(lead.member, lead.peer, now) == Some(*lead));
-        let answered = lead.and_then(|lead| self.liveness.answered(lead.peer));
+        let answered = lead.and_then(|lead| {
+            let (_, answered_at) = self.liveness.answered(lead.peer)?;
+            Some(answered_at.min(*self.caught_up_at.get(&lead.peer)?))
+        });
         let member = self.find(ordinal).expect("just looked");
-        member.fresh.settle(answered.map(|(_, at)| at), member.replica.figures().applied_slot);
+        member.fresh.settle(answered, member.replica.figures().applied_slot);
     }
 
     /// Identifies a leader whose shard exchanges heartbeats with this one in both directions.

@@ -110,7 +110,7 @@ impl Members {
         self.set_stopped(group, false);
     }
 
-    /// Other storage replicas of the group, by the newest configuration that is known.
+    /// Other storage replicas of the group whose disks do not hang, by the newest configuration that is known.
     pub(in crate::replication) fn sources(&self, group: GroupOrdinal) -> Vec<MemberId> {
         let Some(member) = self.lookup(group) else {
             return Vec::new();
@@ -119,6 +119,7 @@ impl Members {
         let members = known.into_iter().flat_map(|known| known.configuration.members());
         let others =
             members.filter(|other| other.id != member.id && other.role == MemberRole::Storage);
+        let others = others.filter(|other| !self.conditions.disk_hangs(other.peer));
         let mut ids: Vec<MemberId> = others.map(|other| other.id).collect();
         // Whom the leader's word came from may be newer than the configuration known here.
         if let Some(from) = member.want.and_then(|want| want.from)

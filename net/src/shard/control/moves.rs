@@ -153,7 +153,9 @@ impl Control {
         self.loads.tell_at = now + TELL_NANOS;
         let metrics = &groups.context.metrics;
         metrics.publish_moves(self.system.describe_moves(groups));
-        let room_bytes = Some(metrics.disk_available_bytes.get()).filter(|bytes| *bytes > 0);
+        let drive_bytes = Some(metrics.disk_size_bytes.get()).filter(|bytes| *bytes > 0);
+        let room_bytes = Some(metrics.disk_available_bytes.get())
+            .filter(|bytes| *bytes > 0 || drive_bytes.is_some());
         let is_of_use = self.system.balances || room_bytes.is_some();
         let tells = is_of_use && !groups.stopping && replication.version() >= ClusterVersion::MOVES;
         let Some(watcher) = replication.mesh.roster.watcher().filter(|_| tells) else { return };
@@ -168,7 +170,6 @@ impl Control {
             Some(GroupLoad { group, bytes, units })
         };
         let loads = (first..places.min(first + count)).filter_map(load).collect();
-        let drive_bytes = Some(metrics.disk_size_bytes.get()).filter(|bytes| *bytes > 0);
         let step = MemberStep::Loads { room_bytes, drive_bytes, drive: self.loads.drive, loads };
         self.send_step(groups, requests, watcher, step, now);
     }

@@ -360,6 +360,9 @@ impl Control {
             MemberStep::Unreachable { routers } => {
                 replication.members.reachability.note_unreachable(from, routers, now)
             }
+            MemberStep::Stalled { fault, nanos } => {
+                replication.members.conditions.note_stall(from, fault, nanos, now)
+            }
             MemberStep::NoDrive => {
                 if let Some(lead) = self.system.leader_mut() {
                     lead.placement.absences.note_driveless(from, now);
@@ -533,10 +536,8 @@ impl Groups {
         let Some(group) = self.store.groups.ordinal(group) else { return };
         let Some(replication) = self.replication.as_deref_mut() else { return };
         let known = replication.lead(group).is_some_and(|(_, _, members)| members.slot == slot);
-        // The target may lead few groups because its slow disk made it give them up.
-        if known && replication.keeps_up(to) {
-            // If the transfer cannot start now, the order will be repeated.
-            let _ = replication.members.hand_over(&mut self.store, group, to, now);
+        if known {
+            replication.members.hand_over_if_current(&mut self.store, group, to, now);
         }
     }
 }

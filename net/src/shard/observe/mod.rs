@@ -1,6 +1,7 @@
 //! The shard's metrics and status, which it publishes for the control lane. [`outages`] tracks what
 //! clients cannot do.
 
+mod conditions;
 mod latency;
 mod outages;
 
@@ -104,6 +105,7 @@ pub(super) struct Observer {
     refusal_details: RefusalDetails,
     /// The risks to groups that have already been logged.
     risks_told: Vec<(Cause, Option<Peer>)>,
+    conditions: conditions::LoggedConditions,
     failed_reported: bool,
     pub(super) unserved: Unserved,
     pub(super) wal: latency::WalTimer,
@@ -160,6 +162,7 @@ impl Shard {
                     (&mut self.observer.risks_told, self.control.settings.shares_zones);
                 observe_risks(metrics, replication, told, shares_zones, self.groups.now);
             }
+            self.observer.conditions.observe(metrics, replication, self.groups.now);
             observe_links(metrics, &replication.mesh.links);
             if replication.me().peer.is_first_shard() {
                 metrics.publish_nodes_down(replication.nodes_down(self.groups.now));

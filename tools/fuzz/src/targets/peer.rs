@@ -281,6 +281,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         ClockStep { sent_at: 1, system_millis: 2, steady_millis: 3 },
         Heartbeat { incarnation: 1, sent_at: 2, claims: &[1, 2, 3] },
         Ack { incarnation: 1, echo: 2, epoch_incarnation: 3, epoch_count: 4 },
+        EarlyAck(Ack { incarnation: 1, echo: 2, epoch_incarnation: 3, epoch_count: 4 }),
+        Probe { padding: &[0; 16] },
         Ask { about: 3 },
         Answer { about: 3, hears: true, claims: &[1] },
         SnapshotAsk { group: 1, from: 2, to: 3, transfer: 4, at_least: 5, part: 6, after: b"key" },

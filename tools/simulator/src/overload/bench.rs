@@ -134,6 +134,7 @@ fn router(seed: u64) -> Router {
         listen: roles::address(ROUTER),
         may_move: false,
         enforce_capacity: true,
+        staleness_max_millis: None,
         // For any credentials.
         is_dev: true,
         is_like_local: false,

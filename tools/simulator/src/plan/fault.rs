@@ -369,22 +369,6 @@ impl Fault {
 }
 
 impl Fault {
-    /// Whether it only concerns servers without data, and what they are connected to; of a cluster of so many nodes.
-    pub(in super::super) fn is_beside_nodes(&self, nodes: usize) -> bool {
-        let is_role = |place: Place| place > nodes;
-        match *self {
-            Fault::KillMemds | Fault::JumpClock { .. } => true,
-            Fault::Kill { place } | Fault::Pause { place, .. } | Fault::Drift { place, .. } => {
-                is_role(place)
-            }
-            Fault::Cut { from, to } | Fault::SlowLink { from, to, .. } => is_role(from.max(to)),
-            Fault::CutBothWays { a, b } | Fault::Reset { a, b } | Fault::Flaky { a, b, .. } => {
-                is_role(a.max(b))
-            }
-            _ => false,
-        }
-    }
-
     /// Whether a MemDS server that starts meanwhile may have to wait until it is over.
     pub(in super::super) fn disturbs_memds(&self, nodes: usize) -> bool {
         match *self {

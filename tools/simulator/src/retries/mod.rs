@@ -12,8 +12,9 @@
 //! - The retry wrote nothing, and a delayed attempt reached a later leader.
 //!
 //! These are counted, and their keys are left out of the linearizability check. The SDK moves on to new keys every
-//! second, so that an exception hides little.
+//! second, so that an exception hides little. It also reads the keys of the last seconds with [`eventual`] consistency.
 
+mod eventual;
 mod plan;
 mod sdk;
 
@@ -31,6 +32,7 @@ use super::checks::INSPECT_NANOS;
 use super::history::History;
 use super::linearizability::{self, Verdict};
 use super::plan::HEALED_BEFORE_END_NANOS;
+use super::staleness::Staleness;
 use super::world::World;
 use super::{FailureKind, Options, items, trace, upgrade};
 
@@ -56,6 +58,8 @@ pub struct Retries {
     pub forgotten: u64,
     /// Exceptions because a delayed attempt reached a later leader.
     pub delayed: u64,
+    /// Eventually consistent reads whose age was checked.
+    pub eventual_reads: u64,
 }
 
 impl Retries {
@@ -66,16 +70,17 @@ impl Retries {
         self.by_routers += other.by_routers;
         self.forgotten += other.forgotten;
         self.delayed += other.delayed;
+        self.eventual_reads += other.eventual_reads;
     }
 }
 
 impl std::fmt::Display for Retries {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Retries { writes, by_sdk, by_routers, forgotten, delayed } = self;
+        let Retries { writes, by_sdk, by_routers, forgotten, delayed, eventual_reads } = self;
         write!(
             f,
             "{writes} writes, {by_sdk} retried by the SDK and {by_routers} by routers; exceptions: \
-             {forgotten} with forgotten ids, {delayed} delayed past an election"
+             {forgotten} with forgotten ids, {delayed} delayed past an election; {eventual_reads} eventual reads"
         )
     }
 }
@@ -111,6 +116,7 @@ struct Calls {
     history: History,
     /// A write stores its index here as its value.
     writes: Vec<Write>,
+    eventual: eventual::EventualReads,
 }
 
 /// The SDK's calls, and what may excuse them.
@@ -127,7 +133,11 @@ impl Retrying {
     pub(super) fn new(options: &Options) -> Retrying {
         let history = History::new((options.nanos / SECOND) as usize * KEYS_PER_SECOND);
         Retrying {
-            calls: Rc::new(RefCell::new(Calls { history, writes: Vec::new() })),
+            calls: Rc::new(RefCell::new(Calls {
+                history,
+                writes: Vec::new(),
+                eventual: Default::default(),
+            })),
             stops_at: options.nanos - HEALED_BEFORE_END_NANOS + SECOND,
             windows: Vec::new(),
             unstamped_until: 0,
@@ -178,7 +188,11 @@ impl Retrying {
         is_forgotten || is_delayed
     }
 
-    fn check(&self, stats: &mut super::Stats) -> Result<(), (FailureKind, String)> {
+    fn check(
+        &self,
+        staleness: &Staleness,
+        stats: &mut super::Stats,
+    ) -> Result<(), (FailureKind, String)> {
         let (calls, mut excused_keys) = (self.calls.borrow(), BTreeSet::new());
         for (value, write) in calls.writes.iter().enumerate() {
             stats.retries.writes += 1;
@@ -214,6 +228,9 @@ impl Retrying {
                 }
             }
         }
+        let checked = calls.eventual.check(staleness, &calls.history, &excused_keys);
+        stats.retries.eventual_reads =
+            checked.map_err(|message| (FailureKind::Staleness, message))?;
         Ok(())
     }
 }
@@ -222,6 +239,8 @@ impl World {
     /// Records since when the leaders claim to have all ids. It runs five times a second, and at elections and crashes.
     pub(super) fn look_at_ids(&mut self, is_election: bool) {
         let Some(retrying) = &mut self.retrying else { return };
+        let stale_reads = self.roles.iter().map(|it| it.stale_reads()).sum();
+        retrying.calls.borrow_mut().eventual.note_stale_reads(stale_reads, self.now);
         retrying.elected_at.extend(is_election.then_some(self.now));
         if upgrade::who_is_old(&self.nodes).is_some() {
             retrying.unstamped_until = self.now + UPGRADE_NANOS;
@@ -252,7 +271,7 @@ impl World {
     pub(super) fn check_retries(&mut self) {
         let Some(retrying) = &self.retrying else { return };
         self.stats.retries.by_routers = self.roles.iter().map(|it| it.retried_writes()).sum();
-        if let Err((kind, message)) = retrying.check(&mut self.stats) {
+        if let Err((kind, message)) = retrying.check(&self.work.staleness, &mut self.stats) {
             self.failure.take_if(|failure| failure.kind == FailureKind::Liveness);
             self.fail(kind, message);
         }

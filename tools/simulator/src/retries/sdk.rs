@@ -14,7 +14,7 @@ use super::super::checks::SETUP_NANOS_MAX;
 use super::super::client::TABLE;
 use super::super::history::{Call, OpName, Outcome};
 use super::super::{between, roles};
-use super::{Calls, KEY_PREFIX, KEYS_PER_SECOND, MILLI, SECOND, Write};
+use super::{Calls, KEY_PREFIX, KEYS_PER_SECOND, MILLI, SECOND, Write, eventual};
 
 const OPEN_CALLS_MAX: usize = 48;
 const ATTEMPTS_MAX: u8 = 4;
@@ -24,6 +24,8 @@ const PAD_BYTES: usize = 400;
 /// A call that has not ended.
 struct OpenCall {
     ops: Vec<OpName>,
+    /// The key and the start of an eventually consistent read, which has no `ops`.
+    eventual: Option<(usize, u64)>,
     operation: &'static str,
     body: String,
     /// Otherwise it has no invocation id, and only one attempt.
@@ -115,7 +117,7 @@ impl Sdk {
     }
 
     fn begin_call(&mut self, now: u64) {
-        let Calls { history, writes } = &mut *self.recorded.borrow_mut();
+        let Calls { history, writes, .. } = &mut *self.recorded.borrow_mut();
         let key = (now / SECOND) as usize * KEYS_PER_SECOND + self.random.below(KEYS_PER_SECOND);
         let mut value = |key| {
             writes.push(Write { key, began_at: now, ..Write::default() });
@@ -133,8 +135,20 @@ impl Sdk {
         let may_retry = self.random.chance(1, 2);
         self.calls.insert(
             self.random.bits(),
-            OpenCall { ops, operation, body, may_retry, attempts: 0, due_at: now },
+            OpenCall { ops, eventual: None, operation, body, may_retry, attempts: 0, due_at: now },
         );
+    }
+
+    /// Reads a key that was last written one or two seconds ago.
+    fn begin_eventual_read(&mut self, now: u64) {
+        let second = (now / SECOND) as usize;
+        let key =
+            second.saturating_sub(2) * KEYS_PER_SECOND + self.random.below(2 * KEYS_PER_SECOND);
+        let (operation, body) = eventual::request(key, self.random.below(3));
+        let (ops, eventual) = (Vec::new(), Some((key, now)));
+        let call =
+            OpenCall { ops, eventual, operation, body, may_retry: false, attempts: 0, due_at: now };
+        self.calls.insert(self.random.bits(), call);
     }
 
     /// Begins the call's next attempt, or gives the call up.
@@ -156,7 +170,7 @@ impl Sdk {
         }
         request += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
         call.due_at = now + timeout;
-        let Calls { history, writes } = &mut *self.recorded.borrow_mut();
+        let Calls { history, writes, .. } = &mut *self.recorded.borrow_mut();
         for value in call.ops.iter().filter_map(|op| history.call(*op).leaves()?) {
             writes[value as usize].retried_at = (attempt > 1).then_some(now);
         }
@@ -181,6 +195,13 @@ impl Sdk {
         };
         let is_dropped = call.may_retry && self.random.chance(1, 6);
         match parse(&response).filter(|_| !is_dropped) {
+            Some((200, body)) if let Some((key, asked_at)) = call.eventual => {
+                if !body.contains(r#""Keys""#) {
+                    let found = values_in(body).next();
+                    self.recorded.borrow_mut().eventual.answered(key, found, asked_at, now);
+                }
+                self.calls.remove(&id);
+            }
             Some((200, body)) => self.end_call(id, now, |call| match call {
                 Call::Read | Call::Exchange(_) => Outcome::Found(values_in(body).next()),
                 Call::Write(value) if values_in(body).any(|unprocessed| unprocessed == value) => {
@@ -202,7 +223,7 @@ impl Sdk {
     }
 
     fn end_call(&mut self, id: u64, now: u64, outcome_of: impl Fn(Call) -> Outcome) {
-        let Calls { history, writes } = &mut *self.recorded.borrow_mut();
+        let Calls { history, writes, .. } = &mut *self.recorded.borrow_mut();
         for op in self.calls.remove(&id).expect("it is open").ops {
             let call = history.call(op);
             let outcome = outcome_of(call);
@@ -253,6 +274,9 @@ impl Machine for Sdk {
             self.next_at = now + between(&mut self.random, 0, 25 * MILLI);
             if self.calls.len() < OPEN_CALLS_MAX {
                 self.begin_call(now);
+                if self.random.chance(1, 4) {
+                    self.begin_eventual_read(now);
+                }
             }
         }
         let due = self.calls.iter().filter(|(_, call)| call.due_at <= now);

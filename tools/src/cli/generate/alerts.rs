@@ -173,6 +173,20 @@ const ALERTS: &[Alert] = &[
          many nodes to add.",
     ),
     soon(
+        "ForebayStalled",
+        "1m",
+        "<shards_stalled> > 0",
+        "finds that a running node, perhaps itself, cannot follow its leaders. `forebay status` names \
+         the node and the cause.",
+    ),
+    soon(
+        "ForebaySlowNode",
+        "10m",
+        "<shards_slow> > 0",
+        "finds that a node, perhaps itself, is far slower than the others. Its replicas stay. `forebay \
+         status` names the node: check its drives, or drain it.",
+    ),
+    soon(
         "ForebaySharedZone",
         "10m",
         "<groups_in_one_zone> > 0",

@@ -26,6 +26,13 @@ pub(super) fn render(status: &NodeStatus) -> String {
         let _ = writeln!(text, "REJECTS   {what}, since {since}, for {seconds} ({why})");
         let _ = writeln!(text, "          {advice}");
     }
+    for node in &status.unhealthy {
+        let (condition, seconds) = (node.condition.to_uppercase(), duration(node.seconds));
+        let shards = Vec::from_iter(node.shards.iter().map(u16::to_string)).join(" ");
+        let plural = if node.shards.len() == 1 { "" } else { "s" };
+        let _ =
+            writeln!(text, "{condition:9} {} (shard{plural} {shards}, for {seconds})", node.reason);
+    }
     for problem in &status.clock_problems {
         let _ = writeln!(text, "CLOCK     {problem}");
     }

@@ -4,6 +4,7 @@
 mod bad_peers;
 mod crowds;
 mod delivery;
+mod order;
 mod shells;
 mod standing;
 mod world;

@@ -6,6 +6,7 @@ mod identity;
 mod overload;
 mod retry;
 mod senders;
+mod staleness;
 mod unreachable;
 mod unrouted;
 mod world;

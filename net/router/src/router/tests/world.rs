@@ -129,6 +129,7 @@ pub(super) struct World {
     pub(super) nodes_up: Vec<bool>,
     pub(super) is_system_down: bool,
     pub(super) overload: Option<Overload>,
+    pub(super) replicas: super::staleness::Replicas,
     pub(super) guard: super::senders::Guard,
     /// The most requests that one turn has begun.
     pub(super) turn_requests_max: usize,
@@ -212,6 +213,7 @@ impl World {
             nodes_up: vec![true; nodes],
             is_system_down: false,
             overload: None,
+            replicas: Default::default(),
             guard: Default::default(),
             turn_requests_max: 0,
             mute: HashSet::new(),
@@ -601,6 +603,7 @@ impl World {
         }
         let Some(frame) = &self.guard.pass(frame, out) else { return };
         match Kind::from_wire(frame.kind).unwrap() {
+            _ if self.replicas.serve(node, frame, out) => {}
             Kind::Put
                 if self.overload.is_some_and(|it| {
                     it == Overload::IsFull || correlation & crate::shedding::SHEDDABLE != 0
@@ -764,7 +767,7 @@ where
     }
 }
 
-fn say(out: &mut SendBuf, correlation: u64, code: ErrorCode) {
+pub(super) fn say(out: &mut SendBuf, correlation: u64, code: ErrorCode) {
     let message = "said by a shard";
     let reply = ErrorReply { code: code as u16, retry_after_micros: 0, message, item: None };
     frame::append(out, correlation, &reply);

@@ -1,0 +1,139 @@
+//! Which replica serves an eventually consistent read of the DynamoDB API.
+
+use std::collections::BTreeSet;
+
+use forebay_core::admission::Units;
+use forebay_core::message::{
+    ArchivedEventual, BUDGET_REPLY_VERSION, EVENTUAL_VERSION, ErrorCode, GetReply, GetRequest,
+    Kind, Lag, Lagging, PageReply, QueryRequest, ScanRequest, layout_of,
+};
+
+use super::http::post;
+use super::world::{MILLI, World, say};
+use crate::frame::{self, Frame, SendBuf};
+
+/// The node in the router's zone.
+const NEAR: usize = 2;
+
+const READS: [(&str, &str); 5] = [
+    ("GetItem", r#"{"TableName":"users","Key":{"k":{"S":"a"}}}"#),
+    ("GetItem", r#"{"TableName":"users","Key":{"k":{"S":"a"}},"ReturnConsumedCapacity":"TOTAL"}"#),
+    ("BatchGetItem", r#"{"RequestItems":{"users":{"Keys":[{"k":{"S":"a"}}]}}}"#),
+    (
+        "Query",
+        r#"{"TableName":"users","KeyConditionExpression":"k = :k","ExpressionAttributeValues":{":k":{"S":"a"}}}"#,
+    ),
+    ("Scan", r#"{"TableName":"users"}"#),
+];
+
+/// The replicas of an empty table, as far as reads with a limit on staleness concern them.
+#[derive(Default)]
+pub(super) struct Replicas {
+    stale: BTreeSet<usize>,
+    /// The node of each read with a limit.
+    asked: Vec<usize>,
+}
+
+impl Replicas {
+    /// Responds to a read with a limit. Returns false for any other request.
+    pub(super) fn serve(&mut self, node: usize, frame: &Frame<'_>, out: &mut SendBuf) -> bool {
+        let (kind, correlation) = (Kind::from_wire(frame.kind), frame.correlation);
+        let (layout, is_metered) = layout_of(frame.message_version);
+        let limit = match kind {
+            _ if layout != EVENTUAL_VERSION => return false,
+            Some(Kind::Get) => frame
+                .message::<ArchivedEventual<GetRequest<'_>>>()
+                .map(|it| it.staleness_max_millis),
+            Some(Kind::Query) => frame
+                .message::<ArchivedEventual<QueryRequest<'_>>>()
+                .map(|it| it.staleness_max_millis),
+            _ => frame
+                .message::<ArchivedEventual<ScanRequest<'_>>>()
+                .map(|it| it.staleness_max_millis),
+        };
+        assert_eq!(limit.unwrap(), 1_000);
+        self.asked.push(node);
+        let absent = Lagging { reply: GetReply { item: None }, lag: Lag::NONE };
+        match kind {
+            _ if self.stale.contains(&node) => say(out, correlation, ErrorCode::TooStale),
+            Some(Kind::Get) if is_metered => {
+                frame::append_consumed(out, correlation, &absent, Units::ZERO)
+            }
+            Some(Kind::Get) => frame::append(out, correlation, &absent),
+            _ => {
+                let start = frame::begin(out);
+                frame::archive(
+                    out,
+                    &PageReply {
+                        items: &[],
+                        count: 0,
+                        scanned_count: 0,
+                        resume: None,
+                        next_hash: None,
+                    },
+                );
+                out.extend_from_slice(&0_u64.to_le_bytes());
+                frame::seal(out, start, Kind::PageReply as u16, BUDGET_REPLY_VERSION, correlation);
+            }
+        }
+        true
+    }
+}
+
+fn world() -> World {
+    let mut world = World::new(1, 3, 1, None);
+    world.router.limit_staleness(1_000);
+    world
+}
+
+/// Sends one of [`READS`], and returns the nodes that got it with a limit, and how many milliseconds it took.
+fn read(world: &mut World, (operation, body): (&str, &str)) -> (Vec<usize>, u64) {
+    let (conn, began) = (world.connect_http(), world.now);
+    world.send_http(conn, post(operation, body));
+    let mut statuses = Vec::new();
+    while statuses.is_empty() {
+        world.run_for(MILLI);
+        statuses = world.take_statuses(conn);
+    }
+    assert_eq!(statuses, [200], "{operation}");
+    (std::mem::take(&mut world.replicas.asked), world.now.since(began) / MILLI)
+}
+
+#[test]
+fn reads_stay_in_the_zone_unless_its_replica_has_been_stale_in_the_last_second() {
+    let mut world = world();
+    let leader = world.partitions[0].leader;
+    for request in READS {
+        assert_eq!(read(&mut world, request).0, [NEAR]);
+        world.replicas.stale.insert(NEAR);
+        assert_eq!(read(&mut world, request).0, [NEAR, leader]);
+        world.replicas.stale.clear();
+        let asked = BTreeSet::from_iter((0..4).flat_map(|_| read(&mut world, request).0));
+        assert_eq!(asked, BTreeSet::from([0, 1]), "the other two share the reads");
+        world.run_for(1_000 * MILLI);
+    }
+    assert_eq!(
+        (world.metrics().stale_replicas_skipped.get(), world.metrics().stale_reads.get()),
+        (5, 0)
+    );
+}
+
+#[test]
+fn any_replica_serves_a_read_that_finds_no_fresh_one_in_300_ms() {
+    let mut world = world();
+    world.replicas.stale.extend(0..3);
+    let (asked, millis) = read(&mut world, READS[0]);
+    assert_eq!(BTreeSet::from_iter(asked), world.replicas.stale);
+    assert!((300..400).contains(&millis), "{millis} ms");
+    assert_eq!(world.metrics().stale_reads.get(), 1);
+}
+
+#[test]
+fn strong_reads_and_native_reads_get_no_limit() {
+    let mut world = world();
+    let strong = r#"{"TableName":"users","Key":{"k":{"S":"a"}},"ConsistentRead":true}"#;
+    assert_eq!(read(&mut world, ("GetItem", strong)).0, [0; 0]);
+    super::get(&mut world, 1, "a", false);
+    world.run_until_answered([1]);
+    assert_eq!(world.replicas.asked, [0; 0]);
+}

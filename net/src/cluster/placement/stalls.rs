@@ -1,0 +1,42 @@
+//! Stalled shards, which respond to heartbeats although a full or hung disk keeps them from following their leaders.
+//!
+//! Such a shard gets no new member. After the timeout for a dead shard, its members are replaced like absent ones
+//! (module `absence`), in the groups whose leaders report that they can do without them. The replacement must leave its
+//! disk at most [`FILL_PERCENT_MAX`](crate::cluster::balance::FILL_PERCENT_MAX) full, so disks that fill up everywhere
+//! start no rebuilds.
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::Member;
+use forebay_core::planted::{self, Bug};
+
+use super::{Placement, Seen, node_of};
+
+impl Seen<'_> {
+    /// How long the shard has been unreachable or stalled; 0 if it is neither.
+    pub(super) fn unusable_nanos(&self) -> u64 {
+        self.stall.map_or(0, |(_, nanos)| nanos).max(self.missed_nanos)
+    }
+}
+
+impl Placement {
+    pub(super) fn is_stalled(&self, peer: Peer) -> bool {
+        self.stalled.contains_key(&peer)
+    }
+
+    /// Whether the shard responds, and can follow a leader.
+    pub(super) fn is_working(&self, peer: Peer) -> bool {
+        self.heard.contains(&peer) && !self.is_stalled(peer)
+    }
+
+    /// Whether the group's next member replaces a stalled one that no operator has asked to move. `dead` is the member
+    /// that is about to lose its vote.
+    pub(super) fn replaces_stalled(&self, id: GroupId, dead: Option<Member>) -> bool {
+        let is_replaced = |peer| self.is_stalled(peer) && !self.balance.drains(node_of(peer));
+        let replaces = match dead {
+            Some(dead) => is_replaced(dead.peer),
+            None => self.groups[&id].holders().any(is_replaced),
+        };
+        replaces && !planted::has(Bug::RebuildOntoFullDisk)
+    }
+}
