@@ -390,6 +390,27 @@ impl<K: Kept> Clients<K> {
         }
     }
 
+    /// Passes each of a client's unsent replies to `replace`. If that appends a frame, the frame takes the reply's place.
+    pub fn replace_unsent(
+        &mut self,
+        conn: ConnId,
+        mut replace: impl FnMut(&Frame<'_>, &mut SendBuf),
+    ) {
+        let Some(client) = self.get(conn) else { return };
+        let former = std::mem::take(&mut client.outbox);
+        let mut rest = &former[..];
+        while let Some(reply) = frame::split(rest).expect("the server has made these frames") {
+            let (bytes, length) = (&rest[..reply.frame_bytes], client.outbox.len());
+            replace(&reply, &mut client.outbox);
+            if client.outbox.len() == length {
+                client.outbox.extend_from_slice(bytes);
+            }
+            rest = &rest[bytes.len()..];
+        }
+        let unsent = client.outbox.len();
+        self.outbox_bytes = self.outbox_bytes + unsent - former.len();
+    }
+
     /// Whether replies are still to be sent.
     pub fn has_unsent(&self) -> bool {
         self.slots.iter().any(|client| client.open && (client.sending || !client.outbox.is_empty()))

@@ -262,16 +262,16 @@ impl Shard {
         fx.wake_at = Some(deadline);
     }
 
-    /// Sends the messages for peers. Checks the leases again, and discards unsent responses if one
-    /// may have expired since a read.
+    /// Sends the messages for peers. Checks the leases again, and withdraws the responses that rest
+    /// on them if one may have expired since a read.
     fn end_replicating(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(replication) = self.groups.replication.as_deref_mut() else { return };
         if let Some(cluster) = &self.groups.context.cluster {
             let Clock(clock) = &cluster.clock;
-            if !replication.reads_stand(|| clock()) {
-                // The process was suspended during the turn, so the unsent responses may be stale.
-                // Their clients reconnect and retry.
-                self.requests.connections.cut_unsent();
+            // They fail only if the thread was suspended during the turn.
+            let stand = replication.reads_stand(|| clock());
+            self.requests.settle_leased(stand);
+            if !stand {
                 self.groups.context.metrics.turns_beyond_lease.add(1);
             }
         }

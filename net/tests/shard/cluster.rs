@@ -83,6 +83,8 @@ pub(crate) struct Cluster {
     next_wire: u64,
     azs: Vec<u16>,
     answer: Option<(Kind, Vec<u8>)>,
+    /// The kind of the latest response with each correlation id.
+    pub(crate) responses: BTreeMap<u64, Kind>,
     inbox: Inbox,
 }
 
@@ -134,6 +136,7 @@ impl Cluster {
             next_wire: 0,
             azs: azs.to_vec(),
             answer: None,
+            responses: BTreeMap::new(),
             inbox: Inbox::default(),
         };
         let nodes = (0..founders).map(|place| cluster.described(place)).collect();
@@ -280,9 +283,10 @@ impl Cluster {
                         shard.received(conn, &bytes, self.now, &mut node.fx);
                     }
                     End::Test => {
-                        let answer = &mut self.answer;
+                        let (answer, responses) = (&mut self.answer, &mut self.responses);
                         let taken = self.inbox.receive(&bytes, |frame| {
                             let kind = Kind::from_wire(frame.kind).expect("a known kind");
+                            responses.insert(frame.correlation, kind);
                             *answer = Some((kind, frame.payload.to_vec()));
                         });
                         taken.expect("a shard sends whole frames");
@@ -393,6 +397,11 @@ impl Cluster {
         let id = self.wire([End::Node(place, conn), End::Test]);
         self.wires.get_mut(&id).expect("just made").to[0].extend_from_slice(frames);
         id
+    }
+
+    /// Sends further frames on a wire, which must still be open.
+    pub(crate) fn send_more(&mut self, wire: u64, frames: &[u8]) {
+        self.wires.get_mut(&wire).expect("it is open").to[0].extend_from_slice(frames);
     }
 
     /// Sends frames to a running node at once, and waits for one response.

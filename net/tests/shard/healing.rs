@@ -1,7 +1,6 @@
 //! Groups whose nodes die, over production shards in memory.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use forebay_core::message::Kind;
 use forebay_core::time::Nanos;
@@ -96,22 +95,6 @@ fn a_change_that_loses_its_planner_half_way_is_finished_by_the_next() {
         let left: Vec<u32> = (0..5).filter(|place| *place != victim as u32).collect();
         cluster.wait_until("replaced", |members| on(&left, members));
         check_all(&mut cluster, table, 5);
-    }
-}
-
-#[test]
-fn a_read_whose_turn_outlasts_the_lease_is_discarded_and_counted() {
-    let mut cluster = Cluster::new(49, &[0, 1, 2], 3);
-    let table = cluster.create_table("ledger", 1).id.0;
-    put_all(&mut cluster, table, 1);
-    let leader = cluster.leader_of_last();
-    let metrics = cluster.nodes[leader].metrics.clone().unwrap();
-    for (turn_millis, response, count) in [(1, Some(Kind::GetReply), 0), (2000, None, 1)] {
-        let turn_end = cluster.now + turn_millis * Nanos::PER_MILLI;
-        cluster.nodes[leader].turn_end_nanos.store(turn_end.0, Ordering::Relaxed);
-        let answer = cluster.ask(leader, &get(table, &key("key-0")));
-        assert_eq!(answer.map(|(kind, _)| kind), response);
-        assert_eq!(metrics.turns_beyond_lease.get(), count);
     }
 }
 

@@ -40,6 +40,7 @@ mod healing;
 mod in_flight;
 mod lifecycle;
 mod lists;
+mod long_turns;
 mod metering;
 mod moves;
 mod operations;

@@ -72,6 +72,8 @@ pub(super) struct Groups {
     new_children: Vec<(GroupOrdinal, Nanos)>,
     /// [`Groups::began_alone`] was false in a cluster, and so stays false.
     began_clustered: Cell<bool>,
+    /// The running handler has passed [`Groups::readable`], so its response rests on a lease.
+    pub(super) has_checked_lease: bool,
     pub(super) stopping: bool,
     /// Time of the event being handled.
     pub(super) now: Nanos,
@@ -103,6 +105,7 @@ impl Groups {
             terms,
             new_children,
             began_clustered: Cell::new(false),
+            has_checked_lease: false,
             stopping: false,
             now,
         }
@@ -223,7 +226,10 @@ impl Groups {
     pub(super) fn readable(&mut self, group: GroupOrdinal) -> Result<(), Refusal> {
         let replication = self.replication.as_deref_mut();
         match replication.map(|replication| replication.may_read(group, self.now)) {
-            Some(Ok(())) => Ok(()),
+            Some(Ok(())) => {
+                self.has_checked_lease = self.is_clustered();
+                Ok(())
+            }
             _ => Err(self.not_readable(group)),
         }
     }

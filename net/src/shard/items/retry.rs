@@ -146,6 +146,8 @@ impl Items {
             }
         };
         groups.context.metrics.retries_recognised.add(1);
+        // An applied entry stays chosen, whichever member leads.
+        groups.has_checked_lease = false;
         let reply = WriteReply { attributes: attributes.as_deref() };
         requests.connections.answer(caller.consumed(envelope.consumed()), &reply);
         requests.answered(caller);

@@ -232,10 +232,15 @@ impl Shard {
             arrived_at: now,
             waited: Default::default(),
         };
+        let is_greeting = guard::is_request(&frame);
+        // A router probes its path with many greetings, which are no clients' requests.
+        if is_greeting && self.requests.connections.is_router(conn) {
+            return self.requests.connections.identify(conn, &identity::reply(&self.groups));
+        }
         self.requests.count_request(caller.kind);
         self.requests.connections.note_table(conn, table);
         // Before admission, because a refusal would make the shard look like an older release's.
-        if guard::is_request(&frame) {
+        if is_greeting {
             self.requests.connections.set_router(conn, shedding::is_greeting(&frame));
             self.requests.connections.identify(conn, &identity::reply(&self.groups));
             return self.requests.answered(caller);
@@ -279,6 +284,7 @@ impl Shard {
             self.requests.fair.is_saturated(self.items.metering.admission.served_halves());
         let Shard { items, groups, requests, .. } = self;
         items.begin_request(frame.payload.len(), None);
+        groups.has_checked_lease = false;
         // Fast paths: Gets and Puts are most of the load, so they look up their partition only
         // once, for both throttling and the handler.
         let outcome = match kind {
@@ -405,6 +411,7 @@ impl Shard {
         payload: &[u8],
         mut progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
+        self.groups.has_checked_lease = false;
         if let Some(Progress::Audited(sender)) = progress.as_deref_mut() {
             return self.run_audited(caller, payload, std::mem::take(sender));
         }

@@ -7,6 +7,7 @@
 //! | [`access`], [`regions`] | what a restricted certificate and another region may ask |
 //! | [`waiting`] | the table of requests that cannot finish yet |
 //! | [`resume`] | suspending and resuming those requests |
+//! | [`leased`] | the responses that the second lease check can withdraw |
 //! | [`caller`] | a response's recipient |
 //!
 //! [`Requests`] owns this state, and sends responses and errors.
@@ -15,6 +16,7 @@ mod access;
 pub(super) mod caller;
 mod connections;
 pub(super) mod dispatch;
+mod leased;
 pub(super) mod regions;
 mod resume;
 pub(super) mod waiting;
@@ -53,6 +55,7 @@ pub(super) struct Requests {
     pub(super) overload: Overload,
     pub(super) policy: Arc<Policy>,
     pub(super) recorder: Recorder,
+    leased: Vec<leased::Leased>,
     /// The reply to a write that returns nothing.
     written: Template,
     metrics: Arc<ShardMetrics>,
@@ -73,6 +76,7 @@ impl Requests {
             overload: Overload::default(),
             policy,
             recorder,
+            leased: Vec::new(),
             written,
             metrics,
             by_table,

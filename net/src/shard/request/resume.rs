@@ -55,6 +55,9 @@ impl Shard {
         payload: Payload<'_>,
         outcome: Result<Outcome, Refusal>,
     ) {
+        if std::mem::take(&mut self.groups.has_checked_lease) {
+            self.requests.note_leased(caller, &outcome);
+        }
         match outcome.or_else(Outcome::wait_if_temporary) {
             Ok(Outcome::Done) => {}
             Ok(Outcome::Answer(mark, request)) => self.wait(Wait::Chosen(mark), request),
