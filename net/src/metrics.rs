@@ -9,9 +9,10 @@
 //! line. A reader does not get a consistent snapshot of several values, and none needs one.
 //! One table here gives each value its field, kind, help text and name, so metrics and documentation cannot differ.
 //!
-//! *Invariant*: only the shard's thread writes, except for the free disk space, which the directory watcher writes.
+//! *Invariant*: only the shard's thread writes, except for the disk's free space and hangs, which its watchers write.
 //! A second writer of one value would lose updates, but could not corrupt memory.
 
+mod disk_io;
 mod histogram;
 mod notes;
 mod partition;
@@ -23,6 +24,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 
+pub use disk_io::{DiskIo, DiskTask};
 use forebay_client::availability::TableCounts;
 use forebay_core::ids::ShardId;
 use forebay_core::message::peer::HelloRefusal;
@@ -190,6 +192,8 @@ macro_rules! shard_metrics {
             pub latency: Box<[LatencyHistogram]>,
             /// The same for requests for items, by stage.
             pub timings: Timings,
+            /// The oldest disk operation in flight.
+            pub disk_io: DiskIo,
             /// What peers and strangers sent and was refused, by the index of
             /// [`link_refusal_names`](crate::link::link_refusal_names).
             pub link_refusals: Box<[Counter]>,
@@ -227,6 +231,7 @@ macro_rules! shard_metrics {
                     refusals: names.refusals.iter().map(|_| Counter::default()).collect(),
                     latency: names.requests.iter().map(|_| Default::default()).collect(),
                     timings: Timings::default(),
+                    disk_io: DiskIo::default(),
                     link_refusals: link_refusal_names().map(|_| Counter::default()).collect(),
                     refused_by_peers: hello_refusal_names().map(|_| Counter::default()).collect(),
                     tables: Mutex::default(),
@@ -273,7 +278,7 @@ shard_metrics! {
     Counter connections_accepted;
     /// Connections refused because the limit was reached.
     Counter connections_refused;
-    /// Turns in which a lease expired after a read, so that the connections with unsent responses were closed.
+    /// Turns in which a lease expired after a read, so that the responses that rested on it were replaced by errors.
     Counter turns_beyond_lease;
     /// Connections open now.
     Gauge connections_open;
@@ -529,6 +534,8 @@ shard_metrics! {
     Gauge disk_size_bytes;
     /// Since when the shard has run without its drive; 0 if it has one.
     Gauge drive_failed_since_boottime_nanoseconds;
+    /// When the oldest disk operation began, if it has been in flight for over 10 s; otherwise 0.
+    Gauge disk_hung_since_boottime_nanoseconds;
     /// WAL bytes replayed by recovery so far.
     Gauge recovery_replayed_bytes;
     /// WAL bytes that recovery has to replay.

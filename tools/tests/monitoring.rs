@@ -148,6 +148,11 @@ const CASES: &[(&str, &str, &str)] = &[
         "forebay_shard_drive_failed_since_boottime_nanoseconds{instance=\"a\"}",
         "0x30 9x30",
     ),
+    (
+        "ForebayDiskHangs",
+        "forebay_shard_disk_hung_since_boottime_nanoseconds{instance=\"a\"}",
+        "0x30 9x30",
+    ),
     ("ForebayAtRisk", "forebay_shard_groups_at_risk{instance=\"a\"}", "0x30 3x30"),
     ("ForebayStalled", "forebay_shard_shards_stalled{instance=\"a\"}", "0x30 1x30"),
     ("ForebaySlowNode", "forebay_shard_shards_slow{instance=\"a\"}", "0x30 1x30"),

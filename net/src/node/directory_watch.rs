@@ -29,7 +29,10 @@ pub(super) fn watch(
         let (directory, gone) = (Arc::downgrade(directory), gone.clone());
         std::thread::Builder::new()
             .name("directory".into())
-            .spawn(move || look(&directory, &presence, &metrics, &gone))
+            .spawn(move || {
+                look(&directory, &presence, &metrics, &gone);
+                metrics.iter().for_each(|it| it.disk_io.set_checking(None));
+            })
             .map_err(NodeError::Thread)?;
     }
     Ok(())
@@ -44,8 +47,11 @@ fn look(
 ) {
     let mut saved_clock = None;
     loop {
+        metrics.iter().for_each(|it| it.disk_io.set_checking(None));
         std::thread::sleep(LOOK);
         let Some(directory) = directory.upgrade() else { return };
+        let now = crate::ring::now();
+        metrics.iter().for_each(|it| it.disk_io.set_checking(Some(now)));
         if let Err(error) = directory.look_for(presence) {
             if directory.give_up(presence) {
                 let reason = match error {

@@ -19,6 +19,7 @@ pub mod cores;
 mod directory_watch;
 mod driveless;
 pub mod hardware;
+mod io_watch;
 mod maintenance;
 pub mod memlock;
 pub mod plan;
@@ -310,6 +311,9 @@ impl Node {
                 }
             }
         }
+        log_span(node.shards[0].native).in_scope(|| {
+            io_watch::watch(Arc::downgrade(&node.directory), node.metrics(), node.shard_dirs())
+        })?;
         let ports = Ports {
             native: node.advertised().map(|at| at.port()).collect(),
             peer: node.shards.iter().filter_map(|shard| shard.peer).collect(),

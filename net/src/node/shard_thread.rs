@@ -20,6 +20,7 @@ use forebay_storage::maintenance::{Verifier, VerifierConfig};
 use forebay_storage::store::{self, INCARNATION_STEP_MAX, StoreConfig, StoreFailure};
 
 use super::config::{DurableMode, NodeConfig};
+use super::io_watch::InFlight;
 use super::maintenance::{Maintenance, VERIFY_BYTES_PER_SECOND, VERIFY_JOBS};
 use super::shard_tls::ShardTls;
 use super::standalone::{self, Unopened};
@@ -199,6 +200,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         stop: Arc::clone(&plan.stop),
         counters: ring.counters(),
         metrics: Arc::clone(&plan.metrics),
+        in_flight: InFlight::default(),
         maintenance: verifier.map(Maintenance::new),
         joined: plan.joined.clone(),
         rights_file,
@@ -225,6 +227,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         // writes.
         drop(machine.shard);
         drop(ring);
+        machine.in_flight.clear(&plan.metrics.disk_io);
         plan = plan.reopen_files()?;
         ring = make_ring(&plan, &machine.wakeup)?;
         let shard;
@@ -476,6 +479,7 @@ struct Hosted {
     stop: Arc<AtomicBool>,
     counters: Arc<ring::RingCounters>,
     metrics: Arc<ShardMetrics>,
+    in_flight: InFlight,
     maintenance: Option<Maintenance>,
     /// On shard 0, with TLS.
     rights_file: Option<rights_file::Writer>,
@@ -555,6 +559,7 @@ impl Machine for Hosted {
     }
 
     fn disk_done(&mut self, done: DiskDone, now: Nanos) {
+        self.in_flight.end(done.op, &self.metrics.disk_io);
         self.shard.disk_done(done, now);
     }
 
@@ -597,6 +602,7 @@ impl Machine for Hosted {
                 maintenance.step(&mut self.shard, &self.metrics, now);
             }
         }
+        self.in_flight.begin(&fx.disk, now, &self.metrics.disk_io);
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use forebay_core::calendar::utc;
 use forebay_core::plural::counted;
+use forebay_core::size::duration;
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::{Gauge, ShardMetrics};
@@ -34,6 +35,8 @@ pub(super) const NO_CLUSTER_ADVICE: &str = "this node is in no cluster yet; when
 pub enum Cause {
     /// The disk has no free space for new data.
     DiskFull,
+    /// A disk operation does not complete.
+    DiskHangs,
     /// A drive has failed or is missing, and its shards hold no replicas.
     DriveFailed,
     /// A majority of a group's members is down or unreachable.
@@ -56,6 +59,7 @@ impl Cause {
     pub fn name(self) -> &'static str {
         match self {
             Cause::DiskFull => "disk_full",
+            Cause::DiskHangs => "disk_hangs",
             Cause::DriveFailed => "drive_failed",
             Cause::NoQuorum => "no_quorum",
             Cause::RefusedByPeers => "refused_by_peers",
@@ -84,6 +88,14 @@ pub struct Outage {
     pub advice: String,
 }
 
+impl Outage {
+    /// Whether a disk hangs. The thread that finds that also logs it, because the disk can block other threads.
+    #[must_use]
+    pub fn is_hang(&self) -> bool {
+        self.why == Cause::DiskHangs.name()
+    }
+}
+
 /// The current outages of a node with these shards and their data directories.
 /// `now_boottime_nanos` is the time `now`
 /// on the shards' clock, CLOCK_BOOTTIME.
@@ -98,7 +110,7 @@ pub fn of(
         let nanos = now_boottime_nanos.saturating_sub(since);
         let settles = match cause {
             Cause::NoQuorum | Cause::RefusedByPeers => ELECTION_NANOS,
-            Cause::DriveFailed | Cause::Unreachable => 0,
+            Cause::DiskHangs | Cause::DriveFailed | Cause::Unreachable => 0,
             Cause::DiskFull | Cause::NoCluster | Cause::ConnectionsMax | Cause::NoGac => {
                 SETTLES_NANOS
             }
@@ -114,8 +126,8 @@ pub fn of(
         let dirs = hit
             .iter()
             .filter_map(|it| data_dirs.get(usize::from(it.shard().0)).map(String::as_str));
-        let (what, advice) =
-            words(cause, &hit, &Vec::from_iter(BTreeSet::from_iter(dirs)).join(" and "));
+        let dirs = Vec::from_iter(BTreeSet::from_iter(dirs)).join(" and ");
+        let (what, advice) = words(cause, &hit, &dirs, longest);
         let began = now.checked_sub(Duration::from_nanos(longest)).unwrap_or(UNIX_EPOCH);
         all.push(Outage {
             what,
@@ -134,6 +146,7 @@ pub fn of(
     let cause = if is_refused { Cause::RefusedByPeers } else { Cause::NoQuorum };
     look(cause, &|shard| &shard.leaderless_since_boottime_nanoseconds);
     look(Cause::DriveFailed, &|shard| &shard.drive_failed_since_boottime_nanoseconds);
+    look(Cause::DiskHangs, &|shard| &shard.disk_hung_since_boottime_nanoseconds);
     look(Cause::DiskFull, &|shard| &shard.puts_refused_since_boottime_nanoseconds);
     look(Cause::ConnectionsMax, &|shard| &shard.connections_refused_since_boottime_nanoseconds);
     look(Cause::Unreachable, &|shard| &shard.unreachable_since_boottime_nanoseconds);
@@ -142,7 +155,7 @@ pub fn of(
 }
 
 /// Describes the rejected requests, and the cause with its remedy.
-fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, String) {
+fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str, nanos: u64) -> (String, String) {
     let sum =
         |gauge: fn(&ShardMetrics) -> u64| shards.iter().map(|shard| gauge(shard)).sum::<u64>();
     let groups = sum(|shard| shard.groups_leaderless.get());
@@ -175,6 +188,16 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
             "new data (Put and Update); reads and deletes are served".to_owned(),
             format!("the disk is full; free up space on the file system of {data_dir}, or delete items"),
         ),
+        Cause::DiskHangs => {
+            let oldest = shards.iter().filter_map(|it| it.disk_io.oldest()).min_by_key(|it| it.0);
+            let advice = format!(
+                "the disk hangs: {} in {data_dir} has not completed for {}; check the drive, its file system and \
+                 the kernel's log (`dmesg`)",
+                oldest.map_or("an operation", |(_, task)| task.words()),
+                duration(nanos as f64 / 1e9)
+            );
+            (format!("all work that needs the disk on {}", counted(shards.len(), "shard")), advice)
+        }
         Cause::DriveFailed => (
             format!("replicas on {}; other shards serve their partitions", counted(shards.len(), "shard")),
             format!("the drive of {data_dir} has failed or is not mounted; see `forebay replace-drive --help`"),

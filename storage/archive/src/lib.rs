@@ -84,7 +84,7 @@ pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};
 pub use objects::{
     Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, PAGE_ENTRIES, RenewableKey,
-    TrafficCounter,
+    TrafficCounter, Waits,
 };
 pub use owner::Owner;
 pub use pins::PinStatus;

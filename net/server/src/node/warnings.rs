@@ -87,7 +87,9 @@ impl Warnings {
             });
             let _span = state.span.clone().entered();
             state.certificate.log_if_due("node", node.certificate_ends_at(), now);
-            for line in state.outages.due(&node.outages(), SystemTime::now()) {
+            let mut current = node.outages();
+            current.retain(|it| !it.is_hang());
+            for line in state.outages.due(&current, SystemTime::now()) {
                 match line {
                     outages::Line::Refuses(words) => tracing::warn!("{words}"),
                     outages::Line::Over(words) => tracing::info!("{words}"),

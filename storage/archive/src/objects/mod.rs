@@ -4,11 +4,13 @@ mod bucket;
 mod memory;
 pub(crate) mod retries;
 mod traffic;
+mod waits;
 
 pub use bucket::{Bucket, Location, RenewableKey};
 use futures_util::future::LocalBoxFuture;
 pub use memory::MemoryObjects;
 pub use traffic::TrafficCounter;
+pub use waits::Waits;
 
 /// The most entries that one request to S3 lists.
 pub const PAGE_ENTRIES: usize = 1000;

@@ -166,6 +166,12 @@ const ALERTS: &[Alert] = &[
         "runs without one of its drives. `forebay status` names it: mount or replace it.",
     ),
     soon(
+        "ForebayDiskHangs",
+        "1m",
+        "<disk_hung_since_boottime_nanoseconds> > 0",
+        "has a disk operation that does not complete. `forebay status` names the drive: check it and the kernel's log.",
+    ),
+    soon(
         "ForebayAtRisk",
         "10m",
         "<groups_at_risk> > 0",

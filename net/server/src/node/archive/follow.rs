@@ -52,6 +52,8 @@ pub(super) struct Follower {
     /// With the node's description of itself when it named that leader. None after a failure.
     leader: Option<(Connection, NodeDescription)>,
     workers: Option<Workers>,
+    /// From the first archive on.
+    checker: Option<directory::Checker>,
 }
 
 impl Follower {
@@ -78,6 +80,7 @@ impl Follower {
             withheld_days: None,
             leader: None,
             workers: None,
+            checker: None,
         }
     }
 
@@ -119,7 +122,7 @@ impl Follower {
             }
         };
         if let Some(settings) = self.config.settings.as_ref().filter(|_| !self.has_offered) {
-            offer(&mut leader, settings, node.node_id)?;
+            offer(&mut leader, settings, node.node_id, &self.report)?;
             self.has_offered = true;
         }
         self.files.node_id = node.node_id;
@@ -176,7 +179,12 @@ impl Follower {
         let own = own.filter(|_| has_reported);
         self.report
             .set_problem("configuration", own.and_then(|own| disagreement(own, &archive.settings)));
-        let opened = if is_on { self.start_workers(archive) } else { Ok(()) };
+        let opened = match is_on.then(|| self.check_directory(&archive)) {
+            // The workers stay as they are, and the report will name the hang.
+            Some(None) => return,
+            Some(Some(checked)) => checked.and_then(|()| self.start_workers(archive)),
+            None => Ok(()),
+        };
         if !is_on || opened.is_err() {
             self.workers.take().into_iter().for_each(Workers::finish);
         }
@@ -186,10 +194,18 @@ impl Follower {
         }
     }
 
+    /// None while the directory does not respond.
+    fn check_directory(&mut self, archive: &ClusterArchive) -> Option<Result<(), String>> {
+        let start = || directory::Checker::start(self.report.waits());
+        match self.checker.take().map_or_else(start, Ok) {
+            Ok(checker) => self.checker.insert(checker).check(archive),
+            Err(error) => Some(Err(format!("cannot start a thread: {error}"))),
+        }
+    }
+
     /// Starts the workers, or replaces them if the settings or the active key have changed. They take new credentials
     /// as they run.
     fn start_workers(&mut self, archive: ClusterArchive) -> Result<(), String> {
-        directory::check(&archive)?;
         self.keys.check().map_err(|error| error.to_string())?;
         let variables = credentials(self.config.credentials.as_deref());
         let current = self.workers.as_ref().map(Workers::target);
@@ -238,11 +254,16 @@ fn offer(
     leader: &mut Connection,
     settings: &ArchiveSettings,
     node_id: [u8; 16],
+    report: &Report,
 ) -> Result<(), Rejection> {
     let is_first =
         !leader.ask_archive(ArchiveCommand::Describe)?.archive.is_some_and(|archive| archive.is_on);
     if is_first {
-        directory::mark(settings, node_id).map_err(Rejection::permanent)?;
+        let mark = || directory::mark(settings, node_id);
+        report
+            .waits()
+            .watch_blocking("the creation of its directory", mark)
+            .map_err(Rejection::permanent)?;
     }
     let stored =
         leader.ask_archive(ArchiveCommand::Start { settings: settings.clone(), node_id })?.archive;

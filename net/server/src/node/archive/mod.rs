@@ -13,7 +13,7 @@
 //! | `access_keys` | archives the access keys, on the thread of maintenance |
 //! | `definitions` | keeps a copy of the tables' definitions, with or without an archive |
 //! | `audit` | uploads the audit log, on "archive-jobs" |
-//! | `directory` | makes sure that all nodes see the same directory |
+//! | `directory` | makes sure that all nodes see the same directory, on "archive-mount" |
 //! | `report` | health, status and metrics |
 
 mod access_keys;
@@ -92,6 +92,8 @@ impl Archivers {
         for node in nodes {
             let start = || Archiver::start(config.clone(), node_config, node);
             let archiver = self.running.entry(node.native_addrs()[0]).or_insert_with(start);
+            log_span(node.native_addrs()[0])
+                .in_scope(|| archiver.report.look_for_hang(Instant::now()));
             if !archiver.is_shown && archiver.report.is_active() {
                 node.show_roles(vec![archiver.report.clone()]);
                 archiver.is_shown = true;

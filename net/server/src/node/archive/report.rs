@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use forebay_archive::{GapCause, PinStatus, TableStatus, TrafficCounter};
+use forebay_archive::{GapCause, PinStatus, TableStatus, TrafficCounter, Waits};
 use forebay_core::archive::Traffic;
+use forebay_core::size::duration;
 use forebay_net::client::availability::unix_seconds;
 use forebay_net::operator::status::Health;
 use forebay_net::operator::{Family, Labelled, RoleSource};
@@ -14,6 +15,10 @@ use serde_json::json;
 
 /// How long a gap that has ended counts as recent.
 const RECENT_GAP_SECONDS: u64 = 3600;
+
+/// A request hangs after so long without progress. An upload to S3 shows none until its response.
+const HUNG: Duration = Duration::from_secs(20);
+const HANG_LOOK: Duration = Duration::from_secs(1);
 
 /// The archiver's latest statistics and problems.
 #[derive(Debug, Default)]
@@ -36,6 +41,11 @@ struct State {
     maintenance_error: Option<String>,
     /// With the time when the node began to archive.
     traffic: Option<(TrafficCounter, Instant)>,
+    waits: Waits,
+    /// The time of the last look for a hang, and whether a request was overdue then.
+    hang_look: Option<(Instant, bool)>,
+    /// Since when a request hangs, and which.
+    hang: Option<(Instant, String)>,
 }
 
 /// Gaps that no operator asked for, uploaded segments, and their bytes.
@@ -44,17 +54,48 @@ fn counters(table: &TableStats) -> [u64; 3] {
     [gaps.map(|(_, count)| count).sum(), table.uploaded_segments, table.uploaded_bytes]
 }
 
+fn describe_hang((since, what): &(Instant, String), now: Instant) -> String {
+    let time = duration(now.duration_since(*since).as_secs_f64());
+    format!(
+        "the archive hangs: {what} has made no progress for {time}; check its file system or server"
+    )
+}
+
 impl Report {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn traffic_counter(&self) -> TrafficCounter {
-        self.state()
-            .traffic
-            .get_or_insert_with(|| (TrafficCounter::default(), Instant::now()))
-            .0
-            .clone()
+        let State { traffic, waits, .. } = &mut *self.state();
+        let begin = || (TrafficCounter::watching(waits.clone()), Instant::now());
+        traffic.get_or_insert_with(begin).0.clone()
+    }
+
+    /// The node's requests to the archive that are in flight.
+    pub(super) fn waits(&self) -> Waits {
+        self.state().waits.clone()
+    }
+
+    /// Logs the start and the end of a hang. Call it often, from a thread that never uses the archive.
+    pub(super) fn look_for_hang(&self, now: Instant) {
+        let state = &mut *self.state();
+        if state.hang_look.is_some_and(|(at, _)| now < at + HANG_LOOK) {
+            return;
+        }
+        let overdue = state.waits.longest().filter(|(since, _)| now >= *since + HUNG);
+        // After a pause of the process, this thread may run before the request has seen its response.
+        let is_confirmed = state.hang_look.replace((now, overdue.is_some())).is_some_and(|it| it.1);
+        let hang = overdue.filter(|_| is_confirmed);
+        match (&state.hang, &hang) {
+            (None, Some(hang)) => tracing::warn!("{}", describe_hang(hang, now)),
+            (Some((since, _)), None) => {
+                let time = duration(now.duration_since(*since).as_secs_f64());
+                tracing::info!("the archive's hang has ended after {time}");
+            }
+            _ => {}
+        }
+        state.hang = hang;
     }
 
     /// The node's requests to the archive, and the seconds in which it has counted them.
@@ -123,7 +164,13 @@ impl Report {
         let pump = state.pump.tables.iter().find_map(of_table).or(state.pump.last_error.clone());
         let maintenance =
             state.maintenance_error.as_ref().map(|error| format!("verification: {error}"));
-        state.problems.values().cloned().chain([pump, maintenance].into_iter().flatten()).collect()
+        let hang = state.hang.as_ref().map(|it| describe_hang(it, Instant::now()));
+        state
+            .problems
+            .values()
+            .cloned()
+            .chain([hang, pump, maintenance].into_iter().flatten())
+            .collect()
     }
 }
 
@@ -192,6 +239,11 @@ impl RoleSource for Report {
             .min();
         let gauges = [
             ("problems", "Problems that keep this node from archiving as configured", problems),
+            (
+                "hung_seconds",
+                "For how long a request to the archive has made no progress, if that is over 20 s",
+                state.hang.as_ref().map_or(0, |(since, _)| since.elapsed().as_secs()),
+            ),
             (
                 "lag_seconds",
                 "The longest time for which a partition led here is not archived",
@@ -298,6 +350,20 @@ impl RoleSource for Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_that_is_overdue_at_two_looks_is_a_problem_until_it_ends() {
+        let (report, start) = (Report::default(), Instant::now());
+        let look = |seconds| {
+            report.look_for_hang(start + Duration::from_secs(seconds));
+            report.health().reason
+        };
+        report.traffic_counter().waits().watch_blocking("the upload of x", || {
+            assert_eq!([10, 100].map(look), [None, None]);
+            assert!(look(101).unwrap().starts_with("the archive hangs: the upload of x has"));
+        });
+        assert_eq!(look(102), None);
+    }
 
     #[test]
     fn counters_only_rise_and_count_no_gap_that_an_operator_asked_for() {

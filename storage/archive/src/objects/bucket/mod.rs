@@ -100,6 +100,14 @@ impl Bucket {
         Bucket { traffic, ..self }
     }
 
+    fn request<'a, T: 'a>(
+        &'a self,
+        what: String,
+        request: impl Future<Output = T> + 'a,
+    ) -> LocalBoxFuture<'a, T> {
+        Box::pin(self.traffic.waits().watch(what, request))
+    }
+
     async fn check_marker(&self) -> Result<(), ObjectError> {
         let Some(marker) = &self.marker else { return Ok(()) };
         self.store.head(marker).await.map(drop).map_err(|error| {
@@ -307,7 +315,7 @@ impl Objects for Bucket {
         path: &'a str,
         bytes: Vec<u8>,
     ) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
-        Box::pin(async move {
+        self.request(format!("the upload of {path}"), async move {
             self.check_marker().await?;
             self.traffic.count(|it| {
                 it.puts += 1;
@@ -319,7 +327,7 @@ impl Objects for Bucket {
     }
 
     fn get<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<Vec<u8>, ObjectError>> {
-        Box::pin(async move {
+        self.request(format!("the download of {path}"), async move {
             self.traffic.count(|it| it.gets += 1);
             match self.store.get(&path.into()).await {
                 Err(error) if is_absent(&error) => {
@@ -335,7 +343,7 @@ impl Objects for Bucket {
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>> {
-        Box::pin(async move {
+        self.request(format!("the listing of {folder}"), async move {
             let listed =
                 self.store.list_with_delimiter(Some(&folder.into())).await.map_err(failure)?;
             self.check_marker().await?;
@@ -355,7 +363,7 @@ impl Objects for Bucket {
         folder: &'a str,
         after: &'a str,
     ) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>> {
-        Box::pin(async move {
+        self.request(format!("the listing of {folder}"), async move {
             // Only S3 lists in order.
             if self.directory.is_some() {
                 return list_after(self, folder, after).await;
@@ -384,7 +392,7 @@ impl Objects for Bucket {
     }
 
     fn delete<'a>(&'a self, path: &'a str) -> LocalBoxFuture<'a, Result<(), ObjectError>> {
-        Box::pin(async move {
+        self.request(format!("the deletion of {path}"), async move {
             self.traffic.count(|it| it.deletes += 1);
             match self.store.delete(&path.into()).await {
                 Err(error) if is_absent(&error) => Ok(()),
@@ -399,7 +407,7 @@ impl Objects for Bucket {
     }
 
     fn delete_in_bulk<'a>(&'a self, paths: &'a [String]) -> LocalBoxFuture<'a, bool> {
-        Box::pin(async move {
+        self.request(format!("the deletion of {} objects", paths.len()), async move {
             let Some(Bulk { builder, prefix, store }) = self.bulk.as_deref() else { return false };
             let open = || Some(PrefixStore::new(builder.clone().build().ok()?, prefix.clone()));
             let Some(store) = store.get_or_init(open) else { return false };

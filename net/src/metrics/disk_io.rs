@@ -1,0 +1,89 @@
+//! The oldest disk operation of a shard, which other threads can read while the shard's thread is blocked.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use forebay_core::time::Nanos;
+use forebay_storage::block::{DiskOp, ShardFile};
+
+/// The low bits of a start time hold its [`DiskTask`], so that one load reads both.
+const TASK_MASK: u64 = 7;
+
+/// What a disk operation does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskTask {
+    /// Also a flush of the WAL.
+    WalWrite,
+    /// Of any file.
+    Read,
+    /// Also a flush of another file than the WAL.
+    PageWrite,
+    /// A file grows, or returns blocks.
+    Allocation,
+    /// The periodic look at the data directory.
+    DirectoryCheck,
+}
+
+impl DiskTask {
+    const ALL: [DiskTask; 5] = [
+        DiskTask::WalWrite,
+        DiskTask::Read,
+        DiskTask::PageWrite,
+        DiskTask::Allocation,
+        DiskTask::DirectoryCheck,
+    ];
+
+    /// The task of a shard's operation.
+    #[must_use]
+    pub fn of(op: &DiskOp) -> DiskTask {
+        match op {
+            DiskOp::Read { .. } => DiskTask::Read,
+            DiskOp::Grow { .. } | DiskOp::Punch { .. } => DiskTask::Allocation,
+            _ if op.file() == ShardFile::Log => DiskTask::WalWrite,
+            _ => DiskTask::PageWrite,
+        }
+    }
+
+    /// As the subject of a message.
+    #[must_use]
+    pub fn words(self) -> &'static str {
+        match self {
+            DiskTask::WalWrite => "a write to the WAL",
+            DiskTask::Read => "a read",
+            DiskTask::PageWrite => "a write of pages or marks",
+            DiskTask::Allocation => "an allocation of disk space",
+            DiskTask::DirectoryCheck => "a check of the directory",
+        }
+    }
+}
+
+/// Each value has one writer, and is 0 while that thread has no operation in flight.
+#[derive(Debug, Default)]
+pub struct DiskIo {
+    shard: AtomicU64,
+    directory: AtomicU64,
+}
+
+fn encode(operation: Option<(Nanos, DiskTask)>) -> u64 {
+    operation.map_or(0, |(since, task)| since.0 & !TASK_MASK | task as u64)
+}
+
+impl DiskIo {
+    /// Publishes the start and the task of the shard's oldest operation.
+    #[inline]
+    pub fn set_oldest(&self, operation: Option<(Nanos, DiskTask)>) {
+        self.shard.store(encode(operation), Relaxed);
+    }
+
+    /// Publishes the start of a check of the shard's directory.
+    pub fn set_checking(&self, since: Option<Nanos>) {
+        self.directory.store(encode(since.map(|it| (it, DiskTask::DirectoryCheck))), Relaxed);
+    }
+
+    /// The start and the task of the oldest operation in flight.
+    #[must_use]
+    pub fn oldest(&self) -> Option<(Nanos, DiskTask)> {
+        let both = [&self.shard, &self.directory].map(|it| it.load(Relaxed));
+        let oldest = both.into_iter().filter(|it| *it > 0).min()?;
+        Some((Nanos(oldest & !TASK_MASK), DiskTask::ALL[(oldest & TASK_MASK) as usize]))
+    }
+}
