@@ -3,7 +3,7 @@
 //! A router greets a shard with a protocol version of its own, and then marks such requests in their correlation ids. A
 //! shard of an earlier release ignores both, so neither needs a cluster version.
 
-use forebay_core::message::{ArchivedDescribeNodeRequest, DescribeNodeRequest};
+use forebay_core::message::{ArchivedDescribeNodeRequest, DescribeNodeRequest, Message as _};
 
 use crate::frame::{self, Frame, SIGN_OF_LIFE};
 use crate::machine::SendBuf;
@@ -18,6 +18,16 @@ const GREETING_VERSION: u16 = 3;
 /// Appends the first frame of a router's connection.
 pub fn append_greeting(out: &mut SendBuf) {
     frame::append(out, SIGN_OF_LIFE, &DescribeNodeRequest { protocol_version: GREETING_VERSION });
+}
+
+/// Appends a greeting whose payload begins with so many zeros, a multiple of 16. Every release ignores them, because an
+/// archive is read from its end.
+pub fn append_padded_greeting(out: &mut SendBuf, padding_bytes: usize) {
+    let start = frame::begin(out);
+    out.resize(out.len() + padding_bytes, 0);
+    frame::archive(out, &DescribeNodeRequest { protocol_version: GREETING_VERSION });
+    let (kind, version) = (DescribeNodeRequest::KIND as u16, DescribeNodeRequest::VERSION);
+    frame::seal(out, start, kind, version, SIGN_OF_LIFE);
 }
 
 /// Whether a connection's first frame is a router's.

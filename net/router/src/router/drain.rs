@@ -31,10 +31,14 @@ impl Drain {
         self.checked_until.store(now.0 + CHECKED_NANOS, Relaxed);
     }
 
+    /// Whether the router has a load balancer.
+    pub(super) fn is_checked(&self, now: Nanos) -> bool {
+        now.0 < self.checked_until.load(Relaxed)
+    }
+
     /// Returns how long the router should go on serving.
     pub(super) fn begin(&self, now: Nanos) -> Duration {
-        let is_checked = now.0 < self.checked_until.load(Relaxed);
-        let time = self.configured.or(is_checked.then_some(DEFAULT)).unwrap_or_default();
+        let time = self.configured.or(self.is_checked(now).then_some(DEFAULT)).unwrap_or_default();
         self.grace_nanos.store(GRACE_NANOS_MIN.max(time.as_nanos() as u64), Relaxed);
         time
     }

@@ -84,6 +84,7 @@ impl Router {
         self.names = Names::default();
         self.senders.forget_policy();
         self.http.forget_cluster();
+        self.paths.forget_cluster();
         // Native clients check the new cluster when they reconnect.
         self.clients.end_all();
     }

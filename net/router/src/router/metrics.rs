@@ -82,6 +82,7 @@ values! {
     Gauge access_keys_age_seconds: "Time since the system group last confirmed the access keys, or since the start",
     Gauge lookups_waiting: "Lookups queued for the next frame",
     Gauge turn_recent_max_microseconds: "Longest turn of the event loop in the last one to two minutes",
+    Gauge nodes_losing_large_packets: "Probed nodes that answer small packets from this router, but no large ones; only the first thread probes",
     Gauge routes: "Routes in the cache",
     Gauge connections_open: "Clients' connections",
     Gauge connections_paused: "Client connections that are paused for backpressure",

@@ -24,6 +24,7 @@
 //! | `upstreams` | connections to shards and MemDS servers |
 //! | `identity` | the check that they belong to the router's cluster |
 //! | `unreachable` | reports of the shards that it cannot connect to |
+//! | `paths` | probes for a network that loses large packets |
 //! | `drain` | leaving a load balancer before a stop |
 //! | `senders` | clients' identities, for rights and the audit log |
 //! | `limit` | the limit on client connections |
@@ -50,6 +51,7 @@ mod lookahead;
 mod lookups;
 mod metrics;
 mod names;
+mod paths;
 mod refusal;
 mod requests;
 mod resolve;
@@ -90,6 +92,7 @@ use http::access::Access;
 use lookups::{Asked, Lookups, What};
 pub use metrics::RouterMetrics;
 use names::Names;
+use paths::Paths;
 use requests::Requests;
 use routes::Routes;
 pub use server::{RouterConfig, RouterServer};
@@ -172,6 +175,7 @@ pub struct Router {
     late: Vec<(u32, u32)>,
     unrouted: unrouted::Unrouted,
     unreachable: unreachable::Reports,
+    paths: Paths,
     /// The router was idle at the last timeout check, and nothing has happened since.
     is_calm: bool,
 }
@@ -213,6 +217,7 @@ impl Router {
             late: Vec::new(),
             unrouted: unrouted::Unrouted::default(),
             unreachable: unreachable::Reports::default(),
+            paths: Paths::default(),
             is_calm: false,
             context,
         }
@@ -339,10 +344,20 @@ impl Router {
         self.observe();
     }
 
+    /// Returns when the probes need another turn.
+    fn probe_paths(&mut self, fx: &mut Effects) -> Option<Nanos> {
+        if !self.paths.probes {
+            return None;
+        }
+        let is_checked = self.http.drain.is_checked(self.now) && self.stop_by.is_none();
+        self.paths.run(is_checked, self.now, self.context.random_seed, fx)
+    }
+
     fn observe(&self) {
         let metrics = &self.context.metrics;
         metrics.memds_wanted.set(self.lookups.quorum().into());
         metrics.turn_recent_max_microseconds.set(self.ring.recent_turn_micros_max());
+        metrics.nodes_losing_large_packets.set(self.paths.losing() as u64);
         metrics.routes.set(self.routes.count() as u64);
         metrics.connections_open.set(self.clients.open_count() as u64);
         metrics.connections_paused.set(self.clients.paused_count() as u64);
@@ -411,6 +426,7 @@ impl Machine for Router {
     fn connected(&mut self, conn: ConnId, listener: usize, token: Option<u64>, now: Nanos) {
         self.is_calm = false;
         match token {
+            Some(token) if Paths::owns_token(token) => self.paths.dialed(token, Some(conn)),
             Some(token) => self.upstreams.connected(token, conn, now),
             None => self.accept(conn, listener, now),
         }
@@ -422,6 +438,9 @@ impl Machine for Router {
 
     fn connect_failed(&mut self, token: u64, _errno: i32, now: Nanos) {
         (self.now, self.is_calm) = (now, false);
+        if Paths::owns_token(token) {
+            return self.paths.dialed(token, None);
+        }
         let random = self.random();
         if let Some(ended) = self.upstreams.connect_failed(token, now, random) {
             self.watch.guard.with(|it| it.unreachable(self.upstreams.address(ended.at)));
@@ -434,6 +453,7 @@ impl Machine for Router {
         match self.upstreams.of(conn) {
             Some(at) => self.receive_from_upstream(at, conn, bytes),
             None if self.http.owns(conn) => self.http.received(conn, bytes, now),
+            None if self.paths.owns(conn) => self.paths.received(conn, bytes),
             None => self.receive_from_client(conn, bytes),
         }
     }
@@ -446,6 +466,7 @@ impl Machine for Router {
         match self.upstreams.of(conn) {
             Some(at) => self.upstreams.sent(at, buf),
             None if self.http.owns(conn) => self.http.sent(conn, buf, now),
+            None if self.paths.owns(conn) => self.paths.sent(conn),
             None => self.clients.sent(conn, buf),
         }
     }
@@ -460,6 +481,7 @@ impl Machine for Router {
                 self.ended(ended);
             }
             None if self.http.owns(conn) => self.http.closed(conn, now),
+            None if self.paths.owns(conn) => self.paths.closed(conn),
             None => self.clients.closed(conn),
         }
     }
@@ -491,7 +513,7 @@ impl Machine for Router {
         fx.stop |= self.has_stopped();
         self.upstreams.flush(now, fx);
         self.clients.flush(fx);
-        let wake_at = self.wake_at();
+        let wake_at = self.probe_paths(fx).into_iter().fold(self.wake_at(), Nanos::min);
         fx.wake_at = Some(fx.wake_at.map_or(wake_at, |at| at.min(wake_at)));
     }
 }

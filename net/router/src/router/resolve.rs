@@ -345,6 +345,7 @@ impl Router {
         let upstreams = &mut self.upstreams;
         let learned =
             self.routes.learn(table, leader, partition, |address| upstreams.shard(address));
+        learned.iter().for_each(|route| self.paths.learn(route.record()));
         let metrics = &self.context.metrics;
         let counter =
             if learned.is_some() { &metrics.routes_learned } else { &metrics.records_refused };

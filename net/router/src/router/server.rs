@@ -12,6 +12,7 @@ use super::drain::Drain;
 use super::http::throttled_calls::ThrottledCalls;
 use super::http::worker::Worker;
 use super::limit::{FULL, SPARE_CONNECTIONS};
+use super::paths::Findings;
 use super::{DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
 use crate::frame;
 use crate::lane::Wakeup;
@@ -49,6 +50,8 @@ pub struct RouterConfig {
     pub guard: SharedGuard,
     /// The DynamoDB API, if it is served.
     pub dynamodb: Option<DynamoDbConfig>,
+    /// The id of the node in whose process the router runs.
+    pub own_node: Option<[u8; 16]>,
 }
 
 impl RouterConfig {
@@ -68,6 +71,7 @@ impl RouterConfig {
             tls: None,
             guard: SharedGuard::default(),
             dynamodb: None,
+            own_node: None,
         }
     }
 }
@@ -107,6 +111,7 @@ impl RouterServer {
             memds: Arc::clone(&memds),
             drain: Arc::clone(&drain),
             throttled_calls: Arc::default(),
+            paths: Arc::default(),
         };
         let thread = |(wakeup, number): (Wakeup, u16)| {
             let context = RouterContext {
@@ -131,6 +136,7 @@ impl RouterServer {
             https,
             guard: config.guard,
             drain,
+            paths: shared.paths,
             zone,
             threads: metrics,
         })
@@ -161,6 +167,7 @@ struct Shared {
     memds: Arc<AddressList>,
     drain: Arc<Drain>,
     throttled_calls: Arc<ThrottledCalls>,
+    paths: Arc<Findings>,
 }
 
 impl RouterConfig {
@@ -175,7 +182,7 @@ impl RouterConfig {
         let ApiShare { listener, role_tls } = share;
         let port = if self.listen.port() == 0 { 0 } else { self.listen.port() + number };
         let (dynamodb, connections_max) = (self.dynamodb.clone(), self.connections_max);
-        let guard = self.guard.clone();
+        let (guard, own_node) = (self.guard.clone(), self.own_node);
         let spawn = |_| Worker::spawn(format!("bodies-{number}"), wakeup.waker());
         let worker = dynamodb.as_ref().map(spawn).transpose().map_err(RoleError::Thread)?;
         Ok(ThreadPlan {
@@ -196,9 +203,11 @@ impl RouterConfig {
                 machine.http.worker = worker;
                 machine.http.drain = shared.drain;
                 machine.http.throttled_calls = shared.throttled_calls;
+                (machine.paths.findings, machine.paths.own_node) = (shared.paths, own_node);
                 machine.limit.connections_max = Some(connections_max as usize);
                 if let Some(config) = &dynamodb {
                     machine.serve_dynamodb(config);
+                    machine.paths.probes = number == 0 && !config.is_dev;
                 }
                 WithTls { machine, role_tls }
             }),

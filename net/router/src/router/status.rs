@@ -29,6 +29,7 @@ pub struct RouterRole {
     pub(super) dynamodb: Option<DynamoDbEndpoint>,
     pub(super) https: Option<Arc<Https>>,
     pub(super) drain: Arc<Drain>,
+    pub(super) paths: Arc<super::paths::Findings>,
     pub(super) zone: Option<u16>,
     pub(super) guard: SharedGuard,
     pub(super) threads: Vec<Arc<RouterMetrics>>,
@@ -92,6 +93,11 @@ impl RoleSource for RouterRole {
             _ if self.guard.with(|it| it.has_outdated(&self.memds.get())) => {
                 let reason = "the nodes are upgraded, but a MemDS server does not identify its cluster: upgrade it";
                 (false, "waiting", Some(reason))
+            }
+            _ if self.paths.are_broken() => {
+                let reason = "the router loses large packets to or from most other nodes, and fails `GET /`: check \
+                              the MTU of its network";
+                (true, "serving", Some(reason))
             }
             (true, Some(0)) => {
                 let reason = "no complete MemDS server is connected: only keys with a cached route are served";

@@ -77,7 +77,8 @@ impl Colocated {
     fn start_roles(&mut self, config: ColocatedConfig) -> Result<(), Failure> {
         let Colocated { node, node_config, roles, .. } = self;
         let native = node.native_addrs()[0];
-        roles.start(native, node_config, config.clone())?;
+        let node_id = node.nodes()[0].directory().node_id().to_be_bytes();
+        roles.start(native, node_id, node_config, config.clone())?;
         if let Some(targets) = config.canary {
             let host = roles.host(native, node_config, config.router.as_ref(), node.metrics());
             let config = canary_config(native, node_config, targets, host);
@@ -100,6 +101,7 @@ impl Roles {
     fn start(
         &mut self,
         native: SocketAddr,
+        node_id: [u8; 16],
         node: &NodeConfig,
         config: ColocatedConfig,
     ) -> Result<(), Failure> {
@@ -120,6 +122,7 @@ impl Roles {
         let router = config.router.map(|router| RouterConfig {
             memds: self.memds_addrs.clone(),
             guard: identity::guard(),
+            own_node: Some(node_id),
             ..router
         });
         self.router = router.map(RouterServer::start).transpose()?;

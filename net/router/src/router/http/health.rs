@@ -1,4 +1,5 @@
-//! The health check, `GET /`: whether this router reaches a leader, which implies a quorum.
+//! The health check, `GET /`: whether this router reaches a leader, which implies a quorum, and whether its
+//! [large packets](super::super::paths) arrive.
 //!
 //! Any leader's response counts, so a router stays healthy while only some groups are down. The check itself probes
 //! the system group, and if that is silent, some cached partitions: items are served without the system group, and a
@@ -40,6 +41,10 @@ impl Health {
         (self.reached_at, self.fallback) = (Some(now), None);
     }
 
+    fn reaches_quorum(&self, now: Nanos) -> bool {
+        self.reached_at.is_some_and(|at| now.since(at) < REACHED_NANOS)
+    }
+
     pub(super) fn wake_at(&self) -> Option<Nanos> {
         self.fallback.map(|(at, _)| at).or(self.checks.first().map(|(at, ..)| *at))
     }
@@ -71,17 +76,32 @@ impl Router {
             }
         }
         let health = &mut self.http.health;
-        let is_healthy = health.reached_at.is_some_and(|at| now.since(at) < REACHED_NANOS);
-        let due = health.checks.partition_point(|(at, ..)| is_healthy || now >= *at);
+        let (is_healthy, loses_large) =
+            (health.reaches_quorum(now), self.paths.findings.are_broken());
+        let due = health.checks.partition_point(|(at, ..)| is_healthy || loses_large || now >= *at);
         let due: Vec<_> = health.checks.drain(..due).collect();
         for (_, conn, framing) in due {
             let response = match is_healthy {
+                _ if loses_large => {
+                    Response::unavailable("The router loses large packets to or from most nodes")
+                }
                 true if self.http.options.is_like_local => Response::unsigned(),
                 true => Response::healthy(),
                 false => Response::unavailable("The router reaches no quorum of nodes"),
             };
             self.respond(conn, response, framing, fx);
         }
+    }
+
+    /// Whether a response with this status ends its connection. A load balancer leaves open connections on a server that
+    /// fails its checks, so their clients would never get to another. Without a quorum, only failed calls leave: all
+    /// routers may be out, and still serve eventually consistent reads.
+    #[inline]
+    pub(super) fn sends_client_away(&self, status: u16) -> bool {
+        self.paths.findings.are_broken()
+            || status >= 500
+                && !self.http.health.reaches_quorum(self.now)
+                && self.http.drain.is_checked(self.now)
     }
 
     fn send_probe(&mut self, conn: ConnId, kind: Kind, payload: &[u8]) {

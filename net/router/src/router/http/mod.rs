@@ -488,7 +488,9 @@ impl Router {
         mut framing: Framing,
         fx: &mut Effects,
     ) {
-        framing.keep_alive &= self.stop_by.is_none() && !self.http.drain.has_begun();
+        framing.keep_alive &= self.stop_by.is_none()
+            && !self.http.drain.has_begun()
+            && !self.sends_client_away(response.status);
         if response.status == 400 {
             self.http.keep_throttle(conn, &response, self.now);
         }

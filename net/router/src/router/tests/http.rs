@@ -349,8 +349,8 @@ fn an_idle_router_stays_healthy_while_only_the_system_group_is_down() {
 #[test]
 fn the_health_check_fails_while_no_quorum_is_reached() {
     let mut world = World::new(8, 3, 1, None);
-    let conn = world.connect_http();
     for (nodes_up, status) in [(3, 200), (1, 503), (2, 200), (0, 503), (3, 200)] {
+        let conn = world.connect_http();
         world.nodes_up = (0..3).map(|node| node < nodes_up).collect();
         (nodes_up..3).for_each(|node| world.cut(node));
         world.run_for(5_000 * MILLI);

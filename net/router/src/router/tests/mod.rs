@@ -4,6 +4,7 @@ mod discovery;
 mod http;
 mod identity;
 mod overload;
+mod paths;
 mod retry;
 mod senders;
 mod staleness;

@@ -19,9 +19,9 @@ use forebay_core::message::transact::{Address, Commitment, Step, TransactReply, 
 use forebay_core::message::{
     AdminReply, AnswerState, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
     ArchivedErrorReply, ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest,
-    BatchGetReply, BatchWriteReply, DescribeNodeReply, ErrorCode, ErrorReply, GetReply,
-    IdentityReply, Kind, ListTablesReply, LookupReply, Message, NotLeaderReply, PutRequest,
-    Question, ReturnValues, RouteAnswer, TableReply, WriteReply, layout_of,
+    BatchGetReply, BatchWriteReply, ErrorCode, ErrorReply, GetReply, IdentityReply, Kind,
+    ListTablesReply, LookupReply, Message, NotLeaderReply, PutRequest, Question, ReturnValues,
+    RouteAnswer, TableReply, WriteReply, layout_of,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -57,14 +57,14 @@ impl Reply {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+pub(super) enum End {
     Client,
     Http,
     Node(usize),
     Memds(usize),
 }
 
-enum What {
+pub(super) enum What {
     Connected(u64, End),
     Refused(u64),
     ToRouter(ConnId, Vec<u8>),
@@ -135,6 +135,7 @@ pub(super) struct World {
     pub(super) turn_requests_max: usize,
     /// Nodes that take everything and say nothing.
     pub(super) mute: HashSet<usize>,
+    pub(super) large_loss: super::paths::LargeLoss,
     pub(super) memds: Vec<Memds>,
     /// The servers that are not in cluster 1. None: an anonymous one.
     pub(super) strangers: HashMap<SocketAddr, Option<ClusterIdentity>>,
@@ -217,6 +218,7 @@ impl World {
             guard: Default::default(),
             turn_requests_max: 0,
             mute: HashSet::new(),
+            large_loss: Default::default(),
             memds: Vec::new(),
             strangers: HashMap::new(),
             items: BTreeMap::new(),
@@ -283,6 +285,11 @@ impl World {
 
     /// Bytes of one connection arrive in order.
     fn arrive(&mut self, conn: ConnId, what: What) {
+        if let Some((End::Node(node), _)) = self.conns.get(&conn)
+            && self.large_loss.drops(*node, &what)
+        {
+            return;
+        }
         let delay = 50_000 + self.below(self.jitter);
         let earliest = self.arrives.get(&conn).copied().unwrap_or_default();
         let at = (self.now + delay).max(earliest);
@@ -503,12 +510,8 @@ impl World {
 
     /// A node's connections break.
     pub(super) fn cut(&mut self, node: usize) {
-        let conns: Vec<ConnId> = self
-            .conns
-            .iter()
-            .filter(|(_, (end, _))| *end == End::Node(node))
-            .map(|(c, _)| *c)
-            .collect();
+        let conns = self.conns.iter().filter(|(_, (end, _))| *end == End::Node(node));
+        let conns: Vec<ConnId> = conns.map(|(conn, _)| *conn).collect();
         conns.into_iter().for_each(|conn| self.after(1_000, What::Closed(conn)));
     }
 
@@ -586,7 +589,7 @@ impl World {
     }
 
     fn identify(&self, at: SocketAddr, out: &mut SendBuf) {
-        let node = DescribeNodeReply { node_id: [1; 16], shards: Vec::new(), protocol_version: 1 };
+        let node = super::paths::description(at);
         let identity = self.strangers.get(&at).cloned().unwrap_or(Some(cluster(1)));
         match identity.map(Affiliation::Cluster) {
             Some(affiliation) => {
