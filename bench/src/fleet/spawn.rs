@@ -85,6 +85,7 @@ pub(super) fn spawn(
 fn remedy(program: &str) -> &'static str {
     match program {
         "etcd" => "install it (Debian, Ubuntu: apt-get install etcd-server) or leave it out",
+        "haproxy" => "install it (Debian, Ubuntu: apt-get install haproxy)",
         "valkey-server" => "install it (conda-forge: valkey-server) or leave it out",
         "dynoxide" => "install it (cargo install dynoxide-rs) or leave it out",
         "memcached" => "install it (Debian, Ubuntu: apt-get install memcached) or leave it out",

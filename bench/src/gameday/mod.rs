@@ -14,6 +14,7 @@ mod page;
 mod regions;
 mod results;
 mod schedule;
+mod sick_node;
 mod traffic;
 mod transfers;
 mod verify;
@@ -91,6 +92,13 @@ pub(crate) struct GamedayArgs {
     #[arg(long)]
     #[arg(conflicts_with_all = ["duration", "rounds", "faults", "previous", "nodes_per_zone", "rate", "skip_flushes", "report", "regions", "losses"])]
     lost_zone: bool,
+    /// Another scenario: one of four nodes is half broken, while boto3 calls the cluster through HAProxy [default: each kind]
+    #[arg(long, value_enum, value_name = "KINDS", value_delimiter = ',', num_args = 0..)]
+    #[arg(conflicts_with_all = ["duration", "rounds", "faults", "previous", "nodes_per_zone", "rate", "skip_flushes", "report", "regions", "losses", "lost_zone"])]
+    sick_node: Option<Vec<site::Sickness>>,
+    /// A Python that has boto3
+    #[arg(long, value_name = "PROGRAM", default_value = "python3", requires = "sick_node")]
+    python: String,
     /// Parent of the temporary directory for disk images and logs
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
@@ -136,6 +144,9 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
     let runtime = runner::runtime(1)?;
     if let Some(kinds) = &args.losses {
         return losses::run(&runtime, &args.data_dir, kinds, seed);
+    }
+    if let Some(kinds) = &args.sick_node {
+        return sick_node::run(&runtime, &args.data_dir, &args.python, kinds, seed);
     }
     if args.lost_zone {
         return lost_zone::run(&runtime, &args.data_dir, seed);

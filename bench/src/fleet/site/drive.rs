@@ -10,7 +10,7 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -35,6 +35,7 @@ struct Shared {
     /// Flushes wait while this is locked.
     flush_gate: Mutex<()>,
     opens: AtomicU32,
+    is_hung: AtomicBool,
 }
 
 impl Shared {
@@ -44,6 +45,14 @@ impl Shared {
 
     fn disk(&self) -> MutexGuard<'_, CachedDisk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The disk for a request of the node, once the drive no longer hangs.
+    fn serving(&self) -> MutexGuard<'_, CachedDisk> {
+        while self.is_hung.load(SeqCst) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        self.disk()
     }
 }
 
@@ -62,6 +71,7 @@ impl Drive {
             disk: CachedDisk::new(image).into(),
             flush_gate: Mutex::default(),
             opens: 0.into(),
+            is_hung: false.into(),
         });
         let mount = Mount::on_file(dir.join("drive"), |at| {
             let session = Session::new(Served(Arc::clone(&shared)), at, &fuser::Config::default())
@@ -85,6 +95,11 @@ impl Drive {
     /// The file to mount.
     pub(super) fn path(&self) -> &Path {
         self.mount.path()
+    }
+
+    /// Lets no request complete, or lets them all.
+    pub(super) fn set_hung(&self, is_hung: bool) {
+        self.shared.is_hung.store(is_hung, SeqCst);
     }
 
     /// Lets no flush complete until the guard is dropped.
@@ -185,7 +200,7 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.0.disk().read(offset, bytes as usize) {
+        match self.0.serving().read(offset, bytes as usize) {
             Ok(data) => reply.data(&data),
             Err(error) => reply.error(error.into()),
         }
@@ -203,7 +218,7 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.0.disk().write(offset, data) {
+        match self.0.serving().write(offset, data) {
             Ok(()) => reply.written(data.len() as u32),
             Err(error) => reply.error(error.into()),
         }
@@ -211,7 +226,7 @@ impl Filesystem for Served {
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         let _gate = self.0.flush_gate();
-        match self.0.disk().flush() {
+        match self.0.serving().flush() {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(error.into()),
         }

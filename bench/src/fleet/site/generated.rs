@@ -41,8 +41,13 @@ impl Generated {
         Ok(Generated { out })
     }
 
-    /// The node's file, with the site's paths and timings.
-    pub(super) fn config(&self, node: usize, data: &Path) -> Result<String, BenchError> {
+    /// The node's file, with the site's paths and timings, and further lines for `[cluster]`.
+    pub(super) fn config(
+        &self,
+        node: usize,
+        data: &Path,
+        lines: &str,
+    ) -> Result<String, BenchError> {
         let folder = self.out.join(host(node));
         let path = folder.join("forebay.toml");
         let text = fs::read_to_string(&path).map_err(|source| BenchError::File { path, source })?;
@@ -50,7 +55,7 @@ impl Generated {
             .replace("/etc/forebay", &folder.to_string_lossy())
             .replace("/var/lib/forebay", &data.to_string_lossy())
             .replace("threads = \"auto\"", "threads = 1")
-            .replace("[cluster]\n", "[cluster]\nreplace_after_seconds = 5\n")
+            .replace("[cluster]\n", &format!("[cluster]\nreplace_after_seconds = 5\n{lines}"))
             .replace("[archive]\n", "[archive]\ninterval_seconds = 1\n"))
     }
 

@@ -9,6 +9,7 @@ mod cache;
 mod drive;
 mod generated;
 mod network;
+mod sickness;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -27,11 +28,13 @@ use super::cluster::{Node, output_of, plan};
 use super::disk::{self, Mount};
 use super::metrics::Metrics;
 use super::process::{OwnedDir, OwnedProcess};
+use super::spawn::{Output, spawn};
 use crate::error::BenchError;
 use crate::sys;
 use drive::Drive;
 use generated::Generated;
 use network::Port;
+pub(crate) use sickness::Sickness;
 
 pub(crate) const ZONES: usize = 3;
 /// The archive's interval in a site that [has losses](Region::has_losses).
@@ -40,6 +43,7 @@ const NATIVE_PORT: u16 = 4700;
 const PEER_PORT: u16 = 4800;
 const HTTP_PORT: u16 = 4690;
 const ROUTER_PORT: u16 = 4500;
+const DYNAMODB_PORT: u16 = 8000;
 /// Flushes hang for this long before a power-off, so that it finds unflushed writes.
 const LAST_FLUSH: Duration = Duration::from_millis(30);
 
@@ -118,6 +122,8 @@ pub(crate) struct Site {
     archive: Option<String>,
     /// Of the processes that have ended.
     findings: Findings,
+    /// The node that has a [`Sickness`].
+    sick: Option<usize>,
     // In this order: the servers end before their directory goes.
     servers: Vec<Server>,
     dir: OwnedDir,
@@ -155,6 +161,7 @@ impl Site {
             has_routers: sample.contains("\n[router]"),
             archive: sample.contains("\n# [archive]").then_some(archive),
             findings: Findings::default(),
+            sick: None,
             servers: Vec::new(),
             dir,
         };
@@ -193,7 +200,7 @@ impl Site {
         let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = {seconds}\n");
         let archive = self.archive.as_ref().map(section).unwrap_or_default();
         let mut text = match &self.generated {
-            Some(files) => files.config(node, &dir.join("disk/data"))?,
+            Some(files) => files.config(node, &dir.join("disk/data"), &delay)?,
             None => plan.config(
                 node,
                 &dir.join("disk/data"),
@@ -347,9 +354,11 @@ impl Site {
         Ok(())
     }
 
-    /// What `forebay` prints for these words, with the site's first running node in place of `NODE`.
+    /// What `forebay` prints for these words, with the site's first healthy node in place of `NODE`.
     pub(crate) fn forebay(&self, words: &str) -> Result<String, BenchError> {
-        let first = self.servers.iter().position(|it| it.node.process.is_some()).unwrap_or(0);
+        let is_healthy =
+            |node: &usize| self.servers[*node].node.process.is_some() && self.sick != Some(*node);
+        let first = (0..self.servers.len()).find(is_healthy).unwrap_or(0);
         self.run(&self.program, &words.replace("NODE", &self.names()[first]))
     }
 
@@ -403,6 +412,35 @@ impl Site {
     /// Where the nodes' routers serve clients. None if the first binary has no routers in its nodes.
     pub(crate) fn routers(&self) -> Option<Vec<String>> {
         self.has_routers.then(|| self.names_at(ROUTER_PORT))
+    }
+
+    /// Where the nodes of a generated site serve the DynamoDB API, and the file with the CA of their certificates.
+    pub(crate) fn api(&self) -> Option<(Vec<String>, String)> {
+        let authority = format!("{}/authority.pem", self.generated.as_ref()?.certificates());
+        Some((self.names_at(DYNAMODB_PORT), authority))
+    }
+
+    /// What `forebay status` prints about a node. It needs none of the node's shards.
+    pub(crate) fn status(&self, node: usize) -> Result<String, BenchError> {
+        self.run(&self.program, &format!("status --http {}", self.servers[node].node.http))
+    }
+
+    /// Starts another program beside the clients, with a new directory for its log. Its words may name `input`, a file
+    /// there with this name and text.
+    pub(crate) fn spawn(
+        &self,
+        words: &[&str],
+        input: (&str, &str),
+    ) -> Result<OwnedProcess, BenchError> {
+        let (name, text) = input;
+        let dir = self.dir.path().join(name).with_extension("");
+        fs::create_dir(&dir)
+            .and_then(|()| fs::write(dir.join(name), text))
+            .map_err(|source| BenchError::File { path: dir.clone(), source })?;
+        let path = dir.join(name).display().to_string();
+        let words =
+            Vec::from_iter(words.iter().map(|it| if *it == name { &path } else { *it }.to_owned()));
+        Ok(spawn(name, &words, &Place::at(&dir, None), &dir, Output::Log)?.process)
     }
 
     /// The replicas of all groups, as `forebay admin groups` lists them.

@@ -99,6 +99,16 @@ impl Port {
         system("bridge", format!("link set dev n{} state {state}", self.number).split(' '))
     }
 
+    /// Drops the packets from these addresses that are longer than `bytes`.
+    pub(super) fn drop_above(&self, bytes: u32, senders: &[Ipv4Addr]) -> Result<(), BenchError> {
+        let senders = Vec::from_iter(senders.iter().map(Ipv4Addr::to_string)).join(", ");
+        let rules = format!(
+            "add table ip fault; add chain ip fault input {{ type filter hook input priority 0; }}; \
+             add rule ip fault input ip saddr {{ {senders} }} meta length > {bytes} drop"
+        );
+        system("nsenter", [&*self.nsenter_option(), "nft", &rules])
+    }
+
     /// Drops this node's packets to `peer`, or delivers them again.
     pub(super) fn set_cut(&self, peer: &Port, is_cut: bool) -> Result<(), BenchError> {
         let peer = peer.address();
