@@ -109,7 +109,7 @@ fn await_cause(
     fault_s: f64,
 ) -> Result<String, String> {
     let cause = match sickness {
-        Sickness::Dead | Sickness::Paused => "unreachable",
+        Sickness::Dead | Sickness::Paused => "UNREACHABLE",
         Sickness::Full => "disk is full",
         Sickness::Hung => "disk hangs",
         Sickness::LargeOut | Sickness::LargeIn => "loses large packets",
@@ -118,7 +118,9 @@ fn await_cause(
     loop {
         let line_of = |node: usize, subject: &str| {
             let status = site.status(node).ok()?;
-            status.lines().find(|it| it.contains(subject) && it.contains(cause)).map(str::to_owned)
+            // "Its disk is full or hangs" names no cause.
+            let mut lines = status.lines().filter(|it| !it.contains("full or hangs"));
+            lines.find(|it| it.contains(subject) && it.contains(cause)).map(str::to_owned)
         };
         let line = (0..NODES).filter(|it| *it != node).find_map(|other| line_of(other, name));
         let line = line.filter(|_| sickness != Sickness::Hung || line_of(node, "").is_some());

@@ -448,6 +448,27 @@ mod tests {
     }
 
     #[test]
+    fn a_request_that_the_file_system_blocks_is_visible_until_it_ends() {
+        let (dir, traffic) = (tempfile::tempdir().unwrap(), TrafficCounter::default());
+        // Opening a named pipe blocks until it has a writer.
+        let pipe = dir.path().join("pipe");
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        let bucket = Bucket::create(&Location::new(dir.path().to_str().unwrap())).unwrap();
+        let bucket = bucket.counting(traffic.clone());
+        let reader = std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let _ = runtime.block_on(bucket.get("pipe"));
+        });
+        while traffic.waits().longest().is_none() && !reader.is_finished() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert_eq!(traffic.waits().longest().unwrap().1, "the download of pipe");
+        drop(std::fs::File::options().write(true).open(&pipe).unwrap());
+        reader.join().unwrap();
+        assert_eq!(traffic.waits().longest(), None);
+    }
+
+    #[test]
     fn the_errors_of_s3_say_what_to_do() {
         let error = |status: &str, code: &str| object_store::Error::NotFound {
             path: "p".into(),
