@@ -29,6 +29,8 @@ use links::Links;
 pub use links::Identity;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// One responding node names all others, and all pairings must fit one item.
+const NAMES_MAX: usize = 32;
 
 /// The shards of all nodes that the node at `address` can reach.
 pub fn all_shards(address: SocketAddr, node: &NodeDescription) -> Vec<SocketAddr> {
@@ -46,12 +48,20 @@ fn numbered_shards(address: SocketAddr, node: &NodeDescription) -> Vec<(u16, Soc
     reached.filter_map(|(number, peer)| Some((number, topology.native(peer)?))).collect()
 }
 
+/// HOST:PORT of the cluster's newest nodes, reachable or not.
+pub(crate) fn node_names(node: &NodeDescription) -> Vec<String> {
+    let members = node.topology.iter().flat_map(|it| &it.nodes).filter(|it| !it.is_gone());
+    let mut names = Vec::from_iter(members.rev().take(NAMES_MAX).map(|it| it.name()));
+    names.sort();
+    names
+}
+
 /// One cluster's shards, and the links to them.
 pub struct Nodes {
     own: Vec<SocketAddr>,
     /// HOST:PORT of some nodes, resolved at each refresh.
     names: Vec<String>,
-    /// More such names from an earlier contact. They count only until the first response.
+    /// The names of all nodes at the last contact. A node that its cluster did not reach then may be its only survivor.
     pub(super) remembered: RefCell<Vec<String>>,
     /// The shards that a node reached at the last refresh, with their numbers. Until then, `own` stands in.
     reached: RefCell<Vec<(u16, SocketAddr)>>,
@@ -78,23 +88,7 @@ impl Nodes {
     /// Asks the own node which shards it reaches; without one, the named nodes and those learned since. Returns the
     /// first response. The list stays as it is if there is none.
     pub async fn refresh(&self) -> Result<NodeDescription, Failure> {
-        let mut known = match self.own.first() {
-            Some(own) => BTreeSet::from([*own]),
-            None => BTreeSet::from_iter(self.shards_numbered(ShardId(0))),
-        };
-        let mut configured: Vec<Vec<SocketAddr>> = Vec::new();
-        for name in &self.names {
-            configured.push(tokio::net::lookup_host(name).await.into_iter().flatten().collect());
-        }
-        known.extend(configured.iter().flatten());
-        let remembered = self.remembered.borrow().clone();
-        known.extend(
-            join_all(remembered.into_iter().map(tokio::net::lookup_host))
-                .await
-                .into_iter()
-                .flatten()
-                .flatten(),
-        );
+        let (mut known, configured) = self.contacts().await;
         if known.is_empty() {
             let message = format!("cannot resolve {}", self.names.join(","));
             return Err(Failure::new(Exit::Unreachable, message));
@@ -103,11 +97,31 @@ impl Nodes {
         let ((shard, node), _) = described.inspect_err(|_| {
             self.links.guard.with(|it| it.follow_configured(configured.iter().map(Vec::as_slice)));
         })?;
-        self.remembered.take();
-        self.reached.replace(numbered_shards(shard, &node));
+        self.learn(shard, &node);
         known.extend(self.all_shards().iter().chain(&self.own));
         self.links.retain(|shard| known.contains(shard));
         Ok(node)
+    }
+
+    /// The shards that a refresh asks, and the addresses of each configured name.
+    async fn contacts(&self) -> (BTreeSet<SocketAddr>, Vec<Vec<SocketAddr>>) {
+        let mut known = match self.own.first() {
+            Some(own) => BTreeSet::from([*own]),
+            None => BTreeSet::from_iter(self.shards_numbered(ShardId(0))),
+        };
+        let names = [&self.names[..], &self.remembered.borrow()[..]].concat();
+        let resolved = join_all(names.into_iter().map(tokio::net::lookup_host)).await;
+        let mut resolved =
+            Vec::from_iter(resolved.into_iter().map(|it| Vec::from_iter(it.into_iter().flatten())));
+        known.extend(resolved.iter().flatten());
+        resolved.truncate(self.names.len());
+        (known, resolved)
+    }
+
+    fn learn(&self, shard: SocketAddr, node: &NodeDescription) {
+        self.reached.replace(numbered_shards(shard, node));
+        let has_own_node = !self.own.is_empty();
+        self.remembered.replace(if has_own_node { Vec::new() } else { node_names(node) });
     }
 
     async fn describe(&self, shard: SocketAddr) -> Result<(SocketAddr, NodeDescription), Failure> {
@@ -210,4 +224,58 @@ pub async fn ask_leader(
     command: &AdminCommand,
 ) -> backup::Result<AdminAnswer> {
     cluster.admin(&command.to_json(), |json| AdminAnswer::from_json(json).ok()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::version::ClusterVersion;
+    use forebay_net::replication::{Topology, TopologyNode, peer_of};
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_its_cluster_did_not_reach_at_the_last_contact_is_still_asked() {
+        let at = |number: u8| SocketAddr::from(([127, 0, 0, number], 1));
+        let entry = |number: u8| TopologyNode {
+            node_id: [number; 16],
+            az: number.into(),
+            certified: None,
+            native: vec![at(number)],
+            peer: vec![at(number)],
+            struck_out: None,
+            first_az: None,
+            location: Default::default(),
+            resize: Default::default(),
+            moves: 0,
+        };
+        let topology = Topology {
+            cluster_id: [9; 16],
+            version: ClusterVersion::NEWEST,
+            secured: false,
+            lineage: Default::default(),
+            nodes: (1..=4).map(entry).collect(),
+        };
+        let node = NodeDescription {
+            node_id: [1; 16],
+            clustered: true,
+            az: 1,
+            certified: None,
+            native_ports: vec![1],
+            peer: Vec::new(),
+            topology: topology.struck_out(3).ok(),
+            system_leader: Some(0),
+            missed: [2, 3].map(|place| peer_of(place, ShardId(0)).0).into(),
+            knows: ClusterVersion::NEWEST,
+            seen: Vec::new(),
+            instance: Default::default(),
+            began_alone: false,
+            expects: None,
+            cluster_keys: Vec::new(),
+        };
+        let nodes = Nodes::named(vec![at(1).to_string()], Identity::Region(None, None));
+        nodes.learn(at(1), &node);
+        assert_eq!(nodes.all_shards(), [at(1), at(2)]);
+        let (asked, _) = forebay_services::host::block_on(nodes.contacts()).unwrap();
+        assert_eq!(Vec::from_iter(asked), [at(1), at(2), at(3)], "the fourth was removed");
+    }
 }

@@ -26,12 +26,10 @@ use futures_util::future::join_all;
 
 use super::report::Report;
 use crate::admin_client::region::Region;
-use crate::admin_client::transport::{Nodes, ask_leader};
+use crate::admin_client::transport::{Nodes, ask_leader, node_names};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// One responding node names all others, and all pairings must fit one item.
-const NODES_MAX: usize = 32;
 
 /// Never returns. `shard` can lead the system group, and `authority` is the node's CA file.
 pub(super) async fn keep_current(
@@ -109,9 +107,7 @@ fn read_issued(authority: &Path, region: &str) -> Option<Issued> {
 /// Changes the pairing as far as the region responds.
 async fn learn(region: &Region, own_name: &str, pairing: &mut Pairing) -> Option<()> {
     let node = region.nodes.refresh().await.ok()?;
-    let members = node.topology.iter().flat_map(|it| &it.nodes).filter(|it| !it.is_gone());
-    pairing.current_nodes = members.rev().take(NODES_MAX).map(|it| it.name()).collect();
-    pairing.current_nodes.sort();
+    pairing.current_nodes = node_names(&node);
     let current = pairing.tls.clone().filter(|_| has_updates(&node))?;
     let mut offer = ask(&region.nodes, RegionCommand::Issued(own_name.to_owned())).await?;
     for tls in successors(&current, offer.peers.remove(own_name)?.issued?) {
