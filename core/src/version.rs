@@ -95,6 +95,10 @@ impl ClusterVersion {
     /// Links begin with a [probe](crate::message::peer::Probe), and mark acknowledgements that overtake. A link uses
     /// both as soon as its two ends support this version.
     pub const LINK_PROBES: ClusterVersion = ClusterVersion(17);
+    /// A recovery keeps the access keys and pairings of a system group whose replicas have all lost their votes.
+    pub const RECOVERED_SECRETS: ClusterVersion = ClusterVersion(17);
+    /// An access key may say whether its clients' invocation ids are used.
+    pub const RETRY_IDS: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;
 

@@ -188,6 +188,48 @@ async fn a_directory_that_was_put_back_from_an_older_copy_does_not_vote_as_if_no
     ends_whole(nodes, 0, before, 250).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(quick, ignore = "slow")]
+async fn a_recovery_keeps_the_access_keys_after_all_nodes_of_the_system_group_were_put_back() {
+    let Some(dir) = scratch() else { return };
+    let mut nodes = Layout::of(4).start(dir.path());
+    nodes.init(4);
+    put_small(&create(&nodes.connect().await, "items", 2).await, 0..20).await;
+    let native = nodes.natives[0].to_string();
+    let admin = |nodes: &Nodes, line: &str| {
+        let output = nodes.admin(&Vec::from_iter(line.split(' ').chain(["--node", &native])));
+        format!("{}{}", stdout(&output), stderr(&output))
+    };
+    admin(&nodes, "keys create shop --read *");
+    nodes.wait_until_equal();
+    let system = Vec::from_iter(nodes.members()[&0].iter().map(|(place, _)| *place));
+    let older = |place: usize| dir.path().join(format!("older-{place}"));
+    for &place in &system {
+        nodes.end(place);
+        copy(&nodes.data_dir(place), &older(place));
+        nodes.restart(place);
+        nodes.wait_until_equal();
+    }
+    // The fourth node keeps running, and remembers the others' later positions.
+    system.iter().for_each(|place| nodes.kill(*place));
+    for &place in &system {
+        std::fs::remove_dir_all(nodes.data_dir(place)).unwrap();
+        std::fs::rename(older(place), nodes.data_dir(place)).unwrap();
+        nodes.restart(place);
+    }
+    wait_for("planned", || {
+        admin(&nodes, "recover").contains("No replica of the system group can vote")
+    });
+    let groups = admin(&nodes, "groups");
+    assert!(!groups.contains("no response"), "{groups}");
+    let recovered = admin(&nodes, "recover --yes");
+    assert!(recovered.contains("quorums again"), "{recovered}");
+    wait_for("listed", || admin(&nodes, "keys list").contains("shop"));
+    let table = nodes.connect_patiently().await.table("items").await.unwrap();
+    assert_eq!(missing(&table, 0..20).await, 0);
+    nodes.stop();
+}
+
 /// Two of three, one of them a copy of its newest state: nobody can tell that it is the newest but the third,
 /// which is gone, or the operator.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -108,6 +108,12 @@ impl Leader {
         if again == *self { Ok(()) } else { Err(Error::Changed) }
     }
 
+    /// Stores the secrets that the replica's shard has kept.
+    pub(crate) async fn write_secrets(&self, nodes: &Nodes) -> Result<()> {
+        nodes.step(self.id.peer, RecoverStep::WriteSecrets(self.id, self.ballot)).await?;
+        self.flush(nodes).await
+    }
+
     /// Gives the system group what the archive has of its lost entries: newer access keys, and the last audit records,
     /// whose numbers must not be used again.
     pub(crate) async fn restore_system(

@@ -95,14 +95,18 @@ impl Report {
         tables.chain((self.system == Some(Source::Empty)).then_some("the system group")).collect()
     }
 
-    pub(crate) fn add_system(&mut self, view: &View, survivor: Option<ReplicaId>) {
-        let has_survivor = survivor.and_then(|it| view.replica(it)).is_some_and(|it| !is_new(it));
+    pub(crate) fn add_system(&mut self, view: &View, survivor: Option<ReplicaId>, has_donor: bool) {
+        let has_survivor =
+            has_donor || survivor.and_then(|it| view.replica(it)).is_some_and(|it| !is_new(it));
         self.system = Some(if has_survivor { Source::Replica } else { Source::Empty });
         let always = "The last changes of tables, access keys, rights and regions may be lost, including revocations, and a \
                       table that was just deleted may return. Check `forebay admin keys list` and `rights list`.";
         let emptied = "The region's name and its pairings with other regions are lost. So are the access keys, unless an encrypted archive \
                        has them.";
         self.warnings.extend(view.warnings.iter().cloned().chain([always.to_owned()]));
+        let copied = "No replica of the system group can vote, so a new group gets the tables, access keys, rights and \
+                      regions of the newest one. Drains, maintenance and the audit records that no archive has are lost.";
+        self.warnings.extend(has_donor.then(|| copied.to_owned()));
         self.warnings.extend((!has_survivor).then(|| emptied.to_owned()));
     }
 
@@ -183,7 +187,7 @@ None => format!("Indexes of table {name} may differ from it until they are rebui
 pub enum Event<'a> {
     /// A step begins.
     Step(&'a str),
-    /// The system group has no survivor, so a new one takes its id.
+    /// The system group has no survivor that can vote, so a new one takes its id.
     RecreatingSystem,
     /// One of the report's warnings about the system group.
     Warning(&'a str),

@@ -11,7 +11,9 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::version::ClusterVersion;
-use forebay_net::recover::{Bytes, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport, Source};
+use forebay_net::recover::{
+    Bytes, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport, Source,
+};
 use futures_util::{StreamExt, stream};
 
 use crate::leader::Leader;
@@ -139,8 +141,9 @@ impl Recovery {
                     let mut report = Report::default();
                     if view.has_lost_system() {
                         let group = view.groups.get(&GroupId::SYSTEM);
-                        report
-                            .add_system(&view, group.and_then(|it| it.candidate()).map(|it| it.0));
+                        let survivor = group.and_then(|it| it.candidate()).map(|it| it.0);
+                        let donor = view.system_donor(self.nodes.topology.version);
+                        report.add_system(&view, survivor, donor.is_some());
                     }
                     report.add_waiting(&view);
                     tables
@@ -289,9 +292,12 @@ impl Recovery {
             stored.claims.adopt(&archive.folder(ClusterId(stored.cluster_id)).claims().await?);
         }
         let replicas = view.groups.get(&GroupId::SYSTEM).map_or(&[][..], |it| &it.replicas);
-        let survivor = self.leaders.get(&GroupId::SYSTEM);
+        let donor = view.system_donor(nodes.topology.version);
+        // The new group of an interrupted run may lack the donor's secrets.
+        let survivor = self.leaders.get(&GroupId::SYSTEM).filter(|_| donor.is_none());
         let leader = match survivor {
             Some(leader) => leader.clone(),
+            None if let Some(donor) = donor => self.succeed_donor(view, donor.id).await?,
             None if !self.request.may_start_empty => return Err(worse_than_planned()),
             None => {
                 (self.host.observe)(Event::RecreatingSystem);
@@ -319,13 +325,30 @@ impl Recovery {
         }
         leader.flush(nodes).await?;
         self.discard(replicas.iter(), &view.kept(&leader)).await?;
-        self.report.borrow_mut().add_system(view, survivor.map(|it| it.id));
+        self.report.borrow_mut().add_system(view, survivor.map(|it| it.id), donor.is_some());
         // A later run would not repeat them.
         self.report.borrow().warnings.iter().for_each(|it| (self.host.observe)(Event::Warning(it)));
         nodes
             .step(leader.id.peer, RecoverStep::Audit(String::new(), "the system group".into()))
             .await?;
         leader.release(nodes).await
+    }
+
+    /// Replaces a replica of the system group with a new group on its shard, which gets its access keys and pairings.
+    async fn succeed_donor(&self, view: &View, donor: ReplicaId) -> Result<Leader> {
+        let nodes = &self.nodes;
+        (self.host.observe)(Event::RecreatingSystem);
+        let member = self.new_member(view, |peer| peer == donor.peer)?;
+        if nodes.step(donor.peer, RecoverStep::KeepSecrets(donor)).await? != RecoverAnswer::Done {
+            return Err(Error::Corrupt(donor));
+        }
+        let replicas = view.groups[&GroupId::SYSTEM].replicas.iter();
+        self.discard(replicas.filter(|it| it.id == donor || is_new(it)), &[]).await?;
+        let record = sole_record(TableId(0), &KeyRange::ALL, (GroupId::SYSTEM, 0), member);
+        let leader =
+            Leader::create(nodes, record, None, view.highest_ballot(GroupId::SYSTEM)).await?;
+        leader.write_secrets(nodes).await?;
+        Ok(leader)
     }
 
     fn archive<'a>(&'a self, view: &'a View) -> Result<Option<(&'a Archive, &'a ClusterArchive)>> {

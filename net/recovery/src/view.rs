@@ -9,6 +9,7 @@ use forebay_core::derived;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
+use forebay_core::version::ClusterVersion;
 use forebay_net::recover::{
     Activity, CatalogImage, RecoverAnswer, RecoverCommand, ReplicaId, ReplicaReport, TableImage,
 };
@@ -58,6 +59,15 @@ impl View {
         let replicas =
             self.groups.get(&GroupId::SYSTEM)?.replicas.iter().filter(|it| has_state(it));
         replicas.max_by_key(|it| (it.activity == Activity::Serving, !is_new(it), it.applied))
+    }
+
+    /// The replica whose state a new system group begins with, because no survivor can vote: each has lost the end of
+    /// its WAL, for example.
+    pub(crate) fn system_donor(&self, version: ClusterVersion) -> Option<&ReplicaReport> {
+        let candidate = self.groups.get(&GroupId::SYSTEM)?.candidate();
+        let has_voter = candidate.and_then(|it| self.replica(it.0)).is_some_and(|it| !is_new(it));
+        let is_needed = !has_voter && version >= ClusterVersion::RECOVERED_SECRETS;
+        self.system_replica().filter(|it| is_needed && !is_new(it))
     }
 
     /// The replicas that have the keys of a lost range, each with its group's quorum.

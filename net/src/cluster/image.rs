@@ -64,11 +64,13 @@ impl CatalogImage {
         [ACCESS_KEYS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
     }
 
-    /// The key of the access keys' item.
-    pub(crate) fn access_keys_key() -> KeyBuf {
-        let mut key = KeyBuf::new();
-        items::system_key(ACCESS_KEYS_KEY, &mut key);
-        key
+    /// The keys of the items with secrets: the access keys' and the pairings'.
+    pub(crate) fn secret_keys() -> [KeyBuf; 2] {
+        [ACCESS_KEYS_KEY, REGIONS_KEY].map(|name| {
+            let mut key = KeyBuf::new();
+            items::system_key(name, &mut key);
+            key
+        })
     }
 
     /// The key and the item of an audit record.

@@ -80,6 +80,11 @@ pub enum RecoverStep {
     Write(ReplicaId, Ballot, Vec<(Bytes, Bytes)>),
     /// Replaces the system group's access keys, if this revision is newer.
     RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
+    /// Reads the access keys and pairings of this replica of the system group into its shard's memory. Secrets never
+    /// travel to the command. Since cluster version 17, like the next.
+    KeepSecrets(ReplicaId),
+    /// Proposes what the shard has kept to the system group's new replica there.
+    WriteSecrets(ReplicaId, Ballot),
     /// Lets the group serve. It is done once the group does.
     Release(ReplicaId, Ballot),
     /// Drops a replica that does not serve.

@@ -16,6 +16,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const TRANSFER_RETRY: Duration = Duration::from_secs(1);
 
 type Found = BTreeMap<u64, Vec<(SocketAddr, GroupDescription)>>;
+/// The shards that did not respond, each with the error.
+type Silent = BTreeMap<SocketAddr, String>;
 
 /// A cluster as one of its nodes knows it.
 pub(super) struct Cluster {
@@ -39,10 +41,10 @@ impl Cluster {
     }
 
     /// The replicas that each reachable shard reports, and an error message for each other shard.
-    pub(super) fn groups(&self) -> Result<(Found, Vec<String>), Failure> {
+    pub(super) fn groups(&self) -> Result<(Found, Silent), Failure> {
         let shards: Vec<SocketAddr> =
             self.topology.nodes.iter().flat_map(|node| node.native.iter().copied()).collect();
-        let (mut found, mut silent) = (Found::new(), Vec::new());
+        let (mut found, mut silent) = (Found::new(), Silent::new());
         for (shard, answer) in shards.iter().zip(ask_all(&shards, &AdminCommand::Groups)) {
             match answer {
                 Ok(AdminAnswer::Groups(groups)) => {
@@ -51,7 +53,7 @@ impl Cluster {
                     }
                 }
                 Ok(_) => return Err(unexpected(*shard)),
-                Err(failure) => silent.push(failure.message),
+                Err(failure) => _ = silent.insert(*shard, failure.message),
             }
         }
         Ok((found, silent))
@@ -72,16 +74,16 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
         let all: Vec<_> = found.into_values().flatten().collect();
         console::print_json(&all);
     } else {
-        console::print(&table(&found, &cluster));
+        console::print(&table(&found, &silent, &cluster));
     }
-    for message in silent {
-        console::note(&message);
+    for message in silent.values() {
+        console::note(message);
     }
     Ok(())
 }
 
 /// One line per replica, including unreachable ones.
-fn table(found: &Found, cluster: &Cluster) -> String {
+fn table(found: &Found, silent: &Silent, cluster: &Cluster) -> String {
     let topology = &cluster.topology;
     let az_of = |shard: &SocketAddr| {
         let node = topology.nodes.iter().find(|node| node.native.contains(shard));
@@ -131,15 +133,18 @@ fn table(found: &Found, cluster: &Cluster) -> String {
         }
         for (shard, az, keeps) in unreachable_members(members, topology) {
             let at = topology.name(Peer(shard)).unwrap_or_else(|| format!("shard {shard}"));
-            let since = match cluster.missed_millis(shard) {
-                0 => "no response".to_owned(),
+            let responds = topology.native(Peer(shard)).is_some_and(|it| !silent.contains_key(&it));
+            let (role, since) = match cluster.missed_millis(shard) {
+                _ if responds => ("missing", "its node runs, but this replica does not".to_owned()),
+                0 => ("unreachable", "no response".to_owned()),
                 millis => {
-                    format!("no response for {}", forebay_core::size::duration(millis as f64 / 1e3))
+                    let time = forebay_core::size::duration(millis as f64 / 1e3);
+                    ("unreachable", format!("no response for {time}"))
                 }
             };
             text.push_str(&format!(
                 "{id:<20} {name:<16} {at:<22} {az:<4} {keeps:<8} {:<11} {:<6} {:>12} {:>8} {:>12}  {since}\n",
-                "unreachable", "-", "?", "?", "?"
+                role, "-", "?", "?", "?"
             ));
         }
     }
@@ -372,9 +377,12 @@ mod tests {
     }
 
     #[test]
-    fn members_of_a_dead_node_are_shown_as_unreachable_with_since_when() {
+    fn an_absent_member_is_shown_as_unreachable_only_if_its_shard_does_not_respond() {
         let members = vec![(at(1, 4701), member("leading")), (at(2, 4700), member("following"))];
-        let text = table(&BTreeMap::from([(7, members)]), &cluster());
+        let found = BTreeMap::from([(7, members)]);
+        let running = table(&found, &Silent::new(), &cluster());
+        assert!(running.contains(" missing ") && !running.contains("no response"), "{running}");
+        let text = table(&found, &Silent::from([(at(3, 4701), String::new())]), &cluster());
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");
         let words: Vec<&str> = lines[3].split_whitespace().collect();

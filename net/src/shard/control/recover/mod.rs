@@ -2,6 +2,7 @@
 
 mod chosen;
 mod reports;
+mod secrets;
 
 use forebay_core::changes::rows;
 use forebay_core::entry::Write;
@@ -18,6 +19,7 @@ use forebay_dynamodb::auth::AccessKey;
 use forebay_storage::store::{GroupOrdinal, Read, Refused};
 
 use self::chosen::ChosenTimes;
+use self::secrets::KeptSecrets;
 use super::{Control, NodeList, System};
 use crate::admin::AdminAnswer;
 use crate::cluster::security::encryption::Credentials;
@@ -39,6 +41,7 @@ use crate::shard::request::dispatch::Outcome;
 pub(in crate::shard) struct Recovering {
     session: Option<u64>,
     chosen: ChosenTimes,
+    secrets: KeptSecrets,
     pub(in crate::shard) drive: Drive,
     /// The node has yet to store that the drive is barred.
     pub(in crate::shard) must_bar_drive: bool,
@@ -105,7 +108,7 @@ impl System {
         revision: u64,
         keys: Vec<AccessKey>,
     ) -> Result<RecoverAnswer, Refusal> {
-        let key = CatalogImage::access_keys_key().as_bytes().to_vec();
+        let [key, _] = CatalogImage::secret_keys().map(|it| it.as_bytes().to_vec());
         let stored = match groups.store.get(group, &key) {
             Read::Item(item) => cluster::read(&key, item),
             Read::Absent | Read::Damaged => None,
@@ -254,6 +257,13 @@ impl Control {
             }
             RecoverStep::RestoreKeys(id, ballot, revision, keys) => forced(groups, id, ballot)
                 .map(|it| self.system.restore_keys(groups, it, revision, keys))
+                .transpose()?,
+            RecoverStep::KeepSecrets(id) => reports::find(groups, id)
+                .filter(|it| id.group == GroupId::SYSTEM && groups.store.has_rows(*it))
+                .map(|it| self.recovering.secrets.keep(groups, it)),
+            RecoverStep::WriteSecrets(id, ballot) => forced(groups, id, ballot)
+                .filter(|_| id.group == GroupId::SYSTEM)
+                .map(|it| self.recovering.secrets.write(groups, it))
                 .transpose()?,
             RecoverStep::Release(id, ballot) => self.release_forced(groups, id, ballot),
             RecoverStep::Discard(id) => {
