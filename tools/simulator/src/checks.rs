@@ -246,8 +246,7 @@ impl World {
             }
             now if now == end + DRAIN_NANOS => {
                 self.work.begin_audit();
-                self.audit_until = now + AUDIT_NANOS_MAX;
-                self.queue.push(self.audit_until, What::Stage);
+                self.set_audit_deadline();
                 self.queue.push(self.audit_until + SETTLE_NANOS_MAX, What::Stage);
                 (0..self.clients.len()).for_each(|client| self.wake_client(client));
             }
@@ -258,12 +257,20 @@ impl World {
                     self.fail(FailureKind::Liveness, message);
                 }
             }
+            // The first reading's deadline, which a second reading has replaced.
+            now if now == end + DRAIN_NANOS + AUDIT_NANOS_MAX => {}
             _ => {
                 let left = self.what_is_left().unwrap_or_default();
                 let message = format!("the replicas do not come to the same end: {left}");
                 self.fail(FailureKind::Liveness, message);
             }
         }
+    }
+
+    /// Gives a reading of all keys that begins now its own deadline.
+    pub(super) fn set_audit_deadline(&mut self) {
+        self.audit_until = self.now + AUDIT_NANOS_MAX;
+        self.queue.push(self.audit_until, What::Stage);
     }
 
     pub(super) fn check_ages(&mut self) {

@@ -196,6 +196,7 @@ impl World {
                 self.repair.end = End::Answers;
                 self.trace.say(self.now, || format!("node {number} is asked for every key"));
                 self.work.begin_to_reread(number);
+                self.set_audit_deadline();
                 (0..self.clients.len()).for_each(|client| self.wake_client(client));
             }
             End::Answers => return false,

@@ -234,6 +234,13 @@ fn a_deleted_table_keeps_no_checkpoint_waiting_for_damage() {
 }
 
 #[test]
+fn the_second_reading_of_all_keys_has_a_deadline_of_its_own() {
+    // It begins 0.2 s before the first reading's deadline.
+    let outcome = run(&Options { damage: true, ..Options::new(1_030_291_523_068, 3) });
+    assert_eq!(outcome.failure, None);
+}
+
+#[test]
 fn one_broken_link_at_a_time_never_changes_a_leader() {
     for seed in 0..or_soak(2, 10) {
         let outcome = run(&Options { gray: true, ..short(seed, 3) });
