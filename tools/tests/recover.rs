@@ -205,6 +205,7 @@ async fn last_replicas_are_readable_and_listed_after_a_power_cut_until_one_comma
     }
     let status = || stdout(&forebay(&["status", "--http", &nodes.https[0].to_string()]));
     wait_for("the status lists the partitions", || status().contains("table ledger, keys"));
+    assert!(!status().contains("every shard is serving"));
 
     let command = ["admin", "recover", "--cluster", &first, "--lost", &fourth];
     refused(&command, 2, &["does not respond"]);

@@ -9,8 +9,8 @@ use forebay_server::console;
 use forebay_server::exit::Failure;
 
 use crate::common::certs::{
-    AUTHORITY_DAYS, DAY, DAYS, Holder, ca, client_name, failed, folders, holder, host, make_for,
-    operator_name, region_name,
+    AUTHORITY_DAYS, DAY, DAYS, Holder, ca, check_renewable, client_name, failed, folders, holder,
+    host, make_for, operator_name, region_name,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -59,7 +59,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DAYS", default_value_t = DAYS,
           value_parser = clap::value_parser!(u64).range(1..=AUTHORITY_DAYS))]
     days: u64,
-    /// Replace the named certificates if they exist; the CA stays
+    /// Replace the named certificates, which must exist; the CA stays
     #[arg(long)]
     renew: bool,
     /// List the certificates and when they expire
@@ -120,8 +120,8 @@ fn change(args: &Args) -> Result<(), Failure> {
     for node in named.iter_mut().filter(|holder| holder.role == Some(Role::Node)) {
         node.hosts.clone_from(&args.hosts);
     }
-    if args.renew && !args.directory.join("authority.pem").exists() {
-        console::note("this directory has nothing to renew, so it gets a new CA");
+    if args.renew {
+        check_renewable(&args.directory, &named)?;
     }
     let made = make_for(&args.directory, &named, args.days, args.renew)?;
     if made.is_empty() {

@@ -82,6 +82,11 @@ fn publish(node: &Node) {
         let health = role.health();
         let reason = health.reason.filter(|_| !health.ready);
         problems.extend(reason.map(|reason| format!("{}: {reason}", role.role())));
+        if role.role() == "archive" {
+            let of_backups =
+                serde_json::from_value::<Vec<String>>(role.status()["backup_problems"].take());
+            problems.extend(of_backups.unwrap_or_default());
+        }
     }
     let omitted_jobs = jobs.len().saturating_sub(JOBS_MAX);
     jobs.truncate(JOBS_MAX);

@@ -28,6 +28,9 @@ const DOUBLINGS_MAX: u32 = 8;
 /// The backups that wait for the archive at once. No copy delays them.
 const WAITING: Budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: 16 };
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// A node's report must fit in one response.
+const FAILED_REPORTED_MAX: usize = 20;
 const CLUSTER_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const OUTDATED: &str = "it is unfinished, and the archive lacks the time of its request; delete it, or if you are putting \
                         it back, copy its other objects";
@@ -48,15 +51,19 @@ struct Worker {
     seen: RefCell<BTreeSet<String>>,
     /// The backups that cannot complete. A new leader checks them again, in case the archive was repaired.
     failed: RefCell<BTreeSet<String>>,
+    /// Why the last search for unfinished backups has failed.
+    search_error: RefCell<Option<String>>,
     transfers: Runner,
 }
 
-/// Never returns. Its tasks end with the thread's runtime, at any point.
+/// Never returns. Its tasks end with the thread's runtime, at any point. `report` regularly gets the troubles of backups
+/// that have no job to show them.
 pub async fn serve_calls(
     connect: Connect,
     id: ClusterId,
     access: Access,
     allowed_buckets: Vec<String>,
+    report: impl Fn(Vec<String>),
 ) {
     let cluster = connect();
     let worker = Rc::new(Worker {
@@ -72,6 +79,7 @@ pub async fn serve_calls(
         errors: RefCell::default(),
         seen: RefCell::default(),
         failed: RefCell::default(),
+        search_error: RefCell::default(),
     });
     let serve = async {
         loop {
@@ -83,7 +91,26 @@ pub async fn serve_calls(
         }
     };
     let backups = worker.backups.run(|(table, id)| worker.finish_backup(table, id));
-    tokio::join!(serve, worker.search(), backups, worker.transfers.run());
+    let publish = async {
+        loop {
+            let Worker { errors, failed, search_error, .. } = &*worker;
+            report(problems(&errors.borrow(), &failed.borrow(), search_error.borrow().as_deref()));
+            sleep(REPORT_INTERVAL).await;
+        }
+    };
+    tokio::join!(serve, worker.search(), backups, worker.transfers.run(), publish);
+}
+
+/// A backup that is being retried is left out, because its job has its error.
+fn problems(
+    errors: &BTreeMap<String, String>,
+    failed: &BTreeSet<String>,
+    search_error: Option<&str>,
+) -> Vec<String> {
+    let failed = errors.iter().filter(|(id, _)| failed.contains(*id)).take(FAILED_REPORTED_MAX);
+    let failed = failed.map(|(id, why)| format!("backup {id} has failed: {why}"));
+    let search = search_error.map(|why| format!("unfinished backups cannot be resumed: {why}"));
+    search.into_iter().chain(failed).collect()
 }
 
 impl Worker {
@@ -127,12 +154,13 @@ impl Worker {
     async fn search(&self) {
         let mut due_round = 0;
         for round in 0.. {
-            // The pump reports a failing store.
-            if round >= due_round
-                && let Ok(count) = self.resume_backups().await
-            {
-                // A search lists all backups. With many of them, searches become rarer as the leadership lasts.
-                due_round = round + 1 + (count / BACKUPS_PER_ROUND).min(round / 2);
+            if round >= due_round {
+                let resumed = self.resume_backups().await;
+                if let Ok(count) = resumed {
+                    // A search lists all backups. With many of them, searches become rarer as the leadership lasts.
+                    due_round = round + 1 + (count / BACKUPS_PER_ROUND).min(round / 2);
+                }
+                self.search_error.replace(resumed.err().map(|error| error.message));
             }
             let _ = self.release_stale_holds().await;
             sleep(SEARCH_INTERVAL).await;
@@ -310,5 +338,23 @@ impl Worker {
             copy_backup(&archive, &backup, &recipe, None).await.map_err(of_archive)
         };
         on_job_thread(&self.access, job, copy).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_has_failed_for_good_and_a_failed_search_are_problems() {
+        let errors = [("1", "its table is gone"), ("2", "it is retried")];
+        let errors = errors.map(|(id, why)| (id.to_owned(), why.to_owned())).into();
+        assert_eq!(
+            problems(&errors, &["1".to_owned()].into(), Some("denied")),
+            [
+                "unfinished backups cannot be resumed: denied",
+                "backup 1 has failed: its table is gone"
+            ]
+        );
     }
 }

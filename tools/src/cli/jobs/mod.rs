@@ -54,7 +54,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn render(Jobs { jobs, omitted_jobs, problems, .. }: &Jobs) -> String {
-    let mut text = String::from(if jobs.is_empty() { "no job is running\n" } else { "" });
+    let mut text = String::from(match (jobs.is_empty(), problems.is_empty()) {
+        (true, true) => "no job is running\n",
+        (true, false) => "no job is listed, but some may be failing or unknown:\n",
+        (false, _) => "",
+    });
     block(&mut text, "jobs", &Jobs::COLUMNS, jobs.iter().map(cells).collect());
     text.extend((*omitted_jobs > 0).then(|| format!("  and {omitted_jobs} more\n")));
     let problems = jobs.iter().filter_map(error_line).chain(problems.iter().cloned());
@@ -92,5 +96,16 @@ mod tests {
         ] {
             assert!(text.contains(words), "{text}");
         }
+    }
+
+    #[test]
+    fn an_empty_list_reassures_only_without_problems() {
+        assert_eq!(render(&Jobs::default()), "no job is running\n");
+        let text =
+            render(&Jobs { problems: vec!["backup 1 has failed".into()], ..Jobs::default() });
+        assert!(
+            !text.contains("no job is running") && text.contains("PROBLEM   backup 1"),
+            "{text}"
+        );
     }
 }

@@ -85,13 +85,23 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             format!("{at} responds, but is not a Forebay node: {error}"),
         )
     })?;
-    console::print(&table::render(&status));
-    console::print(&role::render_colocated(&json));
     // Earlier releases do not have this page.
     let quorums =
         http_client::Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/quorums"));
-    if let Some(lines) = quorums.ok().filter(|it| !it.is_empty()) {
+    let quorums = quorums.ok();
+    console::print(&table::render(&status, summary(quorums.as_deref())));
+    console::print(&role::render_colocated(&json));
+    if let Some(lines) = quorums.filter(|it| !it.is_empty()) {
         console::print(&format!("\n{}", String::from_utf8_lossy(&lines)));
     }
     Ok(())
+}
+
+/// What a node whose shards all run may claim, given its page about quorums.
+fn summary(quorums: Option<&[u8]>) -> &'static str {
+    match quorums {
+        Some([]) => "every shard is serving",
+        Some(_) => "every shard is running, but partitions may lack a quorum; see the last lines",
+        None => "every shard is running; the partitions' quorums were not checked",
+    }
 }

@@ -7,8 +7,8 @@ use forebay_net::operator::status::{DamageStatus, NodeStatus, ShardStatus};
 
 use forebay_core::size::{ByteSize, duration};
 
-/// Everything, as text.
-pub(super) fn render(status: &NodeStatus) -> String {
+/// Everything, as text. `summary` describes the health if the node names no obstacle.
+pub(super) fn render(status: &NodeStatus, summary: &str) -> String {
     let mut text = String::new();
     let uptime = duration(status.uptime_seconds);
     let _ = writeln!(text, "node      {}", status.node_id);
@@ -18,7 +18,7 @@ pub(super) fn render(status: &NodeStatus) -> String {
     let _ = writeln!(text, "version   {}, up {uptime}", status.version);
     let pinned = if status.pinned { "pinned" } else { "not pinned" };
     let _ = writeln!(text, "data      {} ({}, {pinned})", status.data_dir, status.durable_mode);
-    let state = status.health.reason.as_deref().unwrap_or("every shard is serving");
+    let state = status.health.reason.as_deref().unwrap_or(summary);
     let _ = writeln!(text, "health    {}: {state}", status.health.state);
     for refused in &status.refuses {
         let Outage { what, why, since, seconds, advice, .. } = refused;

@@ -26,8 +26,8 @@ use forebay_server::exit::{Exit, Failure};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose};
 
 pub(crate) const AUTHORITY_DAYS: u64 = 3650;
-/// The default lifetime of a certificate.
-pub(crate) const DAYS: u64 = 825;
+/// The default lifetime of a certificate. With its backdating, it stays within the 825 days that Apple's verifier accepts.
+pub(crate) const DAYS: u64 = 820;
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 
 /// Whom a certificate is for. Its files bear the name.
@@ -138,6 +138,14 @@ pub(crate) fn make_for_hosts<'a>(
         ..Holder::new(Role::Node, name)
     };
     make_for(directory, &nodes.map(node).collect::<Vec<_>>(), DAYS, false).map(drop)
+}
+
+/// Fails for a holder without a certificate. A mistyped name must not get one, while the real one expires.
+pub(crate) fn check_renewable(directory: &Path, named: &[Holder]) -> Result<(), Failure> {
+    let mut paths = named.iter().map(|holder| directory.join(format!("{}.pem", holder.name)));
+    let Some(path) = paths.find(|path| !path.exists()) else { return Ok(()) };
+    let advice = "--list shows the names, and without --renew a new certificate is issued";
+    Err(Failure::new(Exit::Usage, format!("there is no {} to renew; {advice}", path.display())))
 }
 
 pub(crate) fn make_for(
@@ -322,5 +330,22 @@ mod tests {
         ] {
             assert!(own_name(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn only_a_certificate_that_exists_can_be_renewed() {
+        let dir = tempfile::tempdir().unwrap();
+        make(dir.path(), &names(&["a"]), 30, false).unwrap();
+        let check = |name| check_renewable(dir.path(), &[holder(name).unwrap()]);
+        assert!(check("a").is_ok() && check("client").is_ok());
+        assert_eq!(check("aa").unwrap_err().exit, Exit::Usage);
+    }
+
+    #[test]
+    fn a_default_certificate_spans_no_more_than_apples_verifier_accepts() {
+        let mut params = CertificateParams::default();
+        valid_for(&mut params, DAYS);
+        // Both ends are inclusive.
+        assert!((params.not_after - params.not_before).whole_seconds() < 825 * 86_400);
     }
 }

@@ -30,6 +30,8 @@ struct State {
     location: Option<(String, bool)>,
     /// By their source. The library logs those of the pump and of maintenance itself.
     problems: BTreeMap<&'static str, String>,
+    /// For `forebay jobs`. They do not keep the node from archiving.
+    backup_problems: Vec<String>,
     pump: PumpStats,
     /// Since the start, in the order of [`counters`].
     totals: [u64; 3],
@@ -133,6 +135,10 @@ impl Report {
         }
     }
 
+    pub(super) fn set_backup_problems(&self, problems: Vec<String>) {
+        self.state().backup_problems = problems;
+    }
+
     pub(super) fn set_pump(&self, stats: PumpStats) {
         let State { pump, totals, .. } = &mut *self.state();
         for table in &stats.tables {
@@ -212,6 +218,7 @@ impl RoleSource for Report {
             "health": health,
             "url": state.location.as_ref().map(|(url, _)| url),
             "lag_seconds": state.lag_seconds(),
+            "backup_problems": state.backup_problems,
             "backlog_bytes": state.led(|table| table.backlog_bytes),
         })
     }

@@ -128,11 +128,12 @@ impl Workers {
                     let (shared, buckets) = (Arc::clone(&target), target.allowed_buckets.clone());
                     let connect = Arc::new(move || shared.connect());
                     tokio::select! {
-                        () = serve_calls(connect, target.id(), target.access.clone(), buckets) => {}
+                        () = serve_calls(connect, target.id(), target.access.clone(), buckets, |it| report.set_backup_problems(it)) => {}
                         () = audit::run(target.open(), target.id(), target.connect(), &report) => {}
                         _ = &mut stopped => {}
                     }
                     report.set_problem("audit", None);
+                    report.set_backup_problems(Vec::new());
                     Ok(())
                 })
             });
