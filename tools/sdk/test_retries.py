@@ -98,7 +98,8 @@ class DroppingProxy(http.server.ThreadingHTTPServer):
                 router.request("POST", self.path, self.rfile.read(int(self.headers["Content-Length"])), dict(self.headers))
                 response = router.getresponse()
                 body = response.read()
-            if "attempt=1" in self.headers["amz-sdk-request"]:
+            first = "attempt=0" if "aws-sdk-ruby" in self.headers["User-Agent"] else "attempt=1"
+            if first in self.headers["amz-sdk-request"]:
                 self.server.first_attempts += 1
                 if self.server.first_attempts % 40 == 0:
                     self.server.dropped += 1
@@ -222,6 +223,29 @@ class Retries(unittest.TestCase):
         recognised = total("shard_retries_recognised", self.cluster.nodes) - before
         print(f"{proxy.dropped} responses dropped, {recognised} writes recognised")
         self.assertGreater(recognised, 10)
+
+    @unittest.skipUnless(shutil.which("ruby") or os.environ.get("CI"), "SKIPPED: ruby is not installed")
+    def test_rubys_retries_count_once_unless_the_access_key_turns_ids_off(self):
+        key, node = self.cluster.root, self.cluster.nodes[0].ready["native"]
+        env = {**os.environ, "AWS_ACCESS_KEY_ID": key["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": key["SecretAccessKey"]}
+        set_ids = lambda setting: self.cluster.admin("keys", "set", key["AccessKeyId"], "--retry-ids", setting, "--node", node)
+
+        def counted_beyond_calls():
+            with DroppingProxy(address_of(self.cluster.http)) as proxy:
+                threading.Thread(target=proxy.serve_forever).start()
+                try:
+                    script = pathlib.Path(__file__).with_name("counter.rb")
+                    subprocess.run(["ruby", script, f"http://127.0.0.1:{proxy.server_port}", self.table, "80"], env=env, check=True)
+                finally:
+                    proxy.shutdown()
+            self.assertEqual(proxy.dropped, 2)
+            deleted = self.client.delete_item(TableName=self.table, Key={"pk": {"S": "ruby"}}, ReturnValues="ALL_OLD")
+            return int(deleted["Attributes"]["n"]["N"]) - 80
+
+        self.assertEqual(counted_beyond_calls(), 0)
+        self.addCleanup(set_ids, "auto")
+        set_ids("off")
+        eventually(lambda: counted_beyond_calls() >= 2)
 
     @unittest.skipUnless(shutil.which("haproxy") or os.environ.get("CI"), "SKIPPED: haproxy is not installed")
     def test_killed_routers_behind_haproxy(self):

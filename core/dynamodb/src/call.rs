@@ -19,7 +19,7 @@ use forebay_core::routing::Separator;
 use forebay_core::table::{Derived, IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
-use crate::auth::{KeyInfo, Right};
+use crate::auth::{KeyInfo, RetryIds, Right};
 use crate::error::{Error, Exception, Result};
 use crate::faults::{Injection, Subject};
 use crate::http::{Request, Response};
@@ -158,7 +158,10 @@ impl Call {
                 .map_err(|error| error.response())?;
         let operation = operations::await_stream(operation, &request, options);
         let invocation = match right {
-            Some(Right::Write) => request.invocation(key.map_or("", |key| &key.id)),
+            Some(Right::Write) => match key {
+                Some(key) => request.invocation(&key.id, key.retry_ids),
+                None => request.invocation("", RetryIds::Auto),
+            },
             _ => None,
         };
         let context = Context {
@@ -250,6 +253,12 @@ impl Call {
     #[must_use]
     pub fn must_finish(&self) -> bool {
         self.operation.must_finish()
+    }
+
+    /// Whether the call still waits for its injected latency, and so has had no effect.
+    #[must_use]
+    pub fn is_delayed(&self) -> bool {
+        self.injection.as_ref().is_some_and(|it| it.delay_nanos > 0)
     }
 
     /// Requests that the last step has left to send. The call does not get their replies.

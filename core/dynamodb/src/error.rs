@@ -151,7 +151,7 @@ impl Error {
     pub(crate) fn denial(&self, key: Option<&str>, target: &str, table: &str) -> Response {
         let action = target.rsplit('.').next().unwrap_or_default().to_owned();
         let (key, table) = (key.map(str::to_owned), table.to_owned());
-        let denial = Denial { key, action, table, reason: self.code() };
+        let denial = Denial { key, unverified_id: None, action, table, reason: self.code() };
         Response { denial: Some(Box::new(denial)), ..self.response() }
     }
 

@@ -195,6 +195,13 @@ pub enum KeyCommand {
         /// Its id.
         id: String,
     },
+    /// Change whether a key's invocation ids are used. Since cluster version 17.
+    SetRetryIds {
+        /// The key's id.
+        id: String,
+        /// The new setting.
+        retry_ids: forebay_dynamodb::auth::RetryIds,
+    },
     /// List the keys without their secrets.
     List,
     /// Send the keys with their secrets. Only for a node's certificate; MemDS servers answer it too.

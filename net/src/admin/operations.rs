@@ -102,6 +102,7 @@ impl AdminCommand {
             Split { .. }                             => row!(Operator, SPLITS,           [Accepted], Always "SplitPartition"),
             Keys(KeyCommand::Create(_))              => row!(Operator, ACCESS_KEYS,      [Accepted], Change "CreateKey"),
             Keys(KeyCommand::Revoke { .. })          => row!(Operator, FIRST,            [Accepted], Change "RevokeKey"),
+            Keys(KeyCommand::SetRetryIds { .. })     => row!(Operator, RETRY_IDS,        [Accepted], Change "UpdateKey"),
             Keys(KeyCommand::List)                   => row!(Operator, FIRST,            [KeyInfos], Never),
             Keys(KeyCommand::Fetch { .. })           => row!(SECRETS,  FIRST,            [Keys],     Never),
             Audit(AuditCommand::Read { .. })         => row!(Operator, FIRST,            [Audit],    Never),

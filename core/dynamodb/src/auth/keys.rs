@@ -31,6 +31,38 @@ pub struct KeyInfo {
     pub created_unix_seconds: u64,
     /// What it may do.
     pub rights: Rights,
+    /// Since cluster version 17.
+    #[serde(default, skip_serializing_if = "RetryIds::is_auto")]
+    pub retry_ids: RetryIds,
+}
+
+/// Whether routers recognise an SDK's retries by their invocation ids.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RetryIds {
+    /// Yes, except for the SDKs whose ids repeat after a fork.
+    #[default]
+    Auto,
+    /// Yes, for every SDK.
+    On,
+    /// No: each retry is a new write.
+    Off,
+}
+
+impl RetryIds {
+    fn is_auto(&self) -> bool {
+        *self == RetryIds::Auto
+    }
+
+    /// The word that commands take and print.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            RetryIds::Auto => "auto",
+            RetryIds::On => "on",
+            RetryIds::Off => "off",
+        }
+    }
 }
 
 /// A secret access key. `Debug` does not show it.
@@ -136,7 +168,8 @@ impl AccessKey {
         };
         let id = format!("{ID_PREFIX}{}", draw(ID_BYTES - ID_PREFIX.len(), 31));
         let secret = Secret(draw(SECRET_BYTES, 63));
-        AccessKey { info: KeyInfo { id, name, created_unix_seconds, rights }, secret }
+        let info = KeyInfo { id, name, created_unix_seconds, rights, retry_ids: RetryIds::Auto };
+        AccessKey { info, secret }
     }
 
     /// Checks a key that is to be stored.
@@ -145,7 +178,7 @@ impl AccessKey {
     /// What is wrong with it, for people.
     pub fn validate(&self) -> Result<(), String> {
         let KeyInfo { id, name, rights, .. } = &self.info;
-        if id.len() != ID_BYTES || !is_made_of(id, b"") || self.secret.0.len() != SECRET_BYTES {
+        if !is_key_id(id) || self.secret.0.len() != SECRET_BYTES {
             return Err(format!(
                 "a key has an id of {ID_BYTES} letters and digits, and a secret of {SECRET_BYTES} characters"
             ));
@@ -154,6 +187,11 @@ impl AccessKey {
         let mut patterns = rights.read.iter().chain(&rights.write).chain(&rights.admin);
         patterns.try_for_each(|pattern| check_pattern(pattern))
     }
+}
+
+/// Whether the text has the form of a key's id, which no secret has.
+pub(super) fn is_key_id(text: &str) -> bool {
+    text.len() == ID_BYTES && is_made_of(text, b"")
 }
 
 /// Checks the name of a key.

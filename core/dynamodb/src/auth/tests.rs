@@ -20,7 +20,10 @@ const SECRET: &str = "0123456789012345678901234567890123456789";
 
 fn key(rights: Rights) -> AccessKey {
     let (id, name) = ("FBAKTESTTESTTESTTEST".to_owned(), "app".to_owned());
-    AccessKey { info: KeyInfo { id, name, created_unix_seconds: 0, rights }, secret: SECRET.into() }
+    AccessKey {
+        info: KeyInfo { id, name, created_unix_seconds: 0, rights, retry_ids: Default::default() },
+        secret: SECRET.into(),
+    }
 }
 
 fn decode(bytes: &[u8]) -> Request {
@@ -238,4 +241,14 @@ fn golden_json_of_a_stored_key() {
     let golden = r#"{"info":{"id":"FBAKTESTTESTTESTTEST","name":"app","created_unix_seconds":0,"rights":{"read":["a*"],"write":[],"admin":[]}},"secret":"0123456789012345678901234567890123456789"}"#;
     let key = key(Rights { read: vec!["a*".to_owned()], ..Rights::default() });
     assert_eq!(serde_json::to_string(&key).unwrap(), golden);
+}
+
+#[test]
+fn the_denial_of_a_revoked_key_has_its_id_but_never_a_misplaced_secret() {
+    let recorded = |text: &str| {
+        let response = Verifier::new(&[]).verify(&decode(text.as_bytes()), SIGNED_AT).unwrap_err();
+        response.denial.map(|it| (it.key, it.unverified_id)).unwrap()
+    };
+    assert_eq!(recorded(SIGNED), (None, Some("FBAKTESTTESTTESTTEST".to_owned())));
+    assert_eq!(recorded(&SIGNED.replace("FBAKTESTTESTTESTTEST", SECRET)), (None, None));
 }

@@ -6,6 +6,7 @@ use forebay_core::calendar;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
+use super::keys::is_key_id;
 use super::signature::{ALGORITHM, SKEW_SECONDS_MAX, Signature};
 use super::{AccessKey, KeyInfo, Secret};
 use crate::error::{Error, Exception, Result};
@@ -44,8 +45,13 @@ impl Verifier {
         request: &Request,
         now_unix_seconds: u64,
     ) -> std::result::Result<&KeyInfo, Response> {
-        self.signer(request, now_unix_seconds)
-            .map_err(|error| error.denial(None, &request.target, ""))
+        self.signer(request, now_unix_seconds).map_err(|error| {
+            let mut response = error.denial(None, &request.target, "");
+            if let Some(denial) = &mut response.denial {
+                denial.unverified_id = request.key_id().filter(|id| is_key_id(id));
+            }
+            response
+        })
     }
 
     fn signer(&mut self, request: &Request, now_unix_seconds: u64) -> Result<&KeyInfo> {

@@ -21,3 +21,8 @@ pub(crate) use parser::{parse_condition, parse_projection};
 pub(crate) use placeholders::Placeholders;
 pub(crate) use tree::{Node, attribute_of, check_bounds, compile_error};
 pub(crate) use update::{CompiledUpdate, parse_update};
+
+/// The index of a list's element, if DynamoDB accepts it.
+pub(crate) fn list_index(digits: &str) -> Option<u32> {
+    digits.parse().ok().filter(|index| *index < u32::MAX)
+}

@@ -20,6 +20,7 @@ use forebay_core::item::Value;
 
 use super::Placeholders;
 use super::lexer::{Class, Token, tokenize};
+use super::list_index;
 use super::reserved::is_reserved;
 use super::tree::{Node, check_bounds, compile_error, in_written_order};
 use crate::error::{Error, Result};
@@ -284,7 +285,7 @@ impl<'t, 'p> Parser<'t, 'p> {
                     return Err(self.syntax_error());
                 }
                 let digits = self.advance();
-                path = path.element(digits.parse().unwrap_or_else(|_| {
+                path = path.element(list_index(digits).unwrap_or_else(|| {
                     self.defer(format_args!(
                         "List index is not within the allowable range; index: [{digits}]"
                     ));

@@ -18,7 +18,7 @@ use crate::call::{Call, Options};
 use crate::error::{Error, Exception, Result};
 use crate::http::{Method, Request, Response};
 use crate::namespace::Namespace;
-use crate::operations::{self, Context, Operation, is_internal};
+use crate::operations::{self, Context, Operation, is_internal, name_in_arn};
 pub(crate) use injection::Injection;
 
 const RULES_MAX: usize = 1_000;
@@ -181,7 +181,8 @@ impl Rule {
         if !(is_meant && is_possible && self.fault.suits(call.name)) {
             return None;
         }
-        let wanted = self.table.as_ref().map(|it| call.context.namespace.qualify(it));
+        let wanted = self.table.as_deref().map(|it| name_in_arn(it).unwrap_or(it));
+        let wanted = wanted.map(|it| call.context.namespace.qualify(it));
         let mut tables = call.operation.resources().to_vec();
         tables.retain(|name| !is_internal(name) && wanted.as_ref().is_none_or(|it| it == name));
         (wanted.is_none() || !tables.is_empty()).then_some(tables)

@@ -2,32 +2,72 @@
 //!
 //! ```text
 //!   amz-sdk-invocation-id: 3f1c9b0e-52d7-4a41-9c1e-7b0d6a2f8e55
-//!   amz-sdk-request: ttl=20260101T120100Z; attempt=2; max=4
+//!   amz-sdk-request: ttl=20260101T120100Z; attempt=2; max=4        Ruby counts from 0
+//!
+//!   aws-sdk-invocation-id: 9e107d9d372bb6826bd81d3542a419d6        PHP
+//!   aws-sdk-retry: 1/50                                            retries so far, and the delay
 //! ```
+//!
+//! **Rule (when in doubt, execute).** If two calls share an id, the retry of one is acknowledged without effect. A write
+//! that counts twice is only DynamoDB's behaviour. So the ids of an SDK that can repeat them are ignored.
+
+use std::sync::LazyLock;
 
 use forebay_core::retry::Invocation;
+use memchr::memmem::Finder;
 
 use super::Request;
+use crate::auth::RetryIds;
+
+/// These SDKs draw ids from a generator in the process's memory, so forked workers all draw the same ones.
+const REPEATS_IDS_AFTER_FORK: [&[u8]; 2] = [b"cpp", b"rust"];
+static SDK_PREFIX: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("aws-sdk-"));
 
 impl Request {
-    /// The attempt that this request is, if its client has named the call.
+    /// The attempt that this request is, if its client has named the call and `ids` allows using that name.
     #[must_use]
-    pub fn invocation(&self, key_id: &str) -> Option<Invocation> {
-        let id = self.head.values("amz-sdk-invocation-id").next().filter(|id| !id.is_empty())?;
+    pub fn invocation(&self, key_id: &str, ids: RetryIds) -> Option<Invocation> {
+        let id = self.first_value("amz-sdk-invocation-id");
+        let id = id.or_else(|| self.first_value("aws-sdk-invocation-id"))?;
+        let sdk = self.sdk_language();
+        let is_used = match ids {
+            RetryIds::Auto => !REPEATS_IDS_AFTER_FORK.contains(&sdk),
+            RetryIds::On => true,
+            RetryIds::Off => false,
+        };
         let parts = [&self.body[..], self.target.as_bytes(), key_id.as_bytes()];
-        Some(Invocation::new(id, &parts, self.attempt()))
+        is_used.then(|| Invocation::new(id, &parts, self.attempt(sdk)))
+    }
+
+    fn first_value(&self, header: &str) -> Option<&[u8]> {
+        self.head.values(header).next().filter(|value| !value.is_empty())
+    }
+
+    /// The word `ruby` of the user agent `aws-sdk-ruby3/3.211.0`. It is empty for other clients.
+    fn sdk_language(&self) -> &[u8] {
+        let agent = self.first_value("User-Agent").unwrap_or_default();
+        let Some(at) = SDK_PREFIX.find(agent) else { return &[] };
+        let rest = &agent[at + SDK_PREFIX.needle().len()..];
+        &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphabetic()).count()]
     }
 
     /// Which attempt of its call the request says that it is, from 1 on.
-    fn attempt(&self) -> u8 {
-        self.head.values("amz-sdk-request").next().and_then(attempt_in).unwrap_or(1).max(1)
+    fn attempt(&self, sdk: &[u8]) -> u8 {
+        match self.first_value("amz-sdk-request").and_then(attempt_in) {
+            Some(retries) if sdk == b"ruby" => retries.saturating_add(1),
+            Some(attempt) => attempt.max(1),
+            None => self.first_value("aws-sdk-retry").map_or(0, leading_number).saturating_add(1),
+        }
     }
 }
 
 fn attempt_in(header: &[u8]) -> Option<u8> {
-    let rest = (0..header.len()).find_map(|at| header[at..].strip_prefix(b"attempt="))?;
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit());
-    Some(digits.fold(0, |sum: u8, digit| sum.saturating_mul(10).saturating_add(digit - b'0')))
+    (0..header.len()).find_map(|at| header[at..].strip_prefix(b"attempt=")).map(leading_number)
+}
+
+fn leading_number(text: &[u8]) -> u8 {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit());
+    digits.fold(0, |sum: u8, digit| sum.saturating_mul(10).saturating_add(digit - b'0'))
 }
 
 #[cfg(test)]
@@ -35,12 +75,19 @@ mod tests {
     use super::super::Head;
     use super::*;
 
+    fn request(headers: &str, operation: &str, body: &str) -> Request {
+        let head = Head::parse(format!("POST / HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+        Request { head, ..Request::unsigned(operation, body.as_bytes()) }
+    }
+
     fn invocation([key, id, operation, body, attempt]: [&str; 5]) -> Option<Invocation> {
-        let head = format!(
-            "POST / HTTP/1.1\r\nAmz-Sdk-Invocation-Id: {id}\r\namz-sdk-request: {attempt}\r\n\r\n"
-        );
-        let head = Head::parse(head.as_bytes()).unwrap();
-        Request { head, ..Request::unsigned(operation, body.as_bytes()) }.invocation(key)
+        let headers = format!("Amz-Sdk-Invocation-Id: {id}\r\namz-sdk-request: {attempt}");
+        request(&headers, operation, body).invocation(key, RetryIds::Auto)
+    }
+
+    fn attempt_of(agent: &str, headers: &str, ids: RetryIds) -> Option<u8> {
+        let request = request(&format!("User-Agent: {agent}\r\n{headers}"), "PutItem", "{}");
+        request.invocation("key", ids).map(|it| it.attempt)
     }
 
     #[test]
@@ -58,6 +105,38 @@ mod tests {
             [("ttl=1Z; attempt=12; max=20", 12), ("attempt=999", 255), ("attempt=x", 1), ("", 1)]
         {
             assert_eq!(with(4, header), Some(Invocation { hash, attempt }));
+        }
+    }
+
+    #[test]
+    fn ids_that_repeat_after_a_fork_are_ignored_unless_the_access_key_turns_them_on() {
+        let retry = "amz-sdk-invocation-id: id\r\namz-sdk-request: attempt=2";
+        for (agent, by_default) in [
+            ("aws-sdk-cpp/1.11.833 ua/2.1 api/DynamoDB os/Linux lang/c++#C++11", None),
+            ("shop/1.0 aws-sdk-cpp/1.9.0", None),
+            ("aws-sdk-rust/1.3.3 os/linux lang/rust/1.81.0", None),
+            ("aws-sdk-go-v2/1.30.0 os/linux", Some(2)),
+            ("Boto3/1.45.8 md/Botocore#1.45.8", Some(2)),
+            ("aws-sdk-", Some(2)),
+        ] {
+            let all = [RetryIds::Auto, RetryIds::On, RetryIds::Off];
+            let attempts = all.map(|ids| attempt_of(agent, retry, ids));
+            assert_eq!(attempts, [by_default, Some(2), None], "{agent}");
+        }
+    }
+
+    #[test]
+    fn the_first_retries_of_ruby_and_php_are_second_attempts() {
+        let (ruby, php) = ("aws-sdk-ruby3/3.211.0 ua/2.1", "aws-sdk-php/3.300.0");
+        for (agent, headers, attempt) in [
+            (ruby, "amz-sdk-invocation-id: id\r\namz-sdk-request: attempt=0; max=3", 1),
+            (ruby, "amz-sdk-invocation-id: id\r\namz-sdk-request: attempt=1; max=3", 2),
+            (ruby, "amz-sdk-invocation-id: id", 1),
+            (php, "aws-sdk-invocation-id: id\r\naws-sdk-retry: 0/0", 1),
+            (php, "aws-sdk-invocation-id: id\r\naws-sdk-retry: 1/50", 2),
+            (php, "aws-sdk-invocation-id: id\r\namz-sdk-request: attempt=2; max=3", 2),
+        ] {
+            assert_eq!(attempt_of(agent, headers, RetryIds::Auto), Some(attempt), "{headers}");
         }
     }
 }

@@ -334,6 +334,17 @@ fn parse_head(bytes: &[u8]) -> Result<Partial, Response> {
     let in_header =
         header("Authorization")?.and_then(|it| split(after_credential(it)?, b',').next());
     let credential = in_header.or(head.parameter("X-Amz-Credential"));
+    // DynamoDB has no signatures of version 2, with which S3's clients still presign URLs.
+    let has_old_signature = || {
+        head.parameter("AWSAccessKeyId").is_some()
+            || head.header("Authorization").is_some_and(|it| it.starts_with("AWS "))
+    };
+    let is_foreign = |credential: &str| credential.rsplit('/').nth(1) != Some("dynamodb");
+    // An application would take the health check's text for the object that it has asked S3 for.
+    if method == Method::Get && (credential.is_some_and(is_foreign) || has_old_signature()) {
+        let advice = "This endpoint serves only DynamoDB; set AWS_ENDPOINT_URL_DYNAMODB instead of AWS_ENDPOINT_URL";
+        return Err(invalid(404, advice));
+    }
     let expects_continue = is_http_1_1 && lists("Expect", "100-continue");
     let request = Request {
         method,

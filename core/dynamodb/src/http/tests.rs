@@ -148,3 +148,37 @@ fn only_a_named_origin_gets_cors_headers() {
     assert_eq!([headers("http://a:12", &["http://a:1"]), headers("http://a", &[])], [None, None]);
     assert!(["a", "http://a/", "http://*.a"].iter().all(|it| it.parse::<Origin>().is_err()));
 }
+
+#[test]
+fn a_read_that_is_signed_for_another_service_gets_404_and_no_health_check_does() {
+    let status = |start: &str, authorization: &str| {
+        let mut decoder = Decoder::default();
+        decoder
+            .push(format!("{start} HTTP/1.1\r\nAuthorization: {authorization}\r\n\r\n").as_bytes());
+        match decoder.next_event() {
+            Some(Event::Invalid(response)) => response.status,
+            Some(Event::Request(_)) => 200,
+            other => panic!("{other:?}"),
+        }
+    };
+    let signed = |service| {
+        format!(
+            "AWS4-HMAC-SHA256 Credential=KEY/20260101/us-east-1/{service}/aws4_request, Signature=0"
+        )
+    };
+    for (start, authorization, expected) in [
+        ("GET /shop/prices.csv", signed("s3"), 404),
+        ("HEAD /", signed("s3"), 404),
+        (
+            "GET /shop/a?X-Amz-Credential=KEY%2F20260101%2Fus-east-1%2Fs3%2Faws4_request",
+            String::new(),
+            404,
+        ),
+        ("GET /shop/a?AWSAccessKeyId=KEY&Signature=0", String::new(), 404),
+        ("GET /shop/a", "AWS KEY:0".to_owned(), 404),
+        ("GET /", signed("dynamodb"), 200),
+        ("GET /any/path", "Basic YTpi".to_owned(), 200),
+    ] {
+        assert_eq!(status(start, &authorization), expected, "{start}");
+    }
+}

@@ -267,7 +267,16 @@ impl Decoder<'_> {
 }
 
 pub(crate) fn number(text: &str) -> Result<Number> {
-    text.parse().map_err(|error| {
+    // DynamoDB checks the exponent of zero too.
+    let check_zero = |number: Number| {
+        if number == Number::ZERO
+            && let Some((_, exponent)) = text.split_once(['e', 'E'])
+        {
+            format!("1e{exponent}").parse::<Number>()?;
+        }
+        Ok(number)
+    };
+    text.parse().and_then(check_zero).map_err(|error| {
         Error::validation(match error {
             NumberError::TooManyDigits => {
                 "Attempting to store more than 38 significant digits in a Number".into()

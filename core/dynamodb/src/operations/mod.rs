@@ -65,7 +65,7 @@ use crate::native::{NativeReply, NativeRequest};
 use crate::transfer::Direction::{Export, Import};
 pub(crate) use index_read::IndexTable;
 pub(crate) use key::check_key_bytes;
-pub(crate) use names::is_internal;
+pub(crate) use names::{is_internal, name_in_arn};
 pub(crate) use stream_barrier::await_stream;
 pub(crate) use transaction::cancelled;
 

@@ -44,7 +44,7 @@ pub(super) fn stream_label(created_micros: u64) -> String {
 }
 
 /// The name in `arn:PARTITION:dynamodb:REGION:ACCOUNT:table/NAME`.
-pub(super) fn name_in_arn(arn: &str) -> Option<&str> {
+pub(crate) fn name_in_arn(arn: &str) -> Option<&str> {
     let mut fields = arn.strip_prefix("arn:")?.splitn(5, ':');
     fields.nth(1).filter(|service| *service == "dynamodb")?;
     fields.nth(2)?.strip_prefix("table/")

@@ -317,7 +317,7 @@ fn not_empty(name: String) -> Result<String> {
 }
 
 fn list_index(digits: &str) -> Result<u32> {
-    digits.parse().map_err(|_| {
+    crate::expression::list_index(digits).ok_or_else(|| {
         Error::validation(format!(
             "List index is not within the allowable range; index: [{digits}]"
         ))

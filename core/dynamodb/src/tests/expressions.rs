@@ -128,7 +128,7 @@ fn invalid_conditions_have_dynamodbs_messages() {
             "n BETWEEN :two AND :one",
             "lower bound operand: AttributeValue: {N:2}, upper bound operand: AttributeValue: {N:1}",
         ),
-        ("l[4294967296] = :one", "List index is not within the allowable range"),
+        ("l[4294967295] = :one", "List index is not within the allowable range"),
     ] {
         Script::new("Scan", &request("FilterExpression", text)).assert_invalid(words);
     }

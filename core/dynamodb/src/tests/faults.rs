@@ -89,3 +89,10 @@ fn a_rule_that_could_never_work_is_rejected() {
         assert!(error.message.contains(words), "{}", error.message);
     }
 }
+
+#[test]
+fn a_rule_may_name_its_table_by_arn() {
+    let arn = "arn:aws:dynamodb:us-east-1:000000000000:table/things";
+    let faults = &mut faults(0, json!([{ "fault": "error-before", "table": arn }]));
+    assert!(fails(faults, "GetItem", "things") && !fails(faults, "GetItem", "others"));
+}

@@ -164,8 +164,13 @@ impl World {
         let mut request = Request::unsigned(&target, body.to_string().as_bytes());
         request.unix_seconds = (self.now_micros / SECOND).saturating_add_signed(self.error_seconds);
         let rights = Rights { read: vec![self.readable.to_owned()], ..Rights::default() };
-        let key =
-            KeyInfo { id: String::new(), name: String::new(), created_unix_seconds: 0, rights };
+        let key = KeyInfo {
+            id: String::new(),
+            name: String::new(),
+            created_unix_seconds: 0,
+            rights,
+            retry_ids: Default::default(),
+        };
         let mut call = match Call::signed(request, Options::default(), &key) {
             Ok(call) => call,
             Err(response) => return serde_json::from_slice(&response.body).unwrap(),

@@ -313,7 +313,13 @@ fn statements_fail_with_their_positions() {
 fn a_check_needs_the_right_to_read_and_a_write_the_right_to_write() {
     let rights =
         Rights { read: vec!["others".into()], write: vec!["things".into()], admin: Vec::new() };
-    let key = KeyInfo { id: String::new(), name: String::new(), created_unix_seconds: 0, rights };
+    let key = KeyInfo {
+        id: String::new(),
+        name: String::new(),
+        created_unix_seconds: 0,
+        rights,
+        retry_ids: Default::default(),
+    };
     let is_allowed = |operation, body: Value| {
         let request = Request::unsigned(operation, body.to_string().as_bytes());
         let denial = Call::signed(request, Options::default(), &key).err();

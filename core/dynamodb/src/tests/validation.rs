@@ -439,3 +439,10 @@ fn a_query_needs_a_positive_limit_and_tagging_a_tag() {
     Script::new("TagResource", &json!({ "ResourceArn": arn, "Tags": [] }))
         .assert_invalid("at least one tag");
 }
+
+#[test]
+fn zero_is_rejected_with_an_exponent_that_no_other_number_may_have() {
+    let is_valid = |text| crate::json::number(text).is_ok();
+    assert_eq!(["0", "0e125", "-0.0E-130", "10e-131"].map(is_valid), [true; 4]);
+    assert_eq!(["0e1000", "0E-131"].map(is_valid), [false; 2]);
+}

@@ -88,7 +88,10 @@ impl Senders {
 
     pub(super) fn deny(&mut self, conn: ConnId, denial: &Denial) {
         let Some(client) = self.client(conn) else { return };
-        let sender = of_key(denial.key.as_deref(), client);
+        let sender = match &denial.unverified_id {
+            Some(id) => Sender::new(format!("unverified.{id}"), client.sender.source),
+            None => of_key(denial.key.as_deref(), client),
+        };
         self.record(
             Record { sender, ..Record::new(&denial.action, &denial.table, "") },
             &denial.reason,

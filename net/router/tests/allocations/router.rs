@@ -33,7 +33,7 @@ fn access_key() -> AccessKey {
     let all = vec!["*".to_owned()];
     let rights = Rights { read: all.clone(), write: all, admin: Vec::new() };
     let (id, name) = ("FBAKTESTTESTTESTTEST".to_owned(), "app".to_owned());
-    let info = KeyInfo { id, name, created_unix_seconds: 0, rights };
+    let info = KeyInfo { id, name, created_unix_seconds: 0, rights, retry_ids: Default::default() };
     AccessKey { info, secret: "0123456789012345678901234567890123456789".into() }
 }
 

@@ -3,7 +3,7 @@
 use forebay_core::keyring::KeyId;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
-use forebay_dynamodb::auth::AccessKey;
+use forebay_dynamodb::auth::{AccessKey, RetryIds};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::items::{ACCESS_KEYS_KEY, Known, access_keys_item};
@@ -65,6 +65,24 @@ impl Credentials {
         if next == self.access_keys { Ok(()) } else { self.store_keys_item(context, next, now) }
     }
 
+    /// Stores a key's setting, unless the key has it already.
+    pub(crate) fn set_retry_ids(
+        &mut self,
+        context: &mut Context,
+        id: &str,
+        retry_ids: RetryIds,
+        now: Nanos,
+    ) -> Result<(), Rejected> {
+        context.require("this setting of access keys requires", ClusterVersion::RETRY_IDS)?;
+        let mut next = self.access_keys.clone();
+        let key = next.keys.iter_mut().find(|key| key.info.id == id);
+        key.ok_or("there is no such key")?.info.retry_ids = retry_ids;
+        if next != self.access_keys {
+            self.store_keys_item(context, next, now)?;
+        }
+        Ok(())
+    }
+
     /// Stores the item with a new revision.
     pub(crate) fn store_keys_item(
         &mut self,
@@ -90,6 +108,9 @@ impl Credentials {
         now: Nanos,
     ) -> Result<(), Rejected> {
         context.require("access keys require", ClusterVersion::ACCESS_KEYS)?;
+        if key.info.retry_ids != RetryIds::Auto {
+            context.require("this setting of access keys requires", ClusterVersion::RETRY_IDS)?;
+        }
         key.validate()?;
         let mut keys = self.access_keys.keys.clone();
         match keys.iter().find(|it| it.info.id == key.info.id || it.info.name == key.info.name) {

@@ -32,6 +32,9 @@ impl System {
             KeyCommand::Revoke { id } => {
                 accepted(lead.credentials.revoke_key(&mut lead.context, &id, now))
             }
+            KeyCommand::SetRetryIds { id, retry_ids } => {
+                accepted(lead.credentials.set_retry_ids(&mut lead.context, &id, retry_ids, now))
+            }
             KeyCommand::List => {
                 Ok(AdminAnswer::KeyInfos(stored.keys.iter().map(|key| key.info.clone()).collect()))
             }

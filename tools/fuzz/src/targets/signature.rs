@@ -13,7 +13,13 @@ pub fn run(data: &[u8]) {
     decoder.push(data);
     let Some(Event::Request(request)) = decoder.next_event() else { return };
     let (id, name) = ("FBAKTESTTESTTESTTEST".to_owned(), String::new());
-    let info = KeyInfo { id, name, created_unix_seconds: 0, rights: Rights::default() };
+    let info = KeyInfo {
+        id,
+        name,
+        created_unix_seconds: 0,
+        rights: Rights::default(),
+        retry_ids: Default::default(),
+    };
     let mut verifier = Verifier::new(&[AccessKey { info, secret: SECRET.into() }]);
     match verifier.verify(&request, NOW_UNIX_SECONDS) {
         Ok(_) => {

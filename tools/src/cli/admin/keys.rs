@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use forebay_core::calendar;
 use forebay_core::version::ClusterVersion;
-use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights, check_key_name, check_pattern};
+use forebay_dynamodb::auth::{AccessKey, KeyInfo, RetryIds, Rights, check_key_name, check_pattern};
 use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::client::availability::unix_seconds;
 use forebay_server::admin_client::{Cluster, resolve, unexpected};
@@ -19,6 +19,7 @@ const EXAMPLES: &str = "Examples:
   forebay admin keys create deploy --read '*' --write '*' --admin '*' > deploy.env
   . deploy.env; forebay admin keys create deploy --import --read '*' --node 10.1.0.1:4700
   forebay admin keys list
+  forebay admin keys set shop --retry-ids off
   forebay admin keys revoke shop
 
 In a pattern, * stands for any characters; quote it. No right includes another. `create` is the only command that
@@ -27,7 +28,7 @@ shows the secret.";
 /// MemDS servers and routers each poll four times a second.
 pub(super) const PROPAGATION: Duration = Duration::from_secs(1);
 
-/// Create, list and revoke the access keys of the DynamoDB API
+/// Create, list, change and revoke the access keys of the DynamoDB API
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
@@ -67,6 +68,15 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Change a key's setting; routers follow it within a second
+    Set {
+        /// The key's name or id
+        key: String,
+        /// Whether an SDK's retry is recognised by its id: `off` for processes that are restored from one snapshot, `on`
+        /// for C++ and Rust programs that never fork, or `auto`; see docs/guides/retries.md
+        #[arg(long, value_name = "auto|on|off", value_parser = retry_ids)]
+        retry_ids: RetryIds,
+    },
     /// Revoke a key permanently; routers reject it within a second
     Revoke {
         /// The key's name or id
@@ -76,6 +86,11 @@ enum Command {
 
 fn key_name(text: &str) -> Result<String, String> {
     check_key_name(text).map(|()| text.to_owned())
+}
+
+fn retry_ids(text: &str) -> Result<RetryIds, &'static str> {
+    let all = [RetryIds::Auto, RetryIds::On, RetryIds::Off];
+    all.into_iter().find(|it| it.name() == text).ok_or("expected auto, on or off")
 }
 
 pub(super) fn pattern(text: &str) -> Result<String, String> {
@@ -105,13 +120,14 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         }
         Command::List { json: true } => console::print_json(&list(&cluster)?),
         Command::List { json: false } => console::print(&table(&list(&cluster)?)),
+        Command::Set { key, retry_ids } => {
+            let cluster = Cluster::requiring(node, "settings of keys", ClusterVersion::RETRY_IDS)?;
+            let KeyInfo { id, name, .. } = find(&cluster, key)?;
+            change(&cluster, KeyCommand::SetRetryIds { id, retry_ids: *retry_ids })?;
+            console::print(&format!("the key {name} has retry ids {}\n", retry_ids.name()));
+        }
         Command::Revoke { key } => {
-            let found = list(&cluster)?.into_iter().find(|it| it.id == *key || it.name == *key);
-            let KeyInfo { id, name, .. } = found.ok_or_else(|| {
-                let message =
-                    format!("no key has the name or id {key}; see `forebay admin keys list`");
-                Failure::new(Exit::Usage, message)
-            })?;
+            let KeyInfo { id, name, .. } = find(&cluster, key)?;
             change(&cluster, KeyCommand::Revoke { id: id.clone() })?;
             console::print(&format!("revoked the key {name} ({id})\n"));
             if let Some(problem) =
@@ -122,6 +138,13 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+fn find(cluster: &Cluster, key: &str) -> Result<KeyInfo, Failure> {
+    list(cluster)?.into_iter().find(|it| it.id == key || it.name == key).ok_or_else(|| {
+        let message = format!("no key has the name or id {key}; see `forebay admin keys list`");
+        Failure::new(Exit::Usage, message)
+    })
 }
 
 fn variable(name: &str) -> Result<String, Failure> {
@@ -162,8 +185,12 @@ fn table(keys: &[KeyInfo]) -> String {
     let line = |name: &str, id: &str, created: &str, rights: &str| {
         format!("{name:width$}  {id:20}  {created:20}  {rights}\n")
     };
-    let row = |KeyInfo { id, name, created_unix_seconds, rights }: &KeyInfo| {
-        line(name, id, &calendar::utc(*created_unix_seconds), &rights.to_string())
+    let row = |KeyInfo { id, name, created_unix_seconds, rights, retry_ids }: &KeyInfo| {
+        let rights = match retry_ids {
+            RetryIds::Auto => rights.to_string(),
+            _ => format!("{rights} (retry ids {})", retry_ids.name()),
+        };
+        line(name, id, &calendar::utc(*created_unix_seconds), &rights)
     };
     line("name", "id", "created", "rights") + &keys.iter().map(row).collect::<String>()
 }

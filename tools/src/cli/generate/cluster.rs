@@ -361,7 +361,7 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
          forebay admin keys create {APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls} \
          > {out}/{CLIENT}/aws.env\n\
          # After `. {out}/{ENVIRONMENT}`, commands need neither --node nor --certificates.\n\
-         # DynamoDB clients use the key in aws.env, AWS_ENDPOINT_URL=https://{first}:8000 and \
+         # DynamoDB clients use the key in aws.env, AWS_ENDPOINT_URL_DYNAMODB=https://{first}:8000 and \
          AWS_CA_BUNDLE={out}/{CLIENT}/authority.pem\n\
          # Native clients use the certificates and the cluster-id in {out}/{CLIENT}, and port 4700 (nodes) or 4500 (routers).\n",
         addresses(servers).join(" ")

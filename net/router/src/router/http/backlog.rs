@@ -21,6 +21,7 @@ use forebay_client::availability::Outcome;
 use forebay_core::ids::IdMap;
 use forebay_core::message::Kind;
 use forebay_core::time::Nanos;
+use forebay_dynamodb::auth::RetryIds;
 use forebay_dynamodb::http::{Request, Response};
 
 use super::{Http, TURN_BYTES};
@@ -177,7 +178,8 @@ impl Router {
         let table_name = request.table_name()?;
         let (&table, throttle) = throttles.find(|(_, it)| it.table_name == table_name)?;
         let key_id = self.http.access.as_ref().and_then(|_| request.key_id()).unwrap_or_default();
-        if let Some(invocation) = request.invocation(&key_id) {
+        // The key is not verified yet, so its setting may turn any id on.
+        if let Some(invocation) = request.invocation(&key_id, RetryIds::On) {
             // **Rule (lookup first).** An earlier attempt may have taken effect.
             if invocation.attempt > 1 && !self.http.throttled_calls.take_previous(invocation) {
                 return None;

@@ -206,6 +206,13 @@ impl Connection {
         }
     }
 
+    /// Drops a call whose client has left during its injected latency.
+    pub(super) fn close_if_abandoned(&mut self, fx: &mut Effects) {
+        if self.has_input_ended && self.call().is_some_and(|(call, _)| call.is_delayed()) {
+            self.close(fx);
+        }
+    }
+
     /// The call of a closed connection, if it must go on.
     pub(super) fn into_unfinished_call(self) -> Option<Box<Call>> {
         match self.state {

@@ -299,6 +299,9 @@ impl Router {
         while self.http.turn_bytes < TURN_BYTES
             && let Some((conn, index, completion)) = self.http.completions.pop_front()
         {
+            if matches!(completion, Completion::Slept) {
+                self.http.update(conn, |connection| connection.close_if_abandoned(fx));
+            }
             if self.http.needs_worker(conn) {
                 self.complete_on_worker(conn, index, completion);
                 continue;

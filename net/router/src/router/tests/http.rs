@@ -148,7 +148,13 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
         SignedHeaders=host;x-amz-date;x-amz-target, \
         Signature=d9720f26b89d18a6596fd245d8b3a92da023ccf733ce908d55768d574c38ccf7\r\nContent-Length: 2\r\n\r\n{}";
     let (id, name) = ("FBAKTESTTESTTESTTEST".to_owned(), "app".to_owned());
-    let info = KeyInfo { id, name, created_unix_seconds: 0, rights: Rights::default() };
+    let info = KeyInfo {
+        id,
+        name,
+        created_unix_seconds: 0,
+        rights: Rights::default(),
+        retry_ids: Default::default(),
+    };
     let key = AccessKey { info, secret: "0123456789012345678901234567890123456789".into() };
 
     let mut world = World::new(5, 3, 1, None);
@@ -424,4 +430,18 @@ fn a_router_forgets_the_tables_that_were_deleted_through_other_routers() {
     }
     world.run_for(60_000 * MILLI);
     assert_eq!(Vec::from_iter(world.router.routes.table_names()), ["users"]);
+}
+
+#[test]
+fn a_write_with_injected_latency_takes_effect_only_if_its_client_still_waits() {
+    let mut world = World::new(7, 3, 1, None);
+    let rules = r#"{"rules":[{"fault":"latency","milliseconds":500}]}"#;
+    world.router.http.faults = Some(serde_json::from_str(rules).unwrap());
+    let [gone, waiting] = [(); 2].map(|()| world.connect_http());
+    world.send_http(gone, put("users", 1));
+    world.send_http(waiting, put("users", 2));
+    world.run_for(100 * MILLI);
+    world.router.http.input_ended(gone, world.router.now);
+    world.run_for(2_000 * MILLI);
+    assert_eq!((Vec::from_iter(world.written.keys()), world.is_open(gone)), (vec![&2], false));
 }

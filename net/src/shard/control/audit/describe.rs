@@ -249,6 +249,9 @@ impl Names<'_> {
             AdminCommand::Keys(KeyCommand::Create(key)) => {
                 about("", &format!("{} ({}): {}", key.info.name, key.info.id, key.info.rights))
             }
+            AdminCommand::Keys(KeyCommand::SetRetryIds { id, retry_ids }) => {
+                about("", &format!("{id}: retry ids {}", retry_ids.name()))
+            }
             AdminCommand::Keys(KeyCommand::Revoke { id }) => {
                 let mut keys = self.lead.iter().flat_map(|it| &it.credentials.access_keys().keys);
                 let key = keys.find(|key| key.info.id == id);
