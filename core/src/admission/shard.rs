@@ -260,6 +260,11 @@ fn weight(operation: Operation) -> i64 {
     }
 }
 
+/// A fraction (numerator, denominator) in units of 1/[`WHOLE`].
+fn part_of((own, all): (u64, u64)) -> u64 {
+    (u128::from(WHOLE) * u128::from(own.min(all)) / u128::from(all.max(1))) as u64
+}
+
 fn thousandths(units: u64) -> i64 {
     i64::try_from(units).unwrap_or(i64::MAX).saturating_mul(UNIT_A_SECOND)
 }
@@ -319,9 +324,7 @@ impl Admission {
                 [read_units, write_units].map(Some)
             }
         };
-        let parts = parts.map(|(led, all)| {
-            (u128::from(WHOLE) * u128::from(led.min(all)) / u128::from(all.max(1))) as u64
-        });
+        let parts = parts.map(part_of);
         let index = *self.indexes.entry(table).or_insert_with(|| {
             self.metered.push(Metered { table, capacity, limits, shares: [None, None] });
             self.metered.len() - 1
@@ -344,6 +347,22 @@ impl Admission {
     pub fn add_allowance(&mut self, table: TableId) {
         let Some(&index) = self.indexes.get(&table) else { return };
         self.metered[index].shares.iter_mut().flatten().for_each(Share::add_allowance);
+    }
+
+    /// Lets this shard spend so many seconds of a fraction of a new table's capacity, beyond its share. Later calls only
+    /// lower what is left of that.
+    pub fn set_initial_burst(
+        &mut self,
+        table: TableId,
+        fraction: (u64, u64),
+        seconds: u64,
+        is_first: bool,
+    ) {
+        let Some(&index) = self.indexes.get(&table) else { return };
+        let seconds = seconds.min(BURST_SECONDS as u64) as i64;
+        for share in self.metered[index].shares.iter_mut().flatten() {
+            share.set_initial_burst(part_of(fraction), seconds, is_first);
+        }
     }
 
     /// Removes a table's buckets, so that usage without a limit is not a debt when it gets a limit

@@ -101,6 +101,12 @@ impl Share {
         self.allowance = during(self.limit, 1);
     }
 
+    /// Sets the allowance to so many seconds of a part of the table's capacity. Only the first call can raise it.
+    pub(super) fn set_initial_burst(&mut self, part: u64, seconds: i64, is_first: bool) {
+        let amount = during(self.rate_of(part), seconds);
+        self.allowance = if is_first { amount } else { self.allowance.min(amount) };
+    }
+
     fn rate_of(&self, part: u64) -> i64 {
         (i128::from(self.limit) * i128::from(part) / i128::from(WHOLE)) as i64
     }

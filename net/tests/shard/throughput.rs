@@ -2,9 +2,10 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::item::Item;
-use forebay_core::message::{ConfigureTableRequest, ConfigureTarget, compat};
+use forebay_core::message::{AdminRequest, ConfigureTableRequest, ConfigureTarget, compat};
 use forebay_core::table::{ExtendedSettings, TableSettings, Throughput};
 use forebay_core::time::Nanos;
+use forebay_net::admin::AdminCommand;
 
 use crate::requests::{bytes, get, item, key, put};
 use crate::shell::{Reply, Sim, SimConfig};
@@ -55,4 +56,37 @@ fn an_idle_table_splits_for_its_warm_throughput_and_no_further() {
         sim.steps(20);
     }
     assert_eq!(sim.hosts[0].metrics.partitions_divided.get(), 4);
+}
+
+#[test]
+fn only_a_new_table_with_declared_capacity_starts_with_its_burst() {
+    let capacity = Capacity::Provisioned { read_units: 1, write_units: 1 };
+    for (is_declared, age_seconds, expected) in
+        [(true, 0, 290..310), (true, 200, 90..110), (true, 400, 1..5), (false, 0, 1..5)]
+    {
+        let mut sim = Sim::new(SimConfig::SMALL, 3);
+        let table = sim.create_table("users", None, 1).id.0;
+        sim.now = sim.now + age_seconds * Nanos::PER_SECOND;
+        sim.steps(20);
+        let (client, ann) = (sim.connect(0), bytes(&item("ann", "x")));
+        let reply = if is_declared {
+            let settings = TableSettings {
+                revision: 1,
+                declared_capacity: Some(capacity),
+                ..TableSettings::default()
+            };
+            let (table, settings) =
+                (ConfigureTarget::Existing(table), &bytes(&settings.add_to(Item::new())));
+            sim.call(client, &ConfigureTableRequest { table, settings, enforce_capacity: true })
+        } else {
+            let command =
+                AdminCommand::Table { name: "users".to_owned(), capacity: Some(capacity) };
+            sim.call(client, &AdminRequest { command: &command.to_json() })
+        };
+        assert_eq!(reply.code(), None);
+        sim.steps(20);
+        let served =
+            (0..400).take_while(|_| sim.call(client, &put(table, &ann)).code().is_none()).count();
+        assert!(expected.contains(&served), "{served} writes at an age of {age_seconds} s");
+    }
 }

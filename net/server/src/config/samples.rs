@@ -114,6 +114,7 @@ split_by_load = true
 # write_queue_milliseconds = 500
 
 # A busy table's changes go to each global index at most once in this time, so that they share WAL writes.
+# A table with few writes does not wait.
 # index_linger_milliseconds = 60
 
 # A partition's throughput limit in DynamoDB's units per second, unless its table is unmetered

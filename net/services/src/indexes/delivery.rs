@@ -36,6 +36,11 @@ const SOURCES_MAX: usize = 1_024;
 /// writes that are spread over many partitions would travel one to a request.
 const LINGER: Duration = Duration::from_millis(3);
 const LINGER_MAX: Duration = Duration::from_millis(300);
+/// A lane does not linger below the first of these rates, in records a second, and lingers fully from the second on. So
+/// the few writes of a lone user's action leave at once.
+const LINGER_RATES: (f64, f64) = (16.0, 64.0);
+/// A lane's rate is forgotten after so long without records.
+const RATE_AGE_MAX: Duration = Duration::from_secs(10);
 /// After this long, the next round starts beside one that waits for a partition of a stream table or a local index.
 const PATIENCE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
@@ -117,6 +122,8 @@ pub(super) struct Deliveries<'a> {
     /// The sources that are queued or in flight, and whether each was woken since its last read began.
     active: RefCell<BTreeMap<(u64, Consumer), bool>>,
     lanes: RefCell<BTreeMap<Lane, VecDeque<Source>>>,
+    /// Each lane's records of about the last second, and when it had the last ones. It outlasts the lane.
+    rates: RefCell<BTreeMap<Lane, (f64, Duration)>>,
     spawned: RefCell<Vec<Task>>,
     signal: Inbox,
 }
@@ -128,8 +135,8 @@ impl<'a> Deliveries<'a> {
         tally: &'a RefCell<Tally>,
         index_linger: Duration,
     ) -> Deliveries<'a> {
-        let (active, lanes, spawned, signal) = Default::default();
-        Deliveries { client, led, tally, index_linger, active, lanes, spawned, signal }
+        let (active, lanes, rates, spawned, signal) = Default::default();
+        Deliveries { client, led, tally, index_linger, active, lanes, rates, spawned, signal }
     }
 
     /// The partition may have new records for this consumer.
@@ -230,6 +237,8 @@ impl<'a> Deliveries<'a> {
         let least =
             if let Consumer::Index(_) = consumer { self.index_linger } else { Duration::ZERO };
         let linger = (LINGER * (together.len() as u32 - 1)).min(LINGER_MAX).max(least);
+        let records = together.iter().map(|it| it.records.len()).sum();
+        let linger = linger.mul_f64(self.load(first.source.lane, records, began));
         let done = Rc::<Inbox>::default();
         self.spawn(Task::Store(together, Rc::clone(&done)));
         match consumer {
@@ -241,6 +250,18 @@ impl<'a> Deliveries<'a> {
         if !has_backlog && !is_awaited && !rest.is_zero() {
             runtime.sleep(rest).await;
         }
+    }
+
+    /// Counts a round's records. Returns the share of its linger, from 0 to 1, that the lane's rate calls for.
+    fn load(&self, lane: Lane, records: usize, now: Duration) -> f64 {
+        let mut rates = self.rates.borrow_mut();
+        if !rates.contains_key(&lane) {
+            rates.retain(|_, (_, at)| now.saturating_sub(*at) < RATE_AGE_MAX);
+        }
+        let ((rate, at), (low, high)) = (rates.entry(lane).or_insert((0.0, now)), LINGER_RATES);
+        let pause = now.saturating_sub(std::mem::replace(at, now)).as_secs_f64();
+        *rate = (*rate * (1.0 - pause).max(0.0) + records as f64).min(2.0 * high);
+        ((*rate - low) / (high - low)).clamp(0.0, 1.0)
     }
 
     /// Returns the batches, and whether more could be read at once. Deals with the sources that have no batch.

@@ -254,7 +254,26 @@ fn one_partitions_rows_linger_together_but_the_first_leaves_at_once() {
             shard.world.sleep(Duration::from_millis(5)).await;
             assert!(shard.rows().iter().all(|rows| *rows > id.saturating_sub(11) as usize));
         }
-        assert!(shard.requests.get() <= 2 * 2 * 22, "{}", shard.requests.get());
+        let before = shard.requests.get();
+        for id in 200..400 {
+            shard.put(deliveries, 0, id, 1);
+            shard.world.sleep(Duration::from_millis(5)).await;
+        }
+        assert!(shard.requests.get() - before <= 2 * 2 * 22, "{}", shard.requests.get() - before);
+    });
+}
+
+#[test]
+fn the_rows_of_a_lone_clients_few_writes_do_not_linger() {
+    run_with_linger(1, Duration::from_millis(60), async |shard, deliveries| {
+        for id in 0..90 {
+            shard.put(deliveries, 0, id, 1);
+            shard.world.sleep(Duration::from_millis(5)).await;
+            assert_eq!(shard.rows(), [id as usize + 1; 2]);
+            if id % 3 == 2 {
+                shard.world.sleep(Duration::from_millis(500)).await;
+            }
+        }
     });
 }
 

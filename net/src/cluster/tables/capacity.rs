@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::admission::{Capacity, partition_weight};
+use forebay_core::admission::{BURST_SECONDS, Capacity, partition_weight};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::{Item, ItemRef, ValueRef};
 use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
@@ -39,11 +39,24 @@ pub struct CapacityNotice {
     pub on_demand_max: [u64; 2],
     /// See [`Throughput::warm_partitions`].
     pub warm_partitions: u64,
+    /// What may be left of the burst capacity that the table has begun with. Older releases ignore it.
+    pub initial_burst_seconds: u64,
 }
 
 /// Whether the table's shards need a [`CapacityNotice`].
 pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool {
     record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
+}
+
+/// A provisioned table of the DynamoDB API begins with its full burst capacity, and so does each of its indexes. That
+/// shrinks with age, because the table's own savings take its place. A limit that an operator has set begins without any.
+fn initial_burst_seconds(catalog: &Catalog, id: TableId, unix_millis: u64) -> Option<u64> {
+    let table = catalog.get(id)?;
+    let base = catalog.get(table.settings.derived.as_ref().map_or(id, |it| TableId(it.table)))?;
+    let is_declared = matches!(base.record.capacity, Some(Capacity::Provisioned { .. }))
+        && base.record.capacity == base.settings.declared_capacity;
+    let age_seconds = unix_millis.saturating_sub(table.record.created_unix_millis) / 1000;
+    (BURST_SECONDS as u64).checked_sub(age_seconds).filter(|_| is_declared)
 }
 
 /// When to send each table's next [`CapacityNotice`].
@@ -103,8 +116,16 @@ impl CapacityNotices {
             });
             let capacity = table.record.capacity.unwrap_or_default();
             let Throughput { on_demand_max, warm_partitions, .. } = table.settings.throughput(None);
-            let notice =
-                CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions };
+            let initial_burst_seconds =
+                initial_burst_seconds(catalog, id, context.unix_millis(now)).unwrap_or(0);
+            let notice = CapacityNotice {
+                capacity,
+                partitions,
+                weight,
+                on_demand_max,
+                warm_partitions,
+                initial_burst_seconds,
+            };
             let tell = |to| Order::Capacity { to, table: id, notice };
             context.orders.extend(table.partitions.holders().map(tell));
             let (_, pause) = self.tables[&id];
@@ -155,7 +176,8 @@ const CAPACITY: &str = "capacity";
 const PARTITIONS: &str = "partitions";
 const WEIGHT: &str = "weight";
 /// Each is absent if it is 0.
-const THROUGHPUT: [&str; 3] = ["read_units_max", "write_units_max", "warm_partitions"];
+const THROUGHPUT: [&str; 4] =
+    ["read_units_max", "write_units_max", "warm_partitions", "initial_burst_seconds"];
 
 impl CapacityNotice {
     pub(crate) fn to_bytes(self) -> Vec<u8> {
@@ -164,7 +186,10 @@ impl CapacityNotice {
         if let Some(weight) = self.weight {
             item = item.with(WEIGHT, weight);
         }
-        let numbers = self.on_demand_max.into_iter().chain([self.warm_partitions]);
+        let numbers = self
+            .on_demand_max
+            .into_iter()
+            .chain([self.warm_partitions, self.initial_burst_seconds]);
         for (name, number) in THROUGHPUT.into_iter().zip(numbers).filter(|it| it.1 > 0) {
             item = item.with(name, number);
         }
@@ -180,8 +205,16 @@ impl CapacityNotice {
         };
         let Some(ValueRef::M(capacity)) = item.get(CAPACITY) else { return None };
         let (capacity, partitions) = (Capacity::from_map(capacity)?, number(PARTITIONS)?);
-        let [on_demand_max @ .., warm_partitions] = THROUGHPUT.map(|it| number(it).unwrap_or(0));
+        let [on_demand_max @ .., warm_partitions, initial_burst_seconds] =
+            THROUGHPUT.map(|it| number(it).unwrap_or(0));
         let weight = number(WEIGHT);
-        Some(CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions })
+        Some(CapacityNotice {
+            capacity,
+            partitions,
+            weight,
+            on_demand_max,
+            warm_partitions,
+            initial_burst_seconds,
+        })
     }
 }

@@ -142,14 +142,23 @@ impl Metering {
         } else {
             self.capacities.insert(table, notice);
         }
-        self.apply_capacity(groups, table, notice);
-        if is_new && self.has_start_allowance {
+        // Leaders may not be elected yet, so the burst follows the partitions that the shard holds.
+        let held = self.apply_capacity(groups, table, notice);
+        if !self.has_start_allowance {
+            self.admission.set_initial_burst(table, held, notice.initial_burst_seconds, is_new);
+        } else if is_new {
             self.admission.add_allowance(table);
         }
     }
 
-    /// Sets the capacity, and the default shares that this shard uses without GAC servers.
-    fn apply_capacity(&mut self, groups: &Groups, table: TableId, notice: CapacityNotice) {
+    /// Sets the capacity, and the default shares that this shard uses without GAC servers. Returns the fraction of
+    /// the table that has a replica here.
+    fn apply_capacity(
+        &mut self,
+        groups: &Groups,
+        table: TableId,
+        notice: CapacityNotice,
+    ) -> (u64, u64) {
         let CapacityNotice { capacity, partitions, weight, on_demand_max, .. } = notice;
         let here = groups.tables.get(table.0).ok();
         let here = here.into_iter().flat_map(|table| table.partitions());
@@ -170,6 +179,7 @@ impl Metering {
         // Any of three replicas may answer eventual reads.
         let parts = [(held.max(3 * led), all.saturating_mul(3)), (led, all)];
         self.admission.set_limits(table, capacity, on_demand_max, parts, groups.now);
+        (held, all)
     }
 
     /// Makes the next refresh update the shares of the group's table.
@@ -204,7 +214,7 @@ impl Metering {
         for table in due {
             let Some(&notice) = self.capacities.get(&table) else { continue };
             match groups.tables.get(table.0) {
-                Ok(_) => self.apply_capacity(groups, table, notice),
+                Ok(_) => _ = self.apply_capacity(groups, table, notice),
                 // The table was deleted, or has moved to other shards.
                 Err(_) => self.set_capacity(groups, table, CapacityNotice::default()),
             }
