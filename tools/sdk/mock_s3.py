@@ -50,7 +50,7 @@ class Handler(BaseHTTPRequestHandler):
             s3.objects.pop(key, None)
             self.respond(200)
         elif (found := s3.objects.get(key)) is None:
-            self.respond(404)
+            self.respond(404, b'<?xml version="1.0"?><Error><Code>NoSuchKey</Code></Error>')
         elif part := re.match(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")):
             first, last = int(part[1]), min(int(part[2]), len(found) - 1)
             self.respond(206, sent := found[first : last + 1], ("Content-Range", f"bytes {first}-{last}/{len(found)}"))

@@ -154,6 +154,7 @@ async fn a_lost_cluster_is_restored_from_a_directory_to_any_second() {
 async fn a_lost_cluster_is_restored_from_minio_to_any_second() {
     let Some(dir) = scratch() else { return };
     let Some(minio) = Minio::start(dir.path()) else { return };
+    minio.enable_versioning();
     let endpoint = minio.endpoint();
     let keys = format!("url = {:?}\nendpoint = {endpoint:?}\n", minio::URL);
     let options = ["--archive", minio::URL, "--archive-endpoint", &endpoint];
@@ -353,4 +354,36 @@ fn the_package_and_the_images_bring_the_cas_for_s3() {
     let images =
         [include_str!("../package/Containerfile"), include_str!("../package/Containerfile.source")];
     assert!(images.into_iter().chain([depends.unwrap()]).all(|it| it.contains("ca-certificates")));
+}
+
+#[tokio::test]
+async fn a_folder_with_only_delete_markers_is_no_backup_table_or_cluster() {
+    use forebay_archive::{ClusterId, ObjectError, Objects as _, TableKey};
+
+    let Some(dir) = scratch() else { return };
+    let Some(minio) = Minio::start(dir.path()) else { return };
+    minio.enable_versioning();
+    let (bucket, cluster) = (minio.bucket(), ClusterId([1; 16]));
+    let archive = forebay_server::archive::open(bucket.clone());
+    let paths =
+        ["backup-chunks/01800000000000-0123abcd/a/b", "tables/0000000000000007/log/0000001/a"]
+            .map(|path| format!("{cluster}/{path}"));
+    let found = async || {
+        let table = archive.table_unless_empty(TableKey { cluster, id: 7 }).await;
+        let backups = archive.backups_of(cluster).unexplained().await.unwrap();
+        [
+            !matches!(table, Ok(None)),
+            !backups.is_empty(),
+            !archive.clusters().await.unwrap().is_empty(),
+        ]
+    };
+    for path in &paths {
+        bucket.put(path, vec![1]).await.unwrap();
+    }
+    assert_eq!(found().await, [true; 3]);
+    for path in &paths {
+        bucket.delete(path).await.unwrap();
+        assert!(matches!(bucket.get(path).await, Err(ObjectError::NotFound)));
+    }
+    assert_eq!(found().await, [false; 3]);
 }

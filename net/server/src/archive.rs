@@ -101,6 +101,7 @@ fn credentials_among(
     mut variables: BTreeMap<String, String>,
     file: Option<&Path>,
 ) -> Result<Vec<(String, String)>, String> {
+    variables.retain(|_, value| !value.is_empty());
     let profile = variables.get("AWS_PROFILE").map(String::as_str);
     let read = |file: &Path, profile: &str| {
         let about = |problem: String| {
@@ -193,6 +194,7 @@ mod tests {
         let (profile, own) = (("AWS_PROFILE", "ops"), (KEY_PARTS[0], "own"));
         assert_eq!(key_id(&[profile], None), "ops");
         assert_eq!(key_id(&[profile, own], None), "own");
+        assert_eq!(key_id(&[profile, (KEY_PARTS[0], "")], None), "ops");
         assert_eq!(key_id(&[profile, own], Some(&file)), "ops");
         assert_eq!(key_id(&[("AWS_PROFILE", "other")], Some(&file)), "default");
         assert_eq!(key_id(&[("AWS_PROFILE", "other")], None), "");

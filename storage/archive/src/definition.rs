@@ -80,10 +80,16 @@ impl ArchivedTable {
     }
 }
 
+/// Definitions are small, and a cluster may have deleted thousands of tables.
+const DEFINITIONS_AT_ONCE: usize = 64;
+
 impl Archive {
     /// The clusters that have written to the archive.
     pub async fn clusters(&self) -> Result<Vec<ClusterId>, Error> {
-        Ok(self.store.list("").await?.iter().filter_map(|entry| entry.name.parse().ok()).collect())
+        let listed = self.store.list("").await?;
+        self.store
+            .holding_objects("", listed.iter().filter_map(|entry| entry.name.parse().ok()))
+            .await
     }
 
     pub(crate) async fn clusters_or(
@@ -145,12 +151,28 @@ impl Archive {
         for folder in
             [Folder::Log, Folder::Snapshots, Folder::Chunks, Folder::Indexes, Folder::Verifications]
         {
-            if !self.store.list(&key.folder(folder)).await?.is_empty() {
+            if self.store.holds_object(&key.folder(folder)).await? {
                 // The definition is stored before any data, so it has arrived by now, or is lost.
                 return self.table(key).await.map(Some);
             }
         }
         Ok(None)
+    }
+
+    /// [`Archive::table_unless_empty`] for each key, in order, up to the first failure of the object store.
+    pub async fn tables_unless_empty(
+        &self,
+        keys: impl IntoIterator<Item = TableKey>,
+    ) -> Vec<Result<Option<ArchivedTable>, Error>> {
+        let (mut tables, mut has_failed) = (Vec::new(), false);
+        let mut found = stream::iter(keys)
+            .map(|key| self.table_unless_empty(key))
+            .buffered(DEFINITIONS_AT_ONCE);
+        while !has_failed && let Some(table) = found.next().await {
+            has_failed = matches!(table, Err(Error::Store { .. }));
+            tables.push(table);
+        }
+        tables
     }
 
     /// Records that the table was deleted. Maintenance does so too, within its interval.

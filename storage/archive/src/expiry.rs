@@ -152,7 +152,7 @@ impl TableFolder<'_> {
     /// Deletes what was written for a table while it was deleted. It leaves any other table alone.
     pub async fn delete_leftovers(self) -> Result<(), Error> {
         for folder in [Folder::Definitions, Folder::Log, Folder::Snapshots, Folder::Chunks] {
-            if !self.store.list(&self.key.folder(folder)).await?.is_empty() {
+            if self.store.holds_object(&self.key.folder(folder)).await? {
                 return Ok(());
             }
         }

@@ -63,8 +63,8 @@ impl Archive {
         self.store.get(&path).await?;
         let expired = self.store.names(&table.folder(Folder::Expired)).await?;
         // The markers go with the rest of a table.
-        let is_gone = self.store.list(&table.folder(Folder::Log)).await?.is_empty()
-            && self.store.list(&table.folder(Folder::Snapshots)).await?.is_empty();
+        let is_gone = !self.store.holds_object(&table.folder(Folder::Log)).await?
+            && !self.store.holds_object(&table.folder(Folder::Snapshots)).await?;
         let is_holder =
             |pin: Pin| pin.from_micros == from_micros && Some(pin.owner) == recipe.held_by;
         let folder = self.folder(table.cluster);

@@ -300,6 +300,24 @@ impl CheckedStore {
         Ok(entries)
     }
 
+    /// See [`Objects::holds_object`].
+    pub(crate) async fn holds_object(&self, folder: &str) -> Result<bool, Error> {
+        self.request(folder, || self.objects.holds_object(folder)).await
+    }
+
+    /// Those of the subfolders that hold an object. `parent` is empty, or ends with a slash.
+    pub(crate) async fn holding_objects<T: std::fmt::Display>(
+        &self,
+        parent: &str,
+        subfolders: impl IntoIterator<Item = T>,
+    ) -> Result<Vec<T>, Error> {
+        let check = async |name: T| {
+            Ok::<_, Error>(self.holds_object(&format!("{parent}{name}")).await?.then_some(name))
+        };
+        let checked = stream::iter(subfolders).map(check).buffered(REQUESTS_MAX);
+        Ok(checked.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+    }
+
     /// The sorted names after `after` that begin with `prefix`, in a folder without subfolders. The listing may end once
     /// it has `count_min`.
     pub(crate) async fn list_range(

@@ -3,6 +3,7 @@
 mod deletions;
 mod encryption;
 mod formats;
+mod listings;
 mod s3;
 
 use std::cell::Cell;

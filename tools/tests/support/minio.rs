@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use forebay_archive::{Bucket, Location};
 use forebay_launcher::OwnedChild;
 
 use super::nodes::wait_for;
@@ -41,6 +42,24 @@ impl Minio {
 
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.at)
+    }
+
+    /// From now on, a deletion leaves a marker.
+    pub fn enable_versioning(&self) {
+        let body = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+        let mut curl = Command::new("curl");
+        curl.args(["-sSf", "--noproxy", "*", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3"]);
+        curl.args(["-u", &format!("{AWS_KEY_ID}:{AWS_SECRET}"), "--data-binary", body]);
+        curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-H", "content-type: text/xml"]);
+        curl.arg(format!("{}/bucket?versioning=", self.endpoint()));
+        assert!(curl.status().unwrap().success());
+    }
+
+    /// A client of the archive in its bucket.
+    pub fn bucket(&self) -> Bucket {
+        let key = [("AWS_ACCESS_KEY_ID", AWS_KEY_ID), ("AWS_SECRET_ACCESS_KEY", AWS_SECRET)];
+        let location = Location { endpoint: Some(self.endpoint()), ..Location::new(URL) };
+        Bucket::open_with(&location, key.map(|(name, it)| (name.into(), it.into()))).unwrap()
     }
 
     pub fn kill(&mut self) {

@@ -61,6 +61,10 @@ impl Objects for Detached {
         self.send(folder, Objects::list)
     }
 
+    fn holds_object<'a>(&'a self, folder: &'a str) -> Response<'a, bool> {
+        self.send(folder, Objects::holds_object)
+    }
+
     fn list_page<'a>(&'a self, folder: &'a str, after: &'a str) -> Response<'a, Vec<Entry>> {
         let after = after.to_owned();
         self.send(folder, |bucket, folder| {

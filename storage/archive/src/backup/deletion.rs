@@ -160,13 +160,9 @@ impl Backups<'_> {
 
     /// The ids of the backups that have chunks or a pin, but neither a manifest nor an intent.
     pub async fn unexplained(self) -> Result<Vec<String>, Error> {
-        let with_objects = async || {
-            let mut ids = self.ids_in("backup-chunks").await?;
-            ids.extend(self.pinned_ids().await?);
-            Ok::<_, Error>(ids)
-        };
         // Listed first, because a backup is recorded before its first chunk.
-        let mut ids = with_objects().await?;
+        let mut ids = self.ids_in("backup-chunks").await?;
+        ids.extend(self.pinned_ids().await?);
         if !ids.is_empty() {
             self.states().await?.keys().for_each(|id| _ = ids.remove(id));
         }
@@ -175,8 +171,15 @@ impl Backups<'_> {
         }
         // Listed again, because a deletion may have ended meanwhile.
         let intended = self.ids_in("deletions").await?;
-        let remaining = with_objects().await?;
-        Ok(ids.into_iter().filter(|id| remaining.contains(id) && !intended.contains(id)).collect())
+        ids.retain(|id| !intended.contains(id));
+        let (parent, pinned) =
+            (format!("{}/backup-chunks/", self.cluster), self.pinned_ids().await?);
+        let with_chunks = self.store.holding_objects(&parent, &ids).await?;
+        Ok(ids
+            .iter()
+            .filter(|id| with_chunks.contains(id) || pinned.contains(*id))
+            .cloned()
+            .collect())
     }
 
     async fn ids_in(self, folder: &str) -> Result<BTreeSet<String>, Error> {

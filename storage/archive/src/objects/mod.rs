@@ -63,6 +63,15 @@ pub trait Objects {
     /// The objects and folders directly in `folder`, in any order. The root is `""`; an absent folder is empty.
     fn list<'a>(&'a self, folder: &'a str) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>>;
 
+    /// Whether an object is anywhere below `folder`. A listing is no evidence of that: it may name empty directories,
+    /// and in a versioned bucket of MinIO the folders that hold only delete markers.
+    fn holds_object<'a>(
+        &'a self,
+        folder: &'a str,
+    ) -> LocalBoxFuture<'a, Result<bool, ObjectError>> {
+        Box::pin(async move { Ok(!self.list(folder).await?.is_empty()) })
+    }
+
     /// The next objects after the name `after`, in a folder without subfolders: all, or at least the first
     /// [`PAGE_ENTRIES`]. They may be in any order.
     fn list_page<'a>(

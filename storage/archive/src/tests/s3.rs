@@ -13,17 +13,17 @@ fn variables(key_id: &str, more: &[(&str, &str)]) -> Vec<(String, String)> {
 
 /// The headers of the upload of an empty object.
 fn put(server: &TcpListener, bucket: &Bucket) -> String {
-    let (result, headers) = put_answered(server, bucket, "200 OK", "");
+    let (result, headers) = answered(server, bucket.put("a", Vec::new()), "200 OK", "");
     result.map(|()| headers).unwrap()
 }
 
-/// The same with the upload's result, if the server sends this response.
-fn put_answered(
+/// A request's result and headers, if the server sends this response.
+fn answered<T>(
     server: &TcpListener,
-    bucket: &Bucket,
+    request: impl Future<Output = T>,
     status: &str,
     body: &str,
-) -> (Result<(), ObjectError>, String) {
+) -> (T, String) {
     let response = format!(
         "HTTP/1.1 {status}\r\nETag: 1\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
         body.len()
@@ -37,7 +37,7 @@ fn put_answered(
         headers
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    (runtime.block_on(bucket.put("a", Vec::new())), served.join().unwrap())
+    (runtime.block_on(request), served.join().unwrap())
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_bucket_in_another_region_is_no_outage() {
         ("400 Bad Request", "ExpiredToken", true),
     ] {
         let body = format!("<Error><Code>{code}</Code></Error>");
-        let error = put_answered(&server, &bucket, status, &body).0.unwrap_err();
+        let error = answered(&server, bucket.put("a", Vec::new()), status, &body).0.unwrap_err();
         assert_eq!(matches!(error, ObjectError::Unavailable(_)), is_outage, "{error}");
     }
 }
@@ -121,5 +121,39 @@ fn a_folder_is_deleted_in_bulk_or_else_object_by_object() {
         runtime.block_on(archive.store.clear_tree("w")).unwrap();
         let sent = Vec::from_iter(requests.try_iter());
         assert_eq!((sent.len(), sent[1].matches("<Key>p/w/").count()), (expected, 100));
+    }
+}
+
+#[test]
+fn a_404_means_a_missing_object_only_if_the_store_says_so() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));
+    let location = Location { endpoint, ..Location::new("s3://bucket") };
+    let bucket = Bucket::open_with(&location, variables("first", &[])).unwrap();
+    for (body, is_missing) in [
+        ("<Error><Code>NoSuchKey</Code></Error>", true),
+        ("404 page not found", false),
+        ("", false),
+    ] {
+        let read = answered(&server, bucket.get("a"), "404 Not Found", body).0.unwrap_err();
+        assert_eq!(matches!(read, ObjectError::NotFound), is_missing, "{read}");
+        assert_eq!(matches!(read, ObjectError::Unavailable(_)), !is_missing, "{read}");
+        let deleted = answered(&server, bucket.delete("a"), "404 Not Found", body).0;
+        assert_eq!(deleted.is_ok(), is_missing, "{body}");
+    }
+}
+
+#[test]
+fn an_empty_variable_counts_as_unset() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));
+    let location = Location { endpoint, ..Location::new("s3://bucket") };
+    let error = Bucket::open_with(&location, variables("", &[])).unwrap_err();
+    assert!(error.to_string().contains("set AWS_ACCESS_KEY_ID"), "{error}");
+    let (set, key) = (variables("first", &[("AWS_SESSION_TOKEN", "")]), RenewableKey::default());
+    key.renew(&set);
+    for key in [key, RenewableKey::default()] {
+        let sent = put(&server, &Bucket::open_renewable(&location, set.clone(), &key).unwrap());
+        assert!(!sent.contains("security-token"), "{sent}");
     }
 }

@@ -255,9 +255,10 @@ impl Archive {
 impl ClusterFolder<'_> {
     /// The jobs that have a work folder or a pin.
     pub async fn owners(self) -> Result<BTreeSet<Owner>, Error> {
-        let folders = self.store.list(&self.path("work")).await?;
+        let listed = self.store.list(&self.path("work")).await?.into_iter().map(|it| it.name);
+        let folders = self.store.holding_objects(&self.path("work/"), listed).await?;
         let pins = self.pins().await?.into_iter().filter_map(|(_, pin)| Some(pin?.owner));
-        Ok(folders.iter().filter_map(|it| Owner::parse(&it.name)).chain(pins).collect())
+        Ok(folders.iter().filter_map(|it| Owner::parse(it)).chain(pins).collect())
     }
 
     /// A copy of the cluster must neither join nor end its original's jobs (**Rule (fork)**).

@@ -393,12 +393,10 @@ impl Source {
             keys.retain(|key, _| {
                 !others.contains(&key.id) || name == Some(&format!("{:016x}", key.id))
             });
-            for (key, is_remembered) in keys {
+            let found = archive.tables_unless_empty(keys.keys().copied()).await;
+            for ((key, is_remembered), table) in keys.into_iter().zip(found) {
                 let vanished = is_remembered.then_some(Err(Error::UnknownTable(key.id)));
-                let Some(table) = archive.table_unless_empty(key).await.transpose().or(vanished)
-                else {
-                    continue;
-                };
+                let Some(table) = table.transpose().or(vanished) else { continue };
                 match table {
                     Err(
                         error @ (Error::Store { .. } | Error::Newer { .. } | Error::Key { .. }),

@@ -24,6 +24,9 @@ impl Bucket {
     ) -> Result<impl Stream<Item = Result<(String, u64), ObjectError>>, ObjectError> {
         let (folder, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
         let (mut objects, mut folders) = (Vec::new(), vec![parse(folder)?]);
+        if let Some(root) = &self.directory {
+            return Ok(super::walk::files(root, folders[0].as_ref(), name).left_stream());
+        }
         if !name.is_empty() {
             let listed = self.store.list_with_delimiter(folders.first()).await.map_err(failure)?;
             (objects, folders) = (listed.objects, listed.common_prefixes);
@@ -32,7 +35,7 @@ impl Bucket {
         }
         let below = stream::iter(folders).flat_map(|folder| self.store.list(Some(&folder)));
         let all = stream::iter(objects).map(Ok).chain(below).try_filter(|it| ready(it.size > 0));
-        Ok(all.map_ok(|it| (it.location.into(), it.size)).map_err(failure))
+        Ok(all.map_ok(|it| (it.location.into(), it.size)).map_err(failure).right_stream())
     }
 
     /// Reads an object or a part of it, through a short outage. Also returns the object's size and ETag.

@@ -14,7 +14,9 @@ pub struct RenewableKey(Arc<Mutex<Option<Arc<AwsCredential>>>>);
 impl RenewableKey {
     /// Takes the key in these `AWS_*` variables, if they have one. It signs all later requests.
     pub fn renew(&self, variables: &[(String, String)]) {
-        let get = |name: &str| variables.iter().rfind(|it| it.0 == name).map(|it| it.1.clone());
+        let get = |name: &str| {
+            variables.iter().rfind(|it| it.0 == name && !it.1.is_empty()).map(|it| it.1.clone())
+        };
         if let Some((key_id, secret_key)) =
             get("AWS_ACCESS_KEY_ID").zip(get("AWS_SECRET_ACCESS_KEY"))
         {

@@ -3,6 +3,7 @@
 mod foreign;
 mod key;
 mod staging;
+mod walk;
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -23,6 +24,7 @@ pub use key::RenewableKey;
 
 const NO_SYSTEM_CAS: Key = Key::Client(ClientConfigKey::NoSystemCertificates);
 const NO_SUCH_BUCKET: &str = "<Code>NoSuchBucket</Code>";
+const NO_SUCH_KEY: &str = "<Code>NoSuchKey</Code>";
 const INVALID_OBJECT_STATE: &str = "<Code>InvalidObjectState</Code>";
 /// Responses that no retry changes. Other 400s, such as for an expired token or a slow upload, can pass.
 const MISCONFIGURED: [&str; 9] = [
@@ -204,14 +206,19 @@ impl Location {
         Ok(found.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate))
     }
 
-    fn s3(&self, variables: Vec<(String, String)>) -> Result<(AmazonS3Builder, Path), ObjectError> {
+    fn s3(
+        &self,
+        mut variables: Vec<(String, String)>,
+    ) -> Result<(AmazonS3Builder, Path), ObjectError> {
+        // AWS's SDKs take an empty variable for an unset one.
+        variables.retain(|(_, value)| !value.is_empty());
         let rest = self.url.strip_prefix("s3://").unwrap_or_default();
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.is_empty() {
             return Err(self.invalid("use a directory or s3://BUCKET/PREFIX"));
         }
         let mut builder = AmazonS3Builder::new();
-        let get = |name: &str| variables.iter().find(|it| it.0 == name && !it.1.is_empty());
+        let get = |name: &str| variables.iter().find(|it| it.0 == name);
         if let Some((_, file)) = get("AWS_CA_BUNDLE") {
             builder = builder.with_client_options(self.trusting(file)?);
         }
@@ -280,6 +287,9 @@ fn failure(error: object_store::Error) -> ObjectError {
     if text.contains(NO_SUCH_BUCKET) {
         return ObjectError::Configuration("the bucket does not exist; create it first".into());
     }
+    if matches!(error, object_store::Error::InvalidPath { .. }) {
+        return ObjectError::Configuration(format!("rename or move this object: {text}"));
+    }
     if text.contains(INVALID_OBJECT_STATE) {
         return ObjectError::Cold(without_xml(text));
     }
@@ -304,9 +314,14 @@ fn without_xml(text: String) -> String {
     shorten().unwrap_or(text)
 }
 
+/// **Rule (evidence).** Only the store's own word counts: a proxy may respond with 404 while the store restarts.
 fn is_absent(error: &object_store::Error) -> bool {
-    matches!(error, object_store::Error::NotFound { .. })
-        && !error.to_string().contains(NO_SUCH_BUCKET)
+    match error {
+        object_store::Error::NotFound { source, .. } => {
+            source.is::<std::io::Error>() || source.to_string().contains(NO_SUCH_KEY)
+        }
+        _ => false,
+    }
 }
 
 impl Objects for Bucket {
@@ -355,6 +370,18 @@ impl Objects for Bucket {
             let entries = Vec::from_iter(folders.chain(objects).filter_map(entry));
             self.traffic.count(|it| it.lists += entries.len().div_ceil(PAGE_ENTRIES).max(1) as u64);
             Ok(entries)
+        })
+    }
+
+    fn holds_object<'a>(
+        &'a self,
+        folder: &'a str,
+    ) -> LocalBoxFuture<'a, Result<bool, ObjectError>> {
+        Box::pin(async move {
+            self.traffic.count(|it| it.lists += 1);
+            let first = self.store.list(Some(&folder.into())).next().await;
+            let first = first.transpose().map_err(failure)?;
+            self.check_marker().await.map(|()| first.is_some())
         })
     }
 
