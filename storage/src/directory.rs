@@ -705,7 +705,7 @@ pub fn replace_file(
     bytes: &[u8],
 ) -> Result<(), DirectoryError> {
     let new = path.join(temporary);
-    let mut file = File::create(&new).map_err(at(&new))?;
+    let mut file = create_private(&new).map_err(at(&new))?;
     let needed_bytes = bytes.len() as u64;
     file.write_all(bytes)
         .and_then(|()| file.sync_all())
@@ -740,8 +740,15 @@ fn refuse_foreign_files(path: &Path, allows_shards: bool) -> Result<(), Director
     Ok(())
 }
 
+/// Data files hold items and secrets, so other users get no access, whatever the umask.
+const FILE_MODE: u32 = 0o660;
+
+fn create_private(path: &Path) -> std::io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)
+}
+
 fn direct(options: &mut OpenOptions, path: &Path) -> Result<File, DirectoryError> {
-    options.custom_flags(portable::open_flags()).open(path).map_err(|source| {
+    options.mode(FILE_MODE).custom_flags(portable::open_flags()).open(path).map_err(|source| {
         match source.raw_os_error() {
             Some(libc::EINVAL) => DirectoryError::NoDirectIo { path: path.to_owned() },
             Some(libc::ENOSPC) => full_or_io(path, 0, source),

@@ -47,7 +47,7 @@ class Table:
         self.items = {it: key(it) | {"version": {"N": "0"}} for it in range(items)}
         self.shards, self.listings, self.version, self.retention = {}, deque(maxlen=10), 0, DAY
         self.counts, self.signers, self.reverted, self.connections = Counter(), set(), [], 0
-        self.ttl, self.before = None, lambda operation, request: None
+        self.ttl, self.ttl_changed_at, self.before = None, 0, lambda operation, request: None
         arn = f"arn:aws:dynamodb:eu-west-1:{account}:table/{NAME}"
         self.description = {
             "TableName": NAME,
@@ -139,7 +139,14 @@ class Table:
     def DescribeTimeToLive(self, _):
         return {"TimeToLiveDescription": {"TimeToLiveStatus": "ENABLED" if self.ttl else "DISABLED", "AttributeName": self.ttl}}
 
+    def UpdateTable(self, request):
+        self.description["DeletionProtectionEnabled"] = request["DeletionProtectionEnabled"]
+        return {}
+
     def UpdateTimeToLive(self, request):
+        if self.now() < self.ttl_changed_at + 3600:
+            return "Validation"
+        self.ttl_changed_at = self.now()
         self.ttl = request["TimeToLiveSpecification"]["AttributeName"]
         return {}
 

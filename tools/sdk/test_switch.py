@@ -45,6 +45,14 @@ class Switch(unittest.TestCase):
                 self.run_seed(seed)
             self.doCleanups()
 
+    def test_the_way_back_ends_within_an_hour_of_disabling_the_targets_ttl(self):
+        self.prepare(items=5)
+        self.source.ttl, self.source.description["DeletionProtectionEnabled"] = "expires", True
+        self.target.ttl_changed_at = self.target.now()
+        self.synchronize()
+        self.assertIn("warning: TTL is not enabled", self.finish())
+        self.assertTrue(self.target.description["DeletionProtectionEnabled"])
+
     def run_seed(self, seed):
         dice, partitions = random.Random(seed), 200 if IS_SOAK and seed % 10 == 0 else 8
         self.prepare(seed=seed, items=300, partitions=partitions, generations=1 + 200 // partitions)

@@ -379,7 +379,7 @@ pub(super) fn remove_if_there(path: &Path) -> Result<(), DirectoryError> {
 }
 
 fn write_new(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
-    let written = File::create(path).and_then(|mut file| {
+    let written = super::create_private(path).and_then(|mut file| {
         io::Write::write_all(&mut file, bytes)?;
         file.sync_all()
     });

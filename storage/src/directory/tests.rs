@@ -70,6 +70,15 @@ fn a_lower_shard_count_deletes_nothing_until_the_cluster_has_recorded_it() {
 }
 
 #[test]
+fn other_users_cannot_read_a_new_directorys_files() {
+    let Some(dir) = scratch() else { return };
+    drop(open(dir.path()).unwrap());
+    for name in ["shard-0/log", "shard-1/pages", "node.toml"] {
+        assert_eq!(fs::metadata(dir.path().join(name)).unwrap().mode() & 0o007, 0, "{name}");
+    }
+}
+
+#[test]
 fn a_new_directory_has_prewritten_logs_and_keeps_its_identity() {
     let Some(dir) = scratch() else { return };
     let mut last = None;

@@ -275,6 +275,8 @@ pub(crate) fn client(ca_bundle: Option<String>) -> Result<Client> {
     }
     let builder = Client::builder().tls_certs_only(roots).http1_only();
     let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT);
+    // By default, the kernel ends a connection whose server reads nothing for 30 s, whatever the request's timeout.
+    let builder = builder.tcp_user_timeout(None);
     builder.redirect(redirect::Policy::none()).build().map_err(|it| usage(cause(&it)))
 }
 
@@ -306,5 +308,25 @@ mod tests {
         }
         assert_eq!(of("dynamodb.internal.example.com"), None);
         assert!(["localhost:8000", "http://a:b@c"].iter().all(|it| parse_url(it).is_err()));
+    }
+
+    #[tokio::test]
+    #[cfg_attr(quick, ignore = "slow")]
+    async fn a_large_request_waits_for_a_busy_server_until_its_own_timeout() {
+        use std::io::{Read as _, Write as _};
+
+        const BYTES: usize = 6 << 20;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            // Longer than reqwest's default for `TCP_USER_TIMEOUT`.
+            std::thread::sleep(Duration::from_secs(35));
+            let (mut socket, _) = listener.accept().unwrap();
+            socket.read_exact(&mut vec![0; BYTES]).unwrap();
+            socket.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
+            let _ = socket.read_to_end(&mut Vec::new());
+        });
+        let request = client(None).unwrap().post(url).timeout(Duration::from_secs(120));
+        assert_eq!(request.body(vec![b' '; BYTES]).send().await.unwrap().status(), 200);
     }
 }

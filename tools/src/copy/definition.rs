@@ -260,14 +260,28 @@ pub(super) async fn finish(
     if let Some(view) = view.filter(|_| stream_view(&now).is_none()) {
         enable_stream(target, view).await?;
     }
-    if let (Some(name), None) = (ttl_attribute(source).await?, ttl_attribute(target).await?) {
-        let ttl = json!({ "Enabled": true, "AttributeName": name });
-        target.ask("UpdateTimeToLive", json!({ "TimeToLiveSpecification": ttl })).await?;
-        console::note(&format!("enabled TTL by {name} on {target}"));
-    }
     if is_protected && now[PROTECTION] != true {
         target.ask("UpdateTable", json!({ PROTECTION: true })).await?;
         console::note(&format!("enabled deletion protection on {target}"));
+    }
+    if let (Some(name), None) = (ttl_attribute(source).await?, ttl_attribute(target).await?) {
+        enable_ttl(target, &name).await?;
+    }
+    Ok(())
+}
+
+/// DynamoDB rejects a second change of TTL within an hour. That must not delay a switch, because items only expire later.
+async fn enable_ttl(table: &Table<'_>, name: &str) -> Result<()> {
+    let ttl = json!({ "Enabled": true, "AttributeName": name });
+    let request = json!({ "TableName": table.name, "TimeToLiveSpecification": ttl });
+    match table.endpoint.ask("UpdateTimeToLive", &request).await {
+        Ok(_) => console::note(&format!("enabled TTL by {name} on {table}")),
+        Err(error) if error.kind == "Validation" => console::note(&format!(
+            "warning: TTL is not enabled on {table} ({}); DynamoDB allows one change an hour, so enable it by {name} \
+             yourself later",
+            error.message
+        )),
+        Err(error) => return Err(error.into()),
     }
     Ok(())
 }

@@ -11,13 +11,11 @@ use forebay_server::exit::Failure;
 use super::cluster::{self, Found};
 use super::{Args, local};
 
-const NAMES: [&str; 10] = [
-    "port",
+/// Local's flags with a value, and those without.
+const OPTIONS: [&str; 4] = ["port", "dbPath", "cors", "jar"];
+const SWITCHES: [&str; 6] = [
     "inMemory",
-    "dbPath",
     "sharedDb",
-    "cors",
-    "jar",
     "delayTransientStatuses",
     "optimizeDbBeforeStartup",
     "disableTelemetry",
@@ -36,14 +34,23 @@ pub(super) struct LocalFlags {
     db_path: Option<PathBuf>,
     #[arg(long = "sharedDb", hide = true)]
     shares_db: bool,
-    #[arg(long, hide = true, value_delimiter = ',')]
-    cors: Vec<Origin>,
+    #[arg(long, hide = true, value_delimiter = ',', value_parser = origins)]
+    cors: Vec<Vec<Origin>>,
     /// The command of Local's container image begins with `-jar DynamoDBLocal.jar`.
     #[arg(long, hide = true)]
     jar: Option<PathBuf>,
     #[arg(long = "disableTelemetry", hide = true, action = clap::ArgAction::Count)]
     #[arg(aliases = ["delayTransientStatuses", "optimizeDbBeforeStartup"])]
     without_effect: u8,
+}
+
+/// Local accepts a host without a scheme.
+fn origins(text: &str) -> Result<Vec<Origin>, String> {
+    let with_schemes = |error| {
+        let both = ["http", "https"].iter().map(|scheme| format!("{scheme}://{text}").parse());
+        both.collect::<Result<_, _>>().map_err(|_: String| error)
+    };
+    text.parse().map(|origin| vec![origin]).or_else(with_schemes)
 }
 
 /// If the process's arguments run `dev`, gives Local's flags the second dash that clap needs, and drops Java's options.
@@ -55,10 +62,20 @@ pub(crate) fn translate_local_flags(arguments: impl Iterator<Item = OsString>) -
     if words.iter().any(|it| it == "-version") {
         return vec![words.remove(0), "--version".into()];
     }
+    let mut follows_switch = false;
     words.retain_mut(|word| {
+        let is_switch = SWITCHES
+            .iter()
+            .any(|name| word.to_str().and_then(|it| it.strip_prefix('-')) == Some(name));
+        // Local ignores a value after a switch, even `false`.
+        if std::mem::replace(&mut follows_switch, is_switch) && (word == "true" || word == "false")
+        {
+            return false;
+        }
         let Some(flag) = word.to_str().and_then(|it| it.strip_prefix('-')) else { return true };
         let is_of_java = flag.starts_with(['D', 'X']);
-        if NAMES.contains(&flag.split_once('=').map_or(flag, |(name, _)| name)) {
+        let name = flag.split_once('=').map_or(flag, |(name, _)| name);
+        if OPTIONS.contains(&name) || SWITCHES.contains(&name) {
             *word = format!("--{flag}").into();
         }
         !is_of_java
@@ -76,7 +93,7 @@ impl Args {
         self.like_dynamodb_local = true;
         self.shared_db |= flags.shares_db;
         self.ephemeral |= flags.in_memory;
-        self.allow_origin.extend(flags.cors);
+        self.allow_origin.extend(flags.cors.into_iter().flatten());
         if let Some(path) = flags.db_path {
             // Local shares that directory with other files, and is often given the working directory.
             self.data = path.join("forebay-data");
@@ -124,6 +141,11 @@ mod tests {
             (
                 "-inMemory -disableTelemetry -delayTransientStatuses -port=9",
                 "--ephemeral --dynamodb 127.0.0.1:9",
+            ),
+            (
+                "-inMemory -sharedDb true -inMemory -port 9 -port 9 -cors localhost:3000",
+                "--ephemeral --shared-db --dynamodb 127.0.0.1:9 --allow-origin http://localhost:3000 \
+                 --allow-origin https://localhost:3000",
             ),
         ] {
             assert_eq!(parsed(of_local).unwrap(), parsed(&format!("{implied} {of_dev}")).unwrap());

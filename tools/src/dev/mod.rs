@@ -80,7 +80,7 @@ const LOCAL_HASH_SEED: [u8; 16] = *b"forebay-dev-seed";
 
 /// Run a development cluster in one process, without configuration
 #[derive(Clone, Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args_override_self = true)]
 pub(crate) struct Args {
     /// The data directory; created if it does not exist
     #[arg(long, value_name = "DIR", default_value = "./forebay-data")]

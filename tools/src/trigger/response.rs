@@ -45,9 +45,15 @@ pub(super) fn fault_in(status: u16, body: &str, batch: &[Pending]) -> Option<Fau
         200..300 => fault_in_body(body, batch),
         // A wrong URL or an outage must not move the whole stream to the failure table.
         300..=399 | 401 | 403..=405 | 407 | 429 | 501 | 503 => Some(Fault::Unavailable),
+        502 if reports_crash(body) => Some(Fault::Batch),
         502 | 504 => Some(Fault::NoResponse),
         _ => Some(Fault::Batch),
     }
+}
+
+/// Lambda's emulator reports a crashed runtime with status 502. Unlike a proxy, it adds Lambda's error object.
+fn reports_crash(body: &str) -> bool {
+    serde_json::from_str::<Report>(body).is_ok_and(|report| report.error_type.is_string())
 }
 
 fn fault_in_body(body: &str, batch: &[Pending]) -> Option<Fault> {
@@ -159,6 +165,16 @@ mod tests {
             "\u{1f}\u{fffd}\u{8}",
         ] {
             assert_eq!(fault(200, body), Some(Fault::Batch), "{body}");
+        }
+    }
+
+    #[test]
+    fn status_502_blames_the_batch_only_with_the_emulators_report_of_a_crash() {
+        let crash =
+            r#"{"errorType":"Runtime.ExitError","errorMessage":"Runtime exited with error"}"#;
+        assert_eq!(fault(502, crash), Some(Fault::Batch));
+        for of_proxy in ["", "<html>Bad Gateway</html>", r#"{"errorMessage":"no upstream"}"#] {
+            assert_eq!(fault(502, of_proxy), Some(Fault::NoResponse), "{of_proxy}");
         }
     }
 }

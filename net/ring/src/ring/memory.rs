@@ -67,11 +67,22 @@ fn bounded(mut memory: Memory, groups: &str, root: &Path, limit: &str) -> Memory
                 memory.total_bytes = max_bytes;
                 memory.is_grouped = true;
             }
-            let left = max_bytes.saturating_sub(read(used).unwrap_or(0));
+            let used_bytes = read(used).unwrap_or(0).saturating_sub(page_cache_bytes(group));
+            let left = max_bytes.saturating_sub(used_bytes);
             memory.available_bytes = memory.available_bytes.min(left);
         }
     }
     memory
+}
+
+/// What the kernel reclaims from a group before it kills a process. Version 1 prefixes the sums over the group's subtree.
+fn page_cache_bytes(group: &Path) -> u64 {
+    let stat = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
+    let bytes = |name: &str| {
+        stat.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
+    };
+    let lists = ["active_file", "inactive_file"].into_iter();
+    lists.filter_map(|list| bytes(&format!("total_{list}")).or_else(|| bytes(list))).sum()
 }
 
 #[cfg(test)]
@@ -93,5 +104,10 @@ mod tests {
         let found = bounded(machine, "1:cpu:/x\n0::/system/forebay\n", root.path(), "memory.max");
         let expected = Memory { total_bytes: 4 << 20, available_bytes: 3 << 20, is_grouped: true };
         assert_eq!(found, expected);
+        // The kernel reclaims a group's page cache before it kills, but not its files in memory.
+        let stat = "file 1048576\nshmem 262144\ninactive_file 524288\nactive_file 262144\n";
+        fs::write(root.path().join("system/memory.stat"), stat).unwrap();
+        let found = bounded(machine, "0::/system/forebay\n", root.path(), "memory.max");
+        assert_eq!(found.available_bytes, (4 << 20) - 262_144);
     }
 }

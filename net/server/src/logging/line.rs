@@ -4,7 +4,7 @@
 //! |---|---|
 //! | JSON | `{"time":"…","level":"warn","node":"10.0.0.1:4700","shard":0,"group":7,"message":"shard 0: page 3 …"}` |
 //!
-//! The text format omits a field that the message already contains.
+//! The text format omits a field that the message already contains, and escapes control characters.
 
 use std::fmt::{self, Write};
 
@@ -128,8 +128,19 @@ fn text(time: &str, level: Level, mut fields: Fields, words: &str) -> String {
             let _ = write!(line, " {name}={value}");
         }
     }
-    line.push('\n');
-    line
+    escaped(&line) + "\n"
+}
+
+/// A message may quote a user's text, which must neither begin a line of its own nor control a terminal.
+fn escaped(line: &str) -> String {
+    let mut escaped = String::with_capacity(line.len() + 1);
+    for letter in line.chars() {
+        match letter.is_control() {
+            true => escaped.extend(letter.escape_default()),
+            false => escaped.push(letter),
+        }
+    }
+    escaped
 }
 
 fn plain(value: &Value) -> String {
@@ -183,7 +194,10 @@ mod tests {
         let line = said(Format::Text, speak);
         let (time, rest) = line.split_once(' ').unwrap();
         assert!(time.starts_with("20") && time.ends_with('Z'), "{time}");
-        assert_eq!(rest, " WARN h:1 forebay: shard 2: a page of group 7 is \"damaged\"\n page=3\n");
+        assert_eq!(
+            rest,
+            " WARN h:1 forebay: shard 2: a page of group 7 is \"damaged\"\\n page=3\n"
+        );
     }
 
     #[test]
@@ -196,5 +210,13 @@ mod tests {
         assert_eq!(object["level"], "warn");
         assert_eq!(object["message"], "shard 2: a page of group 7 is \"damaged\"\n");
         assert!(line.starts_with("{\"time\":\"20"), "{line}");
+    }
+
+    #[test]
+    fn a_users_text_cannot_forge_a_line_or_control_a_terminal() {
+        let text = "é\u{1b}[31m\r\n2027-01-01T00:00:00Z ERROR forged";
+        let line = said(Format::Text, || tracing::warn!(name = text, "the file {text} is odd"));
+        assert_eq!(line.matches(char::is_control).count(), 1, "{line}");
+        assert!(line.contains(r"é\u{1b}[31m\r\n2027"), "{line}");
     }
 }

@@ -276,6 +276,12 @@ impl Transfers {
     pub(super) async fn store_end(&self, mut transfer: Transfer) -> Result<()> {
         let (name, Transfer { id, table, outcome, .. }) = (self.direction.name(), &transfer);
         match &outcome.failure {
+            // The reason may quote an item.
+            Some((code, _)) if self.direction == Direction::Import => {
+                tracing::warn!(
+                    "{name} {id} of table {table} failed with {code}; DescribeImport has the reason"
+                );
+            }
             Some((_, why)) => tracing::warn!("{name} {id} of table {table} failed: {why}"),
             None => tracing::info!(
                 "{name} {id} of table {table} is complete: {}",

@@ -200,6 +200,18 @@ fn after_quoted_cell(start: &str) -> Option<u8> {
 }
 
 fn no_header(input: &Input, schema: &KeySchema, start: &str) -> Failure {
+    let is_comment =
+        |line: &&str| line.is_empty() || line.starts_with('#') || line.starts_with("//");
+    if start
+        .lines()
+        .map(str::trim)
+        .find(|line| !is_comment(line))
+        .is_some_and(|it| it.starts_with('{'))
+    {
+        let advice =
+            "it looks like JSON, which has no comments; remove the lines before the first item";
+        return Failure::new(Exit::Usage, format!("{}: {advice}", input.name));
+    }
     let names: Vec<&str> = key_attributes(schema).map(|key| &*key.name).collect();
     let first = start.split(['\r', '\n']).map(str::trim).find(|line| !line.is_empty());
     let message = format!(

@@ -81,6 +81,7 @@ fn a_broken_or_ambiguous_row_is_rejected_with_its_line() {
     let (typed, comma) = ("--types n:N", "--types n:N --decimal-comma");
     for (file, options, expected) in [
         ("name,n\na,1\n", "", "the table's key, id; it begins with: name,n"),
+        ("// users\n{\"id\":\"a\"}\n", "", "JSON, which has no comments"),
         ("id_user,n\na_1,1\n", "", "no header"),
         ("PK\u{3}\u{4}rest", "", "save it as CSV"),
         ("id,n\na,\"x\nb,y\n", "", "line 2: the quote that opens on line 2 is never closed"),
