@@ -293,6 +293,8 @@ bugs! {
         KeepRunAfterFork,
         /// A deleted table's partitions are dropped although the archive lacks their last writes.
         DropUnarchived,
+        /// A deleted table keeps its name until all its shards have confirmed the drop.
+        DeletionAwaitsAll,
         /// A leader that has restarted takes writes for a retired table.
         ForgetRetirement,
         /// The table of homes is dropped while it has unfinished commits.

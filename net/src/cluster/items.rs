@@ -3,7 +3,7 @@
 //! | partition key | sort key | item |
 //! |---|---|---|
 //! | the table's name | | a [`TableRecord`] |
-//! | its [`retired_name`] | | the same, of a deleted table that waits for the archive. Since version 13 |
+//! | its [`retired_name`] | | the same, of a deleted table that waits for the archive or for an absent node. Since version 13 |
 //! | `/partitions/` and the table's id, 16 hex digits | lowest hash, group, big-endian | `record`: a [`PartitionRecord`] |
 //! | `/nodes` | | `json`: the [list of nodes](Topology) |
 //! | `/drains` | | `json`: the ids of nodes that are being drained. Since cluster version 6 |

@@ -140,7 +140,7 @@ pub(crate) enum Chosen {
     Opened(TableId),
     /// It is DELETING.
     Deleting(TableId),
-    /// Its name is free, although its partitions wait for the archive.
+    /// Its name is free, although its partitions wait for the archive, or for an absent shard to drop them.
     Retired(TableId),
     /// It is gone.
     Deleted(TableId),

@@ -3,6 +3,7 @@
 
 mod archive;
 mod audit;
+mod deletions;
 mod drains;
 mod encryption;
 mod features;
@@ -356,22 +357,6 @@ fn a_table_is_active_with_majorities_and_founded_with_all() {
     world.check();
     world.lead_anew();
     assert!(world.state.changes.unfounded.is_empty(), "nobody is asked again");
-}
-
-#[test]
-fn a_deletion_is_answered_when_one_node_is_left_and_ends_when_it_is_back() {
-    let mut world = World::new(ClusterVersion::NEWEST);
-    let table = world.create("table", 10);
-    world.settle();
-    world.answers.clear();
-    world.away.extend([peer_of(1, ShardId(0)), peer_of(1, ShardId(1))]);
-    world.state.delete(table);
-    (0..50).for_each(|_| world.turn());
-    assert_eq!(world.answers.len(), 1);
-    assert!(world.state.catalog.named("table").is_some(), "the name is not free yet");
-    world.away.clear();
-    world.settle();
-    assert!(world.items.is_empty() && world.groups.is_empty());
 }
 
 #[test]

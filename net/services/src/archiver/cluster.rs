@@ -174,7 +174,11 @@ impl Shards {
     /// The table's current definition, also while its deletion waits for the archive. None once it is gone.
     pub async fn table(&self, name: &str, id: TableId) -> Result<Option<Definition>, ClusterError> {
         match self.table_named(name, id).await? {
-            None => self.table_named(&retired_name(id.0), id).await,
+            None => {
+                let retired = self.table_named(&retired_name(id.0), id).await?;
+                // A dropped table's record stays for as long as one of its nodes is absent.
+                Ok(retired.filter(|it| !it.settings.history.is_drained))
+            }
             found => Ok(found),
         }
     }

@@ -34,7 +34,7 @@ impl Catalog {
     }
 
     pub(crate) fn restoring_tables(&self) -> impl Iterator<Item = TableId> {
-        self.closed.iter().copied().filter(|id| self.is_restoring(*id))
+        self.closed.iter().copied().filter(|id| self.is_restoring(*id) && !self.is_retired(*id))
     }
 
     /// None unless the table is ACTIVE.

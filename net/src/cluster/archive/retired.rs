@@ -7,7 +7,8 @@
 //!
 //! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only their feeds. A lost quorum or
 //! the end of archiving drops it without a flush, and so do full disks on the majority of a partition's replicas,
-//! unless a backup or an export still needs it.
+//! unless a backup or an export still needs it. A table that is being dropped is retired too, while its
+//! [last holders](crate::cluster::tables::changes) have yet to confirm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +80,7 @@ impl SystemState {
     /// Drops a DELETING table's partitions, once neither the archive nor transactions need them.
     pub(crate) fn drop_after_flush(&mut self, id: TableId, now: Nanos) {
         if self.catalog.settings(id).is_some_and(|it| it.history.is_drained) {
-            return self.changes.begin_dropping(&mut self.context, &mut self.catalog, id, now);
+            return self.begin_dropping(id, now);
         }
         if self.catalog.is_replaced_home(id) {
             self.lingering.home_drain = Some(HomeDrain::new(id, now));
@@ -87,7 +88,7 @@ impl SystemState {
         }
         if !(self.archiving.is_on() && self.catalog.settings(id).is_some_and(|it| it.is_archived()))
         {
-            return self.changes.begin_dropping(&mut self.context, &mut self.catalog, id, now);
+            return self.begin_dropping(id, now);
         }
         let due_at = if self.catalog.is_retired(id) { now } else { now + FLUSH_WAIT_NANOS };
         self.lingering
@@ -105,7 +106,7 @@ impl SystemState {
     pub(crate) fn drop_drained(&mut self, id: TableId, now: Nanos) {
         let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
         let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
-            return self.changes.begin_dropping(&mut self.context, &mut self.catalog, id, now);
+            return self.begin_dropping(id, now);
         };
         table.settings.history.is_drained = true;
         let record = table.record.clone();
@@ -186,13 +187,18 @@ impl SystemState {
         if open.len() > usize::from(nodes.len() > 1) {
             return;
         }
-        let record = table.record.clone();
         tracing::warn!(
             "table {} is deleted, but keeps its disk space until the archive has its last writes; to give them up, \
              delete the table {}",
-            record.name,
+            table.record.name,
             retired_name(id.0)
         );
+        self.retire(id);
+    }
+
+    /// Moves a deleted table's item to its [`retired_name`], which frees its own.
+    pub(crate) fn retire(&mut self, id: TableId) {
+        let Some(record) = self.catalog.table(id).cloned() else { return };
         self.catalog.retire(id);
         self.write_table(&record, None);
         self.context.free_name(id, &record.name, Chosen::Retired(id));

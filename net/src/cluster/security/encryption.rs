@@ -1,6 +1,7 @@
 //! Which cluster key is active, and whether all drives are encrypted. Both are stored with the access keys.
 //!
 //! A key becomes active when it is the last in every node's key file, so no node writes what another cannot read.
+//! One node of three or more may be silent instead. If it returns without the key, it serves items but uploads nothing.
 //! Secrets are wrapped as their items are written, and unwrapped as they are loaded. A leader that lacks the key keeps
 //! them wrapped: it can list and remove them, but neither send nor add any. It transfers its leadership if it can.
 
@@ -25,6 +26,9 @@ const KEY_MISSING: &str = "the system group's leader lacks the cluster key of th
 /// The commands repeat a request after these last words.
 const KEY_NOT_ACTIVE: &str = "no cluster key is active until all nodes run with the same key file (see `forebay admin \
                               encryption`); try again";
+
+/// How long an activation waits for the only node without a report. A new leader has no reports yet.
+const SILENCE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 
 /// What a node has read at its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,6 +88,8 @@ pub(crate) struct Credentials {
     pub(crate) node: NodeEncryption,
     /// Why no key could be activated at this revision of the access keys.
     failure: Option<(u64, String)>,
+    /// Since when all nodes but a silent one have reported this leader's key as their last.
+    one_silent_since: Option<Nanos>,
 }
 
 impl Credentials {
@@ -154,7 +160,7 @@ impl Credentials {
         EncryptionState { key: cluster_key, drives_encrypted, problem }
     }
 
-    /// Stores what follows from the nodes' reports. A node without a recent report keeps both values as they are.
+    /// Stores what follows from the nodes' reports. A node without a recent report keeps the drives' state as it is.
     pub(crate) fn settle_encryption(
         &mut self,
         context: &mut Context,
@@ -171,8 +177,12 @@ impl Credentials {
         let stored = &self.access_keys;
         let drives_encrypted =
             reports.iter().all(|it| it.map_or(stored.drives_encrypted, |it| it.drives_encrypted));
-        let is_agreed =
-            reports.iter().all(|it| it.is_some_and(|it| it.keys.last() == own.keys.last()));
+        let is_same = reports.iter().flatten().all(|it| it.keys.last() == own.keys.last());
+        let silent = reports.iter().filter(|it| it.is_none()).count();
+        let lacks_one = is_same && silent == 1 && context.nodes().count() > 2;
+        self.one_silent_since = lacks_one.then(|| self.one_silent_since.unwrap_or(now));
+        let is_agreed = is_same && silent == 0
+            || self.one_silent_since.is_some_and(|at| now.since(at) >= SILENCE_NANOS);
         let key =
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());

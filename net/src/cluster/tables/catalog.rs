@@ -423,6 +423,11 @@ impl Catalog {
         self.retired.contains(&id)
     }
 
+    /// Whether the table is in the catalog, and not only as a reminder for absent shards to drop it.
+    pub(crate) fn exists(&self, id: TableId) -> bool {
+        self.settings(id).is_some_and(|it| !(it.history.is_drained && self.is_retired(id)))
+    }
+
     /// The table of any status whose [`retired_name`] this is.
     pub(crate) fn with_retired_name(&self, name: &str) -> Option<&TableRecord> {
         let id = u64::from_str_radix(name.rsplit('.').next()?, 16).ok()?;

@@ -2,21 +2,27 @@
 //!
 //! ```text
 //!   create ─► its partitions, some a turn ─► the table, CREATING ─► found ─► … made ─► ACTIVE ─► answer
-//!   delete ─► the table, DELETING ─► drop ─► … gone ─► answer ─► no table ─► its partitions, some a turn
+//!   delete ─► the table, DELETING ─► drop ─► … no quorum ─► retired ─► answer ─► … all gone ─► no table
 //! ```
 //!
 //! A large table's partitions are created (*founded*) in *parts*, a few at a time. Orders to other nodes can be
 //! lost, so they are repeated until all shards have responded. A table is active when a majority of each group's
-//! initial members exist. A deletion is acknowledged when no group can have a quorum any more, and the name is free
-//! when all members are gone.
+//! initial members exist.
+//!
+//! **Rule (no wait for a minority).** A deleted table is [retired](crate::cluster::archive::retired), which frees its
+//! name, once none of its groups can have a quorum. Its record stays until all holders have confirmed the drop,
+//! because the record makes every later leader repeat the order to a node that was absent.
 //!
 //! A shard that has lost its WAL may have to decline its members. If a group can then have no majority, the creation is
 //! cancelled: the table is deleted, and the client is told to create it again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 
 use forebay_core::ids::{GroupId, Slot, TableId};
-use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::Member;
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
@@ -25,12 +31,14 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::tables::catalog::{Catalog, Table};
 use crate::cluster::tables::creations::Creation;
-use crate::cluster::{Answer, Chosen, Context, Order, SLICE, SystemState, Write};
+use crate::cluster::{Answer, Chosen, Context, Order, SLICE, SystemState, Write, node_of};
 
 /// The partitions in one order to a shard, if they have items of their own.
 const PART: usize = 16;
 /// Parts of a table that shards are working on at a time.
 const PARTS_AT_ONCE: usize = 16;
+/// The groups of a deleted table that are checked for a quorum in one turn.
+const CHECKED_AT_ONCE: usize = 256;
 /// An unanswered order is repeated after this long. Once its groups have majorities, the interval doubles.
 const AGAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
@@ -57,7 +65,7 @@ struct Part {
     declined: Vec<Peer>,
     /// When all founders were last asked.
     asked_at: Nanos,
-    /// Each group has a majority of its founders.
+    /// Each group has a majority of its founders. In a deletion, no group has a quorum.
     enough: bool,
     pause_nanos: u64,
     again_at: Nanos,
@@ -71,7 +79,7 @@ pub(crate) struct Change {
     dropping: bool,
     /// The deletion ends a creation.
     is_cancelled: bool,
-    /// The first partition for which no order was sent yet.
+    /// The first partition for which no order was sent yet. In a deletion, the first that may still have a quorum.
     next: usize,
     parts: BTreeMap<GroupId, Part>,
     /// The number of parts with a group that has no majority yet.
@@ -102,6 +110,10 @@ pub(crate) struct Changes {
     due: BTreeSet<Due>,
     /// Active tables whose groups may still lack some of their initial members.
     pub(crate) unfounded: VecDeque<TableId>,
+    /// The deleted tables without a quorum that each shard has yet to drop. The shard gets one order for each interval
+    /// and each confirmation, so a long absence costs the same however many tables are deleted meanwhile.
+    undropped: BTreeMap<Peer, BTreeSet<TableId>>,
+    remind_at: Nanos,
     answers: Vec<Answer>,
 }
 
@@ -111,12 +123,14 @@ impl Changes {
     }
 
     pub(crate) fn wake_at(&self) -> Option<Nanos> {
-        self.due.first().map(|due| due.at)
+        let reminds = (!self.undropped.is_empty()).then_some(self.remind_at);
+        self.due.first().map(|due| due.at).into_iter().chain(reminds).min()
     }
 
     /// Frees one slice. Returns true while more may remain.
     pub(crate) fn shed(&mut self) -> bool {
-        (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
+        self.undropped.pop_last().is_some()
+            | (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
     }
 
     /// Sends a part's order to the shards that have not confirmed it.
@@ -170,53 +184,29 @@ impl Changes {
         }
     }
 
-    /// Has all shards drop their members of a table's groups.
-    pub(crate) fn begin_dropping(
-        &mut self,
-        context: &mut Context,
-        catalog: &mut Catalog,
-        id: TableId,
-        now: Nanos,
-    ) {
-        let Some(table) = catalog.get(id) else { return };
-        // Where a node is gone, its data went with it.
-        let waits_for = table.partitions.holders().filter(|peer| !context.is_gone(*peer)).collect();
-        let Some(change) = self.by_table.get_mut(&id).filter(|change| change.dropping) else {
+    /// Notes that the shard has dropped the table. If that order was a repeated one, sends the shard's next.
+    fn note_dropped(&mut self, context: &mut Context, id: TableId, from: Peer) {
+        let Some(tables) = self.undropped.get_mut(&from) else { return };
+        if !tables.remove(&id) {
             return;
-        };
-        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
-        let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
-        change.parts.insert(GroupId::SYSTEM, part);
-        self.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
-        self.order(context, catalog, id, GroupId::SYSTEM);
-        self.end_dropping(context, catalog, id);
+        }
+        let next = tables.range((Bound::Excluded(id), Bound::Unbounded)).next();
+        context.orders.extend(next.map(|table| Order::Drop { to: from, table: *table }));
+        if tables.is_empty() {
+            self.undropped.remove(&from);
+        }
     }
+}
 
-    fn end_dropping(&mut self, context: &mut Context, catalog: &mut Catalog, id: TableId) {
-        let (Some(change), Some(table)) = (self.by_table.get_mut(&id), catalog.get(id)) else {
-            return;
-        };
-        let Some(part) = change.parts.get(&GroupId::SYSTEM) else { return };
-        let node = |peer: Peer| peer.0 / SHARDS_PER_NODE;
-        if let Some(last) = part.waits_for.first().copied() {
-            // A group has at most one vote on a node: alone it is no quorum.
-            let others = table.partitions.holders().any(|peer| node(peer) != node(last));
-            // The client of a cancelled creation needs the name to be free.
-            if others
-                && !change.is_cancelled
-                && part.waits_for.iter().all(|peer| node(*peer) == node(last))
-            {
-                self.answer(context, catalog, id);
-            }
-            return;
-        }
-        self.due.remove(&Due { at: part.again_at, table: id, part: GroupId::SYSTEM });
-        if !std::mem::replace(&mut change.finished, true) {
-            context.free_name(id, &catalog.name_of(&table.record), Chosen::Deleted(id));
-            // Nothing is written to the item any more.
-            catalog.inline.remove(id);
-        }
-    }
+/// Whether the group may choose an entry with only the members on these sorted shards. The record may lack the latest
+/// membership change, after which any two members can be a quorum.
+fn may_have_quorum(record: &PartitionRecord, shards: &[Peer]) -> bool {
+    let configuration = &record.members.configuration;
+    let remains = |member: &Member| shards.binary_search(&member.peer).is_ok();
+    let mut nodes =
+        configuration.members().iter().filter(|it| remains(it)).map(|it| node_of(it.peer));
+    let first = nodes.next();
+    nodes.any(|node| Some(node) != first) || configuration.quorum_value(remains)
 }
 
 /// The shards that the group begins on.
@@ -287,6 +277,104 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
+    /// Has all shards drop their members of a table's groups.
+    pub(crate) fn begin_dropping(&mut self, id: TableId, now: Nanos) {
+        let Some(table) = self.catalog.get(id) else { return };
+        // Where a node is gone, its data went with it.
+        let waits_for =
+            table.partitions.holders().filter(|it| !self.context.is_gone(*it)).collect();
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| it.dropping) else {
+            return;
+        };
+        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
+        let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
+        change.parts.insert(GroupId::SYSTEM, part);
+        self.changes.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
+        self.changes.order(&mut self.context, &self.catalog, id, GroupId::SYSTEM);
+        self.advance_drop(id);
+    }
+
+    /// Frees the table's name once none of its groups has a quorum, and removes its record once no member is left.
+    fn advance_drop(&mut self, id: TableId) {
+        let changes = &mut self.changes;
+        let (Some(change), Some(table)) = (changes.by_table.get_mut(&id), self.catalog.get(id))
+        else {
+            return;
+        };
+        let Some(part) = change.parts.get_mut(&GroupId::SYSTEM) else { return };
+        let due = Due { at: part.again_at, table: id, part: GroupId::SYSTEM };
+        if part.waits_for.is_empty() {
+            changes.due.remove(&due);
+            if !std::mem::replace(&mut change.finished, true) {
+                let name = self.catalog.name_of(&table.record);
+                self.context.free_name(id, &name, Chosen::Deleted(id));
+                // Nothing is written to the item any more.
+                self.catalog.inline.remove(id);
+            }
+            return;
+        }
+        if part.enough || planted::has(Bug::DeletionAwaitsAll) {
+            return;
+        }
+        for record in table.partitions.some(change.next, CHECKED_AT_ONCE) {
+            if may_have_quorum(record, &part.waits_for) {
+                return;
+            }
+            // Neither healing nor a drain may wait for this group.
+            self.placement.forget(record.group);
+            change.next += 1;
+        }
+        if change.next < table.partitions.len() {
+            return changes.asking.push_back(id);
+        }
+        part.enough = true;
+        changes.due.remove(&due);
+        if changes.undropped.is_empty() {
+            changes.remind_at = due.at;
+        }
+        for peer in &part.waits_for {
+            changes.undropped.entry(*peer).or_default().insert(id);
+        }
+        if self.context.check_version(ClusterVersion::COMPLETENESS).is_err() {
+            // Older releases cannot load a retired table, so it keeps its name.
+            self.changes.answer(&self.context, &self.catalog, id);
+        } else if !self.catalog.is_retired(id) {
+            // The next leader must not wait for the archive, even if that is started meanwhile.
+            self.catalog.get_mut(id).expect("just found").settings.history.is_drained = true;
+            self.retire(id);
+        }
+    }
+
+    /// Repeats one order to each shard that has yet to drop a table without a quorum.
+    fn remind_holders(&mut self, now: Nanos) {
+        if self.changes.undropped.is_empty() || now < self.changes.remind_at {
+            return;
+        }
+        self.changes.remind_at = now + AGAIN_NANOS;
+        let mut removed = Vec::new();
+        for (&to, tables) in &self.changes.undropped {
+            match self.context.is_gone(to) {
+                true => removed.extend(tables.iter().take(SLICE).map(|id| (*id, to))),
+                false => self
+                    .context
+                    .orders
+                    .extend(tables.first().map(|&table| Order::Drop { to, table })),
+            }
+        }
+        for (id, peer) in removed {
+            self.answered(id, None, peer, true);
+        }
+    }
+
+    /// Creates the table of homes again once its predecessor has freed the name. Released Rust clients keep the old id
+    /// until they find a new one.
+    fn recreate_home(&mut self, now: Nanos) {
+        if self.catalog.named(HOME_TABLE).is_none() && !self.creations.is_creating(HOME_TABLE) {
+            let unix_millis = self.context.unix_millis(now);
+            let _ = self.creations.create_home(&mut self.context, unix_millis);
+        }
+    }
+
     /// Handles a write that a full disk has rejected. If it begins a creation, cancels that and returns the table,
     /// so that the shard can fail its request. Any other write is queued again.
     pub(crate) fn no_room(&mut self, write: Write) -> Option<TableId> {
@@ -341,20 +429,20 @@ impl SystemState {
                 self.end_founding(id);
             }
             Chosen::Deleting(id) => self.drop_after_flush(id, now),
-            Chosen::Retired(id) => self.changes.answer(&self.context, &self.catalog, id),
+            Chosen::Retired(id) => {
+                self.changes.answer(&self.context, &self.catalog, id);
+                if self.catalog.is_replaced_home(id) {
+                    self.recreate_home(now);
+                }
+            }
             Chosen::Deleted(id) => {
                 let is_replaced = self.catalog.is_replaced_home(id);
                 self.changes.answer(&self.context, &self.catalog, id);
                 self.changes.by_table.remove(&id);
                 self.catalog.inline.remove(id);
                 self.remove_table(id);
-                // Released Rust clients keep the old id until they find a new one.
-                if is_replaced
-                    && self.catalog.named(HOME_TABLE).is_none()
-                    && !self.creations.is_creating(HOME_TABLE)
-                {
-                    let unix_millis = self.context.unix_millis(now);
-                    let _ = self.creations.create_home(&mut self.context, unix_millis);
+                if is_replaced {
+                    self.recreate_home(now);
                 }
             }
             Chosen::Opened(id) => {
@@ -382,6 +470,7 @@ impl SystemState {
             self.changes.due.pop_first();
             self.ask_again(due, now);
         }
+        self.remind_holders(now);
         while self.changes.asking.len() < PARTS_AT_ONCE
             && let Some(id) = self.changes.unfounded.pop_front()
         {
@@ -397,12 +486,12 @@ impl SystemState {
         }
     }
 
-    /// Asks for the next part of a table.
+    /// Asks for the next part of a new table, or checks the next groups of a deleted one.
     fn ask_next(&mut self, id: TableId, now: Nanos) {
-        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| !change.dropping)
-        else {
-            return;
-        };
+        let Some(change) = self.changes.by_table.get_mut(&id) else { return };
+        if change.dropping {
+            return self.advance_drop(id);
+        }
         let Some(table) = self.catalog.get(id) else { return };
         let open = if change.finished { change.parts.len() } else { change.lacking };
         let (at, count) = (change.next, table.partitions.len());
@@ -463,6 +552,7 @@ impl SystemState {
         let Some(first) = first else { return };
         let Some(part) = change.parts.get_mut(&first) else { return };
         part.waits_for.retain(|peer| *peer != from);
+        self.changes.note_dropped(&mut self.context, id, from);
         self.look_at(id, first);
     }
 
@@ -513,7 +603,7 @@ impl SystemState {
         };
         let Some(part) = change.parts.get_mut(&first) else { return };
         if change.dropping {
-            return self.changes.end_dropping(&mut self.context, &mut self.catalog, id);
+            return self.advance_drop(id);
         }
         if !part.enough && has_majorities(table, part, |peer| !part.waits_for.contains(peer)) {
             part.enough = true;

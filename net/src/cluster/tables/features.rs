@@ -251,7 +251,8 @@ impl SystemState {
                 .collect()
         });
         let existing = self.deriving.by_base.range((id, TableId(0))..=(id, TableId(u64::MAX)));
-        let existing: Vec<TableId> = existing.map(|(_, derived)| *derived).collect();
+        let existing = existing.map(|(_, derived)| *derived);
+        let existing = Vec::from_iter(existing.filter(|it| !self.catalog.is_retired(*it)));
         let mut is_settled = true;
         for derived_id in existing {
             let held = self.catalog.settings(derived_id).and_then(|it| it.derived.as_ref());

@@ -93,7 +93,7 @@ impl Lingering {
         let (name, drain) =
             (retired_name(id.0), self.home_drain.as_ref().filter(|it| it.table == id));
         let awaited = match drain.map(|it| (it, it.tokens_expire_at())) {
-            None => "all its nodes to drop it; start or remove those that are down".to_owned(),
+            None => "its nodes to drop it; start or remove those that are down".to_owned(),
             Some((_, Some(at))) => format!(
                 "request tokens to expire in {} s; if no client will retry an earlier transaction, delete the table \
                  {name} to skip the wait",

@@ -32,6 +32,11 @@ impl World {
         self.state = begin(self.version, 2);
         self.state.credentials.node = nodes[0].clone();
         self.load();
+        self.report_keys(nodes)
+    }
+
+    /// The first nodes report these files. Returns the active key.
+    fn report_keys(&mut self, nodes: &[NodeEncryption]) -> Option<KeyId> {
         for (place, node) in (0..).zip(nodes) {
             let report = ArchiverReport {
                 node_id: [place; 16],
@@ -82,6 +87,19 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
         }
     }
     assert!(world.stores_text(r#""cluster_key":["#) && world.stores_text(r#""secret":"wrapped:"#));
+}
+
+#[test]
+fn a_key_becomes_active_while_one_node_stays_silent_but_not_while_two_do_or_one_disagrees() {
+    for (files, active) in [(&["1", "1"][..], id("1")), (&["1"], None), (&["1", "1", ""], None)] {
+        let mut world = World::new(ClusterVersion::NEWEST);
+        let nodes = Vec::from_iter(files.iter().copied().map(node));
+        world.restart_with(&nodes);
+        for second in 1..30 {
+            world.now = world.now + Nanos::PER_SECOND;
+            assert_eq!(world.report_keys(&nodes), active.filter(|_| second >= 10), "{files:?}");
+        }
+    }
 }
 
 #[test]

@@ -84,7 +84,7 @@ impl System {
             reply.records.push(to_json(&page).into_bytes());
         }
         if let CatalogRequest::Exists { table } = request {
-            reply.count = lead.catalog.table(TableId(table)).is_some().into();
+            reply.count = lead.catalog.exists(TableId(table)).into();
             if table == 0 {
                 reply.records =
                     lead.credentials.silent_regions().map(|it| it.clone().into_bytes()).collect();
