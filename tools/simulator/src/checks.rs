@@ -31,7 +31,7 @@ pub(super) const SETUP_NANOS_MAX: u64 = 2_900 * MILLI;
 /// After the last fault, clients succeed within this time.
 pub(super) const LIVENESS_NANOS: u64 = 5 * SECOND;
 /// What is under way when the clients stop has an outcome by then.
-const DRAIN_NANOS: u64 = 2 * SECOND;
+pub(super) const DRAIN_NANOS: u64 = 2 * SECOND;
 /// And everything was read once more by then.
 const AUDIT_NANOS_MAX: u64 = 20 * SECOND;
 /// By then groups are whole, and what replicas end at is in everybody's checkpoint.

@@ -24,6 +24,7 @@
 //! | `rebuilds` | replica rebuilds that outlast the WALs, and faults during them |
 //! | `drives` | drives that fail, return or are replaced; reboots |
 //! | `losses` | quorums that are lost for good, and their recovery |
+//! | `sick_node` | every operation on tables, nodes and keys, during every fault of one node |
 //! | `identities` | two clusters that swap addresses, clones, and replaced clusters that return |
 //! | `world`, `connections`, `queue` | the event loop |
 //! | `checks` | when each check runs |
@@ -102,6 +103,7 @@
 //! | the surviving regions end with each key's highest value; no deleted item returns; tombstones go; verification raises no alarm; a removed region's writes and all changes of the definition arrive | runs with `--regions`, each entry that is applied, and in the end | `indexes::regions` |
 //! | a write is only in the cluster that its client addressed; a clone displaces no reachable node; a replaced cluster stops | runs with `--identities`, each entry that is applied, and in the end | `identities` |
 //! | a recovery touches only ranges without a quorum, and loses only what it reports; the index then equals the table, and every restore equals the model or lies in a loss's gap, whatever the lost nodes upload | runs with `--losses`, after each | `losses` |
+//! | each operation on tables, nodes and keys ends within 30 s while one node is down or stalled; with a spare node, groups return to three replicas meanwhile | runs with `--sick-node` | `sick_node` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
@@ -163,6 +165,7 @@ mod scenarios;
 mod schedule;
 mod shard_moves;
 mod shell;
+mod sick_node;
 mod splits;
 mod staleness;
 mod trace;
@@ -187,6 +190,7 @@ pub use node::SHARDS_MAX;
 pub use plan::{FAULTS_PER_MINUTE_MIN, Fault, NANOS_MIN, Plan, Planned};
 pub use retries::Retries;
 pub use scenarios::Plot;
+pub use sick_node::{Case, NodeFault, OPERATION_NANOS_MAX, Operation};
 pub use splits::{Deed, Moment};
 pub use transactions::Transactions;
 pub use workload::Operations;
@@ -245,6 +249,8 @@ pub struct Options {
     pub forks: bool,
     /// Groups lose their quorums for good, and are recovered.
     pub losses: bool,
+    /// One node has one lasting fault, and every operation must end meanwhile. The run has a length of its own.
+    pub sick_node: bool,
     /// Clusters take over each other's addresses, a node is cloned, or a replaced cluster returns. The run has a size and
     /// a length of its own.
     pub identities: bool,
@@ -300,6 +306,7 @@ impl Options {
             drives: false,
             forks: false,
             losses: false,
+            sick_node: false,
             identities: false,
             routers: false,
             retries: false,
@@ -334,7 +341,7 @@ impl Options {
     pub fn plan(&self) -> Plan {
         if self.retries {
             Options { retries: false, ..self.clone() }.plan().with_retries(self)
-        } else if self.heavy || self.forks || self.identities || self.losses {
+        } else if self.heavy || self.forks || self.identities || self.losses || self.sick_node {
             Plan { faults: Vec::new() }
         } else if self.outage {
             Plan::draw_outage(self.seed, self.nodes, self.nanos)
@@ -495,6 +502,10 @@ pub struct Stats {
     pub refilled_ranges: u64,
     /// Acknowledged writes that they have lost, all within the reported times.
     pub lost_writes: u64,
+    /// Operations on tables, nodes and keys that ended while a node was sick.
+    pub operations_ended: u64,
+    /// The time of the longest.
+    pub operation_nanos_max: u64,
     /// Restores that equalled the chosen history.
     pub restores: u64,
     /// Periods for which heartbeats have vouched that a partition was idle.
@@ -599,6 +610,7 @@ pub fn run(options: &Options) -> Outcome {
         true => archive::forks::run(options, &mut worlds),
         false if options.identities => identities::run(options, &mut worlds),
         false if options.losses => losses::run(options, &mut worlds[0]),
+        false if options.sick_node => sick_node::run(options, &mut worlds[0]),
         false => World::run_all(&mut worlds),
     }));
     plant(None);

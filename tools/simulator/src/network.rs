@@ -4,6 +4,7 @@
 //!   dial ─► (cut? tried again, then ETIMEDOUT; nobody listens? ECONNREFUSED) ─► opened at both ends
 //!   send ─► pipe: pieces, each with the time of its arrival ─► deliver, in order
 //!                    │ cut: they stay, and come when the cut ends
+//!                    │ large packets lost: the first large piece stays, and so do all behind it
 //!                    │ garbled: they come with a wrong bit
 //!                    └ reset: they are gone, and both ends are told
 //! ```
@@ -36,6 +37,8 @@ const PIPE_BYTES: usize = 256 * 1024;
 const DIAL_AGAIN_NANOS: u64 = 250 * MILLI;
 /// And given up after this.
 const DIAL_NANOS_MAX: u64 = 3_000 * MILLI;
+/// The most bytes that pass at once where large packets are lost.
+const SMALL_PACKET_BYTES: usize = 1_300;
 /// Buffers kept for reuse.
 const SPARE_MAX: usize = 64;
 
@@ -156,6 +159,8 @@ pub(super) struct Network {
     random: SimRandom,
     /// How many faults cut each direction.
     cuts: Vec<Vec<u32>>,
+    /// The directions that lose large packets.
+    loses_large: Vec<Vec<bool>>,
     /// Added to each delivery.
     slow: Vec<Vec<u64>>,
     /// One delivery in so many breaks its connection; 0: none does.
@@ -174,6 +179,7 @@ impl Network {
             dials: Vec::new(),
             random: SimRandom::new(seed),
             cuts: vec![vec![0; places]; places],
+            loses_large: vec![vec![false; places]; places],
             slow: vec![vec![0; places]; places],
             flaky: vec![vec![0; places]; places],
             garbled: vec![vec![false; places]; places],
@@ -199,6 +205,12 @@ impl Network {
     pub(super) fn cut(&mut self, from: Place, to: Place, more: bool) {
         let cuts = &mut self.cuts[from][to];
         *cuts = if more { *cuts + 1 } else { *cuts - 1 };
+    }
+
+    /// Begins or ends the loss of large packets in this direction. TCP retransmits such a packet in vain, so it blocks
+    /// its connection until [`Network::resume_all`] follows the fault's end. New connections work until their first.
+    pub(super) fn lose_large_packets(&mut self, from: Place, to: Place, is_lossy: bool) {
+        self.loses_large[from][to] = is_lossy;
     }
 
     /// What was held back by cuts may come, a retransmission later.
@@ -458,12 +470,16 @@ impl Network {
         now: u64,
         queue: &mut Queue,
     ) -> Option<Item> {
-        self.get(wire)?;
+        let places = self.get(wire)?.places;
         let pipe = &mut self.wires[wire.index].pipes[side];
         if pipe.paused {
             return None;
         }
-        let (at, _) = pipe.items.front()?;
+        let (at, first) = pipe.items.front()?;
+        let is_large = matches!(first, Item::Bytes(bytes) if bytes.len() > SMALL_PACKET_BYTES);
+        if is_large && self.loses_large[places[1 - side]][places[side]] {
+            return None;
+        }
         if *at > now {
             if pipe.scheduled.is_none() {
                 pipe.scheduled = Some(*at);
@@ -475,7 +491,6 @@ impl Network {
         if let Item::Bytes(bytes) = &mut item {
             pipe.bytes -= bytes.len();
             self.delivered_bytes += bytes.len() as u64;
-            let places = self.wires[wire.index].places;
             let garbled = &mut self.garbled[places[1 - side]][places[side]];
             if std::mem::take(garbled) {
                 let bit = self.random.below(8 * bytes.len());
@@ -552,5 +567,39 @@ impl Network {
         }
         self.push_item(wire, 1 - side, Item::End(reason), now, queue);
         waiting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_large_packet_blocks_only_its_own_connection_and_direction() {
+        let (mut network, mut queue) = (Network::new(2, 1), Queue::default());
+        let [blocked, fresh] = [(); 2].map(|()| network.insert([0, 1], [Owner::Nobody; 2]));
+        network.lose_large_packets(0, 1, true);
+        for (wire, to, bytes) in [
+            (blocked, 1, 10),
+            (blocked, 1, 2_000),
+            (blocked, 1, 20),
+            (blocked, 0, 2_000),
+            (fresh, 1, 30),
+        ] {
+            network.push(wire, to, &vec![0; bytes], 0, &mut queue);
+        }
+        let mut arrived = |network: &mut Network, wire, side| {
+            Vec::from_iter(std::iter::from_fn(|| {
+                match network.take(wire, side, MILLI, &mut queue)? {
+                    Item::Bytes(bytes) => Some(bytes.len()),
+                    Item::End(_) => None,
+                }
+            }))
+        };
+        assert_eq!(arrived(&mut network, blocked, 1), [10]);
+        assert_eq!(arrived(&mut network, blocked, 0), [2_000]);
+        assert_eq!(arrived(&mut network, fresh, 1), [30]);
+        network.lose_large_packets(0, 1, false);
+        assert_eq!(arrived(&mut network, blocked, 1), [2_000, 20]);
     }
 }

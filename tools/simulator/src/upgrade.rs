@@ -47,6 +47,7 @@ impl Upgrade {
             && !options.drives
             && !options.forks
             && !options.losses
+            && !options.sick_node
             && !options.idle
             && !options.clocks;
         // Transactions and global tables need a recent version.

@@ -310,7 +310,7 @@ impl World {
         }
     }
 
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         self.stats.simulated_nanos = self.now;
         self.stats.operations = self.work.operations;
         self.stats.throttled = self.work.spending.throttled;
@@ -619,6 +619,8 @@ impl World {
             differs = differs.or(self.agreement.applied(number, &entry).err());
             // A replica that resynchronizes may store a purged value again, and a refill stores all.
             let may_repeat = self.options.forks && self.options.regions || self.options.losses;
+            // So does a restore, and the operator repeats its writes.
+            let may_repeat = may_repeat || self.options.sick_node;
             let may_repeat =
                 may_repeat || self.retrying.as_ref().is_some_and(|it| it.applied(&entry, now));
             if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) && !may_repeat {

@@ -77,6 +77,7 @@ forebay_core::catches! {
     Bug::WriteWhileLeaving => by_seed(departures, 0, "during its removal"),
     Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
+    Bug::DeletionAwaitsAll => by_seed(sick_node, 0, "does not end"),
     Bug::IgnoreInFlight => by_seed(mixed, 0, "no order of the operations"),
     Bug::RepeatLostWrite => by_seed(mixed, 4, "ledger entry"),
     Bug::ForgetAccepted => by_seed(mixed, 1, "holds another entry to be chosen"),

@@ -36,6 +36,10 @@ pub(crate) fn drives(seed: u64) -> Options {
     Options { drives: true, shards: 2, nodes: 3 + seed as usize % 2, ..half_minute(seed) }
 }
 
+pub(crate) fn sick_node(seed: u64) -> Options {
+    Options { sick_node: true, ..Options::new(seed, 5) }
+}
+
 pub(crate) fn losses(seed: u64) -> Options {
     Options { losses: true, shards: 2, ..Options::new(seed, 6) }
 }

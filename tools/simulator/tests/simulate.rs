@@ -7,8 +7,12 @@ mod catalog;
 mod planted;
 mod runs;
 
+use std::collections::BTreeSet;
+
 use forebay_core::testing::or_soak;
-use forebay_simulator::{Bug, FailureKind, Fault, NANOS_MIN, Options, Outcome, minimise, run};
+use forebay_simulator::{
+    Bug, Case, FailureKind, Fault, NANOS_MIN, NodeFault, Operation, Options, Outcome, minimise, run,
+};
 use runs::clean;
 
 fn short(seed: u64, nodes: usize) -> Options {
@@ -42,6 +46,44 @@ fn every_write_is_in_the_addressed_cluster_despite_reused_addresses_clones_and_r
         // A twin stops, or both nodes of the replaced cluster.
         assert_eq!(stats.nodes_stopped, seed % 3);
         assert!(seed % 3 > 0 || stats.foreign_connections > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn every_operation_ends_while_one_node_is_sick() {
+    let first = Vec::from_iter((0..Case::COUNT).map(Case::of));
+    assert_eq!(BTreeSet::from_iter(&first).len(), 4 * NodeFault::ALL.len(), "all cases differ");
+    // The quick seeds have each fault once.
+    for seed in 0..or_soak(NodeFault::ALL.len() as u64, Case::COUNT) {
+        let (stats, case) = (clean(&runs::sick_node(seed)), Case::of(seed));
+        let skipped = u64::from(!case.is_drained);
+        assert_eq!(stats.operations_ended + skipped, Operation::ALL.len() as u64, "{case:?}");
+        assert!(stats.acknowledged_entries > 50 && stats.ages_checked > 20, "{case:?}: {stats:?}");
+    }
+}
+
+// TEMPORARY
+#[test]
+#[ignore]
+fn probe() {
+    let get = |name, default: u64| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    for seed in get("FROM", 0)..get("FROM", 0) + get("COUNT", 1) {
+        let began = std::time::Instant::now();
+        let trace = get("TRACE", 0) > 0;
+        let out = run(&Options {
+            trace,
+            nodes: get("NODES", 5) as usize,
+            shards: get("SHARDS", 1) as usize,
+            ..runs::sick_node(seed)
+        });
+        out.trace.iter().for_each(|it| println!("{it}"));
+        println!(
+            "seed {seed} {:?} sim {} longest {} ms; {:?}",
+            began.elapsed(),
+            out.stats.simulated_nanos / 1_000_000,
+            out.stats.operation_nanos_max / 1_000_000,
+            out.failure.map(|it| it.message)
+        );
     }
 }
 

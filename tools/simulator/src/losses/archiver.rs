@@ -19,7 +19,7 @@ use crate::archive::CLUSTER;
 use crate::indexes::Shared;
 use crate::process::Host;
 
-pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn tasks(
     host: Rc<Host<Shared>>,
@@ -58,7 +58,7 @@ async fn definitions(cluster: &Shards, node_id: [u8; 16]) -> Option<Definitions>
 }
 
 /// It never leaves the first folder, so a recovery that looks like a fork stops the archive.
-async fn pump(host: Rc<Host<Shared>>, archive: Archive, node_id: [u8; 16]) {
+pub(crate) async fn pump(host: Rc<Host<Shared>>, archive: Archive, node_id: [u8; 16]) {
     let system = SystemClient::new(host.clone(), host.clone());
     let start = ArchiveCommand::Start { settings: ArchiveSettings::default(), node_id };
     while system.shards(CLUSTER).ask(start.clone()).await.is_err() {

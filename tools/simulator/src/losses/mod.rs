@@ -8,7 +8,7 @@
 //! The table has an index and a stream, and in three of four runs an archive. In two of those, the lost nodes are only
 //! [cut off](cut_off), and go on archiving. The run has no plan of faults, and none of the other runs' clients.
 
-mod archiver;
+pub(crate) mod archiver;
 mod backups;
 mod cut_off;
 mod ledger;
