@@ -162,6 +162,8 @@ bugs! {
         RangeOfNow,
         /// Who passes a split with a snapshot makes no member of the child.
         PassWithoutChild,
+        /// A shard that has missed two splits reports its member of the second child as lost.
+        IgnoreEarlierAncestor,
         /// Partitions are divided whatever checkpoints the members have.
         SplitAnyTime,
         /// A state that was just divided may be dropped or replaced.

@@ -99,6 +99,8 @@ impl ClusterVersion {
     pub const RECOVERED_SECRETS: ClusterVersion = ClusterVersion(17);
     /// An access key may say whether its clients' invocation ids are used.
     pub const RETRY_IDS: ClusterVersion = ClusterVersion(17);
+    /// A split's child may split again before an absent member has created its member of that child.
+    pub const SPLITS_WITHOUT_ALL: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;
 

@@ -47,6 +47,7 @@ mod group;
 mod hello;
 mod leave;
 mod load;
+mod marks;
 mod member;
 mod mesh;
 mod pair;
@@ -72,7 +73,8 @@ pub use hello::{
 };
 pub use leave::{ArchivedLeaveStep, LeaveAnswer, LeaveMessage, LeaveStep, Leaves};
 pub use load::{GroupLoad, LOADS_MAX};
-pub use member::{ArchivedMemberFrame, DiskFault, GroupReport, Marks, MemberFrame, MemberStep};
+pub use marks::Marks;
+pub use member::{ArchivedMemberFrame, DiskFault, GroupReport, MemberFrame, MemberStep};
 pub use mesh::{Absence, MeshStep, Relay, ShardReport};
 pub use pair::{
     Ack, Answer, ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive,

@@ -52,11 +52,13 @@ pub struct SplitTerms {
     /// none.
     pub divided_at: Slot,
     /// Every member must have passed this slot. It holds an earlier split that is about to be
-    /// forgotten, or the split that created this group. A node that has not yet created its member
-    /// of a child cannot learn of that child's children.
+    /// forgotten. Before cluster version 17 it may also be the split that created this group,
+    /// because a node that has yet to pass that one would report the next child's member as lost.
     pub passed: Slot,
     /// Storage replicas that the cluster could give the group.
     pub storage_replicas: usize,
+    /// A follower whose shard makes no progress. As for an unreachable one, no checkpoint is awaited.
+    pub stalled: Option<MemberId>,
 }
 
 /// A split to be proposed.
@@ -194,7 +196,7 @@ impl Replica {
             if chosen.unwrap_or_else(|| self.acceptor.chosen()) < terms.passed {
                 return Err(NotSplit::LeftBehind { id, slot: terms.passed });
             }
-            if self.lacks_checkpoint(member, since, at) {
+            if terms.stalled != Some(member.id) && self.lacks_checkpoint(member, since, at) {
                 let checkpoint = self.checkpoint_of(member.id);
                 return Err(NotSplit::NotDurable { id, since, checkpoint });
             }

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use forebay_core::ids::{Ballot, GroupId, ShardId, Slot};
+use forebay_core::ids::{Ballot, GroupId, ShardId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{ClockStep, GroupReport, MemberStep};
 use forebay_core::paxos::{Change, ConfigurationAt, Member, MemberId, NotSplit, Replica};
+use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::risks::{self, Cause, Risk};
@@ -252,9 +254,14 @@ impl Replication {
         from: Peer,
         member: (GroupId, MemberId),
         split: Slot,
+        start: Option<(TableId, Separator)>,
         now: Nanos,
     ) {
-        halves::absent(&mut self.members, &mut self.mesh, store, from, member, split, now);
+        if let Some(origin) = halves::absent(&mut self.members, store, from, member, split, now) {
+            let start = start.filter(|_| self.version() >= ClusterVersion::SPLITS_WITHOUT_ALL);
+            let (group, member) = member;
+            self.mesh.send_member(from, &MemberStep::Unborn { group, member, origin, start });
+        }
     }
 
     /// How far the member's copy is, if it needs one.
@@ -278,7 +285,7 @@ impl Replication {
         order: SplitOrder,
         now: Nanos,
     ) -> Result<Slot, NotDivided> {
-        let begun = self.members.split(store, group, order, now);
+        let begun = self.members.split(store, group, order, self.version(), now);
         if let Err(NotDivided::NotNow(NotSplit::NotDurable { since, .. })) = begun {
             self.checkpoint_requests.send(
                 &self.members,

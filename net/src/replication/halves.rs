@@ -11,7 +11,8 @@
 //! child may leave this shard later.
 //!
 //! **Rule (every path).** An absent member of the child counts as lost only if its shard will never create it: the
-//! shard was asked, and the parent's member there has passed the split or was removed.
+//! shard was asked, and the parent's member there has passed the split or was removed. A shard that was absent for
+//! several splits has no member of the parent yet, so the same goes for the members of earlier ancestors.
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;
@@ -22,7 +23,6 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::member::Members;
-use super::mesh::Mesh;
 
 fn origin_of(store: &Store, group: GroupOrdinal) -> Option<Origin> {
     store.groups.lineage(group).and_then(Lineage::origin)
@@ -63,7 +63,7 @@ impl Members {
     }
 
     /// Whether the group's member here, if there is one, will never pass another slot.
-    fn has_ended(&self, group: GroupId) -> bool {
+    pub(crate) fn has_ended(&self, group: GroupId) -> bool {
         let watched = |group| &self.get(group).watched;
         self.ordinal(group).is_some_and(|group| watched(group).has_ended())
     }
@@ -111,26 +111,24 @@ impl Members {
     }
 }
 
-/// Records an absent member, or first asks its shard whether a split will still create it.
+/// Records an absent member, unless its shard must first be asked whether the returned split will still create it.
 pub(super) fn absent(
     members: &mut Members,
-    mesh: &mut Mesh,
     store: &Store,
     from: Peer,
     (group, member): (GroupId, MemberId),
     split: Slot,
     now: Nanos,
-) {
-    let Some(ordinal) = members.ordinal(group) else { return };
-    let Some(found) = members.find(ordinal) else { return };
+) -> Option<Origin> {
+    let ordinal = members.ordinal(group)?;
+    let found = members.find(ordinal)?;
     let known = found.replica.configuration();
     let listed = known.and_then(|known| known.configuration.find(member));
-    if listed.is_none_or(|listed| listed.peer != from) {
-        return;
-    }
+    listed.filter(|listed| listed.peer == from)?;
     if let Some(origin) = origin_of(store, ordinal).filter(|origin| origin.slot != split) {
-        return mesh.send_member(from, &MemberStep::Unborn { group, member, origin });
+        return Some(origin);
     }
     found.watched.is_absent(member, now);
     members.is_news(ordinal);
+    None
 }

@@ -10,7 +10,7 @@
 //! A late or repeated order finds another epoch, or a split point outside the range, and has no effect.
 //!
 //! **Rule (one at a time).** A split waits until the group's replicas have checkpoints of their own. The
-//! leader asks those without one to write it now.
+//! leader asks those without one to write it now. It does not wait for an unreachable or a stalled follower.
 
 use forebay_core::changes;
 use forebay_core::changes::feed::ParentRun;
@@ -26,6 +26,7 @@ use forebay_storage::store::{Divided, GroupOrdinal, Refused, Store};
 use thiserror::Error;
 
 use super::Event;
+use super::conditions::Condition;
 use super::member::{Member, Members};
 use crate::link::Links;
 
@@ -93,6 +94,7 @@ impl Members {
         store: &mut Store,
         group: GroupOrdinal,
         order: SplitOrder,
+        version: ClusterVersion,
         now: Nanos,
     ) -> Result<Slot, NotDivided> {
         let SplitOrder {
@@ -106,16 +108,25 @@ impl Members {
             recovered_micros,
             is_dry_run,
         } = order;
+        let (own, known) = (self.get(group).id, self.get(group).replica.configuration());
+        let mut members = known.iter().flat_map(|it| it.configuration.members());
+        let stalled = members
+            .find(|it| {
+                it.id != own && matches!(self.condition(it.peer, now), Condition::Stalled(_))
+            })
+            .map(|it| it.id);
         let Members { liveness, list, effects, .. } = self;
         let member = list[group.0 as usize].as_deref_mut().expect(super::member::A_MEMBER);
         let lineage = store.groups.lineage(group);
         let splits = lineage.map_or(&[][..], |lineage| lineage.splits());
         let forgets = splits.first().filter(|_| splits.len() == SPLITS_MAX).map(|(slot, _)| *slot);
         let born_at = lineage.and_then(Lineage::origin).map(|origin| origin.slot);
+        let born_at = born_at.filter(|_| version < ClusterVersion::SPLITS_WITHOUT_ALL);
         let terms = SplitTerms {
             divided_at: lineage.map_or(Slot(0), |lineage| lineage.divided_at()),
             passed: forgets.max(born_at).unwrap_or_default(),
             storage_replicas,
+            stalled,
         };
         let (range, epoch) = match lineage {
             Some(lineage) => (lineage.range().clone(), lineage.epoch()),

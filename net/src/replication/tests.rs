@@ -156,9 +156,9 @@ impl Node {
         let Node { replication, store, .. } = self;
         match step {
             MemberStep::Absent { group, member, split } => {
-                replication.absent(store, from, (group, member), split, now);
+                replication.absent(store, from, (group, member), split, None, now);
             }
-            MemberStep::Unborn { group, member, origin } => {
+            MemberStep::Unborn { group, member, origin, .. } => {
                 let answer = replication.members.unborn(store, (group, member), origin);
                 answer.iter().for_each(|answer| replication.mesh.send_member(from, answer));
             }

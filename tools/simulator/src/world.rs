@@ -619,10 +619,10 @@ impl World {
             differs = differs.or(self.agreement.applied(number, &entry).err());
             // A replica that resynchronizes may store a purged value again, and a refill stores all.
             let may_repeat = self.options.forks && self.options.regions || self.options.losses;
-            // So does a restore, and the operator repeats its writes.
-            let may_repeat = may_repeat || self.options.sick_node;
             let may_repeat =
                 may_repeat || self.retrying.as_ref().is_some_and(|it| it.applied(&entry, now));
+            // So does a restore, and the operator repeats its writes.
+            let may_repeat = may_repeat || self.options.sick_node;
             if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) && !may_repeat {
                 repeats = repeats.or(self.once.applied(&entry).err());
             }

@@ -58,7 +58,8 @@ fn every_operation_ends_while_one_node_is_sick() {
         let (stats, case) = (clean(&runs::sick_node(seed)), Case::of(seed));
         let skipped = u64::from(!case.is_drained);
         assert_eq!(stats.operations_ended + skipped, Operation::ALL.len() as u64, "{case:?}");
-        assert!(stats.acknowledged_entries > 50 && stats.ages_checked > 20, "{case:?}: {stats:?}");
+        let reads = stats.ages_checked.min(stats.retries.eventual_reads);
+        assert!(stats.acknowledged_entries > 50 && reads > 20, "{case:?}: {stats:?}");
     }
 }
 

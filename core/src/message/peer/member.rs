@@ -42,7 +42,7 @@
 //! until the shard has been asked with Unborn:
 //!
 //! ```text
-//!   child's leader ── an entry ──► shard: no such member      has the parent's member here passed the split?
+//!   child's leader ── an entry ──► shard: no such member      has an ancestor's member here passed the split?
 //!                  ◄── Absent ────                            yes, or there is none: it will never be there
 //!                  ── Unborn ────►                            no: it will be
 //!                  ◄── Absent{split} ── only if it never will
@@ -59,6 +59,7 @@
 //! | `marks` | Report, Noted: bits 0 to 6 unreachable and bits 8 to 14 lost members, by index; bit 16 a change is in progress; bit 17 a storage replica is incomplete |
 //! | `body` | Create: a payload; Report: a configuration; Topology: JSON, or nothing; Unborn, Unsettled: the other half |
 //!
+//! From cluster version 17 on, Unborn's body continues with the table's id and the child's first key.
 //! Partition uses only its body, a bare [`PartitionRecord`]. Recorded has the epoch in `ballot`.
 //! DiskFull has the claim in `ballot`, or `u64::MAX`, and the longest extent in `slot`, or 0.
 //! Stalled has the fault in `az`, and the duration in `member`.
@@ -75,11 +76,12 @@ use rkyv::{Archive, Serialize};
 use super::error::PeerError;
 use super::group::SLOT_MAX;
 use super::load::{self, GroupLoad};
+use super::marks::Marks;
 use super::table::DESCRIPTION_BYTES_MAX;
-use crate::ids::{Ballot, GroupId, Slot};
+use crate::ids::{Ballot, GroupId, Slot, TableId};
 use crate::liveness::Peer;
-use crate::paxos::{Az, ConfigurationAt, MEMBERS_MAX, MemberId};
-use crate::routing::PartitionRecord;
+use crate::paxos::{Az, ConfigurationAt, MemberId};
+use crate::routing::{PartitionRecord, Separator};
 use crate::space::Claim;
 use crate::split::Origin;
 
@@ -94,63 +96,6 @@ pub struct GroupReport {
     pub at: ConfigurationAt,
     /// What the leader knows of each member.
     pub marks: Marks,
-}
-
-/// What else a leader knows of its group's members, by their places in the configuration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Marks(u32);
-
-const LOST_SHIFT: u32 = 8;
-const CHANGING: u32 = 1 << 16;
-const INCOMPLETE: u32 = 1 << 17;
-const PLACES: u32 = (1 << MEMBERS_MAX) - 1;
-
-const _: () = assert!(PLACES < 1 << LOST_SHIFT && PLACES << LOST_SHIFT < CHANGING);
-
-impl Marks {
-    /// The leader does not hear the member's shard, or that shard is stalled and the group can do without it.
-    pub fn set_unreached(&mut self, place: usize) {
-        self.0 |= 1 << place;
-    }
-
-    /// The member's shard lives and says that it has no such member.
-    pub fn set_lost(&mut self, place: usize) {
-        self.0 |= 1 << place << LOST_SHIFT;
-    }
-
-    /// A change is on its way: no other can begin.
-    pub fn set_changing(&mut self) {
-        self.0 |= CHANGING;
-    }
-
-    /// A storage replica reports no state: it is being rebuilt. Since cluster version 7.
-    pub fn set_incomplete(&mut self) {
-        self.0 |= INCOMPLETE;
-    }
-
-    /// See [`Marks::set_incomplete`].
-    #[must_use]
-    pub fn is_incomplete(self) -> bool {
-        self.0 & INCOMPLETE != 0
-    }
-
-    /// See [`Marks::set_unreached`].
-    #[must_use]
-    pub fn is_unreached(self, place: usize) -> bool {
-        self.0 & 1 << place != 0
-    }
-
-    /// See [`Marks::set_lost`].
-    #[must_use]
-    pub fn is_lost(self, place: usize) -> bool {
-        self.0 & 1 << place << LOST_SHIFT != 0
-    }
-
-    /// See [`Marks::set_changing`].
-    #[must_use]
-    pub fn is_changing(self) -> bool {
-        self.0 & CHANGING != 0
-    }
 }
 
 /// Why a disk stalls its shard. The numbers are the wire's.
@@ -281,6 +226,8 @@ pub enum MemberStep {
         member: MemberId,
         /// How the child began.
         origin: Origin,
+        /// The child's table and first key, by which a shard finds an earlier ancestor. Since cluster version 17.
+        start: Option<(TableId, Separator)>,
     },
     /// This shard keeps the group's log for a split, and has no member of the child: have two of the child's storage
     /// replicas durable roots of their own?
@@ -475,10 +422,15 @@ impl MemberStep {
                 (frame.step, frame.slot, frame.ballot) = (13, *nodes, *mark);
                 frame.body = json;
             }
-            MemberStep::Unborn { group, member, origin } => {
+            MemberStep::Unborn { group, member, origin, start } => {
                 of(14, group, member);
                 (frame.slot, frame.ballot) = (origin.slot.0, origin.epoch);
-                frame.body = group_bytes(origin.parent, scratch);
+                group_bytes(origin.parent, scratch);
+                if let Some((table, first)) = start {
+                    scratch.extend_from_slice(&table.0.to_le_bytes());
+                    scratch.extend_from_slice(first.as_bytes());
+                }
+                frame.body = scratch;
             }
             MemberStep::Unsettled { group, slot, child, caller } => {
                 of(15, group, &MemberId(0));
@@ -547,6 +499,14 @@ impl ArchivedMemberFrame<'_> {
         Ok(GroupId(u64::from_le_bytes(body.try_into().map_err(|_| none)?)))
     }
 
+    /// The body of [`MemberStep::Unborn`], if it has the child's start.
+    fn parent_and_start(&self) -> Option<(GroupId, (TableId, Separator))> {
+        let (parent, rest) = self.body.split_first_chunk()?;
+        let (table, first) = rest.split_first_chunk()?;
+        let start = (TableId(u64::from_le_bytes(*table)), Separator::from_bytes(first)?);
+        Some((GroupId(u64::from_le_bytes(*parent)), start))
+    }
+
     /// What it says. A payload and a topology are only bounded yet.
     ///
     /// # Errors
@@ -588,8 +548,12 @@ impl ArchivedMemberFrame<'_> {
                 MemberStep::Topology { nodes, mark, json: self.body.to_vec() }
             }
             14 => {
-                let origin = Origin { parent: self.other_group()?, slot, epoch: ballot.0 };
-                MemberStep::Unborn { group, member, origin }
+                let (parent, start) = match self.parent_and_start() {
+                    Some((parent, start)) => (parent, Some(start)),
+                    None => (self.other_group()?, None),
+                };
+                let origin = Origin { parent, slot, epoch: ballot.0 };
+                MemberStep::Unborn { group, member, origin, start }
             }
             15 => {
                 let (child, caller) = (self.other_group()?, Peer(self.peer.to_native()));
@@ -699,6 +663,13 @@ mod tests {
                 group,
                 member,
                 origin: Origin { parent: GroupId(8), slot, epoch: 9 },
+                start: None,
+            },
+            MemberStep::Unborn {
+                group,
+                member,
+                origin: Origin { parent: GroupId(8), slot, epoch: 9 },
+                start: Some((TableId(3), Separator::before_hash(4))),
             },
             MemberStep::Unsettled { group, slot, child: GroupId(8), caller: Peer(7) },
             MemberStep::Settled { group, slot },

@@ -10,7 +10,8 @@ use crate::ids::{Ballot, Slot};
 use crate::liveness::{Liveness, LivenessSettings, Peer};
 use crate::time::Nanos;
 
-const TERMS: SplitTerms = SplitTerms { divided_at: Slot(0), passed: Slot(0), storage_replicas: 1 };
+const TERMS: SplitTerms =
+    SplitTerms { divided_at: Slot(0), passed: Slot(0), storage_replicas: 1, stalled: None };
 
 /// Carries out everything but applying.
 fn write_down(replica: &mut Replica, liveness: &Liveness, mut effects: Vec<Effect>) -> Slot {

@@ -426,12 +426,18 @@ impl Control {
             }
             MemberStep::Drop { group, member } => self.system.drop_relic(groups, group, member),
             MemberStep::Absent { group, member, split } => {
-                replication.absent(&groups.store, from, (group, member), split, now);
+                let known = groups
+                    .store
+                    .groups
+                    .ordinal(group)
+                    .and_then(|it| groups.tables.partition_of(it));
+                let start = known.map(|(table, range, _)| (table, range.first().clone()));
+                replication.absent(&groups.store, from, (group, member), split, start, now);
             }
-            MemberStep::Unborn { group, member, origin } => {
-                if let Some(answer) =
-                    replication.members.unborn(&groups.store, (group, member), origin)
-                {
+            MemberStep::Unborn { group, member, origin, start } => {
+                let answer = replication.members.unborn(&groups.store, (group, member), origin);
+                let may_come = start.is_some_and(|it| groups.has_earlier_ancestor(&it, origin));
+                if let Some(answer) = answer.filter(|_| !may_come) {
                     self.send_step(groups, requests, from, answer, now);
                 }
             }

@@ -12,9 +12,10 @@
 use std::collections::BTreeMap;
 
 use forebay_core::changes::Queue;
-use forebay_core::ids::GroupId;
+use forebay_core::ids::{GroupId, TableId};
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
+use forebay_core::split::Origin;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused};
@@ -119,6 +120,26 @@ impl Groups {
             self.lock_waits.defer_split(self.now, group, cut);
         }
         Ok(())
+    }
+
+    /// Whether a member here has yet to pass a split before `origin`, and so may still create the parent of the
+    /// partition that begins at this key (**Rule (every path)**).
+    pub(super) fn has_earlier_ancestor(
+        &self,
+        (table, first): &(TableId, Separator),
+        origin: Origin,
+    ) -> bool {
+        let (Ok(table), Some(replication)) = (self.tables.get(table.0), self.cluster()) else {
+            return false;
+        };
+        let mut holders = table.partitions().filter(|(_, range)| range.contains(first.as_bytes()));
+        holders.any(|(group, _)| {
+            let id = self.store.groups.id(group);
+            id != origin.parent
+                && !planted::has(Bug::IgnoreEarlierAncestor)
+                && self.tables.partition_of(group).is_some_and(|(.., epoch)| epoch < origin.epoch)
+                && !replication.members.has_ended(id)
+        })
     }
 
     /// The point with about half of the partition's bytes on each side.

@@ -77,11 +77,14 @@ impl Illness {
     ) -> Illness {
         let services = world.services_of(node).map(|role| world.place_of(world.nodes.len() + role));
         let places = [&[node][..], &services].concat();
-        // The clients and the operator may be on another network than the nodes.
-        let outside = [world.options.nodes, world.last_place()];
-        let spares_outside = random.chance(1, 2);
-        let others = (0..=world.last_place())
-            .filter(|it| !(places.contains(it) || spares_outside && outside.contains(it)));
+        // The clients, the routers and the operator may be on another network than the nodes.
+        let (nodes, first_service) = (world.options.nodes, world.nodes.len() + world.pumps()[0]);
+        let inside = (0..nodes).chain(world.place_of(first_service)..world.last_place());
+        let affected = match random.chance(1, 2) {
+            true => Vec::from_iter(inside),
+            false => Vec::from_iter(0..=world.last_place()),
+        };
+        let others = affected.into_iter().filter(|it| !places.contains(it));
         let outward = Vec::from_iter(others.flat_map(|to| places.iter().map(move |it| (*it, to))));
         let inward = Vec::from_iter(outward.iter().map(|(from, to)| (*to, *from)));
         let directions = match random.below(2 + usize::from(fault == NodeFault::LargePacketsLost)) {

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The seed selects the [`Case`], and every run performs all [`Operation`]s. Meanwhile a few of the usual clients work,
-//! so their checkers apply too. The run has no plan of faults, and ends as soon as its work is done.
+//! and the [SDK](crate::retries) does through the routers, so their checkers apply too, also those of the age of reads.
+//! The run has no plan of faults, and ends as soon as its work is done.
 
 mod fault;
 mod operator;
@@ -42,6 +43,8 @@ pub const OPERATION_NANOS_MAX: u64 = 30 * SECOND;
 const REBUILD_AFTER_NANOS: (u64, u64) = (8 * SECOND, 600 * SECOND);
 /// The fault lasts longer than that first wait, however soon the operations end.
 const FAULT_NANOS_MIN: u64 = 12 * SECOND;
+/// The SDK stops as in a run of this length, and its last calls have ended by then.
+const SDK_NANOS: u64 = 30 * SECOND;
 const STEP_NANOS: u64 = 50 * MILLI;
 const CLIENTS: usize = 3;
 
@@ -57,7 +60,14 @@ struct Script<'a> {
 
 /// Replaces `world` with the run's.
 pub(crate) fn run(options: &Options, world: &mut World) {
-    let all = Options { archive: true, indexes: true, ..options.clone() };
+    let all = Options {
+        archive: true,
+        indexes: true,
+        routers: true,
+        retries: true,
+        nanos: SDK_NANOS,
+        ..options.clone()
+    };
     *world = World::scripted(&all, 0, Vec::new(), 0);
     let (case, random) = (Case::of(options.seed), SimRandom::new(mixed(options.seed, 770)));
     let (desk, objects) = Default::default();
@@ -70,6 +80,7 @@ impl Script<'_> {
         let nodes = self.world.options.nodes;
         self.inform();
         (0..nodes).for_each(|place| self.start(place));
+        (0..self.world.pumps()[0]).for_each(|role| self.world.start_role(role));
         (0..CLIENTS).for_each(|client| self.world.wake_client(client));
         let desk = Rc::clone(&self.desk);
         self.spawn(self.world.roles.len() - 1, 0, |host, archive| {
@@ -164,7 +175,7 @@ impl Script<'_> {
     /// The clients read every key once more.
     fn audit(&mut self) -> Option<()> {
         self.world.work.stage = Stage::Drain;
-        let drained_at = self.world.now + crate::checks::DRAIN_NANOS;
+        let drained_at = SDK_NANOS.max(self.world.now + crate::checks::DRAIN_NANOS);
         self.wait(|it| (it.world.now < drained_at).then(String::new))?;
         self.world.work.begin_audit();
         (0..CLIENTS).for_each(|client| self.world.wake_client(client));
@@ -222,6 +233,7 @@ impl Script<'_> {
     /// Does the part of the nodes' processes.
     fn inform(&mut self) {
         self.world.hear();
+        self.world.look_at_ids(false);
         self.world.inform_indexers();
         self.shared().borrow_mut().leave_out(std::iter::empty(), false);
         self.world.nodes.iter().for_each(Node::tell_room);

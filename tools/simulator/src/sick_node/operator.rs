@@ -72,7 +72,7 @@ forebay_core::listed_enum! {
         DeleteStream,
         /// Splits every partition of a table.
         Split,
-        /// Splits the halves. That needs a spare node, because it waits for members that have missed the first split.
+        /// Splits the halves, of which the sick node may have no members yet.
         SplitHalves,
         /// Until the backup is complete.
         CreateBackup,
@@ -193,7 +193,7 @@ impl Operator {
         let tasks: [LocalBoxFuture<'_, ()>; 7] = [
             Box::pin(self.replace_tables(old_ids)),
             Box::pin(self.change_table()),
-            Box::pin(self.split(roles)),
+            Box::pin(self.split()),
             Box::pin(self.back_up()),
             Box::pin(self.change_keys()),
             Box::pin(self.drain_sick_node(roles)),
@@ -347,11 +347,9 @@ impl Operator {
         self.command(Operation::SetCapacity, AdminCommand::Table { name, capacity }).await;
     }
 
-    async fn split(&self, roles: &Roles) {
+    async fn split(&self) {
         self.perform(Operation::Split, async || self.halve(1).await).await;
-        if roles.spare_nodes > 0 {
-            self.perform(Operation::SplitHalves, async || self.halve(2).await).await;
-        }
+        self.perform(Operation::SplitHalves, async || self.halve(2).await).await;
     }
 
     /// Splits the partitions that have this epoch. Succeeds once the system group has recorded all halves.

@@ -489,7 +489,7 @@ impl Sim {
             }
         }
         let divided_at = self.cuts.last().map_or(Slot(0), |(slot, _)| *slot);
-        let terms = SplitTerms { divided_at, passed: Slot(0), storage_replicas: 2 };
+        let terms = SplitTerms { divided_at, passed: Slot(0), storage_replicas: 2, stalled: None };
         self.next_value += 1;
         let (value, cut) = (self.next_value, lowest - 1);
         if self.nodes[leader].split(self.now, value, cut, terms) {
