@@ -59,6 +59,13 @@ impl Router {
         self.context.metrics.stale_replicas_skipped.add(1);
     }
 
+    /// Asks MemDS again after one replica was stale and another has not known the table. The stale one may have missed
+    /// the table's deletion, and must not serve the read in the end, because another table may have the name by now.
+    pub(super) fn confirm_table(&mut self, slot: u32) {
+        self.routes.forget_table(self.requests.at(slot).table);
+        self.locate(slot);
+    }
+
     /// The number of the member to which a read goes first, if any replica may serve it.
     pub(super) fn first_replica(&mut self, slot: u32) -> usize {
         let request = self.requests.at(slot);

@@ -5,6 +5,7 @@ mod http;
 mod identity;
 mod overload;
 mod paths;
+mod reply;
 mod retry;
 mod senders;
 mod staleness;
@@ -22,7 +23,8 @@ use forebay_core::message::{
 use forebay_core::routing::KeyRange;
 
 use super::*;
-use world::{MILLI, Reply, TABLE, World, item, put_request};
+use reply::Reply;
+use world::{MILLI, TABLE, World, item, put_request};
 
 fn get(world: &mut World, correlation: u64, key: &str, consistent: bool) {
     let key = Item::new().with("k", key).to_bytes().unwrap();

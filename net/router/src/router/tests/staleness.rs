@@ -30,6 +30,8 @@ const READS: [(&str, &str); 5] = [
 #[derive(Default)]
 pub(super) struct Replicas {
     stale: BTreeSet<usize>,
+    /// Only the stale replicas still have the table.
+    pub(super) is_table_deleted: bool,
     /// The node of each read with a limit.
     asked: Vec<usize>,
 }
@@ -56,6 +58,7 @@ impl Replicas {
         let absent = Lagging { reply: GetReply { item: None }, lag: Lag::NONE };
         match kind {
             _ if self.stale.contains(&node) => say(out, correlation, ErrorCode::TooStale),
+            _ if self.is_table_deleted => say(out, correlation, ErrorCode::UnknownTable),
             Some(Kind::Get) if is_metered => {
                 frame::append_consumed(out, correlation, &absent, Units::ZERO)
             }
@@ -126,6 +129,20 @@ fn any_replica_serves_a_read_that_finds_no_fresh_one_in_300_ms() {
     assert_eq!(BTreeSet::from_iter(asked), world.replicas.stale);
     assert!((300..400).contains(&millis), "{millis} ms");
     assert_eq!(world.metrics().stale_reads.get(), 1);
+}
+
+#[test]
+fn a_replica_that_has_missed_its_tables_deletion_serves_no_read() {
+    for request @ (operation, body) in READS {
+        let mut world = world();
+        read(&mut world, request);
+        world.replicas.stale.insert(NEAR);
+        world.replicas.is_table_deleted = true;
+        let conn = world.connect_http();
+        world.send_http(conn, post(operation, body));
+        world.run_for(1_000 * MILLI);
+        assert_eq!(world.take_statuses(conn), [400], "{operation}");
+    }
 }
 
 #[test]

@@ -18,16 +18,17 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::transact::{Address, Commitment, Step, TransactReply, TransactRequest};
 use forebay_core::message::{
     AdminReply, AnswerState, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
-    ArchivedErrorReply, ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest,
-    BatchGetReply, BatchWriteReply, ErrorCode, ErrorReply, GetReply, IdentityReply, Kind,
-    ListTablesReply, LookupReply, Message, NotLeaderReply, PutRequest, Question, ReturnValues,
-    RouteAnswer, TableReply, WriteReply, layout_of,
+    ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest, BatchGetReply, BatchWriteReply,
+    ErrorCode, ErrorReply, GetReply, IdentityReply, Kind, ListTablesReply, LookupReply, Message,
+    NotLeaderReply, PutRequest, Question, ReturnValues, RouteAnswer, TableReply, WriteReply,
+    layout_of,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus, split_evenly};
 
 use super::super::*;
+use super::reply::Reply;
 use crate::admin::{AdminAnswer, KeyList};
 use crate::frame::{self, Frame, FrameSerializer, Inbox, SIGN_OF_LIFE};
 
@@ -35,26 +36,6 @@ pub(super) const TABLE: u64 = 7;
 pub(super) const MILLI: u64 = Nanos::PER_MILLI;
 const PORT: u16 = 4700;
 const MEMDS_PORT: u16 = 4600;
-
-/// What clients are told.
-#[derive(Clone, Debug)]
-pub(super) struct Reply {
-    pub(super) kind: u16,
-    pub(super) version: u16,
-    pub(super) payload: SendBuf,
-}
-
-impl Reply {
-    /// The named error, if it is one.
-    pub(super) fn code(&self) -> Option<ErrorCode> {
-        let is_error = self.kind == Kind::ErrorReply as u16;
-        is_error.then(|| ErrorCode::from_wire(self.error().code.to_native()).unwrap())
-    }
-
-    pub(super) fn error(&self) -> &ArchivedErrorReply<'_> {
-        keys::message(&self.payload).unwrap()
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
@@ -533,6 +514,9 @@ impl World {
             let found = records.iter().find(|partition| partition.record.range.contains(key));
             bytes.push(match (question.table.to_native(), found) {
                 (0, _) => (0, Vec::new(), system.to_bytes()),
+                _ if self.replicas.is_table_deleted => {
+                    (RouteAnswer::NO_LEADER, Vec::new(), Vec::new())
+                }
                 (Question::BY_NAME, _) if key == b"users" => (0, table.clone(), Vec::new()),
                 (TABLE, _) if key.is_empty() => (0, table.clone(), Vec::new()),
                 (TABLE, Some(found)) => {
