@@ -2,7 +2,7 @@
 
 use forebay_core::plural::counted;
 use forebay_server::console;
-use forebay_simulator::{Operations, Stats};
+use forebay_simulator::{Operations, Replicated, Stats};
 
 /// Sums over seeds.
 #[derive(Debug, Default)]
@@ -269,8 +269,7 @@ pub(super) fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             transactions.expired_receipts
         ));
     }
-    let simulate::Replicated { writes, items, verifications, resyncs, lost, drained_writes } =
-        stats.regions;
+    let Replicated { writes, items, verifications, resyncs, lost, drained_writes } = stats.regions;
     if writes > 0 {
         console::print(&format!(
             "regions   {writes} writes, {items} items equal to the model, {verifications} verifications; \
