@@ -22,7 +22,7 @@ impl Node {
         let at = At { now, liveness: &self.liveness, random: 0 };
         let lineage = self.store.groups.lineage(self.group);
         let divided_at = lineage.map_or(Slot(0), |lineage| lineage.divided_at());
-        let terms = SplitTerms { divided_at, passed: Slot(0), storage_replicas: 2 };
+        let terms = SplitTerms { divided_at, passed: Slot(0), storage_replicas: 2, stalled: None };
         let Ok(members) = self.replica.may_split(terms, at) else { return false };
         let (range, epoch) = match lineage {
             Some(lineage) => (lineage.range().clone(), lineage.epoch()),
