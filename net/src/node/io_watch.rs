@@ -8,6 +8,9 @@
 //!
 //! A hung disk can block a shard's thread in a system call, and any other thread that opens a file. So a shard publishes
 //! its operations before it submits them, and the thread that judges and logs them does no I/O.
+//!
+//! This watch only reports. The verdict that moves replicas is made in [`crate::replication`], by state machines that
+//! the simulator also runs, from the store's own record of its reads, writes and flushes.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -23,7 +26,7 @@ use crate::operator::outages::{self, Line, Log};
 use crate::ring;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// No busy disk takes so long for one operation, and the kernel's own timeouts begin at 30 s.
+/// Long enough for an allocation on a sound file system, and shorter than the kernel's own timeouts of 30 s.
 const HUNG_NANOS: u64 = 10 * Nanos::PER_SECOND;
 
 fn id_of(op: &DiskOp) -> OpId {
