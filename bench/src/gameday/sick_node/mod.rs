@@ -6,6 +6,7 @@
 //! ```
 
 mod application;
+mod ballast;
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use super::verify::{self, Check, until};
 use crate::error::BenchError;
 use crate::fleet::site::{Region, Sickness, Site};
 use application::{Application, now_s};
+use ballast::Ballast;
 
 const NODES: usize = 4;
 const REBUILD_AFTER_SECONDS: u64 = 10;
@@ -66,7 +68,7 @@ pub(super) fn run(
         let mut site = Site::start(data_dir, NODES, None, region)?;
         let tables = open_tables(runtime, &site)?;
         let traffic = Traffic::start(runtime, &tables, OPERATIONS_PER_SECOND, seed);
-        let played = play(&mut site, python, (node, sickness), &mut rng);
+        let played = play(runtime, &mut site, python, (node, sickness), &mut rng);
         let ledger = traffic.stop(runtime).ledger;
         let mut checks = played
             .unwrap_or_else(|error| vec![Check::of("The cluster serves", Err(error.to_string()))]);
@@ -78,11 +80,14 @@ pub(super) fn run(
 }
 
 fn play(
+    runtime: &Runtime,
     site: &mut Site,
     python: &str,
     (node, sickness): (usize, Sickness),
     rng: &mut SmallRng,
 ) -> Result<Vec<Check>, BenchError> {
+    let ballast =
+        (sickness == Sickness::Full).then(|| Ballast::create(runtime, site)).transpose()?;
     let application = Application::start(site, python)?;
     let calls_since =
         |since_s| until("waiting for boto3", || application.calls_until_all_began(since_s));
@@ -90,6 +95,7 @@ fn play(
     calls_since(now_s() + CALM_S)?;
     let fault_s = now_s();
     site.sicken(node, sickness, rng)?;
+    ballast.into_iter().for_each(|it| it.start(runtime));
     let reported = Check::of("Status names the cause", await_cause(site, node, sickness, fault_s));
     let healed = until("waiting for three current replicas", || current_groups(site, node));
     let healed = healed.map(|groups| {
@@ -101,7 +107,8 @@ fn play(
     Ok(application::judge(&calls, fault_s, GRACE_S).into_iter().chain([reported, healed]).collect())
 }
 
-/// Waits until another node's status has a line with the sick node and the cause. A node must also know of its own hang.
+/// Waits until another node's status has a line with the sick node and the cause. A node must also know of its own hang,
+/// and its own word for a full disk suffices.
 fn await_cause(
     site: &Site,
     node: usize,
@@ -123,7 +130,12 @@ fn await_cause(
             lines.find(|it| it.contains(subject) && it.contains(cause)).map(str::to_owned)
         };
         let line = (0..NODES).filter(|it| *it != node).find_map(|other| line_of(other, name));
-        let line = line.filter(|_| sickness != Sickness::Hung || line_of(node, "").is_some());
+        let line = match sickness {
+            Sickness::Hung => line.filter(|_| line_of(node, "the disk hangs").is_some()),
+            // The other nodes find it stalled only when it has also used up its reserve for their entries.
+            Sickness::Full => line.or_else(|| line_of(node, "the disk is full")),
+            _ => line,
+        };
         let seconds = now_s() - fault_s;
         match line {
             _ if seconds > REPORT_S => {
