@@ -83,3 +83,10 @@ impl Generated {
         tls.map_err(|error| BenchError::NoSite { words: error.to_string() })
     }
 }
+
+impl Drop for Generated {
+    /// The next site could not mount its hosts file over one that is deleted.
+    fn drop(&mut self) {
+        let _ = system("umount", ["-n", "--lazy", "/etc/hosts"]);
+    }
+}

@@ -99,7 +99,7 @@ pub(crate) struct Region {
     pub(crate) nodes_before: usize,
     /// By how much its nodes' wall clocks are wrong.
     pub(crate) clock_offset_millis: i64,
-    /// Its files come from `forebay generate cluster`. Only one site can have them.
+    /// Its files come from `forebay generate cluster`. Only one site at a time can have them.
     pub(crate) is_generated: bool,
     /// Each node has two drives with one shard each, and a zone of its own.
     pub(crate) has_losses: bool,
