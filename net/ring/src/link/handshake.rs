@@ -56,6 +56,7 @@ impl Links {
             said_at: now,
             keep_alives: 0,
             is_silent: false,
+            awaits_probe: false,
             marks_early_acks: false,
         }));
         self.due = self.due.min(now + self.settings.hello_nanos_max);
@@ -306,6 +307,7 @@ impl Links {
         let stable_nanos = self.settings.stable_nanos;
         let Some(found) = self.conn(conn) else { return };
         let (phase, peer, is_silent) = (found.phase, found.peer, found.is_silent);
+        let awaits_probe = std::mem::take(&mut found.awaits_probe);
         if matches!(phase, Phase::Closing { .. }) {
             return;
         }
@@ -335,6 +337,9 @@ impl Links {
         } else if link.dialing == (Dialing::Greeting { conn }) {
             link.dialing = Dialing::Failed { refused: false };
             self.counters.dials_failed += 1;
+        }
+        if awaits_probe {
+            self.probe_all();
         }
         self.due = self.due.min(now);
     }

@@ -180,7 +180,9 @@ struct Conn {
     keep_alives: u64,
     /// It began with a probe, and nothing but the peer's probe has arrived since.
     is_silent: bool,
-    /// The peer's release knows `EarlyAck`.
+    /// It has sent a later probe, which the peer has not answered yet.
+    awaits_probe: bool,
+    /// The peer's release knows `Probe` and `EarlyAck`.
     marks_early_acks: bool,
 }
 
@@ -263,6 +265,7 @@ pub struct Links {
     /// This shard accepts links, but dials nobody.
     is_held: bool,
     names: CertificatePolicy,
+    probes: probe::ProbeTurns,
 }
 
 impl Links {
@@ -279,6 +282,7 @@ impl Links {
             strangers: 0,
             guard: PauseGuard::new(&settings),
             due: Nanos(u64::MAX),
+            probes: probe::ProbeTurns::default(),
             claims: Vec::new(),
             standing: None,
             wanted: BTreeSet::new(),

@@ -40,7 +40,7 @@ pub(super) struct Outgoing {
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// The end of the handshake and the probe, which go first.
+    /// The end of the handshake and probes, which go first.
     opening: VecDeque<SendBuf>,
     /// Nothing else is sent.
     is_held: bool,
@@ -92,11 +92,19 @@ impl Outbox {
     /// Sends the handshake and then the probe, and nothing else until [`Outbox::release`]. They are separate sends, so
     /// that the handshake is not part of a full-size packet.
     pub(super) fn hold_behind(&mut self, probe: &Probe<'_>) {
-        let mut buffer = SendBuf::new();
-        frame::append_peer(&mut buffer, probe);
         let handshake = Some(std::mem::take(&mut self.urgent)).filter(|it| !it.is_empty());
-        self.opening.extend(handshake.into_iter().chain([buffer]));
+        self.opening.extend(handshake);
+        self.push_probe(probe);
         self.is_held = true;
+    }
+
+    /// Sends a probe ahead of all queued messages, unless one is waiting already.
+    pub(super) fn push_probe(&mut self, probe: &Probe<'_>) {
+        if self.opening.back().is_none_or(|last| last.len() < probe.padding.len()) {
+            let mut buffer = self.spares.pop().unwrap_or_default();
+            frame::append_peer(&mut buffer, probe);
+            self.opening.push_back(buffer);
+        }
     }
 
     pub(super) fn release(&mut self) {

@@ -1,4 +1,4 @@
-//! Tests that a link carries full-size packets, before it carries anything else.
+//! Tests that a link carries full-size packets, before it carries anything else, and from time to time afterwards.
 //!
 //! ```text
 //!   Hello ─►  ◄─ Welcome      small
@@ -10,13 +10,17 @@
 //! a peer stays unreachable in both directions, and elections and placement treat it like a dead one.
 //!
 //! Connections that complete their handshakes and then stay silent reveal the cause to both ends.
+//!
+//! An older connection may carry only small messages, such as heartbeats or the acknowledgements to a leader. So a shard
+//! also probes one of its links to other nodes each second, and the peer answers with a probe. If that connection ends
+//! without the answer, the shard probes all the others.
 
-use forebay_core::liveness::Peer;
+use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::message::peer::{Hello, Probe};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use super::Links;
+use super::{Conn, Links};
 use crate::machine::ConnId;
 
 /// A connection that ends sooner may have been closed before the peer had anything to send.
@@ -25,6 +29,15 @@ const SILENT_NANOS_MIN: u64 = 500 * Nanos::PER_MILLI;
 const SILENT_CONNECTIONS_MIN: u8 = 2;
 /// A peer that completes no further handshake for this long has another fault.
 const VALID_NANOS: u64 = 5 * Nanos::PER_SECOND;
+/// The interval of a shard's probes on established links, however many it has.
+const INTERVAL_NANOS: u64 = Nanos::PER_SECOND;
+
+/// Where a shard stands in probing its links one after another.
+#[derive(Debug, Default)]
+pub(super) struct ProbeTurns {
+    last_at: Nanos,
+    next_place: usize,
+}
 
 /// A link's consecutive connections on which nothing followed the probe.
 #[derive(Debug, Default)]
@@ -62,6 +75,47 @@ impl Links {
             link.silent_connections = SilentConnections::default();
         }
         self.mark(conn);
+    }
+
+    /// Probes the next link, if that is due.
+    pub(super) fn probe_in_turn(&mut self, now: Nanos) {
+        if now.since(self.probes.last_at) < INTERVAL_NANOS {
+            return;
+        }
+        let (first, count) = (self.probes.next_place, self.links.len());
+        let probed = (first..count).chain(0..first.min(count)).find(|place| self.probe(*place));
+        self.probes = ProbeTurns { last_at: now, next_place: probed.map_or(0, |place| place + 1) };
+    }
+
+    /// Probes every link, because one probe was not answered.
+    #[cold]
+    pub(super) fn probe_all(&mut self) {
+        for place in 0..self.links.len() {
+            self.probe(place);
+        }
+    }
+
+    /// Sends a probe if the link leads to another node, is up, and has no probe outstanding. Returns whether it did.
+    fn probe(&mut self, place: usize) -> bool {
+        let link = &self.links[place];
+        let is_remote = link.peer.0 / SHARDS_PER_NODE != self.me.peer / SHARDS_PER_NODE;
+        let Some(conn) = link.established.filter(|_| is_remote) else { return false };
+        let is_ready = |it: &&mut Conn| it.marks_early_acks && !it.is_silent && !it.awaits_probe;
+        let Some(found) = self.conn(conn).filter(is_ready) else { return false };
+        found.awaits_probe = true;
+        found.outbox.push_probe(&Probe::FULL_SIZE);
+        self.mark(conn);
+        true
+    }
+
+    /// Answers a probe that is not a connection's first, unless it is the answer itself.
+    #[cold]
+    pub(super) fn answer_probe(&mut self, conn: ConnId) {
+        let Some(found) = self.conn(conn) else { return };
+        if !std::mem::take(&mut found.awaits_probe) {
+            found.outbox.push_probe(&Probe::FULL_SIZE);
+            self.mark(conn);
+        }
     }
 
     /// Whether the path to or from the peer passes small packets and loses large ones.

@@ -120,8 +120,11 @@ impl Links {
     ) {
         let Some(found) = self.conn(conn) else { return };
         let (phase, mut from) = (found.phase, found.peer);
+        let is_probe = frame.kind == PeerKind::Probe as u16;
         if found.is_silent {
-            self.end_probe(conn, frame.kind == PeerKind::Probe as u16);
+            self.end_probe(conn, is_probe);
+        } else if is_probe && found.marks_early_acks {
+            self.answer_probe(conn);
         }
         let mut decoded = decode(frame.kind, frame.message_version, frame.payload);
         if let Ok(PeerFrame::Relay(relay, payload)) = decoded

@@ -45,6 +45,7 @@ impl Links {
         for slot in 0..self.conns.len() {
             self.tick_conn(slot, now);
         }
+        self.probe_in_turn(now);
         let conns = self.conns.iter().flatten();
         let conns = conns.filter_map(|conn| conn_due(conn, &self.settings));
         self.due = conns.min().unwrap_or(Nanos(u64::MAX));
