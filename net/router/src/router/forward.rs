@@ -397,10 +397,9 @@ impl Router {
         let is_stale = code == ErrorCode::TooStale && self.requests.at(slot).is_eventual_api_read();
         if is_stale {
             self.note_stale_replica(slot, at);
-        } else if code == ErrorCode::UnknownTable
-            && self.requests.at(slot).refused_stale_at.is_some()
-        {
-            return self.confirm_table(slot);
+        }
+        if self.confirms_table(slot, code) {
+            return;
         }
         let leader = refusal.leader.and_then(|leader| self.upstreams.shard(leader));
         let event = Event::Refused(routing::Refusal {

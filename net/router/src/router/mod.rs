@@ -380,10 +380,7 @@ impl Router {
         let name_of = |id| Some(self.routes.table(id).map_or(OTHER_TABLES, |table| &table.name));
         self.by_table.publish(&self.context.metrics.tables, name_of, self.routes.table_names());
         if let Some(table) = self.routes.next_to_check() {
-            self.lookups.ask(
-                Asked { slot: u32::MAX, ticket: 0, table, what: What::CachedTable, known: None },
-                &[],
-            );
+            self.check_table(table);
         }
         let (table, what) = (NO_TABLE, What::Completeness);
         self.lookups.ask(Asked { slot: 0, ticket: 0, table, what, known: None }, &[]);

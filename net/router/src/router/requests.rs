@@ -131,6 +131,8 @@ pub(super) struct Request {
     pub(super) refused_stale_at: Option<Nanos>,
     /// Its last send had no limit on staleness, because it had found no fresh replica.
     pub(super) accepts_stale: bool,
+    /// A refusal has made the router ask MemDS whether its table still exists.
+    pub(super) has_checked_table: bool,
     pub(super) key: KeyBuf,
     /// The keys of a batch's first writes, during [`Stage::Validation`].
     pub(super) validated: Vec<KeyBuf>,
@@ -214,6 +216,7 @@ impl Requests {
                 needs_leader: true,
                 refused_stale_at: None,
                 accepts_stale: false,
+                has_checked_table: false,
                 key: KeyBuf::new(),
                 validated: Vec::new(),
                 route: None,
@@ -307,6 +310,7 @@ impl Requests {
         (request.route, request.attempt, request.batch, request.part) = (None, None, None, None);
         request.search = Search::default();
         (request.refused_stale_at, request.accepts_stale) = (None, false);
+        request.has_checked_table = false;
         (request.sender, request.write) = (None, None);
         self.free.push(slot);
     }

@@ -279,6 +279,35 @@ impl Router {
         }
     }
 
+    /// Looks up a cached table, and forgets it if it is gone. No request waits for that.
+    pub(super) fn check_table(&mut self, table: u64) {
+        let what = What::CachedTable;
+        self.lookups.ask(Asked { slot: u32::MAX, ticket: 0, table, what, known: None }, &[]);
+    }
+
+    /// Handles a refusal that may come from a deleted table, whose replica on an absent node still redirects requests.
+    /// The first such refusal checks the table. If that has removed the route, the request waits for MemDS instead of
+    /// trying further replicas, and this returns true.
+    pub(super) fn confirms_table(&mut self, slot: u32, code: ErrorCode) -> bool {
+        let request = self.requests.at(slot);
+        let (table, ticket) = (request.table, request.ticket);
+        let is_suspect = matches!(code, ErrorCode::UnknownTable | ErrorCode::TooStale);
+        if !request.has_checked_table {
+            request.has_checked_table = is_suspect && table != 0;
+            if request.has_checked_table {
+                self.check_table(table);
+            }
+            return false;
+        }
+        let key = request.key.as_bytes();
+        if !(is_suspect || code == ErrorCode::NotLeader) || self.routes.find(table, key).is_some() {
+            return false;
+        }
+        self.lookups.ask(Asked { slot, ticket, table, what: What::Key(0), known: None }, key);
+        (request.stage, request.route, request.search) = (Stage::Route, None, Search::default());
+        true
+    }
+
     fn answer(&mut self, asked: &Asked, answer: RouteAnswer<'_>) {
         if matches!(asked.what, What::Name | What::CachedName) {
             if !self.name_answered(asked, answer.table) {

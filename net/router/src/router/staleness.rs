@@ -9,6 +9,9 @@
 //! **Rule (bounded staleness).** The replica checks the limit against its own bound, so a read in a healthy cluster
 //! takes no further round trip. The router remembers a shard that has refused, and sends the next reads elsewhere first.
 //! That is only a preference, because the shard may be up to date for other partitions.
+//!
+//! A stale replica may have missed its table's deletion, and another table may have the name by now. So a refusal
+//! makes the router check the table on MemDS, and a table that is gone gets no read without the limit.
 
 use forebay_core::message::Kind;
 use forebay_core::planted::{self, Bug};
@@ -48,7 +51,8 @@ impl Router {
         let millis =
             self.staleness_max_millis.filter(|it| *it > 0 && request.is_eventual_api_read())?;
         request.accepts_stale =
-            request.refused_stale_at.is_some_and(|at| self.now.since(at) >= SEARCH_NANOS);
+            request.refused_stale_at.is_some_and(|at| self.now.since(at) >= SEARCH_NANOS)
+                && self.routes.find(request.table, request.key.as_bytes()).is_some();
         Some(millis).filter(|_| !request.accepts_stale && !planted::has(Bug::ReadAnyReplica))
     }
 
@@ -57,13 +61,6 @@ impl Router {
         self.requests.at(slot).refused_stale_at.get_or_insert(self.now);
         self.upstreams.avoid_for_reads(at, self.now + AVOIDED_NANOS);
         self.context.metrics.stale_replicas_skipped.add(1);
-    }
-
-    /// Asks MemDS again after one replica was stale and another has not known the table. The stale one may have missed
-    /// the table's deletion, and must not serve the read in the end, because another table may have the name by now.
-    pub(super) fn confirm_table(&mut self, slot: u32) {
-        self.routes.forget_table(self.requests.at(slot).table);
-        self.locate(slot);
     }
 
     /// The number of the member to which a read goes first, if any replica may serve it.

@@ -37,10 +37,16 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    /// Responds to a read with a limit. Returns false for any other request.
+    /// Responds to a read with a limit, or to a Put for the deleted table. Returns false for any other request.
     pub(super) fn serve(&mut self, node: usize, frame: &Frame<'_>, out: &mut SendBuf) -> bool {
         let (kind, correlation) = (Kind::from_wire(frame.kind), frame.correlation);
         let (layout, is_metered) = layout_of(frame.message_version);
+        if self.is_table_deleted && kind == Some(Kind::Put) {
+            let has_table = self.stale.contains(&node);
+            let code = if has_table { ErrorCode::NotLeader } else { ErrorCode::UnknownTable };
+            say(out, correlation, code);
+            return true;
+        }
         let limit = match kind {
             _ if layout != EVENTUAL_VERSION => return false,
             Some(Kind::Get) => frame
@@ -143,6 +149,17 @@ fn a_replica_that_has_missed_its_tables_deletion_serves_no_read() {
         world.run_for(1_000 * MILLI);
         assert_eq!(world.take_statuses(conn), [400], "{operation}");
     }
+}
+
+#[test]
+fn a_replica_that_has_missed_its_tables_deletion_does_not_keep_a_write_waiting() {
+    let mut world = world();
+    read(&mut world, READS[0]);
+    world.replicas.stale.insert(NEAR);
+    world.replicas.is_table_deleted = true;
+    world.put(1, "a");
+    world.run_for(200 * MILLI);
+    assert_eq!(world.replies[&1].code(), Some(ErrorCode::UnknownTable));
 }
 
 #[test]
