@@ -476,9 +476,9 @@ impl Placement {
         let last = some.last().filter(|_| !is_all);
         self.next_sick = last.map_or(GroupId(0), |last| GroupId(last.0.wrapping_add(1)));
         for id in some {
-            self.filling.retain(|_, filled| *filled != id);
             self.zones.short_of_space.remove(&id);
             let next = self.next(id, &mut random);
+            self.filling.retain(|_, filled| *filled != id);
             let group = self.groups.get_mut(&id).expect("sick groups are known");
             let due = now >= group.retry_at;
             match next {
@@ -654,7 +654,8 @@ impl Placement {
         }
         let nodes = self.nodes.iter().filter(|node| node.shards > 0).count();
         if dead.is_none() && (left.len() >= MEMBERS_WANTED || nodes < MEMBERS_WANTED) {
-            let after_demotion = self.next_after_demotion(id, &left);
+            let after_demotion =
+                self.next_after_demotion(id, &left).or_else(|| self.await_space(id, &left));
             return after_demotion.unwrap_or_else(|| self.next_of_whole(id, &left));
         }
         // A sole voter waits for its learner, instead of collecting more.

@@ -125,6 +125,23 @@ impl FullDisk {
     }
 }
 
+/// Decides whether this shard's disk hangs.
+#[derive(Debug, Default)]
+struct HungDisk {
+    /// When the oldest operation in flight was handed out, and the first check that found it.
+    oldest: Option<(Nanos, Nanos)>,
+}
+
+impl HungDisk {
+    /// Returns the start of the stall. An operation's wait counts from the first check that finds it, because the
+    /// process may have been paused before it submitted the operation.
+    fn check(&mut self, oldest_op_at: Option<Nanos>, now: Nanos) -> Option<Nanos> {
+        self.oldest =
+            oldest_op_at.map(|at| self.oldest.filter(|it| it.0 == at).unwrap_or((at, now)));
+        self.oldest.map(|(_, found_at)| found_at + STALL_NANOS).filter(|since| *since <= now)
+    }
+}
+
 /// The evidence for the verdicts, apart from heartbeats and flow control.
 #[derive(Debug, Default)]
 pub struct Conditions {
@@ -135,6 +152,7 @@ pub struct Conditions {
     /// The store has had no disk space for a leader's entry since the last check.
     pub(super) has_refused_entry: bool,
     full_disk: FullDisk,
+    hung_disk: HungDisk,
     /// Every verdict of the last check but [`Condition::Current`], and since when it holds.
     verdicts: BTreeMap<Peer, (Condition, Nanos)>,
     check_at: Nanos,
@@ -225,8 +243,7 @@ impl Members {
             std::mem::take(&mut conditions.has_refused_entry) || rejects && awaits_copy();
         let is_full = rejects || store.pages.is_short_of_space(now);
         let full_since = conditions.full_disk.check(is_blocked, is_full, now);
-        let hung_since =
-            store.oldest_disk_op_at().map(|at| at + STALL_NANOS).filter(|at| *at <= now);
+        let hung_since = conditions.hung_disk.check(store.disk.oldest_in_flight(), now);
         let hung = hung_since.map(|since| (DiskFault::Hung, since));
         if let Some((fault, since)) = hung.or(full_since.map(|since| (DiskFault::Full, since))) {
             let nanos = now.since(since);
@@ -247,14 +264,31 @@ impl Members {
             let known = self.conditions.verdicts.get(&peer).filter(|it| it.0 == condition);
             Some((peer, known.copied().unwrap_or((condition, now))))
         };
-        self.conditions.verdicts =
-            self.liveness.peers().chain([mesh.me]).filter_map(verdict).collect();
+        // A former partner may end its heartbeats before this shard does.
+        let peers = self.liveness.peers().filter(|peer| mesh.watches(self, *peer));
+        self.conditions.verdicts = peers.chain([mesh.me]).filter_map(verdict).collect();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_hangs_once_two_checks_three_seconds_apart_have_found_the_same_operation() {
+        let mut disk = HungDisk::default();
+        let at = |second: u64| Nanos(second * Nanos::PER_SECOND);
+        for (second, oldest, hung_since) in [
+            // The process was paused.
+            (20, Some(1), None),
+            (21, Some(21), None),
+            (23, Some(21), None),
+            (25, Some(21), Some(24)),
+            (26, None, None),
+        ] {
+            assert_eq!(disk.check(oldest.map(at), at(second)), hung_since.map(at), "{second}");
+        }
+    }
 
     #[test]
     fn a_full_disk_stalls_once_entries_have_waited_and_until_it_has_had_space_for_a_while() {

@@ -67,7 +67,7 @@ pub(crate) struct Node {
     pub(crate) log_hangs: bool,
     /// The same for its pages.
     pub(crate) pages_hang: bool,
-    /// Its peers get none of its sends that need a full-size packet.
+    /// Sends to and from its peers are lost if they need a full-size packet.
     pub(crate) loses_large_packets: bool,
     /// The time that the lease check at the end of a turn reads. At 0, no lease expires during a turn.
     pub(crate) turn_end_nanos: Arc<AtomicU64>,
@@ -79,6 +79,8 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) now: Nanos,
     pub(crate) random: SimRandom,
+    /// The nodes between which all packets are lost.
+    pub(crate) broken_link: Option<[usize; 2]>,
     wires: BTreeMap<u64, Wire>,
     next_wire: u64,
     azs: Vec<u16>,
@@ -132,6 +134,7 @@ impl Cluster {
             nodes: (0..azs.len()).map(node).collect(),
             now: Nanos(Nanos::PER_SECOND),
             random: SimRandom::new(seed),
+            broken_link: None,
             wires: BTreeMap::new(),
             next_wire: 0,
             azs: azs.to_vec(),
@@ -323,7 +326,11 @@ impl Cluster {
             let wire = self.wires.values_mut().find(|wire| wire.ends.contains(&here));
             if let Some(wire) = wire {
                 let there = usize::from(wire.ends[0] == here);
-                let is_lost = self.nodes[place].loses_large_packets && buf.len() > 1_300;
+                let is_end =
+                    |it| wire.ends.iter().any(|end| matches!(end, End::Node(at, _) if *at == it));
+                let is_narrow = |it: usize| self.nodes[it].loses_large_packets && is_end(it);
+                let is_lost = buf.len() > 1_300 && (0..self.nodes.len()).any(is_narrow)
+                    || self.broken_link.is_some_and(|ends| ends.into_iter().all(is_end));
                 wire.is_blocked[there] |= is_lost && wire.ends[there] != End::Test;
                 if !wire.is_blocked[there] {
                     wire.to[there].extend_from_slice(&buf);

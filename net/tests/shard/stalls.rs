@@ -1,9 +1,11 @@
 //! Nodes that run but cannot follow their leaders: the verdict on them, their reads, and their replacement.
 
 use forebay_core::message::peer::DiskFault;
-use forebay_core::message::{ArchivedErrorReply, ErrorCode, Eventual, GetRequest, Kind};
+use forebay_core::message::{
+    ArchivedErrorReply, DeleteTableRequest, ErrorCode, Eventual, GetRequest, Kind,
+};
 use forebay_core::time::Nanos;
-use forebay_net::admin::{AdminAnswer, AdminCommand};
+use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription};
 use forebay_net::frame::SendBuf;
 use forebay_net::replication::{Condition, Stall};
 
@@ -38,6 +40,13 @@ fn set_stall(cluster: &mut Cluster, place: usize, stall: Stall, is_on: bool) {
         HUNG => (node.log_hangs, node.pages_hang) = (is_on, is_on),
         FULL => cluster.fill_disk(place, is_on),
         _ => node.loses_large_packets = is_on,
+    }
+}
+
+fn set_free_percent(cluster: &Cluster, percent: u64) {
+    for metrics in cluster.nodes.iter().filter_map(|node| node.metrics.as_ref()) {
+        metrics.disk_size_bytes.set(100 << 30);
+        metrics.disk_available_bytes.set(percent << 30);
     }
 }
 
@@ -157,12 +166,6 @@ fn the_drain_of_a_stalled_node_ends_without_the_delay() {
 #[test]
 fn a_stalled_replica_is_not_rebuilt_on_a_disk_that_would_be_over_80_percent_full() {
     let (mut cluster, table) = start(10, &[0, 1, 2, 0]);
-    let set_free_percent = |cluster: &Cluster, percent: u64| {
-        for metrics in cluster.nodes.iter().filter_map(|node| node.metrics.as_ref()) {
-            metrics.disk_size_bytes.set(100 << 30);
-            metrics.disk_available_bytes.set(percent << 30);
-        }
-    };
     set_free_percent(&cluster, 20);
     stall(&mut cluster, table, 3, FULL);
     cluster.millis((REBUILD_AFTER_SECONDS + 10) * 1_000);
@@ -177,20 +180,60 @@ fn a_stalled_replica_is_not_rebuilt_on_a_disk_that_would_be_over_80_percent_full
 }
 
 #[test]
+fn a_log_replica_gets_no_copy_if_its_disk_has_filled_up_during_the_delay() {
+    let (mut cluster, table) = start(12, &[0, 1, 2, 0]);
+    set_free_percent(&cluster, 30);
+    stall(&mut cluster, table, 3, FULL);
+    cluster.wait_until("demoted", |it| places_with(it, "storage") == [0, 1, 2]);
+    set_free_percent(&cluster, 10);
+    cluster.millis((REBUILD_AFTER_SECONDS + 10) * 1_000);
+    assert!(places_with(&cluster.members(), "log").contains(&0));
+    set_free_percent(&cluster, 30);
+    cluster.wait_until("rebuilt", |it| on(&[0, 1, 2], it) && places_with(it, "log").is_empty());
+}
+
+#[test]
+fn a_node_that_the_system_groups_leader_cannot_reach_drops_a_deleted_table_too() {
+    let (mut cluster, _) = start(13, &[0, 1, 2]);
+    let leader = cluster.members().iter().find(|(_, it)| it.group == 0 && it.lease).unwrap().0;
+    let far = (leader + 1) % 3;
+    let held = |cluster: &mut Cluster| cluster.members().iter().filter(|it| it.0 == far).count();
+    let before = held(&mut cluster);
+    // Its replicas would stay fresh and keep their leases, because its heartbeats with the third node go on.
+    cluster.broken_link = Some([leader, far]);
+    let (kind, _) = cluster.ask(leader, &DeleteTableRequest { name: "ledger" }).unwrap();
+    assert_eq!(kind, Kind::TableReply);
+    cluster.millis(20);
+    assert_eq!(held(&mut cluster), before - 4);
+}
+
+#[test]
 fn a_group_with_a_dead_and_a_stalled_member_serves_as_soon_as_either_returns() {
-    for returns in [1, 2] {
-        let (mut cluster, table) = start(11, &[0, 1, 2, 1, 2]);
-        set_stall(&mut cluster, 2, HUNG, true);
+    for returns in [3, 4] {
+        // The system group is on the first three nodes, so it can order changes.
+        let (mut cluster, _) = start(11, &[0, 1, 2, 1, 2]);
+        let table = cluster.create_table("wide", 12).id.0;
+        cluster.millis(1_000);
+        let is_exposed = |(place, it): &(usize, GroupDescription)| {
+            it.lease && *place == 0 && it.members.iter().filter(|it| it.0 / 256 >= 3).count() == 2
+        };
+        assert!(cluster.members().iter().any(is_exposed), "{:?}", cluster.members());
+        set_stall(&mut cluster, 4, HUNG, true);
         put_all(&mut cluster, table, 20);
-        cluster.kill(1);
+        cluster.kill(3);
         cluster.millis(25_000);
         match returns {
-            1 => cluster.start(1),
-            _ => set_stall(&mut cluster, 2, HUNG, false),
+            3 => cluster.start(3),
+            _ => set_stall(&mut cluster, 4, HUNG, false),
         }
-        // This needs the system group, which has members on both nodes.
-        cluster.create_table("second", 1);
-        put_all(&mut cluster, table, 21);
+        cluster.millis(5_000);
+        for number in 0..60_u64 {
+            let item = bytes(&item(&format!("key-{number}"), number));
+            let is_written = |place| {
+                cluster.ask(place, &put(table, &item)).is_some_and(|it| it.0 == Kind::WriteReply)
+            };
+            assert!([0, 1, 2, returns].into_iter().any(is_written), "key-{number}");
+        }
     }
 }
 

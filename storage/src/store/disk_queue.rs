@@ -25,9 +25,9 @@ pub(super) mod ops {
     }
 }
 
-/// The disk operations that the shell has yet to take.
+/// The disk operations that the shell has yet to take or to complete.
 #[derive(Debug, Default)]
-pub(super) struct DiskQueue {
+pub struct DiskQueue {
     ops: Vec<DiskOp>,
     /// When each read, write and flush in flight was handed out.
     in_flight: IdMap<u64, Nanos>,
@@ -69,7 +69,9 @@ impl DiskQueue {
         self.in_flight.remove(&op.0);
     }
 
-    pub(super) fn oldest_in_flight(&self) -> Option<Nanos> {
+    /// When the oldest read, write or flush that the disk has not completed was handed out.
+    #[must_use]
+    pub fn oldest_in_flight(&self) -> Option<Nanos> {
         self.in_flight.values().copied().min()
     }
 

@@ -78,7 +78,8 @@ use crate::log::{LogConfig, LogFailed};
 use crate::marks::Seen;
 use crate::space::Runs;
 use checkpoint::Context;
-use disk_queue::{DiskQueue, ops};
+pub use disk_queue::DiskQueue;
+use disk_queue::ops;
 use items::GroupItems;
 use page_mover::MoverTurn;
 use wal::PendingEntry;
@@ -283,7 +284,8 @@ pub struct Store {
     pub repair: Repair,
     /// Events for the replicas.
     pub reports: Reports,
-    disk: DiskQueue,
+    /// The disk operations that are queued or in flight.
+    pub disk: DiskQueue,
     config: StoreConfig,
     is_new: bool,
     /// This is an empty store in memory, with which a shard runs while its drive is missing. It takes no members
@@ -429,12 +431,6 @@ impl Store {
                 checkpointer.merger.publish(groups, pages, receiver, &mut self.reports);
             }
         }
-    }
-
-    /// When the oldest read, write or flush that the disk has not completed was handed out.
-    #[must_use]
-    pub fn oldest_disk_op_at(&self) -> Option<Nanos> {
-        self.disk.oldest_in_flight()
     }
 
     /// Acts on every pending record that has become durable.

@@ -112,11 +112,19 @@ impl Balance {
     /// Tells which shards of a node can take the group within [`FILL_PERCENT_MAX`]. The copies that are queued
     /// for a disk count as stored. A disk of unknown size sets no limit.
     pub(crate) fn space_within_limit(&self, place: usize, id: GroupId) -> impl Fn(Peer) -> bool {
+        self.space_for(place, self.load(id).bytes)
+    }
+
+    /// Whether the copies that are queued for the shard's disk still fit within [`FILL_PERCENT_MAX`].
+    pub(crate) fn has_space_for_queue(&self, peer: Peer) -> bool {
+        self.space_for(node_of(peer), 0)(peer)
+    }
+
+    fn space_for(&self, place: usize, bytes: u64) -> impl Fn(Peer) -> bool {
         let mut queued = BTreeMap::<u16, u64>::new();
         for shard in &self.nodes[place].shards {
             *queued.entry(shard.drive).or_default() += shard.incoming_bytes;
         }
-        let bytes = self.load(id).bytes;
         move |peer| {
             self.shard(peer).is_none_or(|shard| {
                 let needed = queued[&shard.drive] + bytes + reserve_bytes(shard.drive_bytes);

@@ -7,10 +7,10 @@
 
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
-use forebay_core::paxos::Member;
+use forebay_core::paxos::{Member, MemberRole};
 use forebay_core::planted::{self, Bug};
 
-use super::{Placement, Seen, node_of};
+use super::{Next, Placement, Seen, node_of};
 
 impl Seen<'_> {
     /// How long the shard has been unreachable or stalled; 0 if it is neither.
@@ -38,5 +38,26 @@ impl Placement {
             None => self.groups[&id].holders().any(is_replaced),
         };
         replaces && !planted::has(Bug::RebuildOntoFullDisk)
+    }
+
+    /// Holds back the copy for a stalled member's stand-in, whose disk may have filled up since it was chosen. None if
+    /// the copy has begun or may begin. A group that has also lost a replica copies onto any disk, as without the stall.
+    pub(super) fn await_space(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
+        let stand_in = voters.iter().find(|it| it.role == MemberRole::Log)?.peer;
+        let is_limited = id != GroupId::SYSTEM
+            && self.replaces_stalled(id, None)
+            && self.filling.get(&stand_in) != Some(&id)
+            && voters.iter().all(|it| self.heard.contains(&it.peer));
+        if !is_limited {
+            return None;
+        }
+        if self.awaits_sizes() {
+            return Some(Next::Wait);
+        }
+        if self.balance.has_space_for_queue(stand_in) {
+            return None;
+        }
+        self.zones.short_of_space.insert(id);
+        Some(Next::Nothing)
     }
 }

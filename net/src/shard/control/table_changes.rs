@@ -4,7 +4,7 @@
 //! The orders come from the system group's leader ([`crate::cluster`]), which repeats them because
 //! messages can be lost.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::liveness::Peer;
@@ -103,6 +103,15 @@ impl Control {
             }
             ShardMessage::Opened { table } => groups.open_table(table),
             ShardMessage::DropPartitions { table, from } => {
+                // The order may not reach a partner directly. That partner's members would go on serving the table,
+                // because leases and the bound on staleness rest on the heartbeats between shards.
+                let me = groups.me();
+                for partner in groups.holders_beside(table) {
+                    if ![me, from].contains(&partner) {
+                        let order = ShardMessage::DropPartitions { table, from: me };
+                        self.post(groups, requests, partner, order, now);
+                    }
+                }
                 self.orders.drop_partitions(groups, requests, table, from)
             }
             ShardMessage::PartitionsCreated { table, part, from } => {
@@ -339,6 +348,20 @@ impl TableOrders {
                 requests.step_later(mark, Step::PartitionsDropped(table, from));
             }
         }
+    }
+}
+
+impl Groups {
+    /// The shards with members of the table's groups that have a member here.
+    fn holders_beside(&self, table: TableId) -> BTreeSet<Peer> {
+        let mut holders = BTreeSet::new();
+        if let (Ok(table), Some(replication)) = (self.tables.get(table.0), self.cluster()) {
+            for (.., known) in table.partitions().filter_map(|(group, _)| replication.known(group))
+            {
+                holders.extend(known.configuration.members().iter().map(|member| member.peer));
+            }
+        }
+        holders
     }
 }
 
