@@ -192,7 +192,8 @@ async fn a_directory_that_was_put_back_from_an_older_copy_does_not_vote_as_if_no
 #[cfg_attr(quick, ignore = "slow")]
 async fn a_recovery_keeps_the_access_keys_after_all_nodes_of_the_system_group_were_put_back() {
     let Some(dir) = scratch() else { return };
-    let mut nodes = Layout::of(4).start(dir.path());
+    let mut nodes =
+        Layout::of(4).lines("log_segment_bytes = \"16MiB\"\nlog_segments = 4\n").start(dir.path());
     nodes.init(4);
     put_small(&create(&nodes.connect().await, "items", 2).await, 0..20).await;
     let native = nodes.natives[0].to_string();
@@ -200,16 +201,20 @@ async fn a_recovery_keeps_the_access_keys_after_all_nodes_of_the_system_group_we
         let output = nodes.admin(&Vec::from_iter(line.split(' ').chain(["--node", &native])));
         format!("{}{}", stdout(&output), stderr(&output))
     };
-    admin(&nodes, "keys create shop --read *");
+    admin(&nodes, "keys create shop --read * --retry-ids off");
     nodes.wait_until_equal();
     let system = Vec::from_iter(nodes.members()[&0].iter().map(|(place, _)| *place));
     let older = |place: usize| dir.path().join(format!("older-{place}"));
+    // The fourth node is down while only two others run, so it gets no replica of the system group.
+    let fourth = (0..4).find(|place| !system.contains(place)).unwrap();
+    nodes.end(fourth);
     for &place in &system {
         nodes.end(place);
         copy(&nodes.data_dir(place), &older(place));
-        nodes.restart(place);
-        nodes.wait_until_equal();
     }
+    system.iter().for_each(|place| nodes.restart(*place));
+    nodes.restart(fourth);
+    nodes.wait_until_equal();
     // The fourth node keeps running, and remembers the others' later positions.
     system.iter().for_each(|place| nodes.kill(*place));
     for &place in &system {
@@ -224,7 +229,7 @@ async fn a_recovery_keeps_the_access_keys_after_all_nodes_of_the_system_group_we
     assert!(!groups.contains("no response"), "{groups}");
     let recovered = admin(&nodes, "recover --yes");
     assert!(recovered.contains("quorums again"), "{recovered}");
-    wait_for("listed", || admin(&nodes, "keys list").contains("shop"));
+    wait_for("listed", || admin(&nodes, "keys list").contains("read * (retry ids off)"));
     let table = nodes.connect_patiently().await.table("items").await.unwrap();
     assert_eq!(missing(&table, 0..20).await, 0);
     nodes.stop();

@@ -8,6 +8,8 @@ use forebay_server::config::samples::{RoleName, sample};
 use forebay_server::exit::Failure;
 use forebay_server::logging::Format;
 use forebay_server::{config, console, node};
+use rustix::fs::Mode;
+use rustix::process::umask;
 
 const EXAMPLES: &str = "Examples:
   forebay node --print-sample-config > forebay.toml    every key, with its meaning
@@ -54,6 +56,8 @@ impl Args {
 
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if let (Some(path), None) = (&args.config, args.print_sample_config) {
+        // A node's archive and exports hold items, and a library creates their files.
+        umask(umask(Mode::RWXO) | Mode::RWXO);
         return node::run(path, args.log_format, args.accept_copy);
     }
     console::print(&sample(args.print_sample_config.unwrap_or(RoleName::Node)));

@@ -110,10 +110,11 @@ pub(super) fn make(format: Format, level: Level, fields: Fields, words: &str) ->
     let mut time = String::new();
     // A clock that stands before 1970 leaves a line without its time.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-    match format {
+    let line = match format {
         Format::Text => text(&time, level, fields, words),
         Format::Json => json(&time, level, &fields, words),
-    }
+    };
+    escaped(&line) + "\n"
 }
 
 fn text(time: &str, level: Level, mut fields: Fields, words: &str) -> String {
@@ -128,16 +129,18 @@ fn text(time: &str, level: Level, mut fields: Fields, words: &str) -> String {
             let _ = write!(line, " {name}={value}");
         }
     }
-    escaped(&line) + "\n"
+    line
 }
 
 /// A message may quote a user's text, which must neither begin a line of its own nor control a terminal.
 fn escaped(line: &str) -> String {
     let mut escaped = String::with_capacity(line.len() + 1);
     for letter in line.chars() {
-        match letter.is_control() {
-            true => escaped.extend(letter.escape_default()),
-            false => escaped.push(letter),
+        // JSON's notation suits both formats.
+        match letter {
+            '\n' => escaped.push_str("\\n"),
+            _ if letter.is_control() => _ = write!(escaped, "\\u{:04x}", u32::from(letter)),
+            _ => escaped.push(letter),
         }
     }
     escaped
@@ -161,7 +164,6 @@ fn json(time: &str, level: Level, fields: &Fields, words: &str) -> String {
         map.end()
     };
     object().expect("strings and numbers serialize");
-    line.push(b'\n');
     String::from_utf8(line).expect("JSON is UTF-8")
 }
 
@@ -214,9 +216,11 @@ mod tests {
 
     #[test]
     fn a_users_text_cannot_forge_a_line_or_control_a_terminal() {
-        let text = "é\u{1b}[31m\r\n2027-01-01T00:00:00Z ERROR forged";
-        let line = said(Format::Text, || tracing::warn!(name = text, "the file {text} is odd"));
-        assert_eq!(line.matches(char::is_control).count(), 1, "{line}");
-        assert!(line.contains(r"é\u{1b}[31m\r\n2027"), "{line}");
+        let text = "é\u{1b}[31m\u{85}\n2027-01-01T00:00:00Z ERROR forged";
+        for format in [Format::Text, Format::Json] {
+            let line = said(format, || tracing::warn!(name = text, "the file {text} is odd"));
+            assert_eq!(line.matches(char::is_control).count(), 1, "{line}");
+            assert!(line.contains(r"é\u001b[31m\u0085\n2027"), "{line}");
+        }
     }
 }

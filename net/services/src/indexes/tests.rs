@@ -224,7 +224,8 @@ fn rows_of_many_partitions_share_requests_and_an_idle_table_causes_none() {
         assert_eq!(shard.rows(), [2_000; 2]);
         assert!(shard.logs.borrow().values().all(|(queue, _)| queue.behind().next().is_none()));
         let requests = shard.requests.get();
-        assert!(requests < 100, "{requests}");
+        // The first records travel in short rounds, until the lanes have seen the load.
+        assert!(requests < 130, "{requests}");
         shard.world.sleep(Duration::from_secs(600)).await;
         assert_eq!(shard.requests.get(), requests);
     });
@@ -280,12 +281,16 @@ fn the_rows_of_a_lone_clients_few_writes_do_not_linger() {
 #[test]
 fn only_a_pumps_first_delivery_and_a_throttled_one_excuse_an_indexs_lag() {
     run_with_linger(1, Duration::from_millis(50), async |shard, deliveries| {
-        for id in 0..200 {
-            shard.throttled.set(Some(INDEXES[0]).filter(|_| (50..70).contains(&id)));
+        for id in 0..300 {
+            // The lanes rest between their rounds until they linger.
+            if id == 100 {
+                assert!(shard.impeded.take().into_values().all(|count| count > 0));
+            }
+            shard.throttled.set(Some(INDEXES[0]).filter(|_| (150..170).contains(&id)));
             shard.put(deliveries, 0, id, 1);
             shard.world.sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(Vec::from_iter(shard.impeded.take().into_values()), [2, 1]);
+        assert_eq!(Vec::from_iter(shard.impeded.take().into_values()), [1, 0]);
     });
 }
 

@@ -63,8 +63,8 @@ pub trait Objects {
     /// The objects and folders directly in `folder`, in any order. The root is `""`; an absent folder is empty.
     fn list<'a>(&'a self, folder: &'a str) -> LocalBoxFuture<'a, Result<Vec<Entry>, ObjectError>>;
 
-    /// Whether an object is anywhere below `folder`. A listing is no evidence of that: it may name empty directories,
-    /// and in a versioned bucket of MinIO the folders that hold only delete markers.
+    /// Whether an object is anywhere below `folder`. A listing is no evidence of that: in a versioned bucket,
+    /// MinIO also names the folders that hold only delete markers.
     fn holds_object<'a>(
         &'a self,
         folder: &'a str,

@@ -1,5 +1,8 @@
 //! What listings show, and how many are in flight.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+
 use futures_util::{FutureExt as _, TryStreamExt as _};
 
 use super::*;
@@ -64,4 +67,10 @@ fn a_file_with_a_control_character_in_its_name_does_not_fail_the_search_of_its_d
     assert_eq!(find("in/data"), "in/data-2/b:2 in/data.json:1");
     assert_eq!(find(""), "in/data-2/b:2 in/data.json:1 in/other:1");
     assert_eq!(find("absent/"), "");
+
+    // A name that no key can spell must fail an import, instead of leaving its items out.
+    std::fs::create_dir(dir.path().join(OsStr::from_bytes(b"in/M\xfcller"))).unwrap();
+    assert_eq!(find("in/other"), "in/other:1");
+    let all = async { bucket.find("in/").await.unwrap().try_collect::<Vec<_>>().await };
+    assert!(matches!(runtime.block_on(all), Err(ObjectError::Configuration(_))));
 }

@@ -58,6 +58,9 @@ enum Command {
         /// several regions
         #[arg(long, conflicts_with = "json")]
         import: bool,
+        /// Whether an SDK's retry is recognised by its id; see `forebay admin keys set --help`
+        #[arg(long, value_name = "auto|on|off", value_parser = retry_ids, default_value = "auto")]
+        retry_ids: RetryIds,
         /// Print JSON, in the format of the AWS SDKs' credential_process
         #[arg(long)]
         json: bool,
@@ -101,11 +104,16 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     let node = resolve(connection.any_node())?;
     let cluster = Cluster::requiring(node, "access keys", ClusterVersion::ACCESS_KEYS)?;
     match &args.command {
-        Command::Create { name, read, write, admin, import, json } => {
+        Command::Create { name, read, write, admin, import, retry_ids, json } => {
+            // An older leader would drop the setting.
+            if *retry_ids != RetryIds::Auto {
+                Cluster::requiring(node, "settings of keys", ClusterVersion::RETRY_IDS)?;
+            }
             let rights = Rights { read: read.clone(), write: write.clone(), admin: admin.clone() };
             let now = unix_seconds();
             let mut random = rand::rng();
             let mut key = AccessKey::generate(name.clone(), rights, now, || random.random());
+            key.info.retry_ids = *retry_ids;
             if *import {
                 key.info.id = variable("AWS_ACCESS_KEY_ID")?;
                 key.secret = variable("AWS_SECRET_ACCESS_KEY")?.as_str().into();

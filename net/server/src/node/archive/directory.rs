@@ -4,7 +4,6 @@
 //! directory of its own, or an empty mount point. It must not write: the cluster would trim records that no restore finds.
 
 use std::fs::{self, File};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
@@ -37,8 +36,7 @@ pub(super) fn mark(settings: &ArchiveSettings, node_id: [u8; 16]) -> Result<(), 
     let Some(marker) = marker(settings, node_id) else { return Ok(()) };
     let directory = &settings.url;
     let create = || {
-        // The archive has all items, so other users get no access to a new one.
-        fs::DirBuilder::new().recursive(true).mode(0o770).create(directory)?;
+        fs::create_dir_all(directory)?;
         File::create(&marker)?.sync_all()?;
         File::open(directory)?.sync_all()
     };

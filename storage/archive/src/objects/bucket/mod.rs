@@ -5,6 +5,7 @@ mod key;
 mod staging;
 mod walk;
 
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -127,7 +128,9 @@ impl Bucket {
     /// Like [`Bucket::open`], but creates a missing directory.
     pub fn create(location: &Location) -> Result<Bucket, ObjectError> {
         if let Some(directory) = location.directory() {
-            std::fs::create_dir_all(directory).map_err(|error| location.invalid(error))?;
+            // The archive has all items, so other users get no access to a new one.
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o770).create(directory);
+            created.map_err(|error| location.invalid(error))?;
         }
         Bucket::open(location)
     }
@@ -377,11 +380,14 @@ impl Objects for Bucket {
         &'a self,
         folder: &'a str,
     ) -> LocalBoxFuture<'a, Result<bool, ObjectError>> {
-        Box::pin(async move {
+        // A walk of a directory would read a thousand files, and take an unreadable one for none.
+        if self.directory.is_some() {
+            return Box::pin(async move { Ok(!self.list(folder).await?.is_empty()) });
+        }
+        self.request(format!("the listing of {folder}"), async move {
             self.traffic.count(|it| it.lists += 1);
             let first = self.store.list(Some(&folder.into())).next().await;
-            let first = first.transpose().map_err(failure)?;
-            self.check_marker().await.map(|()| first.is_some())
+            Ok(first.transpose().map_err(failure)?.is_some())
         })
     }
 

@@ -31,12 +31,17 @@ pub(super) fn files(
         let Some(directory) = pending.pop() else { return Ok(None) };
         let path = root.join(&directory.key);
         let read = tokio::task::spawn_blocking(move || {
-            let found = read(&path, directory, &mut pending)
-                .map_err(|error| format!("cannot list {}: {error}", path.display()));
+            let found = read(&path, directory, &mut pending).map_err(|error| {
+                let text = format!("cannot list {}: {error}", path.display());
+                match error.kind() {
+                    ErrorKind::InvalidFilename => ObjectError::Configuration(text),
+                    _ => ObjectError::Unavailable(text),
+                }
+            });
             found.map(|files| (files, pending))
         });
-        let read = read.await.unwrap_or_else(|error| Err(error.to_string()));
-        let (files, pending) = read.map_err(ObjectError::Unavailable)?;
+        let (files, pending) =
+            read.await.map_err(|it| ObjectError::Unavailable(it.to_string()))??;
         Ok::<_, ObjectError>(Some((stream::iter(files.into_iter().map(Ok)), (root, pending))))
     };
     stream::try_unfold((root.to_owned(), vec![first]), next).try_flatten()
@@ -59,6 +64,12 @@ fn read(
         let name = entry.file_name().to_string_lossy().into_owned();
         if !name.starts_with(&name_prefix) {
             continue;
+        }
+        if entry.file_name().to_str().is_none() {
+            return Err(io::Error::new(
+                ErrorKind::InvalidFilename,
+                format!("{name} is not UTF-8; rename it"),
+            ));
         }
         let Some(metadata) = if_present(fs::metadata(entry.path()))? else { continue };
         let is_staged = name.split_once('#').is_some_and(|(_, it)| it.parse::<u64>().is_ok());
