@@ -68,6 +68,17 @@ impl Members {
         self.ordinal(group).is_some_and(|group| watched(group).has_ended())
     }
 
+    /// For tests: whether the group's leader here takes one of its members for lost.
+    #[must_use]
+    pub fn has_lost_member(&self, group: GroupId, now: Nanos) -> bool {
+        self.ordinal(group).map(|it| self.get(it)).is_some_and(|own| {
+            let known = own.replica.configuration().into_iter();
+            known
+                .flat_map(|it| it.configuration.members())
+                .any(|it| own.watched.is_lost(it.id, now))
+        })
+    }
+
     /// The response to a child's leader that misses its member here. None if a split may still create it.
     #[must_use]
     pub fn unborn(

@@ -384,7 +384,7 @@ impl Cluster {
         for _ in 0..1_000 {
             let now = self.now;
             for place in 0..self.nodes.len() {
-                let Some(shard) = self.nodes[place].shard.as_mut() else { continue };
+                let shard = self.nodes[place].shard.as_mut().expect("it runs");
                 match shard.split(group, cut.clone(), now) {
                     Ok(()) => return place,
                     Err(refused) => assert!(is_early(&refused), "{refused}"),
@@ -548,12 +548,14 @@ impl Cluster {
 }
 
 #[test]
-fn a_child_splits_without_an_absent_node_whose_members_are_not_lost_while_it_catches_up() {
+fn a_child_splits_without_a_stalled_node_whose_members_are_not_lost_while_it_catches_up() {
     let (mut cluster, table, _) = cluster_of_one_partition(85);
     let cuts = [2 << 62, 3 << 62].map(Separator::before_hash);
     let around =
         |cluster: &Cluster, cut| group_around(cluster.nodes[0].shard.as_ref().unwrap(), cut);
-    cluster.kill(2);
+    // With a hung log, the node is stalled, and cannot pass the first split.
+    cluster.nodes[2].log_hangs = true;
+    cluster.millis(6_000);
     for cut in &cuts {
         cluster.split_at(around(&cluster, cut), cut);
         cluster.millis(1_000);
@@ -561,15 +563,12 @@ fn a_child_splits_without_an_absent_node_whose_members_are_not_lost_while_it_cat
     let grandchild = around(&cluster, &cuts[1]).0;
     let is_in_it = |pk: &String| encoded(&table, pk, "").as_bytes() >= cuts[1].as_bytes();
     let pk = (0..).map(|n| format!("row-{n}")).find(is_in_it).unwrap();
-    // With a hung log, the node cannot pass the first split.
-    cluster.start(2);
-    cluster.nodes[2].log_hangs = true;
     let mut at = 0;
     for n in 0..100 {
         cluster.serve(&mut at, &put(table.id.0, &bytes(&item(&pk, n))), Kind::WriteReply);
         cluster.millis(100);
-        for (place, member) in cluster.members().iter().filter(|it| it.1.group == grandchild) {
-            assert!(*place != 2 && member.members.len() == 3, "{member:?}");
+        for replication in cluster.nodes.iter().filter_map(|it| it.shard.as_ref()?.replication()) {
+            assert!(!replication.members.has_lost_member(GroupId(grandchild), cluster.now));
         }
     }
     cluster.nodes[2].log_hangs = false;
@@ -651,7 +650,7 @@ fn a_divided_table_whose_pages_are_damaged_is_deleted_and_its_shard_goes_on() {
 }
 
 forebay_core::catches! {
-    IgnoreEarlierAncestor => a_child_splits_without_an_absent_node_whose_members_are_not_lost_while_it_catches_up,
+    IgnoreEarlierAncestor => a_child_splits_without_a_stalled_node_whose_members_are_not_lost_while_it_catches_up,
     ReadBehindFence => keys_that_change_groups_wait_beside_all_others,
     WaitedIsLost => what_waited_for_a_split_and_was_never_proposed_had_no_effect_when_the_lead_ends,
     KeepOldRange => who_does_not_serve_a_key_says_who_does_and_batches_are_answered_key_by_key,

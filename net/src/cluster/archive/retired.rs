@@ -80,7 +80,7 @@ impl SystemState {
     /// Drops a DELETING table's partitions, once neither the archive nor transactions need them.
     pub(crate) fn drop_after_flush(&mut self, id: TableId, now: Nanos) {
         if self.catalog.settings(id).is_some_and(|it| it.history.is_drained) {
-            return self.begin_dropping(id, now);
+            return self.changes.begin_dropping(&mut self.context, &self.catalog, id, now);
         }
         if self.catalog.is_replaced_home(id) {
             self.lingering.home_drain = Some(HomeDrain::new(id, now));
@@ -88,7 +88,7 @@ impl SystemState {
         }
         if !(self.archiving.is_on() && self.catalog.settings(id).is_some_and(|it| it.is_archived()))
         {
-            return self.begin_dropping(id, now);
+            return self.changes.begin_dropping(&mut self.context, &self.catalog, id, now);
         }
         let due_at = if self.catalog.is_retired(id) { now } else { now + FLUSH_WAIT_NANOS };
         self.lingering
@@ -106,7 +106,7 @@ impl SystemState {
     pub(crate) fn drop_drained(&mut self, id: TableId, now: Nanos) {
         let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
         let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
-            return self.begin_dropping(id, now);
+            return self.changes.begin_dropping(&mut self.context, &self.catalog, id, now);
         };
         table.settings.history.is_drained = true;
         let record = table.record.clone();

@@ -26,12 +26,13 @@ use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
-use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 
 use crate::cluster::tables::catalog::{Catalog, Table};
 use crate::cluster::tables::creations::Creation;
-use crate::cluster::{Answer, Chosen, Context, Order, SLICE, SystemState, Write, node_of};
+use crate::cluster::{
+    Answer, Chosen, Context, Order, Placement, SLICE, SystemState, Write, node_of,
+};
 
 /// The partitions in one order to a shard, if they have items of their own.
 const PART: usize = 16;
@@ -184,6 +185,94 @@ impl Changes {
         }
     }
 
+    /// Has all shards drop their members of a table's groups.
+    pub(crate) fn begin_dropping(
+        &mut self,
+        context: &mut Context,
+        catalog: &Catalog,
+        id: TableId,
+        now: Nanos,
+    ) {
+        let Some(table) = catalog.get(id) else { return };
+        // Where a node is gone, its data went with it.
+        let waits_for = table.partitions.holders().filter(|it| !context.is_gone(*it)).collect();
+        let Some(change) = self.by_table.get_mut(&id).filter(|it| it.dropping) else { return };
+        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
+        let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
+        change.parts.insert(GroupId::SYSTEM, part);
+        self.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
+        self.order(context, catalog, id, GroupId::SYSTEM);
+        self.asking.push_back(id);
+    }
+
+    /// Removes the table's record once no member is left. Returns true, once, when some are left but none of its groups
+    /// has a quorum.
+    fn advance_drop(
+        &mut self,
+        context: &mut Context,
+        catalog: &mut Catalog,
+        placement: &mut Placement,
+        id: TableId,
+    ) -> bool {
+        let (Some(change), Some(table)) = (self.by_table.get_mut(&id), catalog.get(id)) else {
+            return false;
+        };
+        let Some(part) = change.parts.get_mut(&GroupId::SYSTEM) else { return false };
+        let due = Due { at: part.again_at, table: id, part: GroupId::SYSTEM };
+        if part.waits_for.is_empty() {
+            self.due.remove(&due);
+            if !std::mem::replace(&mut change.finished, true) {
+                context.free_name(id, &catalog.name_of(&table.record), Chosen::Deleted(id));
+                // Nothing is written to the item any more.
+                catalog.inline.remove(id);
+            }
+            return false;
+        }
+        if part.enough || planted::has(Bug::DeletionAwaitsAll) {
+            return false;
+        }
+        for record in table.partitions.some(change.next, CHECKED_AT_ONCE) {
+            if may_have_quorum(record, &part.waits_for) {
+                return false;
+            }
+            // Neither healing nor a drain may wait for this group.
+            placement.forget(record.group);
+            change.next += 1;
+        }
+        if change.next < table.partitions.len() {
+            self.asking.push_back(id);
+            return false;
+        }
+        part.enough = true;
+        self.due.remove(&due);
+        if self.undropped.is_empty() {
+            self.remind_at = due.at;
+        }
+        for peer in &part.waits_for {
+            self.undropped.entry(*peer).or_default().insert(id);
+        }
+        true
+    }
+
+    /// Repeats one order to each shard that has yet to drop a table without a quorum. Returns some of the orders that are
+    /// void, because their shards were removed.
+    fn remind_holders(&mut self, context: &mut Context, now: Nanos) -> Vec<(TableId, Peer)> {
+        let mut void = Vec::new();
+        if self.undropped.is_empty() || now < self.remind_at {
+            return void;
+        }
+        self.remind_at = now + AGAIN_NANOS;
+        for (&to, tables) in &self.undropped {
+            match context.is_gone(to) {
+                true => void.extend(tables.iter().take(SLICE).map(|id| (*id, to))),
+                false => {
+                    context.orders.extend(tables.first().map(|&table| Order::Drop { to, table }))
+                }
+            }
+        }
+        void
+    }
+
     /// Notes that the shard has dropped the table. If that order was a repeated one, sends the shard's next.
     fn note_dropped(&mut self, context: &mut Context, id: TableId, from: Peer) {
         let Some(tables) = self.undropped.get_mut(&from) else { return };
@@ -277,104 +366,6 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
-    /// Has all shards drop their members of a table's groups.
-    pub(crate) fn begin_dropping(&mut self, id: TableId, now: Nanos) {
-        let Some(table) = self.catalog.get(id) else { return };
-        // Where a node is gone, its data went with it.
-        let waits_for =
-            table.partitions.holders().filter(|it| !self.context.is_gone(*it)).collect();
-        let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| it.dropping) else {
-            return;
-        };
-        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
-        let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
-        change.parts.insert(GroupId::SYSTEM, part);
-        self.changes.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
-        self.changes.order(&mut self.context, &self.catalog, id, GroupId::SYSTEM);
-        self.advance_drop(id);
-    }
-
-    /// Frees the table's name once none of its groups has a quorum, and removes its record once no member is left.
-    fn advance_drop(&mut self, id: TableId) {
-        let changes = &mut self.changes;
-        let (Some(change), Some(table)) = (changes.by_table.get_mut(&id), self.catalog.get(id))
-        else {
-            return;
-        };
-        let Some(part) = change.parts.get_mut(&GroupId::SYSTEM) else { return };
-        let due = Due { at: part.again_at, table: id, part: GroupId::SYSTEM };
-        if part.waits_for.is_empty() {
-            changes.due.remove(&due);
-            if !std::mem::replace(&mut change.finished, true) {
-                let name = self.catalog.name_of(&table.record);
-                self.context.free_name(id, &name, Chosen::Deleted(id));
-                // Nothing is written to the item any more.
-                self.catalog.inline.remove(id);
-            }
-            return;
-        }
-        if part.enough || planted::has(Bug::DeletionAwaitsAll) {
-            return;
-        }
-        for record in table.partitions.some(change.next, CHECKED_AT_ONCE) {
-            if may_have_quorum(record, &part.waits_for) {
-                return;
-            }
-            // Neither healing nor a drain may wait for this group.
-            self.placement.forget(record.group);
-            change.next += 1;
-        }
-        if change.next < table.partitions.len() {
-            return changes.asking.push_back(id);
-        }
-        part.enough = true;
-        changes.due.remove(&due);
-        if changes.undropped.is_empty() {
-            changes.remind_at = due.at;
-        }
-        for peer in &part.waits_for {
-            changes.undropped.entry(*peer).or_default().insert(id);
-        }
-        if self.context.check_version(ClusterVersion::COMPLETENESS).is_err() {
-            // Older releases cannot load a retired table, so it keeps its name.
-            self.changes.answer(&self.context, &self.catalog, id);
-        } else if !self.catalog.is_retired(id) {
-            // The next leader must not wait for the archive, even if that is started meanwhile.
-            self.catalog.get_mut(id).expect("just found").settings.history.is_drained = true;
-            self.retire(id);
-        }
-    }
-
-    /// Repeats one order to each shard that has yet to drop a table without a quorum.
-    fn remind_holders(&mut self, now: Nanos) {
-        if self.changes.undropped.is_empty() || now < self.changes.remind_at {
-            return;
-        }
-        self.changes.remind_at = now + AGAIN_NANOS;
-        let mut removed = Vec::new();
-        for (&to, tables) in &self.changes.undropped {
-            match self.context.is_gone(to) {
-                true => removed.extend(tables.iter().take(SLICE).map(|id| (*id, to))),
-                false => self
-                    .context
-                    .orders
-                    .extend(tables.first().map(|&table| Order::Drop { to, table })),
-            }
-        }
-        for (id, peer) in removed {
-            self.answered(id, None, peer, true);
-        }
-    }
-
-    /// Creates the table of homes again once its predecessor has freed the name. Released Rust clients keep the old id
-    /// until they find a new one.
-    fn recreate_home(&mut self, now: Nanos) {
-        if self.catalog.named(HOME_TABLE).is_none() && !self.creations.is_creating(HOME_TABLE) {
-            let unix_millis = self.context.unix_millis(now);
-            let _ = self.creations.create_home(&mut self.context, unix_millis);
-        }
-    }
-
     /// Handles a write that a full disk has rejected. If it begins a creation, cancels that and returns the table,
     /// so that the shard can fail its request. Any other write is queued again.
     pub(crate) fn no_room(&mut self, write: Write) -> Option<TableId> {
@@ -432,7 +423,7 @@ impl SystemState {
             Chosen::Retired(id) => {
                 self.changes.answer(&self.context, &self.catalog, id);
                 if self.catalog.is_replaced_home(id) {
-                    self.recreate_home(now);
+                    self.creations.recreate_home(&mut self.context, &self.catalog, now);
                 }
             }
             Chosen::Deleted(id) => {
@@ -442,7 +433,7 @@ impl SystemState {
                 self.catalog.inline.remove(id);
                 self.remove_table(id);
                 if is_replaced {
-                    self.recreate_home(now);
+                    self.creations.recreate_home(&mut self.context, &self.catalog, now);
                 }
             }
             Chosen::Opened(id) => {
@@ -470,7 +461,9 @@ impl SystemState {
             self.changes.due.pop_first();
             self.ask_again(due, now);
         }
-        self.remind_holders(now);
+        for (id, peer) in self.changes.remind_holders(&mut self.context, now) {
+            self.answered(id, None, peer, true);
+        }
         while self.changes.asking.len() < PARTS_AT_ONCE
             && let Some(id) = self.changes.unfounded.pop_front()
         {
@@ -490,7 +483,7 @@ impl SystemState {
     fn ask_next(&mut self, id: TableId, now: Nanos) {
         let Some(change) = self.changes.by_table.get_mut(&id) else { return };
         if change.dropping {
-            return self.advance_drop(id);
+            return self.look_at(id, GroupId::SYSTEM);
         }
         let Some(table) = self.catalog.get(id) else { return };
         let open = if change.finished { change.parts.len() } else { change.lacking };
@@ -603,7 +596,17 @@ impl SystemState {
         };
         let Some(part) = change.parts.get_mut(&first) else { return };
         if change.dropping {
-            return self.advance_drop(id);
+            let SystemState { changes, context, catalog, placement, .. } = self;
+            if !changes.advance_drop(context, catalog, placement, id) || catalog.is_retired(id) {
+                return;
+            }
+            if context.check_version(ClusterVersion::COMPLETENESS).is_err() {
+                // Older releases cannot load a retired table, so it keeps its name.
+                return changes.answer(context, catalog, id);
+            }
+            // The next leader must not wait for the archive, even if that is started meanwhile.
+            catalog.get_mut(id).expect("just found").settings.history.is_drained = true;
+            return self.retire(id);
         }
         if !part.enough && has_majorities(table, part, |peer| !part.waits_for.contains(peer)) {
             part.enough = true;

@@ -55,6 +55,14 @@ impl HomeDrain {
 }
 
 impl Creations {
+    /// Creates [`HOME_TABLE`] again once its predecessor has freed the name. Released Rust clients keep the old id until
+    /// they find a new one.
+    pub(crate) fn recreate_home(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
+        if catalog.named(HOME_TABLE).is_none() && !self.is_creating(HOME_TABLE) {
+            let _ = self.create_home(context, context.unix_millis(now));
+        }
+    }
+
     /// Begins to create [`HOME_TABLE`].
     pub(crate) fn create_home(
         &mut self,
