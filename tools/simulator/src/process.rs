@@ -17,11 +17,11 @@ use forebay_archive::{LocalBoxFuture, Runtime, Scratch, timeout};
 use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedGetReply, ArchivedPageReply, ArchivedSettingsReply,
-    ArchivedTableReply, BUDGET_VERSION_OFFSET, ChangeReply, ChangeRequest, ErrorCode, Kind,
-    Message, PageBudget, PageContent, QueryRequest,
+    ArchivedTableReply, BUDGET_VERSION_OFFSET, ChangeReply, ChangeRequest, DescribeNodeRequest,
+    ErrorCode, Kind, Message, PageBudget, PageContent, QueryRequest,
 };
 use forebay_core::time::Nanos;
-use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
+use forebay_net::frame::{self, Frame, FrameSerializer, Inbox, PROTOCOL_VERSION};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_services::{self as services, CallError, ClusterError};
 use forebay_storage::sim_disk::SimRandom;
@@ -35,6 +35,8 @@ use super::world::World;
 pub(super) const START_MICROS: u64 = 1_700_000_000_000_000;
 /// A node's wall clock is wrong by up to this much.
 const SKEW_MILLIS_MAX: u64 = 400;
+/// How long the links of the nodes' services wait for a sign of life.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The true wall clock.
@@ -209,6 +211,23 @@ impl<S> Host<S> {
             }
         }
         false
+    }
+
+    /// Ends once the shard has left a greeting unanswered. A production link asks for one after half of its patience.
+    pub(super) async fn until_silent(&self, shard: SocketAddr) {
+        loop {
+            self.sleep(SILENCE_MAX / 2).await;
+            let greet = |out: &mut SendBuf, number| {
+                frame::append(
+                    out,
+                    number,
+                    &DescribeNodeRequest { protocol_version: PROTOCOL_VERSION },
+                )
+            };
+            if timeout(self, SILENCE_MAX / 2, self.exchange(shard, greet)).await.is_none() {
+                return;
+            }
+        }
     }
 
     /// Whether a connection to the server is open. If not, it opens one.

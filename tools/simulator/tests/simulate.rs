@@ -63,31 +63,6 @@ fn every_operation_ends_while_one_node_is_sick() {
     }
 }
 
-// TEMPORARY
-#[test]
-#[ignore]
-fn probe() {
-    let get = |name, default: u64| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    for seed in get("FROM", 0)..get("FROM", 0) + get("COUNT", 1) {
-        let began = std::time::Instant::now();
-        let trace = get("TRACE", 0) > 0;
-        let out = run(&Options {
-            trace,
-            nodes: get("NODES", 5) as usize,
-            shards: get("SHARDS", 1) as usize,
-            ..runs::sick_node(seed)
-        });
-        out.trace.iter().for_each(|it| println!("{it}"));
-        println!(
-            "seed {seed} {:?} sim {} longest {} ms; {:?}",
-            began.elapsed(),
-            out.stats.simulated_nanos / 1_000_000,
-            out.stats.operation_nanos_max / 1_000_000,
-            out.failure.map(|it| it.message)
-        );
-    }
-}
-
 #[test]
 fn a_recovery_of_lost_quorums_loses_only_the_writes_that_it_reports() {
     let (mut recovered, mut refilled, mut lost) = (0, 0, 0);

@@ -25,6 +25,7 @@ mod sessions;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ use forebay_services::{
 };
 use forebay_storage::sim_disk::SimRandom;
 use forebay_storage::store::ChosenEntry;
+use futures_util::future::{Either, select};
 
 use super::archive::clocks::step_together;
 use super::items::PK;
@@ -82,6 +84,8 @@ pub(super) struct Shared {
     /// Their reads of the local index that were checked.
     strong_reads: u64,
     has_faults: bool,
+    /// Requests fail when their shard gives no sign of life, as on a production link.
+    pub(super) detects_silence: bool,
     /// The pumps find no shards of their own yet.
     are_pumps_late: bool,
     /// Their requests wait for the end of an upgrade.
@@ -177,7 +181,13 @@ impl Transport for Host<Shared> {
                 let longest_millis = 1 + self.random() % DELAYS.1;
                 self.sleep(Duration::from_millis(self.random() % longest_millis)).await;
             }
-            self.request(shard, request).await
+            if !self.shared.borrow().detects_silence {
+                return self.request(shard, request).await;
+            }
+            match select(pin!(self.request(shard, request)), pin!(self.until_silent(shard))).await {
+                Either::Left((reply, _)) => reply,
+                Either::Right(_) => Err(CallError::silent(format!("{shard} is silent"))),
+            }
         })
     }
 }

@@ -44,7 +44,7 @@ const REBUILD_AFTER_NANOS: (u64, u64) = (8 * SECOND, 600 * SECOND);
 /// The fault lasts longer than that first wait, however soon the operations end.
 const FAULT_NANOS_MIN: u64 = 12 * SECOND;
 /// The SDK stops as in a run of this length, and its last calls have ended by then.
-const SDK_NANOS: u64 = 30 * SECOND;
+const SDK_NANOS: u64 = 20 * SECOND;
 const STEP_NANOS: u64 = 50 * MILLI;
 const CLIENTS: usize = 3;
 
@@ -236,6 +236,7 @@ impl Script<'_> {
         self.world.look_at_ids(false);
         self.world.inform_indexers();
         self.shared().borrow_mut().leave_out(std::iter::empty(), false);
+        self.shared().borrow_mut().detects_silence = true;
         self.world.nodes.iter().for_each(Node::tell_room);
     }
 

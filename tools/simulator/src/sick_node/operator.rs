@@ -421,7 +421,7 @@ impl Operator {
 
     async fn change_keys(&self) {
         self.desk.borrow_mut().is_key_installed = true;
-        let (name, limit) = ("thief".to_owned(), Some(Limit::Revoked));
+        let (name, limit) = ("client.thief".to_owned(), Some(Limit::Revoked));
         let revoke = AdminCommand::Rights(RightsCommand::Set { name, limit });
         self.command(Operation::RevokeCertificate, revoke).await;
         self.perform(Operation::ActivateClusterKey, async || {
