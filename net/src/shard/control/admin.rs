@@ -73,8 +73,10 @@ fn advice(reason: &NotDivided) -> &'static str {
             "the missing replica is rebuilt automatically if a node can take it (see `forebay \
              admin groups`); try again"
         }
-        NotDivided::NotNow(NotSplit::NotDurable { .. } | NotSplit::Moving { .. }) => {
-            "this resolves itself; try again"
+        NotDivided::NotNow(NotSplit::NotDurable { .. }) => "this resolves itself; try again",
+        NotDivided::NotNow(NotSplit::Moving { .. }) => {
+            "if its node is down or stalled, the split waits for that node or for the replica's \
+             rebuild, which `forebay admin drain` starts at once; otherwise try again"
         }
         NotDivided::NotNow(NotSplit::LeftBehind { .. }) => {
             "start its node, or remove the node (`forebay admin forget`), and try again"
