@@ -2,6 +2,7 @@
 
 use forebay_core::derived::{family_of, index_table_name, stream_table_name};
 use forebay_core::time::Nanos;
+use forebay_net::admin::AdminCommand;
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
 use forebay_net::metrics::Stage;
@@ -135,9 +136,15 @@ fn tables_share_the_merge_rate_equally_whatever_their_writes_in_flight() {
 
 #[test]
 fn the_slowest_shard_gives_a_third_of_its_rate_to_the_partitions_that_it_leads() {
-    let mut cluster = Cluster::new(4, &[0, 1, 2], 3);
+    let mut cluster = Cluster::new(17, &[0, 1, 2], 3);
     let table = cluster.create_table("busy", 3).id.0;
     cluster.millis(2_000);
+    // The first elections are random, but each node must lead one partition.
+    let led = cluster.members().into_iter().filter(|(_, it)| it.lease && it.group != 0);
+    for ((place, member), to) in led.zip([0, 256, 512]) {
+        cluster.admin(place, &AdminCommand::MoveLeader { group: member.group, to });
+    }
+    cluster.millis(500);
     let mut frames = SendBuf::new();
     for id in 1..9_000 {
         frame::append(

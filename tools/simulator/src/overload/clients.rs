@@ -29,6 +29,8 @@ pub(super) enum Operation {
     Get,
     /// Creates the table with so many write units, once.
     Create(u64),
+    /// Gives the table so many write units, once.
+    Provision(u64),
 }
 
 /// How a stream's requests are timed.
@@ -162,6 +164,12 @@ impl Stream {
             Operation::Get => {
                 ("GetItem", format!(r#""TableName":"{table}","Key":{{"id":{{"S":"{key}"}}}}"#))
             }
+            Operation::Provision(units) => (
+                "UpdateTable",
+                format!(
+                    r#""TableName":"{table}","ProvisionedThroughput":{{"ReadCapacityUnits":1,"WriteCapacityUnits":{units}}}"#
+                ),
+            ),
             Operation::Create(units) => (
                 "CreateTable",
                 format!(
@@ -204,8 +212,10 @@ impl Clients {
             let running = running.get_mut(name).expect("it has started");
             loop {
                 let due = match stream.pace {
-                    _ if matches!(stream.operation, Operation::Create(_))
-                        && running.started > 0 =>
+                    _ if matches!(
+                        stream.operation,
+                        Operation::Create(_) | Operation::Provision(_)
+                    ) && running.started > 0 =>
                     {
                         break;
                     }

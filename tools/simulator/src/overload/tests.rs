@@ -182,8 +182,12 @@ fn routers_keep_most_of_a_throttled_tables_requests_from_the_shards() {
     const SECONDS: u64 = 5;
     let mut bench = Bench::start(2);
     let limited = |operation, pace| Stream { table: "limited", operation, keys: ITEMS, pace };
-    bench.load.borrow_mut().start("create", limited(Operation::Create(LIMIT), Pace::InFlight(1)));
+    bench.load.borrow_mut().start("create", limited(Operation::Create(1), Pace::InFlight(1)));
     bench.wait("the table", |it| it.load.borrow_mut().tally("create").successes == 1);
+    // A table begins with a burst of its first capacity, so this one has almost none.
+    bench.pass(1);
+    bench.load.borrow_mut().start("raise", limited(Operation::Provision(LIMIT), Pace::InFlight(1)));
+    bench.wait("the limit", |it| it.load.borrow_mut().tally("raise").successes == 1);
     bench.load.borrow_mut().start("puts", limited(Operation::Put, Pace::PerSecond(10 * LIMIT)));
     bench.pass(3);
     // A lookup of a retry's id counts as a Put.
