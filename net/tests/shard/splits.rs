@@ -384,7 +384,8 @@ impl Cluster {
         for _ in 0..1_000 {
             let now = self.now;
             for place in 0..self.nodes.len() {
-                let shard = self.nodes[place].shard.as_mut().expect("it runs");
+                let node = &mut self.nodes[place];
+                let Some(shard) = node.shard.as_mut().filter(|_| !node.stopped) else { continue };
                 match shard.split(group, cut.clone(), now) {
                     Ok(()) => return place,
                     Err(refused) => assert!(is_early(&refused), "{refused}"),
@@ -577,6 +578,32 @@ fn a_child_splits_without_a_stalled_node_whose_members_are_not_lost_while_it_cat
         own.filter(|(_, it)| it.role == "following" && !it.needs_snapshot).count() >= 3
             && members.iter().any(|(place, it)| *place == 2 && it.group == grandchild)
     });
+}
+
+#[test]
+fn a_node_that_passes_a_split_by_snapshot_gets_its_members_of_later_splits_too() {
+    let (mut cluster, table, _) = cluster_of_one_partition(86);
+    let cuts = [2 << 62, 3 << 62].map(Separator::before_hash);
+    let around =
+        |cluster: &Cluster, cut| group_around(cluster.nodes[0].shard.as_ref().unwrap(), cut);
+    cluster.nodes[2].stopped = true;
+    cluster.millis(10_000);
+    for cut in &cuts {
+        cluster.split_at(around(&cluster, cut), cut);
+        cluster.millis(1_000);
+    }
+    let grandchild = around(&cluster, &cuts[1]).0;
+    // These writes replace the splits in the other nodes' WALs.
+    for n in 0..100 {
+        let large = item(&format!("row-{}", n % 8), n).with("data", vec![0; 40_000]);
+        cluster.ask_all(&put(table.id.0, &bytes(&large)), Kind::WriteReply);
+    }
+    cluster.millis(10_000);
+    cluster.nodes[2].stopped = false;
+    cluster.millis(20_000);
+    let members = cluster.members();
+    let own = members.iter().find(|(place, it)| (*place, it.group) == (2, grandchild));
+    assert_eq!(own.map(|(_, it)| it.keeps.as_str()), Some("storage"));
 }
 
 #[test]

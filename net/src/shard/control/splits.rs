@@ -135,9 +135,14 @@ impl Groups {
         let mut holders = table.partitions().filter(|(_, range)| range.contains(first.as_bytes()));
         holders.any(|(group, _)| {
             let id = self.store.groups.id(group);
+            // The table's ranges lag behind the splits that a member has passed by snapshot.
+            let is_earlier = match self.store.groups.lineage(group) {
+                Some(it) => it.range().contains(first.as_bytes()) && it.epoch() < origin.epoch,
+                None => self.tables.partition_of(group).is_some_and(|it| it.2 < origin.epoch),
+            };
             id != origin.parent
                 && !planted::has(Bug::IgnoreEarlierAncestor)
-                && self.tables.partition_of(group).is_some_and(|(.., epoch)| epoch < origin.epoch)
+                && is_earlier
                 && !replication.members.has_ended(id)
         })
     }
