@@ -12,6 +12,7 @@ use forebay_storage::store::{RebuildNeed, RebuildPurpose};
 use super::transfer::{Ends, Interruption, Retries, Shard};
 use super::{RETRY_NANOS, demotion};
 use crate::link::Links;
+use crate::replication::member::Members;
 
 /// A response takes at most this part of a second at the copy's rate.
 const RESPONSES_PER_SECOND: u64 = 8;
@@ -147,7 +148,9 @@ impl Rebuild {
             *timeouts = DIGEST_DOUBLINGS_MAX.min(*timeouts + 1);
             return Err(Interruption::Silent);
         }
-        let to = to.filter(|(_, peer)| shard.members.liveness.reaches(*peer, now));
+        // A source whose disk hangs cannot write its checkpoint.
+        let Members { liveness, conditions, .. } = &*shard.members;
+        let to = to.filter(|(_, it)| liveness.reaches(*it, now) && !conditions.disk_hangs(*it));
         let (route, peer) = to.ok_or(Interruption::Silent)?;
         if now >= asking.poll_at {
             let is_idle = std::mem::replace(&mut asking.chosen, chosen) == chosen;
