@@ -16,9 +16,11 @@ mod requests;
 mod services;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use forebay_archive::{Archive, LocalBoxFuture, MemoryObjects};
+use forebay_core::ids::Slot;
 use forebay_net::replication::MEMBERS_WANTED;
 use forebay_storage::sim_disk::SimRandom;
 
@@ -47,6 +49,8 @@ const FAULT_NANOS_MIN: u64 = 12 * SECOND;
 const SDK_NANOS: u64 = 20 * SECOND;
 const STEP_NANOS: u64 = 50 * MILLI;
 const CLIENTS: usize = 3;
+/// Entries that a current follower may lack.
+const IN_FLIGHT_MAX: u64 = 4;
 
 /// The script of a run. Its steps return None after a failure.
 struct Script<'a> {
@@ -139,7 +143,8 @@ impl Script<'_> {
         Some(())
     }
 
-    /// With a spare node, every group must get three replicas on other nodes. A slow node keeps its replicas.
+    /// With a spare node, every group must get three replicas on other nodes. A slow node keeps its replicas, and
+    /// so does a full one for as long as it follows its leaders.
     fn check_replicas(&mut self, sick: usize) -> Option<()> {
         if self.world.options.nodes == MEMBERS_WANTED {
             return Some(());
@@ -150,6 +155,13 @@ impl Script<'_> {
             }
             return self.world.failure.is_none().then_some(());
         }
+        if self.case.fault == NodeFault::FullDisk && !self.case.is_drained {
+            // The pages file's free blocks may last for the whole run.
+            self.wait(|it| it.group_on(sick).filter(|_| !it.is_current(sick)))?;
+            if self.group_on(sick).is_some() && self.is_current(sick) {
+                return Some(());
+            }
+        }
         let set_lost = |world: &mut World, is_lost| {
             world.beside(sick).for_each(|it| world.nodes[it].is_lost = is_lost)
         };
@@ -159,6 +171,23 @@ impl Script<'_> {
         self.wait(|it| what_is_missing(&it.world.nodes, it.world.now))?;
         set_lost(self.world, false);
         Some(())
+    }
+
+    /// Whether the node follows all groups that list it, apart from the entries in flight.
+    fn is_current(&self, place: usize) -> bool {
+        let replications = |is_there: bool| {
+            let nodes = self.world.nodes.iter().filter(move |it| (it.place() == place) == is_there);
+            nodes.filter_map(|it| it.shard.as_ref()?.replication())
+        };
+        let held = replications(true).flat_map(|it| it.members.statuses());
+        let held = BTreeMap::from_iter(held.map(|it| (it.group, it.figures.last_slot)));
+        replications(false).all(|replication| {
+            replication.members.statuses().filter(|it| it.serves).all(|led| {
+                let is_held = |last: &Slot| last.0 + IN_FLIGHT_MAX >= led.figures.chosen_slot.0;
+                replication.members_of(led.ordinal).all(|it| place_of(it.peer) != place)
+                    || held.get(&led.group).is_some_and(is_held)
+            })
+        })
     }
 
     /// Names a group whose leader on another node lists a member on this one.

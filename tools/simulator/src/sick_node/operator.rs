@@ -495,8 +495,10 @@ impl Operator {
 
     /// Moves the leadership of a group to a healthy follower. `first` remembers the group and its first leader.
     async fn transfer(&self, roles: &Roles, first: &Cell<Option<(u64, Option<u32>)>>) -> Attempt {
-        let shards = self.cluster.0.all_shards();
-        for shard in shards.into_iter().filter(|it| !roles.sick.native.contains(it)) {
+        // A node that is only slow may lead all groups of the table.
+        let mut shards = self.cluster.0.all_shards();
+        shards.sort_by_key(|it| roles.sick.native.contains(it));
+        for shard in shards {
             let Ok(AdminAnswer::Groups(groups)) =
                 self.cluster.admin_at(shard, &AdminCommand::Groups).await
             else {
@@ -521,6 +523,7 @@ impl Operator {
             let command =
                 AdminCommand::MoveLeader { group: group.group, to: to.ok_or("no follower")? };
             self.cluster.admin_at(shard, &command).await?;
+            break;
         }
         Err("the leader stays".to_owned())
     }
