@@ -11,7 +11,7 @@
 //! That is only a preference, because the shard may be up to date for other partitions.
 //!
 //! A stale replica may have missed its table's deletion, and another table may have the name by now. So a refusal
-//! makes the router check the table on MemDS, and a table that is gone gets no read without the limit.
+//! makes the router check the table on MemDS, and a table that MemDS does not know gets no read without the limit.
 
 use forebay_core::message::Kind;
 use forebay_core::planted::{self, Bug};

@@ -47,7 +47,7 @@ impl Placement {
         let is_limited = id != GroupId::SYSTEM
             && self.replaces_stalled(id, None)
             && self.filling.get(&stand_in) != Some(&id)
-            && voters.iter().all(|it| self.heard.contains(&it.peer));
+            && self.groups[&id].holders().all(|it| self.heard.contains(&it));
         if !is_limited {
             return None;
         }
