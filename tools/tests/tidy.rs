@@ -73,7 +73,6 @@ const READS_TEXT: &[(&str, &str)] = &[
     ("bench/src/generator/slots.rs", "any store's error for a full disk"),
     ("core/src/vector/schema.rs", "a stored schema, not an error"),
     ("net/server/src/logging/line.rs", "does not log a value twice"),
-    ("storage/archive/src/objects/bucket/mod.rs", "the errors of S3"),
     ("tools/simulator/src/losses/backups.rs", "tests the advice in a message"),
     ("tools/src/cli/admin/can_stop.rs", "does not print a message twice"),
 ];
