@@ -34,6 +34,8 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: bash .ci/policy advisories
       - run: bash .ci/run
+      - run: bash .ci/soak acceptance
+        if: github.event_name == 'push'
       - name: Build and try the release files
         if: github.ref_type == 'tag'
         run: |

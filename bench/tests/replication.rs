@@ -1,4 +1,4 @@
-//! `replication` with two real regions. `.ci/run` has `gameday --regions`, whose time limit needs an idle machine.
+//! `replication` with two real regions. `.ci/soak` has `gameday --regions`, whose time limit needs an idle machine.
 
 use crate::support::{bench, durable_dir, forebay, numbers_after, succeeds};
 

@@ -69,7 +69,9 @@ class Examples(Case):
         example = re.search(f"(?s)```{language}\n(.*?)```", PAGE)[1]
         (directory / name).write_text(example + burst % (ADD % language))
         env = os.environ | {"AWS_ENDPOINT_URL_DYNAMODB": relay.url}
-        ended = subprocess.run([*program, name], cwd=directory, env=env, capture_output=True, text=True, timeout=300)
+        ended = subprocess.run(
+            [*program, name], cwd=directory, env=env, capture_output=True, text=True, timeout=300, check=False
+        )
         self.assertEqual((ended.returncode, ended.stdout.split()[:1]), (0, ["paid"]), ended.stderr[-2000:])
         self.assertTrue(relay.has_broken)
         counter = self.client.get_item(TableName="app-orders", Key={"id": {"S": language}}, ConsistentRead=True)

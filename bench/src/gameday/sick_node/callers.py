@@ -93,7 +93,7 @@ class Caller:
             line = {"thread": self.number, "name": call.__name__, "start_s": time.time()}
             try:
                 line["finding"] = call(keys)
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 (the game day counts every kind of failure)
                 line["error"] = str(error)
             with output:
                 print(json.dumps({**line, "end_s": time.time()}), flush=True)
