@@ -25,7 +25,7 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 16] = [
+const RANKS: [(&str, u8); 17] = [
     ("tools/features", 0),
     ("core", 1),
     ("bench/peers", 1),
@@ -34,14 +34,15 @@ const RANKS: [(&str, u8); 16] = [
     ("storage/archive", 2),
     ("net/services", 3),
     ("net/ring", 3),
-    ("net", 4),
+    ("net/control", 4),
+    ("net", 5),
     ("net/recovery", 5),
-    ("net/router", 5),
-    ("net/server", 6),
-    ("tools/simulator", 6),
-    ("tools/launcher", 6),
-    ("bench", 7),
-    ("tools", 7),
+    ("net/router", 6),
+    ("net/server", 7),
+    ("tools/simulator", 7),
+    ("tools/launcher", 7),
+    ("bench", 8),
+    ("tools", 8),
 ];
 
 /// The only files with unsafe code, and what for.
@@ -219,7 +220,9 @@ fn the_store_and_the_archive_leave_the_work_to_their_parts() {
 
 #[test]
 fn no_type_of_the_control_plane_has_more_than_60_methods() {
-    let net = Vec::from_iter(sources().into_iter().filter(|it| it.path.starts_with("net/src/")));
+    let folders = ["net/src/", "net/control/src/"];
+    let is_wanted = |it: &Source| folders.iter().any(|folder| it.path.starts_with(folder));
+    let net = Vec::from_iter(sources().into_iter().filter(is_wanted));
     for name in ["SystemState", "Catalog", "Control", "System"] {
         let methods: usize = net.iter().map(|it| count_methods(it.production(), name)).sum();
         assert!((1..=60).contains(&methods), "{name} has {methods} methods");

@@ -1,16 +1,16 @@
 //! The steps on a replica that leads by force.
 
 use forebay_archive::{Archive, ClusterId};
+use forebay_control::audit::Log;
+use forebay_control::recover::{
+    Bytes, CatalogImage, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, Seal, TableImage,
+};
 use forebay_core::changes::rows::{self, TransactionRow};
 use forebay_core::derived;
 use forebay_core::ids::Ballot;
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::to_json;
 use forebay_core::transaction::locked_key;
-use forebay_net::audit::Log;
-use forebay_net::recover::{
-    Bytes, CatalogImage, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, Seal, TableImage,
-};
 
 use crate::nodes::Nodes;
 use crate::{Error, Result};

@@ -45,8 +45,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use forebay_archive::{Archive, Runtime};
+use forebay_control::cluster::Topology;
 use forebay_core::archive::ArchiveSettings;
-use forebay_net::replication::Topology;
 use forebay_services::Transport;
 pub use report::{Event, Loss, Report, Transaction};
 pub use run::Recovery;
@@ -102,7 +102,7 @@ pub enum Error {
     Stuck(String),
     /// This replica has a corrupt page.
     #[error("a replica of group {} is corrupt", .0.group)]
-    Corrupt(forebay_net::recover::ReplicaId),
+    Corrupt(forebay_control::recover::ReplicaId),
 }
 
 impl From<forebay_archive::Error> for Error {

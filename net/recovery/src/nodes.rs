@@ -7,15 +7,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{LastWrite, Runtime, timeout};
-use forebay_core::ids::{GroupId, ShardId};
-use forebay_core::liveness::Peer;
-use forebay_core::version::ClusterVersion;
-use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
-use forebay_net::recover::{
+use forebay_control::admin::{AdminAnswer, AdminCommand, NodeDescription};
+use forebay_control::cluster::{Topology, peer_of};
+use forebay_control::recover::{
     Bytes, CatalogImage, RecoverAnswer, RecoverCommand, RecoverStep, ReplicaDetails, ReplicaId,
     ShardSurvey,
 };
-use forebay_net::replication::{Topology, peer_of};
+use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::liveness::Peer;
+use forebay_core::version::ClusterVersion;
 use forebay_services::{CallError, Reply, Transport};
 use futures_util::future::{join_all, try_join_all};
 

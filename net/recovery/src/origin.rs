@@ -1,13 +1,13 @@
 //! Chooses what a lost range continues from, and finds the time until which that is complete.
 
 use forebay_archive::{Archive, ClusterId, Recipe, TableKey, Timeline};
+use forebay_control::recover::{
+    Activity, OpenTransaction, ReplicaDetails, ReplicaReport, Seal, Source,
+};
 use forebay_core::archive::ClusterArchive;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::ids::TableId;
 use forebay_core::routing::KeyRange;
-use forebay_net::recover::{
-    Activity, OpenTransaction, ReplicaDetails, ReplicaReport, Seal, Source,
-};
 
 use crate::nodes::Nodes;
 use crate::quorums::{Quorum, has_state, is_new, takes_part};

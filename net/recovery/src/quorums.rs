@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use forebay_control::recover::{Activity, ReplicaId, ReplicaReport, is_unreleased};
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::{ConfigurationAt, Member, MemberRole};
-use forebay_net::recover::{Activity, ReplicaId, ReplicaReport, is_unreleased};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Quorum {

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_control::recover::CatalogImage;
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use forebay_core::table::TableStatus;
-use forebay_net::recover::CatalogImage;
 
 use crate::quorums::{Group, Groups, Quorum};
 

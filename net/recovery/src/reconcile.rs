@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_archive::{Archive, ClusterId, Definition};
+use forebay_control::recover::{CatalogImage, PHANTOM, ReplicaReport, TableImage};
 use forebay_core::archive::ClusterArchive;
 use forebay_core::digest::Digest;
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
@@ -13,7 +14,6 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use forebay_core::table::TableStatus;
-use forebay_net::recover::{CatalogImage, PHANTOM, ReplicaReport, TableImage};
 
 use crate::quorums::{Group, Groups, is_new};
 use crate::ranges::{by_table, pieces};

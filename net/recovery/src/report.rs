@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use forebay_control::recover::{OpenTransaction, ReplicaId, Seal, Source};
 use forebay_core::archive::retired_name;
 use forebay_core::calendar::utc;
 use forebay_core::ids::TableId;
 use forebay_core::routing::KeyRange;
 use forebay_core::table::TableStatus;
 use forebay_core::transaction::HOME_TABLE;
-use forebay_net::recover::{OpenTransaction, ReplicaId, Seal, Source};
 
 use crate::origin::Origin;
 use crate::quorums::{Quorum, is_new};
@@ -42,7 +42,7 @@ impl Loss {
 }
 
 pub(crate) fn is_internal(table: &str) -> bool {
-    forebay_net::client::availability::is_internal_table(table)
+    forebay_client::availability::is_internal_table(table)
 }
 
 impl fmt::Display for Loss {

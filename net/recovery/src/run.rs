@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use forebay_archive::{Archive, ClusterId, TableKey};
+use forebay_control::recover::{
+    Bytes, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport, Source,
+};
 use forebay_core::archive::ClusterArchive;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::version::ClusterVersion;
-use forebay_net::recover::{
-    Bytes, RecoverAnswer, RecoverStep, ReplicaDetails, ReplicaId, ReplicaReport, Source,
-};
 use futures_util::{StreamExt, stream};
 
 use crate::leader::Leader;

@@ -1,15 +1,15 @@
 //! The decisions, from made-up surveys. The simulator runs whole recoveries.
 
+use forebay_control::recover::{
+    Activity, Bytes, CatalogImage, OpenTransaction, PHANTOM, ReplicaDetails, ReplicaId,
+    ReplicaReport, Source, TableImage,
+};
 use forebay_core::archive::{ArchiveSettings, ClusterArchive};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::KeyRange;
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableSettings, TableStatus};
-use forebay_net::recover::{
-    Activity, Bytes, CatalogImage, OpenTransaction, PHANTOM, ReplicaDetails, ReplicaId,
-    ReplicaReport, Source, TableImage,
-};
 
 use crate::origin::{Archived, doubted_micros, seal};
 use crate::quorums::{Quorum, judge};

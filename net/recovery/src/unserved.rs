@@ -4,11 +4,11 @@ use std::fmt;
 use std::rc::Rc;
 
 use forebay_archive::Runtime;
+use forebay_control::cluster::{Topology, peer_of};
+use forebay_control::recover::{RecoverAnswer, RecoverCommand};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::plural::counted;
 use forebay_core::routing::KeyRange;
-use forebay_net::recover::{RecoverAnswer, RecoverCommand};
-use forebay_net::replication::{Topology, peer_of};
 use forebay_services::Transport;
 use futures_util::future::try_join_all;
 

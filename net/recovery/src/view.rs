@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use forebay_control::recover::{
+    Activity, CatalogImage, RecoverAnswer, RecoverCommand, ReplicaId, ReplicaReport, TableImage,
+};
 use forebay_core::archive::ClusterArchive;
 use forebay_core::derived;
 use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
 use forebay_core::version::ClusterVersion;
-use forebay_net::recover::{
-    Activity, CatalogImage, RecoverAnswer, RecoverCommand, ReplicaId, ReplicaReport, TableImage,
-};
 use futures_util::future::try_join_all;
 
 use crate::leader::Leader;

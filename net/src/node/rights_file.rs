@@ -17,7 +17,7 @@ pub(super) fn read(directory: &DataDirectory) -> Result<Arc<Policy>, NodeError> 
     let path = directory.path().join(RIGHTS);
     let policy = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Policy::default()),
-        bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+        bytes => bytes.and_then(|bytes| Ok(Policy::from_json(&bytes)?)),
     };
     policy.map(Arc::new).map_err(|source| NodeError::Rights { path, source })
 }

@@ -5,9 +5,9 @@ use forebay_core::paxos::Member as ConfiguredMember;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::conditions::Condition;
 use super::member::Members;
 use crate::cluster::{APART_NANOS, successor};
+use crate::condition::Condition;
 
 /// Between two attempts to transfer a group's leadership.
 const YIELD_AGAIN_NANOS: u64 = 2 * Nanos::PER_SECOND;

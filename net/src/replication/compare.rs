@@ -27,8 +27,6 @@
 //! A verdict applies only to the state that produced the digest. A member that has restarted or has a new state
 //! ignores it.
 
-use core::fmt;
-
 use forebay_core::digest::Digest;
 use forebay_core::ids::Slot;
 use forebay_core::liveness::Peer;
@@ -37,10 +35,9 @@ use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{DigestAt, GroupOrdinal, Store};
 
-use serde::{Deserialize, Serialize};
-
 use super::Event;
 use super::member::Members;
+use crate::admin::ComparisonStatus;
 use crate::link::Links;
 
 /// Between two searches for groups that are due.
@@ -101,32 +98,6 @@ impl Comparison {
             members: self.members as u64,
             result: result.to_owned(),
         }
-    }
-}
-
-/// A [`Comparison`] for operators.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ComparisonStatus {
-    /// How long ago it ended.
-    pub seconds_ago: u64,
-    /// The contents were those right after this slot.
-    pub slot: u64,
-    /// Storage replicas that told theirs.
-    pub members: u64,
-    /// `same`; `replaced`: the wrong ones get another state; `undecided`: they differ, and nobody can
-    /// tell which are wrong.
-    pub result: String,
-}
-
-impl fmt::Display for ComparisonStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ComparisonStatus { seconds_ago, members, result, .. } = self;
-        match &result[..] {
-            "same" => write!(f, "{members} same")?,
-            "undecided" => f.write_str("DIFFERENT")?,
-            result => f.write_str(result)?,
-        }
-        write!(f, ", {seconds_ago} s ago")
     }
 }
 

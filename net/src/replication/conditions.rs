@@ -27,7 +27,7 @@ use forebay_storage::store::Store;
 use super::flow::Trouble;
 use super::member::Members;
 use super::mesh::Mesh;
-use super::risks::Cause;
+use crate::condition::{Condition, Stall};
 
 /// A shard is stalled once a disk operation or a leader's entry has waited this long. A full disk ends its stall after
 /// as long with free space, because each checkpoint frees a little.
@@ -38,60 +38,6 @@ const CHECK_NANOS: u64 = 250 * Nanos::PER_MILLI;
 const NOTICE_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// Operators see a verdict once it has lasted this long, which hides restarts and new links.
 const REPORTED_AFTER_NANOS: u64 = 2 * Nanos::PER_SECOND;
-
-/// Why a running shard makes no progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stall {
-    /// The shard reports this fault.
-    Disk(DiskFault),
-    /// The network between the two shards loses large packets.
-    LargePackets,
-    /// The shard reports no fault. It may be overloaded, or run an older release.
-    Unexplained,
-}
-
-/// The verdict on a shard, from the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Condition {
-    /// It follows its leaders.
-    Current,
-    /// It follows them far more slowly than the other shards.
-    Slow,
-    /// It runs, but does not follow them.
-    Stalled(Stall),
-    /// It does not respond.
-    Unreachable,
-}
-
-impl Condition {
-    /// The condition and the cause of a stall, as `/health` and `/status` name them. These words never change.
-    #[must_use]
-    pub fn names(self) -> (&'static str, Option<&'static str>) {
-        match self {
-            Condition::Current => ("current", None),
-            Condition::Slow => ("slow", None),
-            Condition::Stalled(Stall::Disk(DiskFault::Full)) => ("stalled", Some("disk_full")),
-            Condition::Stalled(Stall::Disk(DiskFault::Hung)) => ("stalled", Some("disk_hangs")),
-            Condition::Stalled(Stall::LargePackets) => ("stalled", Some("large_packets")),
-            Condition::Stalled(Stall::Unexplained) => ("stalled", Some("unknown")),
-            Condition::Unreachable => ("unreachable", None),
-        }
-    }
-
-    /// What is wrong with a member on such a shard.
-    #[must_use]
-    pub fn cause(self) -> Option<Cause> {
-        Some(match self {
-            Condition::Current => return None,
-            Condition::Slow => Cause::Slow,
-            Condition::Stalled(Stall::Disk(DiskFault::Full)) => Cause::FullDisk,
-            Condition::Stalled(Stall::Disk(DiskFault::Hung)) => Cause::HungDisk,
-            Condition::Stalled(Stall::LargePackets) => Cause::LargePackets,
-            Condition::Stalled(Stall::Unexplained) => Cause::Stuck,
-            Condition::Unreachable => Cause::Away,
-        })
-    }
-}
 
 /// A shard's report of its stalled disk.
 #[derive(Clone, Copy, Debug)]

@@ -12,13 +12,14 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::risks::{self, Cause, Risk};
+use super::risks::{self, Risk};
 use super::roster::DOWN_NANOS;
 use super::{
     Comparison, CopyStatus, MemberState, NotDivided, Promotion, REPORTED_SHARDS_MAX, Replication,
     SplitOrder, halves, reachability,
 };
 use crate::cluster::{Seen, node_of, peer_of};
+use crate::condition::Cause;
 use crate::rejections::RefusalDetails;
 
 impl Replication {

@@ -9,9 +9,9 @@ use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::conditions::{Condition, Stall};
 use super::flow::Trouble;
 use super::member::Members;
+use crate::condition::{Condition, Stall};
 
 /// More groups than these are not looked at in every turn, but after [`LOOK_NANOS`].
 const GROUPS_AT_ONCE: usize = 64;

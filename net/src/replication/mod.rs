@@ -79,7 +79,6 @@ mod ignored;
 mod member;
 mod membership;
 mod mesh;
-mod names;
 mod outbox;
 mod partners;
 mod proposal;
@@ -120,20 +119,20 @@ use member::Members;
 use shutdown::Shutdown;
 use state_transfer::StateTransfers;
 
+pub use crate::admin::{ComparisonStatus, CopyStatus};
 pub use crate::cluster::security::encryption::NodeEncryption;
-pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
-pub use conditions::{Condition, Stall};
+pub use crate::condition::{Cause, Condition, Stall};
+pub use compare::{CompareSettings, Comparison, Difference};
 pub use identity::ReplicationIdentity;
 pub use ignored::IgnoredMessages;
 pub use member::NotProposed;
 pub use membership::MemberState;
-pub use names::NameError;
 pub use proposal::Proposal;
 pub use reachability::REPORTED_SHARDS_MAX;
-pub use risks::{Cause, Risk};
+pub use risks::Risk;
 pub use shutdown::Leave;
 pub use splitting::{NotDivided, SplitOrder};
-pub use state_transfer::{CopyStatus, Promotion, SnapshotSettings};
+pub use state_transfer::{Promotion, SnapshotSettings};
 pub use status::MemberStatus;
 
 // The node list, from which replication learns its peers.

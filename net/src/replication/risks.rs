@@ -14,6 +14,7 @@ use forebay_core::time::Nanos;
 
 use super::member::{Member, Members};
 use crate::cluster::{MEMBERS_WANTED, Topology};
+use crate::condition::Cause;
 
 /// A shorter risk is not reported.
 const NEWS_NANOS: u64 = 2 * Nanos::PER_SECOND;
@@ -35,74 +36,6 @@ impl ChosenEarlier {
         if now.since(self.next.1) >= LAG_NANOS {
             self.slot = std::mem::replace(&mut self.next, (chosen, now)).0;
         }
-    }
-}
-
-forebay_core::listed_enum! {
-    /// What is wrong with a member.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum Cause {
-        /// Its heartbeats fail in at least one direction.
-        Away,
-        /// Its log takes nothing.
-        Stuck,
-        /// Its log is far slower than the others.
-        Slow,
-        /// What it needs has left the logs: it gets a copy of the state.
-        Copying,
-        /// It has much to catch up with.
-        Behind,
-        /// The group has too few members.
-        Few,
-        /// Its shard responds, but does not have it.
-        Missing,
-        /// Its disk has no space for the entries.
-        FullDisk,
-        /// Its disk does not complete an operation.
-        HungDisk,
-        /// Its link loses large packets.
-        LargePackets,
-    }
-}
-
-impl Cause {
-    /// Its number in messages.
-    pub(super) fn number(self) -> u8 {
-        1 + Cause::ALL.iter().position(|cause| *cause == self).expect("all of them") as u8
-    }
-
-    /// The cause with this number; an unknown one counts as `Few`.
-    pub(super) fn from_number(number: u8) -> Cause {
-        let place = usize::from(number).checked_sub(1);
-        place.and_then(|place| Cause::ALL.get(place)).copied().unwrap_or(Cause::Few)
-    }
-
-    /// A description for operators. `node` names the member's node.
-    #[must_use]
-    pub fn words(self, node: &str) -> String {
-        match self {
-            Cause::Away => format!("{node} is not reached"),
-            Cause::Stuck => {
-                format!("the WAL of {node} accepts no writes: its disk is full or hangs")
-            }
-            Cause::Slow => format!("the WAL of {node} is far slower than the others"),
-            Cause::Copying => format!("{node} has no complete copy of the data yet"),
-            Cause::Behind => format!("{node} is catching up"),
-            Cause::Few => "the group has fewer than three replicas".to_owned(),
-            Cause::Missing => format!("{node} does not have its replica"),
-            Cause::FullDisk => format!("the WAL of {node} accepts no writes: its disk is full"),
-            Cause::HungDisk => format!("the WAL of {node} accepts no writes: its disk hangs"),
-            Cause::LargePackets => {
-                format!(
-                    "the link to {node} loses large packets; check the MTU of the network between the nodes"
-                )
-            }
-        }
-    }
-
-    /// Whether the member cannot acknowledge any entry.
-    pub(super) fn blocks_entries(self) -> bool {
-        !matches!(self, Cause::Slow | Cause::Copying | Cause::Behind | Cause::Few)
     }
 }
 

@@ -22,8 +22,9 @@ use forebay_core::time::Nanos;
 
 use super::member::Members;
 use super::mesh::Mesh;
-use super::risks::{Cause, Risk, find_risks};
+use super::risks::{Risk, find_risks};
 use crate::cluster::{MEMBERS_WANTED, node_of};
+use crate::condition::Cause;
 
 /// The interval between two requests.
 const ASK_NANOS: u64 = 100 * Nanos::PER_MILLI;

@@ -26,8 +26,8 @@ use forebay_storage::store::{Divided, GroupOrdinal, Refused, Store};
 use thiserror::Error;
 
 use super::Event;
-use super::conditions::Condition;
 use super::member::{Member, Members};
+use crate::condition::Condition;
 use crate::link::Links;
 
 /// Between two requests for a checkpoint. The first may have met one that began too early.

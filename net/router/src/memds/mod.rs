@@ -321,7 +321,7 @@ impl Memds {
         frame: &Frame<'_>,
     ) -> Result<(), (ErrorCode, &'static str)> {
         let request = frame.message::<ArchivedAdminRequest<'_>>().ok_or(MALFORMED)?;
-        let answer = match serde_json::from_slice(&request.command) {
+        let answer = match AdminCommand::from_json(&request.command) {
             Ok(AdminCommand::Routes { table, behind }) => {
                 let known = self.shared.read();
                 let page = known.directory.describe(table.as_deref(), behind.as_deref());
@@ -342,7 +342,7 @@ impl Memds {
             }
             _ => return Err((ErrorCode::UnknownKind, WHAT_IT_IS)),
         };
-        let answer = serde_json::to_vec(&answer).expect("plain data serializes");
+        let answer = answer.to_json();
         self.clients.reply(conn, frame.correlation, &AdminReply { answer: &answer });
         Ok(())
     }

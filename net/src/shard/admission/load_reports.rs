@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::admission::{Capacity, Consumed, Units};
+use forebay_core::admission::{Capacity, Consumed};
 use forebay_core::derived::index_name_in;
 use forebay_core::item::ValueRef;
 use forebay_core::key::KeyRef;
@@ -31,28 +31,6 @@ const INDEX_HEAT_MAX: usize = 64;
 fn rank(consumed: &Consumed, lock_conflicts: u64) -> Reverse<(u64, u64)> {
     let hindered = consumed.throttled.iter().sum::<u64>() + consumed.waited() + lock_conflicts;
     Reverse((hindered, consumed.work_halves()))
-}
-
-/// As [`Consumed::work_halves`], from the fields of a report.
-fn work_halves(read_half_units: u64, write_units: u64, search_bytes: u64) -> u64 {
-    let units = [read_half_units, 2 * write_units].map(|halves| Units { halves });
-    Consumed { units, search_bytes, ..Consumed::default() }.work_halves()
-}
-
-impl TableLoad {
-    /// Its reads, writes and searches together, in half read units.
-    #[must_use]
-    pub fn work_halves(&self) -> u64 {
-        work_halves(self.read_half_units, self.write_units, self.search_bytes)
-    }
-}
-
-impl PartitionHeat {
-    /// Its reads, writes and searches together, in half read units.
-    #[must_use]
-    pub fn work_halves(&self) -> u64 {
-        work_halves(self.read_half_units, self.write_units, self.search_bytes)
-    }
 }
 
 /// The lock conflicts of the last second, and the encoded key with the most.

@@ -178,7 +178,7 @@ impl Control {
                 request.command.len()
             )));
         }
-        let command: AdminCommand = serde_json::from_slice(&request.command).map_err(|error| {
+        let command = AdminCommand::from_json(&request.command).map_err(|error| {
             invalid(format!("this release does not support the command: {error}"))
         })?;
         let Operation { right, since, responds_with, .. } = command.operation();
@@ -416,7 +416,7 @@ impl Requests {
 
     pub(super) fn answer_admin(&mut self, caller: Caller, answer: &AdminAnswer) -> Outcome {
         self.recorder.note_answer(answer);
-        let answer = serde_json::to_vec(answer).expect("plain data serializes");
+        let answer = answer.to_json();
         self.connections.reply(caller.conn, caller.correlation, &AdminReply { answer: &answer });
         self.answered(caller);
         Outcome::Done

@@ -100,7 +100,7 @@ impl System {
                     };
                     lead.archiving.claimed(archive);
                     let answer = AdminAnswer::Archive(Box::new(lead.archive_state(now)));
-                    let answer = serde_json::to_vec(&answer).expect("plain data serializes");
+                    let answer = answer.to_json();
                     return Ok(Outcome::Answer(
                         mark,
                         Request { caller, then: Then::Admin(answer) },

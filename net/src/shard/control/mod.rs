@@ -66,8 +66,10 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
+use crate::audit::Record;
 use crate::cluster::{CLOSED, CapacityNotice, mark_closed, part_bytes, read_part};
 use crate::replication::{Replication, ReplicationIdentity, Topology, peer_of};
+use crate::rights::Policy;
 use crate::shard::groups::{Groups, create};
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
@@ -233,7 +235,7 @@ impl Control {
                 (StepKind::Capacity, table, notice.to_bytes())
             }
             ShardMessage::Audit { id, records, .. } => {
-                let json = serde_json::to_vec(&records).expect("plain data serializes");
+                let json = Record::list_to_json(&records);
                 (StepKind::Audit, TableId(id), json)
             }
             ShardMessage::Audited(id) => (StepKind::Audited, TableId(id), Vec::new()),
@@ -292,13 +294,13 @@ impl Control {
                 ShardMessage::HomeDrained(Box::new(record))
             }
             StepKind::Audit => {
-                let Ok(records) = serde_json::from_slice(description) else { return };
+                let Ok(records) = Record::list_from_json(description) else { return };
                 ShardMessage::Audit { id: table.0, records, from }
             }
             StepKind::Audited => ShardMessage::Audited(table.0),
             StepKind::AskPolicy => ShardMessage::AskPolicy { revision: table.0, from },
             StepKind::Policy => {
-                let Ok(policy) = serde_json::from_slice(description) else { return };
+                let Ok(policy) = Policy::from_json(description) else { return };
                 ShardMessage::Policy(Arc::new(policy))
             }
             StepKind::Capacity => {

@@ -287,7 +287,7 @@ impl NodeList {
         let list = |list: &Topology| MemberStep::Topology {
             nodes: list.nodes.len() as u64,
             mark: list.mark(),
-            json: serde_json::to_vec(list).expect("plain data serializes"),
+            json: list.to_json(),
         };
         let mine = known.nodes.len() as u64;
         let answer = if json.is_empty() {
@@ -298,7 +298,7 @@ impl NodeList {
                 0 => (nodes < mine).then(|| list(&known)),
                 _ => (mark != known.mark()).then(|| list(&known)),
             }
-        } else if let Ok(heard) = serde_json::from_slice::<Topology>(json) {
+        } else if let Ok(heard) = Topology::from_json(json) {
             self.adopt(groups, &heard);
             let all = known.merged(&heard).ok().filter(|all| mark != 0 && *all != heard);
             all.map(|all| list(&all))

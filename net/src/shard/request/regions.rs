@@ -33,7 +33,7 @@ pub(super) fn authorize(
         Kind::DescribeNode => true,
         Kind::Admin => {
             let command = &message::<ArchivedAdminRequest<'_>>(payload)?.command;
-            let command = serde_json::from_slice::<AdminCommand>(command);
+            let command = AdminCommand::from_json(command);
             command.is_ok_and(|it| it.operation().right == Right::Region)
         }
         Kind::Change => match message::<ArchivedChangeRequest>(payload)? {

@@ -89,7 +89,7 @@ pub(super) fn describe(
         Kind::Admin => {
             let json = message::<ArchivedAdminRequest<'_>>(payload).ok()?.command.get();
             let json = Some(json).filter(|it| it.len() <= ADMIN_BYTES_MAX)?;
-            names.command(serde_json::from_slice(json).ok()?)
+            names.command(AdminCommand::from_json(json).ok()?)
         }
         _ => None,
     }

@@ -1,0 +1,178 @@
+//! The table of admin operations. Its matches have no wildcard for commands, so a new command needs a row.
+
+use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::backup::BackupAction as Bak;
+use forebay_dynamodb::transfer::{Direction, TransferAction};
+
+use super::{AdminAnswer, AdminCommand, HoldCommand, KeyCommand, SECRETS_DENIED};
+use super::{ArchiveCommand as Arch, RegionCommand as Reg, RestoreCommand as Res};
+use crate::audit::AuditCommand;
+use crate::recover::{RecoverCommand as Rec, RecoverStep};
+use crate::rights::{Limit, RightsCommand};
+use Right::{Operator, Region};
+
+/// What the protocol declares about one kind of admin command.
+#[derive(Clone, Copy, Debug)]
+pub struct Operation {
+    pub right: Right,
+    /// The cluster version from which the command can change anything. Its handler or the system group's state
+    /// machine checks this, because each released command has its own error for it.
+    pub since: ClusterVersion,
+    /// Whether the command can have this response.
+    pub responds_with: fn(&AdminAnswer) -> bool,
+    pub recorded: Recorded,
+    /// The command's name in the audit log.
+    pub action: &'static str,
+}
+
+/// Which certificates may send a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// Those of other regions, operators and nodes.
+    Region,
+    /// Those of operators and nodes.
+    Operator,
+    /// Only those of nodes. An operator gets this error.
+    Node(&'static str),
+}
+
+const SECRETS: Right = Right::Node(SECRETS_DENIED);
+const DENIALS: Right = Right::Node("only routers report denials");
+const RECOVERY: Right = Right::Node("only a node's certificate may report a recovery");
+
+/// When the audit log records a request. It records denials in every class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recorded {
+    Never,
+    /// Only if it writes an item of the system group. Nodes repeat such a request all the time.
+    Routine,
+    /// If it writes an item of the system group, or fails.
+    Change,
+    /// Whenever it ends, because it changes something other than such an item.
+    Always,
+    /// Like `Always`, unless a node has sent it.
+    Manual,
+}
+
+macro_rules! row {
+    ($right:ident, $since:ident, [$($answer:ident)|*], $recorded:ident $($action:literal)?) => {
+        Operation {
+            right: $right,
+            since: ClusterVersion::$since,
+            responds_with: |it| matches!(it, AdminAnswer::Refused(_) $(| AdminAnswer::$answer { .. })*),
+            recorded: Recorded::$recorded,
+            action: concat!($($action)?),
+        }
+    };
+}
+
+impl AdminCommand {
+    /// The command's right, minimum cluster version, responses, and its class and name in the audit log.
+    #[must_use]
+    #[rustfmt::skip]
+    pub fn operation(&self) -> Operation {
+        use AdminCommand::*;
+        match self {
+            Describe                                 => row!(Region,   FIRST,            [Node],     Never),
+            Init(_)                                  => row!(Operator, FIRST,            [Accepted], Always "InitCluster"),
+            Join { .. }                              => row!(Operator, FIRST,            [Accepted], Change "JoinNode"),
+            Joined(_) | Gone(_)                      => row!(Operator, FIRST,            [Accepted], Never),
+            Supersede(_)                             => row!(RECOVERY, FIRST,            [Accepted], Never),
+            Forget { .. }                            => row!(Operator, FIRST,            [Accepted], Change "ForgetNode"),
+            Drain { cancel: false, .. }              => row!(Operator, MOVES,            [Accepted], Change "DrainNode"),
+            Drain { cancel: true, .. }               => row!(Operator, MOVES,            [Accepted], Change "CancelDrain"),
+            DrainShards { keeps: Some(_), .. }       => row!(Operator, SHARD_MOVES,      [Accepted], Change "DrainNode"),
+            DrainShards { keeps: None, .. }          => row!(Operator, SHARD_MOVES,      [Accepted], Change "CancelDrain"),
+            Maintenance { .. }                       => row!(Operator, MAINTENANCE,      [Accepted], Change "SetMaintenance"),
+            // Its entry may precede the version that has the audit log.
+            FinishUpgrade                            => row!(Operator, FIRST,            [Accepted], Always "FinishUpgrade"),
+            EndPlainText                             => row!(Operator, FIRST,            [Accepted], Change "EndPlainText"),
+            Groups                                   => row!(Operator, FIRST,            [Groups],   Never),
+            GroupsFrom(_)                            => row!(Operator, FIRST,            [GroupsPage], Never),
+            Routes { .. }                            => row!(Operator, FIRST,            [Routes],   Never),
+            Moves                                    => row!(Operator, FIRST,            [Moves],    Never),
+            Load                                     => row!(Operator, FIRST,            [Load],     Never),
+            Jobs                                     => row!(Operator, FIRST,            [Jobs],     Never),
+            Heat { .. }                              => row!(Operator, FIRST,            [Heat],     Never),
+            Unreachable { .. }                       => row!(Operator, FIRST,            [Running],  Never),
+            Table { capacity: None, .. }             => row!(Operator, FIRST,            [Table],    Never),
+            Table { capacity: Some(_), .. }          => row!(Operator, SPLITS,           [Table],    Change "SetCapacity"),
+            ReplaceTransactions                      => row!(Operator, HOME_DRAINS,      [Accepted], Change "DeleteTable"),
+            MoveLeader { .. }                        => row!(Operator, FIRST,            [Accepted], Always "MoveLeader"),
+            Split { .. }                             => row!(Operator, SPLITS,           [Accepted], Always "SplitPartition"),
+            Keys(KeyCommand::Create(_))              => row!(Operator, ACCESS_KEYS,      [Accepted], Change "CreateKey"),
+            Keys(KeyCommand::Revoke { .. })          => row!(Operator, FIRST,            [Accepted], Change "RevokeKey"),
+            Keys(KeyCommand::SetRetryIds { .. })     => row!(Operator, RETRY_IDS,        [Accepted], Change "UpdateKey"),
+            Keys(KeyCommand::List)                   => row!(Operator, FIRST,            [KeyInfos], Never),
+            Keys(KeyCommand::Fetch { .. })           => row!(SECRETS,  FIRST,            [Keys],     Never),
+            Audit(AuditCommand::Read { .. })         => row!(Operator, FIRST,            [Audit],    Never),
+            Audit(AuditCommand::Report(_))           => row!(DENIALS,  FIRST,            [Accepted], Never),
+            Rights(RightsCommand::List)              => row!(Operator, FIRST,            [Rights],   Never),
+            Rights(RightsCommand::Poll(_))           => row!(Operator, FIRST,            [Rights | Accepted], Never),
+            Rights(RightsCommand::Set { limit, .. }) => match limit {
+                Some(Limit::Restricted(_))           => row!(Operator, AUDIT,            [Accepted], Change "RestrictCertificate"),
+                Some(Limit::Revoked)                 => row!(Operator, AUDIT,            [Accepted], Change "RevokeCertificate"),
+                None                                 => row!(Operator, AUDIT,            [Accepted], Change "UnrestrictCertificate"),
+            },
+            Regions(command) => match **command {
+                Reg::Name(_)                         => row!(Operator, GLOBAL_TABLES,    [Regions],  Change "NameRegion"),
+                Reg::Add(..)                         => row!(Operator, GLOBAL_TABLES,    [Regions],  Change "AddRegion"),
+                Reg::Remove(_)                       => row!(Operator, GLOBAL_TABLES,    [Regions],  Change "RemoveRegion"),
+                Reg::DeleteRemoved(_)                => row!(Operator, REPLICA_DELETION, [Regions],  Change "SetRemovedReplicas"),
+                Reg::List                            => row!(Operator, FIRST,            [Regions],  Never),
+                Reg::Fetch                           => row!(SECRETS,  FIRST,            [Regions],  Never),
+                Reg::Update { .. }                   => row!(SECRETS,  PAIRING_UPDATES,  [Regions],  Routine "UpdatePairing"),
+                Reg::Issued(_)                       => row!(Region,   FIRST,            [Regions],  Never),
+            },
+            Archive(command) => match **command {
+                Arch::Start { .. }                   => row!(Operator, FEEDS,            [Archive],  Routine "StartArchive"),
+                Arch::Stop                           => row!(Operator, FIRST,            [Archive],  Change "StopArchive"),
+                Arch::Table { .. }                   => row!(Operator, FEEDS,            [Archive],  Change "UpdateTable"),
+                Arch::Adopt { .. }                   => row!(Operator, FIRST,            [Archive],  Change "AdoptFolder"),
+                Arch::Fork { .. }                    => row!(Operator, COMPLETENESS,     [Archive],  Routine "ForkArchive"),
+                Arch::Claim { .. }                   => row!(Operator, COMPLETENESS,     [Archive],  Never),
+                // It can shorten the retention, activate a cluster key, or show that the node's files are a copy.
+                Arch::Report(_)                      => row!(Operator, FIRST,            [Archive],  Routine "FollowNode"),
+                Arch::Flushed { .. }                 => row!(Operator, FIRST,            [Archive],  Manual "DiscardUnarchived"),
+                Arch::Remember { .. }                => row!(Operator, RANGES,           [Archive],  Manual "ForgetArchived"),
+                Arch::Describe | Arch::Board(_) | Arch::AwaitDeletion { .. } | Arch::Definitions { .. }
+                | Arch::Holds(HoldCommand::List(_))  => row!(Operator, FIRST,            [Archive],  Never),
+                Arch::Holds(_)                       => row!(Operator, FIRST,            [Archive],  Manual "ChangeHold"),
+            },
+            Restore(command) => match **command {
+                // These two respond with a `TableReply`.
+                Res::Create { .. }                   => row!(Operator, FEEDS,            [],         Change "CreateTable"),
+                Res::Describe { .. }                 => row!(Operator, FIRST,            [],         Never),
+                Res::Store { job: None, .. }         => row!(Operator, FIRST,            [Restore],  Routine "OpenTable"),
+                Res::Store { .. } | Res::Read { .. } | Res::Respond { .. }
+                | Res::List | Res::Poll              => row!(Operator, FIRST,            [Restore],  Never),
+            },
+            Recover(command) => match **command {
+                Rec::Step(_, RecoverStep::Audit(..)) => row!(Operator, FORCED_RECOVERY,  [Recover],  Always "Recover"),
+                Rec::Step(..) | Rec::Bar { .. }      => row!(Operator, FORCED_RECOVERY,  [Recover],  Never),
+                Rec::Count | Rec::Survey(_) | Rec::Definitions(_) | Rec::Inspect(_)
+                | Rec::HasRecord(..) | Rec::Read(..) => row!(Operator, FIRST,            [Recover],  Never),
+            },
+            Backup(call) => match &call.action {
+                Bak::Create(_)                       => row!(Operator, FIRST,            [Backup],   Always "CreateBackup"),
+                Bak::Delete(_)                       => row!(Operator, FIRST,            [Backup],   Always "DeleteBackup"),
+                Bak::Restore { .. }                  => row!(Operator, FIRST,            [Backup],   Always "RestoreTable"),
+                Bak::Window | Bak::Enable | Bak::Describe(_)
+                | Bak::List { .. }                   => row!(Operator, FIRST,            [Backup],   Never),
+                Bak::Transfer(direction, action) => of_transfer(*direction, action),
+            },
+        }
+    }
+}
+
+#[rustfmt::skip]
+fn of_transfer(direction: Direction, action: &TransferAction) -> Operation {
+    use TransferAction::*;
+    match (direction, action) {
+        (Direction::Export, Begin { .. })            => row!(Operator, TRANSFERS,        [Backup],   Always "ExportTable"),
+        (Direction::Import, Begin { .. })            => row!(Operator, TRANSFERS,        [Backup],   Always "ImportTable"),
+        (_, Cancel(_))                               => row!(Operator, TRANSFERS,        [Backup],   Always "CancelExport"),
+        (_, Describe(_) | Inspect(_) | List { .. })  => row!(Operator, TRANSFERS,        [Backup],   Never),
+        (_, Gated(inner)) => Operation { since: ClusterVersion::TRANSFER_FORMATS, ..of_transfer(direction, inner) },
+    }
+}

@@ -1,0 +1,89 @@
+//! The status of a replica's snapshot transfer and of its last comparison, as operators see them.
+
+use std::fmt;
+
+use forebay_core::plural::counted;
+use forebay_core::size::{ByteSize, duration};
+use serde::{Deserialize, Serialize};
+
+/// A copy that a member receives, or waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyStatus {
+    /// The member's group.
+    pub group: u64,
+    /// `copying`, `verifying`, or `waiting`: for a source, or for other copies on the shard.
+    pub stage: String,
+    /// Bytes of keys and items that are done, whether they were received or found equal.
+    pub bytes: u64,
+    /// Bytes of keys and items in the source's replica.
+    pub bytes_total: u64,
+    /// Bytes that were sent over the network, restarts included.
+    pub bytes_received: u64,
+    /// The rate at which `bytes` has grown in the last seconds.
+    pub bytes_per_second: u64,
+    /// At that rate; None while the copy stands still.
+    pub seconds_left: Option<u64>,
+    /// The device cannot take both the copy and all writes, so writes wait for it.
+    pub slows_writes: bool,
+    /// How often the copy went back to the first key.
+    pub restarts: u64,
+    /// Why it last restarted, or changed its source.
+    pub interruption: Option<String>,
+}
+
+impl CopyStatus {
+    /// Whether a source has responded, and the copy is under way.
+    #[must_use]
+    pub fn has_begun(&self) -> bool {
+        self.stage == "verifying" || (self.stage == "copying" && self.bytes_total > 0)
+    }
+}
+
+impl fmt::Display for CopyStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.stage)?;
+        if self.bytes_total > 0 {
+            write!(f, ", {} of {}", ByteSize(self.bytes), ByteSize(self.bytes_total))?;
+        }
+        if let Some(seconds) = self.seconds_left {
+            let rate = ByteSize(self.bytes_per_second);
+            write!(f, ", {rate} a second, about {} left", duration(seconds as f64))?;
+        }
+        if self.slows_writes {
+            f.write_str("; writes are slowed until it ends, because the device cannot do both")?;
+        }
+        match (&self.interruption, self.restarts) {
+            (None, _) => Ok(()),
+            (Some(reason), 0) => write!(f, "; last interruption: {reason}"),
+            (Some(reason), restarts) => {
+                write!(f, "; {}, last interruption: {reason}", counted(restarts, "restart"))
+            }
+        }
+    }
+}
+
+/// The result of the last comparison of a group's replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComparisonStatus {
+    /// How long ago it ended.
+    pub seconds_ago: u64,
+    /// The contents were those right after this slot.
+    pub slot: u64,
+    /// Storage replicas that told theirs.
+    pub members: u64,
+    /// `same`; `replaced`: the wrong ones get another state; `undecided`: they differ, and nobody can
+    /// tell which are wrong.
+    pub result: String,
+}
+
+impl fmt::Display for ComparisonStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ComparisonStatus { seconds_ago, members, result, .. } = self;
+        match &result[..] {
+            "same" => write!(f, "{members} same")?,
+            "undecided" => f.write_str("DIFFERENT")?,
+            result => f.write_str(result)?,
+        }
+        write!(f, ", {seconds_ago} s ago")
+    }
+}

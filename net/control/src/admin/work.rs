@@ -1,0 +1,27 @@
+//! One measure for the reads, writes and searches in a load report.
+
+use forebay_core::admission::{Consumed, Units};
+
+use super::{PartitionHeat, TableLoad};
+
+/// As [`Consumed::work_halves`], from the fields of a report.
+fn work_halves(read_half_units: u64, write_units: u64, search_bytes: u64) -> u64 {
+    let units = [read_half_units, 2 * write_units].map(|halves| Units { halves });
+    Consumed { units, search_bytes, ..Consumed::default() }.work_halves()
+}
+
+impl TableLoad {
+    /// The reads, writes and searches together, in half read units.
+    #[must_use]
+    pub fn work_halves(&self) -> u64 {
+        work_halves(self.read_half_units, self.write_units, self.search_bytes)
+    }
+}
+
+impl PartitionHeat {
+    /// The reads, writes and searches together, in half read units.
+    #[must_use]
+    pub fn work_halves(&self) -> u64 {
+        work_halves(self.read_half_units, self.write_units, self.search_bytes)
+    }
+}

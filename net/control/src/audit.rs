@@ -1,0 +1,201 @@
+//! The audit log's records and commands, and the queue in which records wait for the system group.
+//!
+//! ```text
+//!   a change that the system group logs ─► in the same entry ──────────────► system group ─► archive
+//!   any other change, a denial, a failure ─► Queue of a shard or router ──►
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+pub use crate::machine::{ANONYMOUS, Sender};
+/// The identity of a record that only counts what a full queue has left out.
+const OMITTED: &str = "omitted";
+/// The longest text in a record. A table's name fits.
+const TEXT_BYTES_MAX: usize = 512;
+/// Different denials and failures that wait in one queue.
+pub(crate) const REFUSALS_MAX: usize = 16;
+/// The same for changes.
+const CHANGES_MAX: usize = 128;
+
+/// There are two logs, so that denials cannot displace changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Log {
+    /// Requests that were accepted.
+    Changes,
+    /// Requests that were denied, or have failed.
+    Refusals,
+}
+
+impl Log {
+    /// Both.
+    pub const ALL: [Log; 2] = [Log::Changes, Log::Refusals];
+
+    /// Its name in keys and paths.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Log::Changes => "changes",
+            Log::Refusals => "refusals",
+        }
+    }
+}
+
+/// The outcome of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// The change is logged, or has begun.
+    #[default]
+    Accepted,
+    /// The sender lacks the right.
+    Denied,
+    /// The request was rejected for another reason.
+    Failed,
+}
+
+/// One event. The system group and the archive store this JSON, from cluster version 13 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// Its position in its log, from 1, without gaps.
+    pub sequence: u64,
+    /// By the clock of the server that handled the request.
+    pub unix_millis: u64,
+    /// Who sent the request.
+    #[serde(flatten)]
+    pub sender: Sender,
+    /// Such as `DeleteTable`.
+    pub action: String,
+    /// The table's name, or empty.
+    pub table: String,
+    /// Other names and settings; never an item, an item's key or a secret.
+    pub detail: String,
+    /// What became of it.
+    pub outcome: Verdict,
+    /// Why it was denied, or has failed.
+    pub reason: String,
+    /// The number of requests that it stands for.
+    pub count: u64,
+}
+
+/// Requests choose some of the text, and operators read it in terminals.
+fn bounded(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].replace(char::is_control, "?")
+}
+
+impl Record {
+    /// Encodes records for the system group's leader.
+    #[must_use]
+    pub fn list_to_json(records: &[Record]) -> Vec<u8> {
+        serde_json::to_vec(records).expect("plain data serializes")
+    }
+
+    /// Parses the result of [`Record::list_to_json`].
+    pub fn list_from_json(json: &[u8]) -> serde_json::Result<Vec<Record>> {
+        serde_json::from_slice(json)
+    }
+
+    /// A record without a sender.
+    pub fn new(action: &str, table: &str, detail: &str) -> Record {
+        let [action, table, detail] = [action, table, detail].map(bounded);
+        Record { action, table, detail, count: 1, ..Record::default() }
+    }
+
+    /// The same record, of a request that was not carried out.
+    pub fn refused(self, outcome: Verdict, reason: &str) -> Record {
+        Record { outcome, reason: bounded(reason), ..self }
+    }
+
+    /// Applies the limits to a record from another process.
+    pub fn bound(&mut self) {
+        let Record { sender, action, table, detail, reason, .. } = self;
+        for text in [&mut sender.identity, action, table, detail, reason] {
+            *text = bounded(text);
+        }
+    }
+
+    /// The log that it belongs in.
+    #[must_use]
+    pub fn log(&self) -> Log {
+        if self.outcome == Verdict::Accepted { Log::Changes } else { Log::Refusals }
+    }
+
+    fn repeats(&self, other: &Record) -> bool {
+        let host = |it: &Record| it.sender.source.map(|source| source.ip());
+        (&self.sender.identity, host(self), self.outcome)
+            == (&other.sender.identity, host(other), other.outcome)
+            && [&self.action, &self.table, &self.detail]
+                == [&other.action, &other.table, &other.detail]
+    }
+}
+
+/// Records of one log. Repetitions, and records beyond the limit, are only counted.
+#[derive(Debug, Default)]
+pub struct Queue(Vec<Record>);
+
+impl Queue {
+    /// Queues a record, or counts it with a similar one.
+    pub fn push(&mut self, mut record: Record) {
+        let max = if record.log() == Log::Changes { CHANGES_MAX } else { REFUSALS_MAX };
+        if self.0.len() >= max && !self.0.iter().any(|it| it.repeats(&record)) {
+            let Record { unix_millis, outcome, count, .. } = record;
+            let sender = Sender::new(OMITTED, None);
+            record = Record { unix_millis, outcome, count, sender, ..Record::default() };
+        }
+        match self.0.iter_mut().find(|it| it.repeats(&record)) {
+            Some(first) => first.count = first.count.saturating_add(record.count),
+            None => self.0.push(record),
+        }
+    }
+
+    /// Whether no record waits.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Empties the queue.
+    pub fn take(&mut self) -> Vec<Record> {
+        std::mem::take(&mut self.0)
+    }
+}
+
+/// A command about the audit log. None changes or removes a record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AuditCommand {
+    /// Reads a page, oldest first; the last page is empty. Only for the shard that leads the system group.
+    Read {
+        /// Which log.
+        log: Log,
+        /// The sequence number after which the page starts.
+        after: u64,
+    },
+    /// A router's denials. Only for a node's certificate.
+    Report(Vec<Record>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_json_of_a_record() {
+        let sender = Sender::new("key.app", "10.0.0.9:51".parse().ok());
+        let record =
+            Record { sequence: 7, unix_millis: 9, sender, ..Record::new("Get", "a\nb", "") };
+        let record = record.refused(Verdict::Denied, "no");
+        let json = r#"{"sequence":7,"unix_millis":9,"identity":"key.app","source":"10.0.0.9:51","router":null,"action":"Get","table":"a?b","detail":"","outcome":"denied","reason":"no","count":1}"#;
+        assert_eq!(serde_json::to_string(&record).unwrap(), json);
+        assert_eq!(serde_json::from_str::<Record>(json).unwrap(), record);
+    }
+
+    #[test]
+    fn a_queue_is_bounded_and_counts_every_request() {
+        let mut queue = Queue::default();
+        for table in (0..1000).map(|number| (number % 100).to_string()) {
+            queue.push(Record::new("Get", &table, "").refused(Verdict::Denied, ""));
+        }
+        let counts = Vec::from_iter(queue.take().iter().map(|it| it.count));
+        assert_eq!(counts, [&[10; REFUSALS_MAX][..], &[840]].concat());
+    }
+}

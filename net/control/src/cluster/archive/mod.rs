@@ -1,0 +1,329 @@
+//! The cluster's archive: an item of the system group with its settings and claims, and the archivers' polls.
+
+mod holds;
+pub(crate) mod protocol;
+pub(super) mod restores;
+pub(super) mod retired;
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::TableId;
+use forebay_core::key::KeyBuf;
+use forebay_core::planted::{self, Bug};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::archive::protocol::{
+    ArchiveSettings, ArchiveState, ArchiverReport, Board, Claim, ClusterArchive, DefinitionsPage,
+    Generation,
+};
+use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
+use crate::cluster::{Catalog, Context, SystemState, system_key};
+
+/// A page of definitions ends at this size, in which an unchanged table counts as the next.
+const PAGE_BYTES: usize = 16 << 10;
+const UNCHANGED_BYTES: usize = 32;
+/// How much earlier than a claim another node may stamp a write that follows it.
+const STAMP_ERROR_MICROS: u64 = 2_000_000;
+/// Archivers report every second.
+const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
+
+/// Nodes whose directory ids are stored. Every claim logs them again.
+const DIRECTORIES_MAX: usize = 16;
+/// Tables whose archived times fit one item.
+const ARCHIVED_MAX: usize = 10_000;
+
+/// What the cluster has seen in its archive, so that it notices if that vanishes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Archived {
+    /// The archive's URL, and the folder.
+    place: (String, [u8; 16]),
+    /// See [`ArchiveState::archived`].
+    tables: BTreeMap<u64, u64>,
+}
+
+/// The archive's settings, and what each node's archiver has reported.
+#[derive(Debug, Default)]
+pub struct Archiving {
+    pub(super) stored: Option<ClusterArchive>,
+    pub(super) archived: Archived,
+    pub(super) holds: holds::Holds,
+    pub board: Board,
+    /// By node id, with the time of arrival.
+    pub(super) reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
+    /// In this term, a node has shown that the cluster's files are no copy.
+    is_original: bool,
+    /// Random for each term.
+    token: u64,
+    /// Counts this term's changes of tables.
+    changes: u64,
+    /// The last change of each table that has had one.
+    changed: BTreeMap<TableId, u64>,
+}
+
+impl Archiving {
+    pub(super) fn new(token: u64) -> Archiving {
+        Archiving { token, ..Archiving::default() }
+    }
+
+    /// The node's report, unless it is outdated.
+    pub(super) fn recent(&self, node: &[u8; 16], now: Nanos) -> Option<&ArchiverReport> {
+        let (at, report) = self.reports.get(node)?;
+        (now.since(*at) < REPORT_AGE_NANOS_MAX).then_some(report)
+    }
+
+    /// Notes that a table has changed, or is gone.
+    pub(super) fn note_table(&mut self, id: TableId, exists: bool) {
+        self.changes += 1;
+        match exists {
+            true => self.changed.insert(id, self.changes),
+            false => self.changed.remove(&id),
+        };
+    }
+
+    pub fn archive(&self) -> Option<&ClusterArchive> {
+        self.stored.as_ref()
+    }
+
+    /// **Rule (fork).** Leaves the folder before the first claim if all nodes that have reported, a majority, run on
+    /// copied files. One node with its own files shows that the others were only moved or restored.
+    pub fn check_directories(
+        &mut self,
+        context: &mut Context,
+        now_micros: u64,
+    ) -> Result<(), String> {
+        let Some(mut archive) =
+            self.archive().and_then(|it| self.claimable(context, it.cluster_id))
+        else {
+            return Ok(());
+        };
+        let short = |node_id: [u8; 16]| u128::from_be_bytes(node_id) as u64;
+        let nodes = context.nodes();
+        let nodes: Vec<u64> = nodes.map(|it| short(it.node_id)).collect();
+        let is_listed = |node: &u64| nodes.is_empty() || nodes.contains(node);
+        let (stored, reports) =
+            (&mut archive.claims.directories, self.reports.values().map(|(_, it)| it));
+        if !self.is_original && !stored.is_empty() {
+            let is_same = |it: &ArchiverReport| {
+                Some(*stored.get(&short(it.node_id))? == it.directory_id || it.accepts_copy)
+            };
+            let are_same: Vec<bool> = reports.clone().filter_map(is_same).collect();
+            if !are_same.contains(&true) && !planted::has(Bug::IgnoreCopiedFiles) {
+                if reports.len() <= nodes.len() / 2 {
+                    return Ok(());
+                } else if !are_same.is_empty() {
+                    return self.fork(context, archive.cluster_id, now_micros);
+                }
+            }
+        }
+        self.is_original = true;
+        stored.extend(reports.map(|it| (short(it.node_id), it.directory_id)));
+        *stored = std::mem::take(stored)
+            .into_iter()
+            .filter(|it| is_listed(&it.0))
+            .take(DIRECTORIES_MAX)
+            .collect();
+        self.store(context, archive)
+    }
+
+    /// Whether claims have to wait for [`Archiving::check_directories`].
+    pub fn may_be_copy(&self) -> bool {
+        !self.is_original && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
+    }
+
+    pub fn adopt_folder(
+        &mut self,
+        context: &mut Context,
+        cluster_id: [u8; 16],
+    ) -> Result<(), String> {
+        let mut archive = self.archive().cloned().ok_or("this cluster has no archive")?;
+        let ancestor = archive.ancestors.iter_mut().find(|it| it.cluster_id == cluster_id);
+        let unknown =
+            "this cluster has not left that folder; see the FORK lines of `forebay archive status`";
+        ancestor.ok_or(unknown)?.is_adopted = true;
+        self.store(context, archive)
+    }
+
+    /// Stores the settings, except for a shorter retention, unless the cluster archives elsewhere. A standalone node's
+    /// id serves as its cluster's.
+    pub fn start(
+        &mut self,
+        context: &mut Context,
+        mut settings: ArchiveSettings,
+        node_id: [u8; 16],
+    ) -> Result<(), String> {
+        context.require("the archive requires", ClusterVersion::FEEDS)?;
+        settings
+            .full_read_days
+            .take_if(|_| context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_err());
+        // Its last report is of the configuration that it had before.
+        self.reports.remove(&node_id);
+        let Some(mut archive) = self.archive().cloned() else {
+            let cluster_id = context.topology.as_ref().map_or(node_id, |list| list.cluster_id);
+            let (started_by, (ancestors, claims)) = (node_id, Default::default());
+            let archive =
+                ClusterArchive { cluster_id, started_by, is_on: true, settings, ancestors, claims };
+            return self.store(context, archive);
+        };
+        if archive.settings.url == settings.url {
+            settings.retention_days = settings.retention_days.max(archive.settings.retention_days);
+        } else if archive.is_on {
+            return Ok(());
+        }
+        if !archive.is_on {
+            archive.started_by = node_id;
+        }
+        self.store(context, ClusterArchive { is_on: true, settings, ..archive })
+    }
+
+    /// Applies the changes to the archived times, and returns all.
+    pub fn remember(
+        &mut self,
+        context: &mut Context,
+        cluster_id: [u8; 16],
+        changes: BTreeMap<u64, Option<u64>>,
+    ) -> BTreeMap<u64, u64> {
+        let is_active = context.check_version(ClusterVersion::RANGES).is_ok();
+        let Some(archive) = self.archive().filter(|it| is_active && it.cluster_id == cluster_id)
+        else {
+            return BTreeMap::new();
+        };
+        let place = (archive.settings.url.clone(), cluster_id);
+        let mut tables = self.archived.tables.clone();
+        tables.retain(|id, _| self.archived.place == place && !changes.contains_key(id));
+        let free = ARCHIVED_MAX.saturating_sub(tables.len());
+        tables.extend(changes.into_iter().filter_map(|(id, it)| Some((id, it?))).take(free));
+        let archived = Archived { place, tables };
+        if archived.tables != self.archived.tables
+            && let Some(item) = archived_item(&archived)
+        {
+            context.store(ARCHIVED_KEY, item);
+            self.archived = archived.clone();
+        }
+        archived.tables
+    }
+
+    pub fn stop(&mut self, context: &mut Context) -> Result<(), String> {
+        let stored = self.archive().cloned().ok_or("this cluster has no archive")?;
+        self.store(context, ClusterArchive { is_on: false, ..stored })
+    }
+
+    fn store(&mut self, context: &mut Context, archive: ClusterArchive) -> Result<(), String> {
+        if self.archive() != Some(&archive) {
+            let item = archive_item(&archive).ok_or("the archive's settings are too large")?;
+            context.store(ARCHIVE_KEY, item);
+            self.stored = Some(archive);
+        }
+        Ok(())
+    }
+
+    /// The archive with one more claim, and its item; None if the cluster has left that folder.
+    ///
+    /// The shard proposes the item itself, so that table requests never wait behind claims, and then calls
+    /// [`Archiving::claimed`].
+    pub fn next_claim(
+        &self,
+        context: &Context,
+        cluster_id: [u8; 16],
+        checked: Claim,
+        now_micros: u64,
+    ) -> Option<(ClusterArchive, KeyBuf, Vec<u8>)> {
+        let mut archive = self.claimable(context, cluster_id)?;
+        archive.claims.draw(self.token, now_micros, checked);
+        let (mut key, item) = (KeyBuf::new(), archive_item(&archive)?);
+        system_key(ARCHIVE_KEY, &mut key);
+        Some((archive, key, item))
+    }
+
+    pub fn claimed(&mut self, archive: ClusterArchive) {
+        self.stored = Some(archive);
+    }
+
+    fn claimable(&self, context: &Context, cluster_id: [u8; 16]) -> Option<ClusterArchive> {
+        context.check_version(ClusterVersion::COMPLETENESS).ok()?;
+        self.archive().filter(|archive| archive.cluster_id == cluster_id).cloned()
+    }
+
+    /// **Rule (fork).** Leaves this folder for a new one, unless the cluster has left it already.
+    pub fn fork(
+        &mut self,
+        context: &mut Context,
+        cluster_id: [u8; 16],
+        now_micros: u64,
+    ) -> Result<(), String> {
+        let Some(mut archive) = self.claimable(context, cluster_id) else { return Ok(()) };
+        // Copies of a running virtual machine draw the same numbers.
+        let new_id = u128::from(context.random()) << 64 | u128::from(context.random() ^ now_micros);
+        tracing::warn!(
+            "this cluster's data is a copy, or a copy runs elsewhere; it leaves the archive's folder {:032x} as it \
+             is, and copies its tables to the new folder {new_id:032x}",
+            u128::from_be_bytes(cluster_id)
+        );
+        let shared_micros = archive.claims.checked.micros.saturating_sub(STAMP_ERROR_MICROS);
+        archive.fork(new_id.to_be_bytes(), shared_micros, now_micros);
+        self.store(context, archive)
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.archive().is_some_and(|archive| archive.is_on)
+    }
+
+    /// For the copy that every node keeps for `forebay recover`.
+    pub fn definitions(&self, catalog: &Catalog, known: Generation, after: u64) -> DefinitionsPage {
+        let (mut page, mut bytes, mut after) = (Vec::new(), 0, TableId(after));
+        while bytes < PAGE_BYTES
+            && let Some(table) = catalog.after(after).and_then(|id| catalog.get(id))
+        {
+            after = table.record.id;
+            let is_news = known.0 != self.token
+                || self.changed.get(&after).is_some_and(|change| *change > known.1);
+            let item = is_news.then(|| table.settings.add_to(table.record.to_item()));
+            let item = item.map(|item| item.to_bytes().expect("settings are bounded"));
+            bytes += item.as_ref().map_or(UNCHANGED_BYTES, Vec::len);
+            page.push((after.0, item));
+        }
+        page
+    }
+}
+
+impl SystemState {
+    pub fn archive_state(&mut self, now: Nanos) -> ArchiveState {
+        self.archiving.reports.retain(|_, (at, _)| now.since(*at) < REPORT_AGE_NANOS_MAX);
+        let mut archive = self.archiving.archive().cloned();
+        let claims = archive.as_mut().map(|archive| std::mem::take(&mut archive.claims));
+        ArchiveState {
+            archive,
+            deleting: self.lingering.unflushed.keys().map(|table| table.0).collect(),
+            reports: self.archiving.reports.values().map(|(_, report)| report.clone()).collect(),
+            claims: claims
+                .filter(|_| self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()),
+            generation: Some((self.archiving.token, self.archiving.changes)),
+            encryption: self.credentials.encryption_state(),
+            shares_tasks: self.context.check_version(ClusterVersion::RANGES).is_ok(),
+            keeps_holds: true,
+            catalogs_backups: self.context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_ok(),
+            ..ArchiveState::default()
+        }
+    }
+
+    /// **Rule (archive drain).** Shortens the retention once no node's configuration has a longer one.
+    pub fn note_archiver(&mut self, report: ArchiverReport, now: Nanos) -> Result<(), String> {
+        let sender = report.node_id;
+        self.archiving.reports.insert(sender, (now, report));
+        self.credentials.settle_encryption(&mut self.context, &self.archiving, now);
+        let days_of = |node: &[u8; 16]| self.archiving.recent(node, now)?.retention_days;
+        let nodes = self.context.nodes();
+        let nodes = nodes.map(|node| &node.node_id);
+        let longest =
+            nodes.chain([&sender]).try_fold(0, |longest, node| Some(days_of(node)?.max(longest)));
+        match self.archiving.archive().zip(longest) {
+            Some((archive, days)) if (1..archive.settings.retention_days).contains(&days) => {
+                let mut archive = archive.clone();
+                archive.settings.retention_days = days;
+                self.archiving.store(&mut self.context, archive)
+            }
+            _ => Ok(()),
+        }
+    }
+}

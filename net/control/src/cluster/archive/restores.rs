@@ -1,0 +1,69 @@
+//! Tables that are being restored. Such a table is ACTIVE for healing and splits, but closed to clients.
+
+use forebay_core::ids::TableId;
+use forebay_core::item::Item;
+use forebay_core::table::{Features, TableSettings, TableStatus};
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::archive::protocol::StoredJob;
+use crate::cluster::{Catalog, Chosen, Context, Order, SystemState};
+
+/// Closed tables at a time, as in DynamoDB. Every poll of a node lists them.
+pub const RESTORES_MAX: usize = 50;
+
+/// An attribute of the description that a shard stores with a member: the table was closed when it last knew.
+pub const CLOSED: &str = "closed";
+
+pub fn mark_closed(description: Item, is_closed: bool) -> Item {
+    if is_closed { description.with(CLOSED, true) } else { description }
+}
+
+impl Catalog {
+    /// Whether the table's new members are created [`CLOSED`]. An older leader would never open them.
+    pub fn closes_members(&self, context: &Context, id: TableId) -> bool {
+        self.is_closed(id) && context.check_version(ClusterVersion::COMPLETENESS).is_ok()
+    }
+
+    /// Orders the table's shards to accept clients' writes, once its opening is chosen.
+    pub(crate) fn open_members(&self, context: &mut Context, id: TableId) {
+        if let Some(table) = self.get(id).filter(|_| self.closes_members(context, id)) {
+            context
+                .orders
+                .extend(table.partitions.holders().map(|to| Order::Open { to, table: id }));
+        }
+    }
+
+    pub fn restoring_tables(&self) -> impl Iterator<Item = TableId> {
+        self.closed.iter().copied().filter(|id| self.is_restoring(*id) && !self.is_retired(*id))
+    }
+
+    /// None unless the table is ACTIVE.
+    pub fn job(&self, id: TableId) -> Option<StoredJob> {
+        let table = self.get(id).filter(|it| it.record.status == TableStatus::Active)?;
+        let job = table.settings.restore.as_ref().and_then(|restore| restore.job.clone());
+        let (name, revision) = (table.record.name.clone(), table.settings.revision);
+        Some(StoredJob { table: id.0, name, revision, job })
+    }
+}
+
+impl SystemState {
+    /// Replaces the job of a closed table whose settings have this revision. None opens the table.
+    pub fn store_job(&mut self, id: TableId, revision: u64, job: Option<String>, now_micros: u64) {
+        let Some(table) = self.catalog.get_mut(id) else { return };
+        let is_current =
+            table.record.status == TableStatus::Active && table.settings.revision == revision;
+        let restore = table.settings.restore.as_mut();
+        let Some(restore) = restore.filter(|it| is_current && it.job.is_some()) else { return };
+        let then = job.is_none().then_some(Chosen::Opened(id));
+        restore.job = job;
+        let TableSettings { revision, features, feature_state, .. } = &mut table.settings;
+        *revision += 1;
+        if then.is_some() {
+            // A table that commit 9d1ece1 has created has its source's TTL, which could delete what was restored.
+            features.ttl_attribute = None;
+            feature_state.follow(&Features::default(), features, now_micros);
+        }
+        let record = table.record.clone();
+        self.write_table(&record, then);
+    }
+}

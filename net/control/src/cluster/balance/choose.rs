@@ -1,0 +1,443 @@
+//! Chooses the next moves among the shards of one column, in this order: leader transfers, replicas on draining
+//! nodes, replicas that share a zone, and other replicas for balance.
+//!
+//! ```text
+//!   most ─┐  ┌─ a fifth more than the least, and by more than its largest member?
+//!         ▼  ▼       no: good enough
+//!   a ██████████     yes: of its members that may stand on t, the one that
+//!   b ██████             in bytes    is just large enough, or the largest
+//!   t ██                 in units    moves the fewest bytes for what it relieves
+//! ```
+//!
+//! Each move brings the two shards closer in bytes and capacity units combined. The sum of squares falls with every
+//! move, so rebalancing terminates.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::Az;
+use forebay_core::time::Nanos;
+
+use super::{Balance, FULL_BYTES, LEAD_UNITS, Load, MEMBER_BYTES, ZoneRule, shard_of};
+use crate::cluster::placement::MEMBERS_WANTED;
+
+/// Leads that move at a time.
+const LEADS_AT_ONCE: usize = 8;
+/// A lead with more than this part of its shard's units is the last that leaves it in a look. The capacity of tables
+/// follows their traffic within a second, and would lie idle at a shard that loses most of that at once.
+const LEAD_PART: u64 = 10;
+/// Between two looks at leads: what was asked for has been reported by then, or was not possible.
+const LEADS_NANOS: u64 = Nanos::PER_SECOND;
+/// A lead that was asked to move stays for so long, unless its node is to be emptied.
+const LEAD_REST_NANOS: u64 = 60 * Nanos::PER_SECOND;
+/// A column in which nothing is to move is looked at again after this, or when a copy is done.
+const REST_NANOS: u64 = Nanos::PER_SECOND;
+/// Members that begin to move at a time, of the shards that are looked at together.
+pub(super) const MEMBERS_AT_ONCE: usize = 16;
+/// Of the shards with most and with least, so many are compared.
+pub(super) const COMPARED: usize = 4;
+/// Groups that are looked up for one move, where any will do.
+pub(super) const LOOKED_AT: usize = 128;
+/// A group that has left a shard for balance does not come back for that before.
+pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
+/// Below so many units a second a shard has no load that anybody notices.
+pub(super) const UNITS_MIN: u64 = 1000;
+/// A member whose units are less than this part of what is too much, and of the largest, is not worth a move.
+const WORTH_PART: u64 = 16;
+
+/// What is to be done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Move {
+    /// Let the member on that shard lead.
+    Lead {
+        /// Which group.
+        group: GroupId,
+        /// Who leads.
+        from: Peer,
+        /// Who shall.
+        to: Peer,
+    },
+    /// A new member there, and when it has the state, the one here goes.
+    Member {
+        /// Of which group.
+        group: GroupId,
+        /// Here.
+        from: Peer,
+        /// There.
+        to: Peer,
+    },
+}
+
+/// The circumstances of a look.
+pub(crate) struct Sight<'a> {
+    /// Whether the shard lives.
+    pub(crate) hears: &'a dyn Fn(Peer) -> bool,
+    /// Nothing is lost, nothing has changed for a while, and operators want it: members and leads are balanced.
+    /// Nodes are emptied in any case.
+    pub balances: bool,
+    /// Members that share a zone may move to a free one. It is true whenever `balances` is.
+    pub(crate) spreads: bool,
+}
+
+/// A shard, with what the moves of this look make of it.
+#[derive(Clone, Copy, Debug)]
+struct Spot {
+    peer: Peer,
+    az: Az,
+    drains: bool,
+    /// It gets a copy already.
+    busy: bool,
+    room_bytes: u64,
+    /// Bytes, and units.
+    load: [u64; 2],
+    lead_units: u64,
+    /// No further lead leaves it: see [`LEAD_PART`].
+    keeps_leads: bool,
+}
+
+/// A group, and of the shards that are looked at, the one that its member leaves, and the one where it goes.
+type Found = (GroupId, usize, usize);
+
+pub(super) const BYTES: usize = 0;
+pub(super) const UNITS: usize = 1;
+
+/// Whether one has a fifth more than the other.
+pub(super) fn exceeds(most: u64, least: u64) -> bool {
+    most.saturating_mul(5) > least.saturating_mul(6)
+}
+
+/// Whether it is better by more than noise that this weight goes from one shard to the other: of equal groups the odd
+/// one would go round for ever.
+fn pays(from: u64, to: u64, weight: u64) -> bool {
+    from >= to + weight + weight / 4
+}
+
+pub(super) fn weight(load: Load) -> [u64; 2] {
+    [load.bytes + MEMBER_BYTES, load.units]
+}
+
+/// By how much the squares' sum falls if `weight` goes from a shard to another, in parts of the mean's square.
+pub(super) fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
+    let (from, to, weight, mean) = (from as f64, to as f64, weight as f64, mean.max(1) as f64);
+    weight * (from - to - weight) / (mean * mean)
+}
+
+impl Balance {
+    /// Some of the next moves. One column is looked at each time.
+    pub(crate) fn next(&mut self, now: Nanos, sight: &Sight<'_>, moves: &mut Vec<Move>) {
+        self.begun.clear();
+        self.renumber(
+            now,
+            &Sight { balances: sight.balances && self.is_spread(), ..*sight },
+            moves,
+        );
+        if !self.begun.is_empty() {
+            // The shards' sums do not include those moves yet.
+            return;
+        }
+        let due = (0..self.columns.len()).filter(|at| now >= self.columns[*at].members_at);
+        let Some(column) = due.min_by_key(|at| self.columns[*at].members_at) else { return };
+        self.asked.retain(|_, (at, _)| now.since(*at) < LEAD_REST_NANOS);
+        self.left.retain(|_, until| now < *until);
+        let mut spots = self.spots(column, sight);
+        if now >= self.columns[column].leads_at {
+            self.columns[column].leads_at = now + LEADS_NANOS;
+            for _ in 0..LEADS_AT_ONCE {
+                let Some((group, from, to)) = self.next_lead(&mut spots, sight.balances, now)
+                else {
+                    break;
+                };
+                self.asked.insert(group, (now, true));
+                moves.push(Move::Lead { group, from, to });
+            }
+        }
+        while self.begun.len() < MEMBERS_AT_ONCE
+            && let Some(found) = self.next_drained(&spots)
+        {
+            moves.push(self.begin(&mut spots, found));
+        }
+        let open_zones = BTreeSet::from_iter(spots.iter().filter(|it| !it.drains).map(|it| it.az));
+        let spreads = sight.spreads && open_zones.len() >= MEMBERS_WANTED;
+        let can_spread = spreads && self.next_crowded(&spots, |_| true).is_some();
+        self.columns[column].is_spread = sight.spreads && !can_spread;
+        while can_spread
+            && self.begun.len() < MEMBERS_AT_ONCE
+            && let Some(found) = self.next_crowded(&spots, |to| !to.busy)
+        {
+            moves.push(self.begin(&mut spots, found));
+        }
+        let zones =
+            if sight.balances && self.is_spread() { self.zones_apart(&spots) } else { Vec::new() };
+        for zone in zones {
+            while self.begun.len() < MEMBERS_AT_ONCE
+                && let Some(found) = self.next_balanced(&spots, zone)
+            {
+                self.left.insert((found.0, spots[found.1].peer), now + LEFT_NANOS);
+                moves.push(self.begin(&mut spots, found));
+            }
+        }
+        self.columns[column].members_at =
+            if self.begun.is_empty() { now + REST_NANOS } else { now };
+    }
+
+    /// Whether every member that can leave a shared zone has done so. Rebalancing waits for that.
+    fn is_spread(&self) -> bool {
+        self.crowded.is_empty() || self.columns.iter().all(|column| column.is_spread)
+    }
+
+    /// The move, and what it makes of both shards.
+    fn begin(&mut self, spots: &mut [Spot], (group, from, to): Found) -> Move {
+        self.begun.insert(group);
+        for (of, weight) in weight(self.load(group)).into_iter().enumerate() {
+            spots[from].load[of] -= weight;
+            spots[to].load[of] += weight;
+        }
+        spots[to].busy = true;
+        Move::Member { group, from: spots[from].peer, to: spots[to].peer }
+    }
+
+    /// The shards of a column that live, in order.
+    fn spots(&self, column: usize, sight: &Sight<'_>) -> Vec<Spot> {
+        let nodes = self.nodes.iter().enumerate().filter(|(_, node)| node.exists);
+        let shards = nodes.flat_map(|(place, node)| {
+            (column..usize::from(node.size))
+                .step_by(self.columns.len())
+                .map(move |number| (place, node, number))
+        });
+        let spot = |(place, node, number): (usize, &super::Node, usize)| {
+            let (peer, shard) = (shard_of(place, number as u16), &node.shards[number]);
+            (sight.hears)(peer).then(|| Spot {
+                peer,
+                az: node.az,
+                drains: node.drains,
+                busy: shard.incoming > 0,
+                room_bytes: shard.room_bytes.unwrap_or(u64::MAX),
+                load: [shard.bytes, shard.units],
+                lead_units: shard.lead_units,
+                keeps_leads: false,
+            })
+        };
+        shards.filter_map(spot).collect()
+    }
+
+    /// Where a group has one member in each zone, and there are no others, members never change their zone.
+    fn zones_apart(&self, spots: &[Spot]) -> Vec<Option<Az>> {
+        if self.zones != MEMBERS_WANTED {
+            return vec![None];
+        }
+        let mut zones: Vec<Option<Az>> = spots.iter().map(|spot| Some(spot.az)).collect();
+        zones.sort_unstable();
+        zones.dedup();
+        zones
+    }
+
+    /// The groups with a member on that shard.
+    pub(super) fn members_of(&self, peer: Peer) -> impl Iterator<Item = (GroupId, Load)> {
+        let members = self.shard(peer).into_iter().flat_map(|shard| &shard.members);
+        members.map(|(id, load)| (*id, *load))
+    }
+
+    /// The lead that is to move next: one of a node that is to be emptied, or of the shard that leads most.
+    fn next_lead(
+        &self,
+        spots: &mut [Spot],
+        balances: bool,
+        now: Nanos,
+    ) -> Option<(GroupId, Peer, Peer)> {
+        let least = spots.iter().filter(|spot| !spot.drains).map(|spot| spot.lead_units).min()?;
+        let leads = |at: &usize| {
+            let spot = &spots[*at];
+            !spot.keeps_leads && exceeds(spot.lead_units, if spot.drains { 0 } else { least })
+        };
+        let mut order: Vec<usize> = (0..spots.len()).filter(leads).collect();
+        order.sort_unstable_by_key(|at| Reverse((spots[*at].drains, spots[*at].lead_units)));
+        let drained = order.iter().filter(|at| spots[**at].drains).count();
+        let compared = drained + if balances { COMPARED } else { 0 };
+        let mut order = order.into_iter().take(compared);
+        let (from, (group, to)) =
+            order.find_map(|at| Some((at, self.lead_from(spots, at, least, now)?)))?;
+        let units = self.load(group).units + LEAD_UNITS;
+        spots[from].keeps_leads = !spots[from].drains && units > spots[from].lead_units / LEAD_PART;
+        spots[from].lead_units -= units;
+        spots[to].lead_units += units;
+        Some((group, spots[from].peer, spots[to].peer))
+    }
+
+    /// A group that another one should lead than this shard, and who. No shard leads less than `least`.
+    fn lead_from(
+        &self,
+        spots: &[Spot],
+        at: usize,
+        least: u64,
+        now: Nanos,
+    ) -> Option<(GroupId, usize)> {
+        let from = spots[at];
+        let mut best: Option<(f64, GroupId, usize)> = None;
+        let mut looked_at = 0;
+        for (id, load) in self.members_of(from.peer) {
+            let units = load.units + LEAD_UNITS;
+            if !from.drains && !pays(from.lead_units, least, units) {
+                continue;
+            }
+            looked_at += 1;
+            if looked_at > LOOKED_AT && best.is_some() {
+                break;
+            }
+            let group = &self.groups[&id];
+            // Whoever decides all this would have to begin anew.
+            let stays = id == GroupId::SYSTEM && !from.drains;
+            let rests = |(at, _): &(Nanos, bool)| !from.drains || now.since(*at) < 2 * LEADS_NANOS;
+            if stays || group.leader != Some(from.peer) || self.asked.get(&id).is_some_and(rests) {
+                continue;
+            }
+            for place in group.places().iter().filter(|place| Some(**place) != group.incoming) {
+                let Ok(to) = spots.binary_search_by_key(place, |spot| spot.peer) else { continue };
+                if to == at || spots[to].drains || spots[to].room_bytes < FULL_BYTES {
+                    continue;
+                }
+                let gain = gain(from.lead_units, spots[to].lead_units, units, 1);
+                let is_better = best.is_none_or(|(most, ..)| gain > most);
+                let is_due = exceeds(from.lead_units, spots[to].lead_units)
+                    && pays(from.lead_units, spots[to].lead_units, units);
+                if is_better && (from.drains || is_due) {
+                    best = Some((gain, id, to));
+                }
+            }
+        }
+        best.map(|(_, group, to)| (group, to))
+    }
+
+    /// A member of a node that is to be emptied, and the shard with least that it may go to.
+    fn next_drained(&self, spots: &[Spot]) -> Option<Found> {
+        let drained: Vec<usize> = (0..spots.len()).filter(|at| spots[*at].drains).collect();
+        let is_free = |at: &usize| !spots[*at].drains && !spots[*at].busy;
+        let mut free: Vec<usize> = (0..spots.len()).filter(is_free).collect();
+        free.sort_unstable_by_key(|at| (spots[*at].load[BYTES], spots[*at].peer));
+        for to in free {
+            for &from in &drained {
+                let (here, there) = (spots[from].peer, &spots[to]);
+                // With three zones a member stays in its own, unless it shares that or zones may be shared.
+                let is_abroad = self.zones == MEMBERS_WANTED && spots[from].az != there.az;
+                if is_abroad && self.crowded.is_empty() && self.zone_rule != ZoneRule::Pairs {
+                    continue;
+                }
+                let mut members = self.members_of(here);
+                let found = members.find(|(id, _)| self.may_move(*id, here, there));
+                if let Some((group, _)) = found {
+                    return Some((group, from, to));
+                }
+            }
+        }
+        None
+    }
+
+    /// A member that shares its zone with another one, and the shard with least in a zone without one.
+    fn next_crowded(&self, spots: &[Spot], is_ready: fn(&Spot) -> bool) -> Option<Found> {
+        let waits = self.crowded.iter().filter(|id| !self.begun.contains(*id));
+        let here = waits.filter_map(|id| {
+            let group = &self.groups[id];
+            let place = self.beside_another(group)?;
+            let from = spots.binary_search_by_key(&place, |spot| spot.peer).ok()?;
+            Some((*id, from))
+        });
+        here.take(LOOKED_AT).find_map(|(id, from)| {
+            let free = |at: &usize| {
+                let to = &spots[*at];
+                !to.drains && is_ready(to) && self.may_move(id, spots[from].peer, to)
+            };
+            let free = (0..spots.len()).filter(free);
+            Some((id, from, free.min_by_key(|at| (spots[*at].load[BYTES], spots[*at].peer))?))
+        })
+    }
+
+    /// Whether nothing is under way with the group, and its member may stand there.
+    fn may_move(&self, id: GroupId, from: Peer, to: &Spot) -> bool {
+        let group = &self.groups[&id];
+        let has_room = has_room(to.room_bytes, group.load.bytes);
+        self.is_settled(id) && has_room && self.fits(id, group, from, to.peer)
+    }
+
+    /// The next member that goes from a shard with too much to one with little. Leads and members of nodes that
+    /// are to be emptied have gone before.
+    fn next_balanced(&self, spots: &[Spot], zone: Option<Az>) -> Option<Found> {
+        let is_in = |spot: &Spot| !spot.drains && zone.is_none_or(|zone| zone == spot.az);
+        let all: Vec<usize> = (0..spots.len()).filter(|at| is_in(&spots[*at])).collect();
+        let mean = |of: usize| {
+            all.iter().map(|at| spots[*at].load[of]).sum::<u64>() / (all.len() as u64).max(1)
+        };
+        let means = [mean(BYTES), mean(UNITS).max(UNITS_MIN)];
+        for of in [BYTES, UNITS] {
+            let mut order = all.clone();
+            order.sort_unstable_by_key(|at| (spots[*at].load[of], spots[*at].peer));
+            // While the emptiest ones get copies, the others are not filled in their stead.
+            let takes = |spot: &Spot| {
+                !spot.busy && spot.load[of] <= means[of] && has_room(spot.room_bytes, 0)
+            };
+            let free = order.iter().copied().filter(|at| takes(&spots[*at]));
+            for to in free.take(COMPARED).collect::<Vec<_>>() {
+                for from in order.iter().rev().copied().take(COMPARED) {
+                    let least = if of == UNITS { UNITS_MIN } else { 0 };
+                    if !exceeds(spots[from].load[of], spots[to].load[of].max(least)) {
+                        break;
+                    }
+                    let (here, there) = (&spots[from], &spots[to]);
+                    let may_move = |id| self.may_move(id, here.peer, there);
+                    let pair = [here, there].map(|spot| (spot.peer, spot.load));
+                    if let Some(group) = self.member_for(pair, of, means, may_move) {
+                        return Some((group, from, to));
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// The member that is to go from one shard to another because the first has too much.
+    pub(super) fn member_for(
+        &self,
+        [(from, from_load), (to, to_load)]: [(Peer, [u64; 2]); 2],
+        of: usize,
+        means: [u64; 2],
+        may_move: impl Fn(GroupId) -> bool,
+    ) -> Option<GroupId> {
+        let (most, least) = (from_load[of], to_load[of]);
+        let members = || self.members_of(from);
+        let largest = members().map(|(_, load)| weight(load)[of]).max()?;
+        // By no more than its largest member: good enough.
+        let beyond = most.saturating_sub(largest).checked_sub(least).filter(|more| *more > 0)?;
+        let wanted = ((5 * most - 6 * least) / 11).min(beyond.div_ceil(2)).max(1);
+        // To be above the mean would only move it on.
+        let wanted = match means[of].checked_sub(least) {
+            Some(room) if room > 0 => wanted.min(room),
+            _ => wanted,
+        };
+        let worth = wanted.min(largest).div_ceil(WORTH_PART).max(1);
+        let mut best: Option<(u64, GroupId)> = None;
+        for (id, load) in members() {
+            let weight @ [bytes, units] = weight(load);
+            let cost = match of {
+                BYTES if bytes < wanted => u64::MAX - bytes,
+                BYTES => bytes,
+                _ if units < worth => continue,
+                _ => (bytes << 20) / units.min(wanted),
+            };
+            let gain = |of: usize| gain(from_load[of], to_load[of], weight[of], means[of]);
+            if best.is_none_or(|(lowest, _)| cost < lowest)
+                && pays(most, least, weight[of])
+                && gain(BYTES) + gain(UNITS) > 0.0
+                && !self.left.contains_key(&(id, to))
+                && may_move(id)
+            {
+                best = Some((cost, id));
+            }
+        }
+        best.map(|(_, id)| id)
+    }
+}
+
+/// A copy needs its bytes twice while it is made, and the disk is not to be full afterwards.
+pub(super) fn has_room(room_bytes: u64, bytes: u64) -> bool {
+    room_bytes / 2 >= bytes.max(FULL_BYTES)
+}

@@ -1,0 +1,177 @@
+//! Checks whether a node can be drained: there must be enough other nodes, in enough zones, with enough free space.
+//!
+//! When an operator requests the drain, the check finds a place for every member, trying the nodes with the most
+//! free space first. It runs again when a member finds no place, because nodes may have failed or filled up since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::Az;
+use forebay_core::plural::counted;
+use forebay_core::size::ByteSize;
+
+use super::choose::has_room;
+use super::zones::reserve_bytes;
+use super::{Balance, FILL_PERCENT_MAX, ZoneRule, shard_of};
+use crate::cluster::placement::MEMBERS_WANTED;
+
+/// Why a node cannot be emptied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// Let more nodes join.
+    #[error(
+        "only {} would be left, and a group needs three: add a node first (`forebay admin join`)",
+        counted(left, "other node")
+    )]
+    Nodes {
+        /// That live, and stay.
+        left: usize,
+    },
+    /// Start them.
+    #[error(
+        "its replicas need other nodes that are down: start those (`forebay admin nodes` shows which), or replace \
+         them (`forebay admin join`)"
+    )]
+    Down,
+    /// Let a node join in that zone.
+    #[error(
+        "no other node is up in AZ {az}, and a group's members must be in different AZs: add a node there first \
+         (`forebay admin join`)"
+    )]
+    Zone {
+        /// The zone.
+        az: u16,
+    },
+    /// Let a node join.
+    #[error(
+        "no other node can take its member of group {group}: add a node (`forebay admin join`)"
+    )]
+    Place {
+        /// The group.
+        group: GroupId,
+    },
+    /// Let a node join in another zone.
+    #[error(
+        "its member of group {group} could only move to an AZ that has two of the group's voters: add a node in \
+         another AZ (`forebay admin join`)"
+    )]
+    Crowded {
+        /// The group.
+        group: GroupId,
+    },
+    /// Let a node join.
+    #[error(
+        "its member of group {group} would have to share an AZ, and would fill a disk there beyond \
+         {FILL_PERCENT_MAX} %: free up disk space, or add a node (`forebay admin join`)"
+    )]
+    SharedRoom {
+        /// The group.
+        group: GroupId,
+    },
+    /// Free space, or drain the whole node.
+    #[error(
+        "none of the remaining shards is up and has the free space for a second copy of group {group} ({bytes}): \
+         start the node, free up disk space, or drain the whole node"
+    )]
+    Shard {
+        /// The group.
+        group: GroupId,
+        /// Of its state.
+        bytes: ByteSize,
+    },
+    /// Free space, or let a node join.
+    #[error(
+        "no other node has enough free space for its member of group {group} ({bytes}): free up disk space, or \
+         add a node (`forebay admin join`)"
+    )]
+    Room {
+        /// The group.
+        group: GroupId,
+        /// Of its state.
+        bytes: ByteSize,
+    },
+}
+
+impl Balance {
+    /// Whether the node in this place can be emptied, as far as is known. `hears` says who lives.
+    pub fn judge(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
+        // Where running nodes are too few, what would be wrong with all nodes up comes first.
+        self.judge_among(place, hears)
+            .map_err(|_| self.judge_among(place, &|_| true).err().unwrap_or(Refusal::Down))
+    }
+
+    /// Whether the node's remaining shards can take each member of its draining shards.
+    pub fn judge_shards(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
+        let Some(node) = self.nodes.get(place) else { return Ok(()) };
+        let leaving = node.shards.iter().skip(node.size.into()).flat_map(|shard| &shard.members);
+        let Some((id, load)) = leaving.max_by_key(|(_, load)| load.bytes) else { return Ok(()) };
+        match self.kept_shards(place).any(|it| hears(it) && self.has_room_for(it, *id)) {
+            true => Ok(()),
+            false => Err(Refusal::Shard { group: *id, bytes: ByteSize(load.bytes) }),
+        }
+    }
+
+    fn judge_among(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
+        let lives = |at: usize| self.kept_shards(at).any(hears);
+        let stays = |(at, node): &(usize, &super::Node)| {
+            *at != place && node.exists && !node.drains && lives(*at)
+        };
+        let others: Vec<usize> =
+            self.nodes.iter().enumerate().filter(stays).map(|(at, _)| at).collect();
+        if others.len() < MEMBERS_WANTED {
+            return Err(Refusal::Nodes { left: others.len() });
+        }
+        let rule = self.zone_rule_without(Some(place));
+        let zones: BTreeSet<Az> = others.iter().map(|at| self.nodes[*at].az).collect();
+        let own = self.nodes[place].az;
+        if zones.len().saturating_mul(rule.voters_max()) < MEMBERS_WANTED && !zones.contains(&own) {
+            return Err(Refusal::Zone { az: own.0 });
+        }
+        let (mut drives, mut reserves) = (BTreeMap::new(), BTreeMap::new());
+        for at in others {
+            for shard in self.kept_shards(at).filter(|it| hears(*it)).map(|it| self.shard(it)) {
+                let (drive, bytes) = shard.map_or((0, None), |it| (it.drive, it.room_bytes));
+                let room = drives.entry((at, drive)).or_insert(u64::MAX);
+                *room = bytes.unwrap_or(u64::MAX).min(*room);
+                reserves.insert((at, drive), reserve_bytes(shard.and_then(|it| it.drive_bytes)));
+            }
+        }
+        let mut rooms = BTreeSet::from_iter(drives.into_iter().map(|(at, room)| (room, at)));
+        for (number, shard) in self.nodes[place].shards.iter().enumerate() {
+            let here = shard_of(place, number as u16);
+            for id in shard.members.keys() {
+                let group = &self.groups[id];
+                // Without a leader's report, a group lists both a member and its replacement.
+                if group.places().len() > MEMBERS_WANTED {
+                    continue;
+                }
+                let bytes = group.load.bytes;
+                let fits = |(_, (at, _)): &&(u64, (usize, u16))| {
+                    self.fits_node_under(rule, group, (here, hears(here)), *at)
+                };
+                let is_within_limit = |(room, at): &&(u64, (usize, u16))| {
+                    rule != ZoneRule::Pairs
+                        || self.members_near(group, Some(here), at.0) == 0
+                        || *room >= bytes + reserves[at]
+                };
+                let mut candidates = rooms.iter().rev().filter(fits);
+                let Some((room, at)) = candidates.clone().find(is_within_limit).copied() else {
+                    return Err(match (candidates.next(), rule) {
+                        (Some(_), _) => Refusal::SharedRoom { group: *id },
+                        (None, ZoneRule::Pairs) => Refusal::Crowded { group: *id },
+                        (None, _) => Refusal::Place { group: *id },
+                    });
+                };
+                if !has_room(room, bytes) {
+                    return Err(Refusal::Room { group: *id, bytes: ByteSize(bytes) });
+                }
+                if room < u64::MAX {
+                    rooms.remove(&(room, at));
+                    rooms.insert((room - bytes, at));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,142 @@
+//! How many voters of a group one zone may hold, and the disk space that replicas in a shared zone may use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, VOTERS_PER_AZ_MAX};
+
+use super::{Balance, Group, node_of};
+use crate::cluster::placement::MEMBERS_WANTED;
+
+/// Replicas that share a zone or replace stalled ones fill a disk only up to this share. The rest is left for the clients' writes.
+pub(crate) const FILL_PERCENT_MAX: u64 = 80;
+
+/// Where a group's new voter may be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ZoneRule {
+    /// The cluster has too few zones to restrict anything.
+    #[default]
+    Any,
+    /// In a zone without another voter.
+    Distinct,
+    /// In a zone with at most one other voter, because fewer than three zones are usable.
+    Pairs,
+}
+
+impl ZoneRule {
+    /// The most voters of one group in a zone.
+    pub(crate) fn voters_max(self) -> usize {
+        match self {
+            ZoneRule::Any => usize::MAX,
+            ZoneRule::Distinct => 1,
+            ZoneRule::Pairs => VOTERS_PER_AZ_MAX,
+        }
+    }
+}
+
+/// What the [`ZoneRule`] follows from, apart from the nodes and their drains.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ZoneFacts {
+    /// Zones restrict placement even if only two are listed.
+    pub(crate) spreads: bool,
+    /// The setting and the cluster version allow two voters in one zone.
+    pub(crate) may_share: bool,
+    /// The places of the nodes that have been unusable for the rebuild delay.
+    pub(crate) lost_nodes: BTreeSet<usize>,
+}
+
+/// The free bytes that replicas in a shared zone must leave on a disk of this size.
+pub(super) fn reserve_bytes(drive_bytes: Option<u64>) -> u64 {
+    drive_bytes.unwrap_or(0) / 100 * (100 - FILL_PERCENT_MAX)
+}
+
+impl Balance {
+    pub(crate) fn zone_rule(&self) -> ZoneRule {
+        self.zone_rule
+    }
+
+    pub(crate) fn set_zone_facts(&mut self, facts: ZoneFacts) {
+        if self.zone_facts != facts {
+            self.zone_facts = facts;
+            self.update_zone_rule(false);
+        }
+    }
+
+    pub(super) fn update_zone_rule(&mut self, has_new_zones: bool) {
+        let rule = self.zone_rule_without(None);
+        let before = std::mem::replace(&mut self.zone_rule, rule);
+        if has_new_zones || (before == ZoneRule::Any) != (rule == ZoneRule::Any) {
+            let crowded = self.groups.iter().filter(|(_, it)| self.beside_another(it).is_some());
+            self.crowded = crowded.map(|(id, _)| *id).collect();
+        }
+    }
+
+    /// The rule if the node in this place were drained too.
+    pub(super) fn zone_rule_without(&self, drained: Option<usize>) -> ZoneRule {
+        if self.zones < MEMBERS_WANTED && !self.zone_facts.spreads {
+            ZoneRule::Any
+        } else if self.zone_facts.may_share && self.usable_zones(drained).len() < MEMBERS_WANTED {
+            ZoneRule::Pairs
+        } else {
+            ZoneRule::Distinct
+        }
+    }
+
+    fn usable_zones(&self, drained: Option<usize>) -> BTreeSet<Az> {
+        let usable = self.nodes.iter().enumerate().filter(|(place, node)| {
+            let is_lost = self.zone_facts.lost_nodes.contains(place);
+            node.exists && !node.drains && drained != Some(*place) && !is_lost
+        });
+        usable.map(|(_, node)| node.az).collect()
+    }
+
+    /// The listed zones whose nodes are all lost or draining.
+    pub fn lost_zones(&self) -> BTreeSet<Az> {
+        let usable = self.usable_zones(None);
+        let listed = self.nodes.iter().filter(|node| node.exists).map(|node| node.az);
+        listed.filter(|az| !usable.contains(az)).collect()
+    }
+
+    /// The number of groups with two members in one zone, once the moves in progress are done.
+    pub fn groups_sharing_zone(&self) -> usize {
+        self.crowded.len()
+    }
+
+    /// How many of the group's members, apart from the one on `except`, are in the zone of the node in this place.
+    pub(super) fn members_near(&self, group: &Group, except: Option<Peer>, place: usize) -> usize {
+        let members = group.places().iter().filter(|it| Some(**it) != except);
+        members.filter(|it| self.az(**it) == Some(self.nodes[place].az)).count()
+    }
+
+    /// Tells which shards of a node can take the group within [`FILL_PERCENT_MAX`]. The copies that are queued
+    /// for a disk count as stored. A disk of unknown size sets no limit.
+    pub(crate) fn space_within_limit(&self, place: usize, id: GroupId) -> impl Fn(Peer) -> bool {
+        self.space_for(place, self.load(id).bytes)
+    }
+
+    /// Whether the copies that are queued for the shard's disk still fit within [`FILL_PERCENT_MAX`].
+    pub(crate) fn has_space_for_queue(&self, peer: Peer) -> bool {
+        self.space_for(node_of(peer), 0)(peer)
+    }
+
+    fn space_for(&self, place: usize, bytes: u64) -> impl Fn(Peer) -> bool {
+        let mut queued = BTreeMap::<u16, u64>::new();
+        for shard in &self.nodes[place].shards {
+            *queued.entry(shard.drive).or_default() += shard.incoming_bytes;
+        }
+        move |peer| {
+            self.shard(peer).is_none_or(|shard| {
+                let needed = queued[&shard.drive] + bytes + reserve_bytes(shard.drive_bytes);
+                shard.room_bytes.is_none_or(|room| room >= needed)
+            })
+        }
+    }
+
+    /// Whether the disk limit for shared zones allows this move.
+    pub(super) fn may_fill(&self, id: GroupId, from: Peer, to: Peer) -> bool {
+        self.zone_rule != ZoneRule::Pairs
+            || self.members_near(&self.groups[&id], Some(from), node_of(to)) == 0
+            || self.space_within_limit(node_of(to), id)(to)
+    }
+}

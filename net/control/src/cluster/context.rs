@@ -1,0 +1,170 @@
+//! What the parts of the [state machine](super::SystemState) share: facts about the cluster, and the queued outputs.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use forebay_core::ids::TableId;
+use forebay_core::key::KeyBuf;
+use forebay_core::liveness::Peer;
+use forebay_core::random;
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{RANGES_MAX, TableSettings};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use super::security::audit::Auditing;
+use super::{Begin, Chosen, NotStored, Order, Topology, TopologyNode, Write, items, system_key};
+
+/// The most partitions that a table can be created with.
+const PARTITIONS_MAX: u32 = 1 << 17;
+/// That limit before cluster version 3, when a table's item contains its partitions.
+const PARTITIONS_MAX_WHOLE: u32 = RANGES_MAX as u32;
+
+/// The node list, the active version, and the writes and orders that wait to be sent.
+#[derive(Debug, Default)]
+pub struct Context {
+    pub(super) random_state: u64,
+    /// The number of shards, on a standalone node.
+    shards: usize,
+    /// None on a standalone node.
+    pub(super) topology: Option<Arc<Topology>>,
+    pub(super) version: ClusterVersion,
+    pub unix_millis_at_zero: u64,
+    pub(super) writes: VecDeque<Write>,
+    pub(super) orders: Vec<Order>,
+    /// The audit records that the writes will carry.
+    pub audit: Auditing,
+}
+
+impl Context {
+    pub(super) fn new(begin: &Begin) -> Context {
+        Context {
+            random_state: begin.random_seed,
+            shards: begin.shards,
+            version: ClusterVersion::FIRST,
+            unix_millis_at_zero: begin.unix_millis_at_zero,
+            ..Context::default()
+        }
+    }
+
+    pub(super) fn unix_millis(&self, at: Nanos) -> u64 {
+        self.unix_millis_at_zero + at.0 / Nanos::PER_MILLI
+    }
+
+    /// The listed nodes that were not removed.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &TopologyNode> {
+        self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone())
+    }
+
+    /// Queues the write of an item that belongs to no table.
+    pub(super) fn store(&mut self, name: &str, item: Vec<u8>) {
+        let mut key = KeyBuf::new();
+        system_key(name, &mut key);
+        self.write(TableId(0), None, item, key);
+    }
+
+    /// Queues the deletion of the item that a table has under this name.
+    pub(super) fn free_name(&mut self, table: TableId, name: &str, then: Chosen) {
+        let mut key = KeyBuf::new();
+        system_key(name, &mut key);
+        self.writes.push_back(Write { key, item: None, table, then: Some(then), shows: true });
+    }
+
+    /// The next random number. The node got the seed from the operating system.
+    pub(super) fn random(&mut self) -> u64 {
+        random::next(&mut self.random_state)
+    }
+
+    /// Whether each partition has an item of its own from now on.
+    pub(super) fn writes_partitions(&self) -> bool {
+        self.version >= ClusterVersion::PARTITION_ITEMS
+    }
+
+    /// Takes the next item to log.
+    pub fn next_write(&mut self) -> Option<Write> {
+        self.writes.pop_front()
+    }
+
+    /// Puts back a write that the log had no space for, as the next one.
+    pub fn write_later(&mut self, write: Write) {
+        self.writes.push_front(write);
+    }
+
+    /// Whether a change that clients can see is still waiting to be logged.
+    pub fn has_writes(&self) -> bool {
+        self.writes.iter().any(|write| write.shows)
+    }
+
+    pub fn take_orders(&mut self) -> Vec<Order> {
+        std::mem::take(&mut self.orders)
+    }
+
+    pub(super) fn write(
+        &mut self,
+        table: TableId,
+        then: Option<Chosen>,
+        item: Vec<u8>,
+        key: KeyBuf,
+    ) {
+        let shows = !matches!(then, Some(Chosen::Members(..) | Chosen::MembersOf(_)));
+        self.writes.push_back(Write { key, item: Some(item), table, then, shows });
+    }
+
+    pub(super) fn write_partition(&mut self, record: &PartitionRecord, then: Option<Chosen>) {
+        let mut located = record.clone();
+        if let Some(topology) = &self.topology {
+            let members = record.members.configuration.members().iter();
+            located.addresses = members.map(|member| topology.native(member.peer)).collect();
+        }
+        let mut key = KeyBuf::new();
+        items::partition_key(record, &mut key);
+        let item = Some(items::partition_item(&located));
+        self.writes.push_back(Write { key, item, table: record.table, then, shows: false });
+    }
+
+    pub(super) fn delete_partition(&mut self, record: &PartitionRecord) {
+        let mut key = KeyBuf::new();
+        items::partition_key(record, &mut key);
+        let table = record.table;
+        self.writes.push_back(Write { key, item: None, table, then: None, shows: false });
+    }
+
+    pub(super) fn is_gone(&self, peer: Peer) -> bool {
+        peer == super::image::PHANTOM.1
+            || self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))
+    }
+
+    /// Whether so many nodes were removed that the partition can never log anything again.
+    pub(super) fn is_lost(&self, partition: &PartitionRecord) -> bool {
+        !partition.members.configuration.quorum_value(|it| !self.is_gone(it.peer))
+    }
+
+    pub(super) fn shard_count(&self) -> usize {
+        self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
+    }
+
+    /// [`Context::check_version`] with a message for the operator. `what` is like "drain requires".
+    pub(super) fn require(&self, what: &str, required: ClusterVersion) -> Result<(), String> {
+        let (active, advice) = (self.version, "run `forebay admin finish-upgrade`");
+        let words = |_| format!("{what} cluster version {required} (active: {active}); {advice}");
+        self.check_version(required).map_err(words)
+    }
+
+    pub fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
+        // A standalone node has marked its directory with the newest version.
+        match self.topology.is_none() || self.version >= required {
+            true => Ok(()),
+            false => Err(NotStored::TooEarly { active: self.version, required }),
+        }
+    }
+
+    /// Partitions that a new table can have.
+    pub fn partitions_max(&self) -> u32 {
+        if self.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
+    }
+
+    /// The partitions with which a new table has its warm throughput.
+    pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
+        settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
+    }
+}

@@ -1,0 +1,131 @@
+//! The catalog as plain values, which a recovery reads and repairs while the system group does not serve.
+
+use std::collections::BTreeMap;
+
+use forebay_core::archive::{ClusterArchive, retired_name};
+use forebay_core::ids::TableId;
+use forebay_core::key::{KeyBuf, KeyRef};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, MemberId};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{TableRecord, TableSettings};
+
+use super::items::{self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, REGIONS_KEY, RIGHTS_KEY};
+use crate::audit::Record;
+use crate::rights::Policy;
+
+/// A voter that does not exist. It keeps a new group from having a quorum until the group is filled and released.
+/// Real ids are odd, and no cluster has so many nodes.
+pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
+
+/// A table's item.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableImage {
+    /// Its record.
+    pub record: TableRecord,
+    /// Its settings.
+    pub settings: TableSettings,
+    /// It is deleted, and has given up its name.
+    pub is_retired: bool,
+}
+
+impl TableImage {
+    /// Decodes a table's item or description.
+    #[must_use]
+    pub fn from_bytes(item: &[u8]) -> Option<TableImage> {
+        let (record, settings) = items::read_definition(item)?;
+        Some(TableImage { record, settings, is_retired: false })
+    }
+
+    /// Encodes the item.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.settings.add_to(self.record.to_item()).to_bytes().expect("settings are bounded")
+    }
+}
+
+/// The items of the system group that other nodes also know.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CatalogImage {
+    /// The tables.
+    pub tables: BTreeMap<TableId, TableImage>,
+    /// Their partitions, which may overlap.
+    pub partitions: BTreeMap<TableId, Vec<PartitionRecord>>,
+    /// The archive's settings and claims.
+    pub archive: Option<ClusterArchive>,
+    /// The rights of certificates.
+    pub policy: Policy,
+}
+
+impl CatalogImage {
+    /// Whether only nodes may read the item with this key.
+    pub fn is_secret(key: &[u8]) -> bool {
+        let name = KeyRef::trusted(key).partition_key();
+        [ACCESS_KEYS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
+    }
+
+    /// The keys of the items with secrets: the access keys' and the pairings'.
+    pub fn secret_keys() -> [KeyBuf; 2] {
+        [ACCESS_KEYS_KEY, REGIONS_KEY].map(|name| {
+            let mut key = KeyBuf::new();
+            items::system_key(name, &mut key);
+            key
+        })
+    }
+
+    /// The key and the item of an audit record.
+    #[must_use]
+    pub fn audit_row(record: &Record) -> Option<(Vec<u8>, Vec<u8>)> {
+        let key = items::audit_key(record.log(), record.sequence);
+        Some((key.as_bytes().to_vec(), items::json_item(items::AUDIT_KEY, record)?))
+    }
+
+    /// Adds an item. None if this release cannot decode it.
+    pub fn load(&mut self, key: &[u8], item: &[u8]) -> Option<()> {
+        match items::read(key, item)? {
+            Known::Table(_) => self.load_table(key, item)?,
+            Known::InlineTable(table) => {
+                let records = table.partitions.iter().filter_map(|it| it.to_record(table.id));
+                self.partitions.entry(table.id).or_default().extend(records);
+                self.load_table(key, item)?;
+            }
+            Known::Partition(it) => self.partitions.entry(it.table).or_default().push(it),
+            Known::Archive(archive) => self.archive = Some(archive),
+            Known::Policy(policy) => self.policy = policy,
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn load_table(&mut self, key: &[u8], item: &[u8]) -> Option<()> {
+        let mut table = TableImage::from_bytes(item)?;
+        table.is_retired =
+            KeyRef::validate(key).ok()?.partition_key() != table.record.name.as_bytes();
+        self.tables.insert(table.record.id, table);
+        Some(())
+    }
+
+    /// The encoded items, by key.
+    #[must_use]
+    pub fn rows(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        let (mut rows, mut key) = (BTreeMap::new(), KeyBuf::new());
+        for record in self.partitions.values().flatten() {
+            items::partition_key(record, &mut key);
+            rows.insert(key.as_bytes().to_vec(), items::partition_item(record));
+        }
+        let mut add = |name: &str, item: Option<Vec<u8>>| {
+            items::system_key(name, &mut key);
+            rows.extend(item.map(|item| (key.as_bytes().to_vec(), item)));
+        };
+        for (id, table) in &self.tables {
+            let name = if table.is_retired { &retired_name(id.0) } else { &table.record.name };
+            add(name, Some(table.to_bytes()));
+        }
+        add(ARCHIVE_KEY, self.archive.as_ref().and_then(items::archive_item));
+        add(
+            RIGHTS_KEY,
+            items::json_item(RIGHTS_KEY, &self.policy).filter(|_| self.policy.revision > 0),
+        );
+        rows
+    }
+}

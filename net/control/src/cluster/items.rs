@@ -1,0 +1,337 @@
+//! The system group's stored format: its items and their keys.
+//!
+//! | partition key | sort key | item |
+//! |---|---|---|
+//! | the table's name | | a [`TableRecord`] |
+//! | its [`retired_name`] | | the same, of a deleted table that waits for the archive or for an absent node. Since version 13 |
+//! | `/partitions/` and the table's id, 16 hex digits | lowest hash, group, big-endian | `record`: a [`PartitionRecord`] |
+//! | `/nodes` | | `json`: the [list of nodes](Topology) |
+//! | `/drains` | | `json`: the ids of nodes that are being drained. Since cluster version 6 |
+//! | `/maintenance` | | `json`: pairs of a node's id and the end of its maintenance, in Unix milliseconds. Since version 7 |
+//! | `/keys` | | `json`: the [access keys](AccessKeys), with their secrets. Since version 8 |
+//! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
+//! | `/archived` | | `json`: each table's earliest restorable time. Since cluster version 15 |
+//! | `/holds` | | `json`: the [holds](Hold) of unfinished backups and exports. Since cluster version 16 |
+//! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
+//! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13, like the next |
+//! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`] |
+//!
+//! Once `/keys` names a cluster key, the secrets and private keys are [wrapped](forebay_core::keyring), with the access
+//! key's id or the region's name as their owner.
+//!
+//! An item that a request has changed may also have that request's record, as JSON in its attribute `audit`.
+//!
+//! A table's name cannot contain a slash. A table's partition items are adjacent, and in key order except for those
+//! that share a hash. A partition keeps its item's key when it splits.
+//!
+//! **Before cluster version [`PARTITION_ITEMS`](forebay_core::version::ClusterVersion::PARTITION_ITEMS)**, a
+//! table's item also contains its partitions: it is a complete [`TableDescription`], rewritten at each membership
+//! change. Every later version reads such items. If partition items exist beside one, its migration was
+//! interrupted, and the newer record of each partition counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::item::{Item, ItemRef, ValueRef};
+use forebay_core::key::{KeyBuf, KeyRef};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{
+    PartitionDescription, TableDescription, TableRecord, TableSettings, TableStatus,
+};
+use forebay_core::transaction::HOME_TABLE;
+use serde::de::DeserializeOwned;
+
+use super::Topology;
+use crate::audit::{Log, Record};
+use crate::cluster::archive::Archived;
+use crate::cluster::archive::protocol::{ClusterArchive, Hold, retired_name};
+use crate::cluster::regions::pairings::Pairings;
+use crate::cluster::security::keys::AccessKeys;
+use crate::cluster::tables::catalog::Partitions;
+use crate::rights::Policy;
+
+/// Key of the list of nodes.
+pub const NODES_KEY: &str = "/nodes";
+/// Key of the nodes that are being drained.
+pub(super) const DRAINS_KEY: &str = "/drains";
+/// Key of the nodes in maintenance.
+pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
+/// Key of the access keys.
+pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
+/// Key of the archive.
+pub const ARCHIVE_KEY: &str = "/archive";
+/// Key of the times that the cluster has archived.
+pub(super) const ARCHIVED_KEY: &str = "/archived";
+/// Key of the holds.
+pub(super) const HOLDS_KEY: &str = "/holds";
+/// Key of the pairings.
+pub(super) const REGIONS_KEY: &str = "/regions";
+/// Key of the policy.
+pub(super) const RIGHTS_KEY: &str = "/rights";
+/// Partition key of the audit records.
+pub(super) const AUDIT_KEY: &str = "/audit";
+const PARTITIONS_KEY: &str = "/partitions/";
+const JSON: &str = "json";
+const NAME: &str = "name";
+const RECORD: &str = "record";
+
+/// The seed of the system group's key hashes. It need not be secret.
+const SEED: [u8; 16] = [0; 16];
+
+/// The key of a table's item, by its name, or of the list of nodes.
+pub fn system_key(name: &str, key: &mut KeyBuf) {
+    key.set(&SEED, name.as_bytes(), &[]).expect("table names are shorter than keys may be");
+}
+
+/// The key of a partition's item.
+pub(crate) fn partition_key(record: &PartitionRecord, key: &mut KeyBuf) {
+    let mut sort = [0; 16];
+    sort[..8].copy_from_slice(&record.range.first().hash().to_be_bytes());
+    sort[8..].copy_from_slice(&record.group.0.to_be_bytes());
+    let name = format!("{PARTITIONS_KEY}{:016x}", record.table.0);
+    key.set(&SEED, name.as_bytes(), &sort).expect("both are short");
+}
+
+/// The key of an audit record. The newest comes first, because a new leader needs only that.
+pub fn audit_key(log: Log, sequence: u64) -> KeyBuf {
+    let (mut key, sort) = (KeyBuf::new(), [&[log as u8][..], &(!sequence).to_be_bytes()].concat());
+    key.set(&SEED, AUDIT_KEY.as_bytes(), &sort).expect("both are short");
+    key
+}
+
+/// If this is an audit record's key: a key after all records of its log.
+pub fn audit_end(key: &[u8]) -> Option<KeyBuf> {
+    KeyRef::validate(key).ok().filter(|key| key.partition_key() == AUDIT_KEY.as_bytes())?;
+    Log::ALL.into_iter().map(|log| audit_key(log, 0)).find(|end| key <= end.as_bytes())
+}
+
+/// An item with a value in JSON; None if it does not fit.
+pub(super) fn json_item(name: &str, value: &impl serde::Serialize) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(value).expect("plain data serializes");
+    Item::new().with(NAME, name).with(JSON, json).to_bytes().ok()
+}
+
+/// The item of a partition.
+pub(crate) fn partition_item(record: &PartitionRecord) -> Vec<u8> {
+    let name = format!("{PARTITIONS_KEY}{:016x}", record.table.0);
+    let item = Item::new().with(NAME, name).with(RECORD, record.to_bytes());
+    item.to_bytes().expect("a record is far shorter than an item may be")
+}
+
+/// The item of the list of nodes.
+pub fn nodes_item(list: &Topology) -> Result<Vec<u8>, String> {
+    let json = serde_json::to_vec(list).expect("plain data serializes");
+    let item = Item::new().with(NAME, NODES_KEY).with(JSON, json);
+    item.to_bytes().map_err(|error| error.to_string())
+}
+
+/// The item of the nodes that are being drained.
+pub(super) fn drains_item(nodes: &BTreeSet<[u8; 16]>) -> Vec<u8> {
+    let json = serde_json::to_vec(nodes).expect("plain data serializes");
+    let item = Item::new().with(NAME, DRAINS_KEY).with(JSON, json);
+    item.to_bytes().expect("the ids of all nodes that a cluster may have fit")
+}
+
+/// The item of the nodes in maintenance.
+pub(super) fn maintenance_item(nodes: &BTreeMap<[u8; 16], u64>) -> Vec<u8> {
+    let json = serde_json::to_vec(&Vec::from_iter(nodes)).expect("plain data serializes");
+    let item = Item::new().with(NAME, MAINTENANCE_KEY).with(JSON, json);
+    item.to_bytes().expect("all nodes that a cluster may have fit")
+}
+
+/// The item of the access keys; None if they do not fit.
+pub(super) fn access_keys_item(keys: &AccessKeys) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(keys).expect("plain data serializes");
+    Item::new().with(NAME, ACCESS_KEYS_KEY).with(JSON, json).to_bytes().ok()
+}
+
+/// The item of the archive; None if it does not fit.
+pub fn archive_item(archive: &ClusterArchive) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(archive).expect("plain data serializes");
+    Item::new().with(NAME, ARCHIVE_KEY).with(JSON, json).to_bytes().ok()
+}
+
+/// The item of the archived times; None if they do not fit.
+pub(super) fn archived_item(archived: &Archived) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(archived).expect("plain data serializes");
+    Item::new().with(NAME, ARCHIVED_KEY).with(JSON, json).to_bytes().ok()
+}
+
+/// The item of the pairings; None if they do not fit.
+pub(super) fn pairings_item(pairings: &Pairings) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(pairings).expect("plain data serializes");
+    Item::new().with(NAME, REGIONS_KEY).with(JSON, json).to_bytes().ok()
+}
+
+/// A decoded item of the system group.
+#[derive(Debug)]
+pub enum Known {
+    /// The list of nodes. None if this binary cannot decode it, which is harmless because peers also send the list.
+    Nodes(Option<Topology>),
+    /// Nodes that are being drained.
+    Drains(BTreeSet<[u8; 16]>),
+    /// Nodes in maintenance, and until when.
+    Maintenance(Vec<([u8; 16], u64)>),
+    /// The access keys.
+    AccessKeys(AccessKeys),
+    /// The archive.
+    Archive(ClusterArchive),
+    /// The times that it should have.
+    Archived(Archived),
+    /// The jobs that need their tables.
+    Holds(Vec<Hold>),
+    /// The pairings with other regions.
+    Pairings(Pairings),
+    /// The rights of certificates.
+    Policy(Policy),
+    /// A record of the audit log.
+    Audit(Record),
+    /// A table, whose partitions have items of their own.
+    Table(TableRecord),
+    /// A table with its partitions.
+    InlineTable(TableDescription),
+    /// A partition.
+    Partition(PartitionRecord),
+}
+
+fn read_json<T: DeserializeOwned>(item: ItemRef<'_>) -> Option<T> {
+    match item.as_map().get(JSON) {
+        Some(ValueRef::B(json)) => serde_json::from_slice(json).ok(),
+        _ => None,
+    }
+}
+
+/// Decodes an item. None if this binary does not understand it.
+pub fn read(key: &[u8], item: &[u8]) -> Option<Known> {
+    let name = KeyRef::validate(key).ok().map(|key| key.partition_key());
+    let item = ItemRef::validate(item).ok()?;
+    if name == Some(NODES_KEY.as_bytes()) {
+        return Some(Known::Nodes(read_json(item)));
+    }
+    if name == Some(DRAINS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Drains);
+    }
+    if name == Some(MAINTENANCE_KEY.as_bytes()) {
+        return read_json(item).map(Known::Maintenance);
+    }
+    if name == Some(ACCESS_KEYS_KEY.as_bytes()) {
+        return read_json(item).map(Known::AccessKeys);
+    }
+    if name == Some(ARCHIVE_KEY.as_bytes()) {
+        return read_json(item).map(Known::Archive);
+    }
+    if name == Some(ARCHIVED_KEY.as_bytes()) {
+        return read_json(item).map(Known::Archived);
+    }
+    if name == Some(HOLDS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Holds);
+    }
+    if name == Some(REGIONS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Pairings);
+    }
+    if name == Some(RIGHTS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Policy);
+    }
+    if name == Some(AUDIT_KEY.as_bytes()) {
+        return read_json(item).map(Known::Audit);
+    }
+    if is_partition(key) {
+        let Some(ValueRef::B(record)) = item.as_map().get(RECORD) else { return None };
+        return PartitionRecord::from_bytes(record).map(Known::Partition);
+    }
+    if let Ok(table) = TableDescription::from_item(item) {
+        return Some(Known::InlineTable(table));
+    }
+    TableRecord::from_item(item).ok().map(Known::Table)
+}
+
+/// Decodes all tables with their partitions from the group's items. Skips what it cannot decode.
+pub fn read_tables<'a>(items: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec<TableDescription> {
+    let mut tables: BTreeMap<TableId, TableRecord> = BTreeMap::new();
+    let mut partitions: BTreeMap<TableId, Partitions> = BTreeMap::new();
+    let mut add = |record: PartitionRecord| {
+        partitions.entry(record.table).or_default().push(record);
+    };
+    for known in items.filter_map(|(key, item)| read(key, item)) {
+        match known {
+            Known::Nodes(_)
+            | Known::Drains(_)
+            | Known::Maintenance(_)
+            | Known::AccessKeys(_)
+            | Known::Pairings(_)
+            | Known::Policy(_)
+            | Known::Audit(_)
+            | Known::Archived(_)
+            | Known::Holds(_)
+            | Known::Archive(_) => {}
+            Known::Table(record) => _ = tables.insert(record.id, record),
+            Known::Partition(record) => add(record),
+            Known::InlineTable(table) => {
+                table
+                    .partitions
+                    .iter()
+                    .filter_map(|one| one.to_record(table.id))
+                    .for_each(&mut add);
+                tables.insert(table.id, table.record());
+            }
+        }
+    }
+    let whole = |record: TableRecord| {
+        let mut partitions = partitions.remove(&record.id)?;
+        let all = |partitions: &Partitions| {
+            partitions.some(0, partitions.len()).map(PartitionDescription::from).collect()
+        };
+        partitions.settle().then(|| record.with_partitions(all(&partitions)))
+    };
+    tables.into_values().filter_map(whole).collect()
+}
+
+/// Whether the item under this key is a partition's.
+pub fn is_partition(key: &[u8]) -> bool {
+    let name = KeyRef::validate(key).ok().map(|key| key.partition_key());
+    name.is_some_and(|name| name.starts_with(PARTITIONS_KEY.as_bytes()))
+}
+
+/// The record and the settings in a table's item.
+pub fn read_definition(item: &[u8]) -> Option<(TableRecord, TableSettings)> {
+    let item = ItemRef::validate(item).ok()?;
+    Some((TableRecord::from_item(item).ok()?, TableSettings::from_item(item).ok()?))
+}
+
+/// The items of a table and of its partitions. The table keeps the capacity and settings of its `former` definition.
+pub fn items_of(
+    table: &TableRecord,
+    partitions: impl Iterator<Item = PartitionRecord>,
+    former: Option<&(TableRecord, TableSettings)>,
+    has_namesake: impl Fn() -> bool,
+) -> Vec<(KeyBuf, Vec<u8>)> {
+    let item = |record: PartitionRecord| {
+        let mut key = KeyBuf::new();
+        partition_key(&record, &mut key);
+        (key, partition_item(&record))
+    };
+    let mut items: Vec<(KeyBuf, Vec<u8>)> = partitions.map(item).collect();
+    let mut key = KeyBuf::new();
+    match table.status {
+        // Another table may have its name by now. The table of homes keeps its own until its tokens have expired.
+        TableStatus::Deleting if table.name != HOME_TABLE || has_namesake() => {
+            system_key(&retired_name(table.id.0), &mut key)
+        }
+        _ => system_key(&table.name, &mut key),
+    }
+    let kept = former.map(|(record, settings)| (record.capacity, settings.clone()));
+    let (capacity, settings) = kept.unwrap_or_default();
+    let item = settings.add_to(TableRecord { capacity, ..table.clone() }.to_item());
+    items.push((key, item.to_bytes().expect("a record is a valid item")));
+    items
+}
+
+/// The body of a shard's answer that names a part of a table.
+pub fn part_bytes(part: Option<GroupId>) -> Vec<u8> {
+    part.map_or_else(Vec::new, |group| group.0.to_le_bytes().to_vec())
+}
+
+/// The part that an answer names; None if it is about all of the table.
+pub fn read_part(bytes: &[u8]) -> Option<GroupId> {
+    bytes.try_into().ok().map(|bytes| GroupId(u64::from_le_bytes(bytes)))
+}

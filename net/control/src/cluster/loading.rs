@@ -1,0 +1,203 @@
+//! Loading: a new leader of the system group builds its catalog from the group's items.
+//!
+//! Items arrive in the order of their keys' hashes, so a table may come before or after its partitions, but its
+//! partitions come together. Each group's state is filled in as its item arrives. At the end, tables and partitions
+//! are joined, one slice at a time.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use forebay_core::ids::TableId;
+use forebay_core::item::ItemRef;
+use forebay_core::key::KeyRef;
+use forebay_core::table::{TableDescription, TableRecord, TableSettings, TableStatus};
+use forebay_core::time::Nanos;
+
+use crate::cluster::archive::protocol::retired_name;
+use crate::cluster::items::{Known, read};
+use crate::cluster::tables::catalog::{Partitions, Table};
+use crate::cluster::tables::changes::Change;
+use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, SystemState, Topology};
+
+/// What was read so far.
+#[derive(Debug, Default)]
+pub(super) struct Loading {
+    /// Items read.
+    items: usize,
+    /// Each table with its item's number, and whether that item contains the partitions.
+    tables: BTreeMap<TableId, (TableRecord, TableSettings, usize, bool)>,
+    partitions: BTreeMap<TableId, Partitions>,
+    /// Retired tables that still have an item under their names.
+    half_retired: Vec<(TableId, String)>,
+}
+
+/// This binary cannot decode an item, or a table's partitions do not cover every key exactly once. Items are
+/// numbered from 1, in key order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Malformed {
+    pub item: usize,
+}
+
+impl SystemState {
+    /// Whether the catalog is still incomplete.
+    pub fn is_loading(&self) -> bool {
+        self.loading.is_some()
+    }
+
+    /// Loads one item. Returns the number of partitions that it described (at least 1), and the list of nodes if it
+    /// was that item.
+    pub fn load(
+        &mut self,
+        key: &[u8],
+        item: &[u8],
+    ) -> Result<(usize, Option<Topology>), Malformed> {
+        let loading = self.loading.as_mut().expect("it is loading");
+        loading.items += 1;
+        let malformed = Malformed { item: loading.items };
+        let settings = || TableSettings::from_item(ItemRef::trusted(item)).map_err(|_| malformed);
+        let known = read(key, item).ok_or(malformed)?;
+        self.context.audit.load_carried(ItemRef::trusted(item));
+        if let Known::Table(TableRecord { id, .. })
+        | Known::InlineTable(TableDescription { id, .. }) = &known
+        {
+            if KeyRef::trusted(key).partition_key() == retired_name(id.0).as_bytes() {
+                self.catalog.retired.insert(*id);
+            }
+            if let Some((record, ..)) = loading.tables.get(id) {
+                loading.half_retired.push((*id, record.name.clone()));
+            }
+        }
+        match known {
+            Known::Nodes(nodes) => return Ok((1, nodes)),
+            Known::Drains(nodes) => self.drains.set(&self.context, &mut self.placement, nodes),
+            Known::Maintenance(nodes) => {
+                self.maintenance.until = nodes.into_iter().collect();
+                self.maintenance.apply(&self.context, &mut self.placement);
+            }
+            Known::AccessKeys(keys) => {
+                self.credentials.access_keys = self.credentials.unwrapped(keys)
+            }
+            Known::Pairings(pairings) => {
+                self.credentials.pairings = self.credentials.unwrapped(pairings)
+            }
+            Known::Archive(archive) => self.archiving.stored = Some(archive),
+            Known::Archived(archived) => self.archiving.archived = archived,
+            Known::Holds(holds) => self.archiving.holds.all = holds,
+            Known::Policy(policy) => self.credentials.policy = policy.into(),
+            Known::Audit(record) => self.context.audit.load_filed(&record),
+            Known::Table(record) => {
+                loading.tables.insert(record.id, (record, settings()?, malformed.item, false));
+            }
+            Known::Partition(record) => {
+                loading.partitions.entry(record.table).or_default().push(record.clone());
+                self.catalog.register(&mut self.placement, &record);
+            }
+            Known::InlineTable(description) => {
+                let (table, count) = (description.id, description.partitions.len());
+                let record = TableRecord::from_item(ItemRef::trusted(item));
+                let record = record.map_err(|_| malformed)?;
+                loading.tables.insert(table, (record, settings()?, malformed.item, true));
+                for partition in &description.partitions {
+                    let record = partition.to_record(table).ok_or(malformed)?;
+                    let loading = self.loading.as_mut().expect("it is loading");
+                    loading.partitions.entry(table).or_default().push(record.clone());
+                    self.catalog.register(&mut self.placement, &record);
+                }
+                return Ok((count, None));
+            }
+        }
+        Ok((1, None))
+    }
+
+    /// After the last item, joins one slice of the tables with their partitions. Returns true when all are done.
+    pub fn put_together(&mut self, now: Nanos) -> Result<bool, Malformed> {
+        for _ in 0..SLICE {
+            let loading = self.loading.as_mut().expect("it is loading");
+            let Some((id, (record, settings, item, is_inline))) = loading.tables.pop_first() else {
+                // Partitions without a table are left from an unfinished creation, or from a deletion.
+                let remains = std::mem::take(&mut loading.partitions);
+                let remains = remains.into_values();
+                self.leftovers
+                    .queue
+                    .extend(remains.map(|of| Remains { partitions: of, have_items: true }));
+                for (id, name) in std::mem::take(&mut loading.half_retired) {
+                    self.context.free_name(id, &name, Chosen::Retired(id));
+                }
+                self.loading = None;
+                self.context.file_carried();
+                return Ok(true);
+            };
+            let mut partitions = loading.partitions.remove(&id).unwrap_or_default();
+            if !partitions.settle() {
+                return Err(Malformed { item });
+            }
+            let stands_alone = partitions.get(0).members.configuration.members()[0].id.0 == 0;
+            let (status, founded) = (record.status, record.founded || stands_alone);
+            if crate::cluster::tables::capacity::has_notice(&record, &settings) {
+                self.notices.begin(id, now);
+            }
+            self.deriving.note(id, &settings);
+            self.catalog.insert(Table { record, settings, partitions, logged: status, is_inline });
+            if is_inline {
+                self.catalog.inline.insert(id);
+            }
+            match status {
+                // An initial member may have been down when the table was created.
+                TableStatus::Active if !founded => self.changes.unfounded.push_back(id),
+                TableStatus::Active => {}
+                TableStatus::Creating => {
+                    self.changes.by_table.insert(id, Change::founding());
+                    self.changes.asking.push_back(id);
+                }
+                TableStatus::Deleting => {
+                    self.changes.by_table.insert(id, Change::dropping());
+                    self.drop_after_flush(id, now);
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Partitions of a table that was deleted, or never completely created.
+#[derive(Debug)]
+pub(super) struct Remains {
+    partitions: Partitions,
+    have_items: bool,
+}
+
+/// The partitions whose records have yet to be removed, by table.
+#[derive(Debug, Default)]
+pub(super) struct Leftovers {
+    pub(super) queue: VecDeque<Remains>,
+}
+
+impl Leftovers {
+    pub(super) fn add(&mut self, context: &Context, partitions: Partitions, is_inline: bool) {
+        // A table in the old format also has partition items if its migration had begun.
+        let have_items = !is_inline || context.writes_partitions();
+        self.queue.push_back(Remains { partitions, have_items });
+    }
+
+    /// Removes one slice of those partitions.
+    pub(super) fn remove_some(
+        &mut self,
+        context: &mut Context,
+        catalog: &mut Catalog,
+        placement: &mut Placement,
+    ) {
+        for _ in 0..SLICE {
+            let Some(remains) = self.queue.front_mut() else { return };
+            let have_items = remains.have_items;
+            let Some(record) = remains.partitions.pop() else {
+                self.queue.pop_front();
+                continue;
+            };
+            catalog.forget(record.group);
+            placement.forget(record.group);
+            catalog.dirty.remove(&record.group);
+            if have_items {
+                context.delete_partition(&record);
+            }
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! The control plane: the state machine of the system group's leader, which tracks tables, partitions and nodes.
+//!
+//! ```text
+//!   the group's items, after an election ─┐               ┌─► Write: items to log, in this order
+//!   create or delete a table              │               │
+//!   a write is chosen                     ├─► SystemState ┼─► Order: create or drop these groups
+//!   shards have created or dropped groups │     work(now) │
+//!   reports from the groups' leaders      │               ├─► membership orders to groups and shards
+//!   time ─────────────────────────────────┘               └─► Answer: a completed table request
+//! ```
+//!
+//! | module | contents |
+//! |---|---|
+//! | `tables` | the catalog; creation, deletion, settings, indexes and streams; the records of splits and members |
+//! | `nodes` | the node list and its valid changes: addresses, drains, shard counts, maintenance |
+//! | `placement` | which members each group should have |
+//! | `balance` | where to move replicas and leaders |
+//! | `archive` | the archive's settings and claims; tables that are being restored, or wait for the archive |
+//! | `regions` | pairings with other regions, and the replicas of global tables |
+//! | `security` | access keys, the cluster key, rights, the audit log |
+//! | `items`, `loading`, `image` | the stored format, and how a new leader and a recovery read it |
+//! | `context` | what all parts share: the nodes, the version, the queued writes and orders, and their audit records |
+//!
+//! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So
+//! [`SystemState::work`] handles only a few per call, and [`SystemState::is_busy`] says whether more remain. Items
+//! are logged in order, and chosen slots form a prefix, so a new leader finds only these kinds of interrupted work:
+//!
+//! - Partitions without a table, from an unfinished creation or a deletion. The leader removes them.
+//! - A table that is CREATING or DELETING. The leader repeats its orders to the shards.
+//! - A table whose item still contains its partitions. The leader restarts the migration.
+//!
+//! The leading shard drives this state machine: it reads and logs the items, sends the orders, and tracks
+//! the waiting clients.
+
+pub mod archive;
+mod balance;
+mod context;
+pub(crate) mod image;
+mod items;
+mod loading;
+mod nodes;
+mod placement;
+pub mod regions;
+pub mod security;
+mod tables;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use forebay_core::ids::{Ballot, GroupId, TableId};
+use forebay_core::key::KeyBuf;
+use forebay_core::liveness::Peer;
+use forebay_core::random;
+use forebay_core::table::{TableDescription, TableRecord};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use archive::Archiving;
+pub use archive::restores::{CLOSED, RESTORES_MAX, mark_closed};
+use archive::retired::Lingering;
+use context::Context;
+pub use items::{
+    ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
+    nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
+};
+pub use loading::Malformed;
+use loading::{Leftovers, Loading};
+use nodes::drains::Drains;
+pub use nodes::lineage::Lineage;
+pub use nodes::lineage::standalone_identity;
+pub use nodes::location::Location;
+use nodes::maintenance::Maintenance;
+pub use nodes::names::NameError;
+pub use nodes::resize::Resize;
+pub use nodes::topology::node_of;
+pub use nodes::topology::{Joined, Topology, TopologyError, TopologyNode, peer_of};
+pub use nodes::{name_of, with_newest_version, with_node};
+use placement::Placement;
+pub use placement::{APART_NANOS, Seen, UnderWay, successor};
+pub use placement::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
+use security::encryption::Credentials;
+pub use tables::capacity::CapacityNotice;
+use tables::capacity::CapacityNotices;
+use tables::catalog::Catalog;
+use tables::changes::Changes;
+use tables::creations::Creations;
+pub use tables::creations::NewTable;
+use tables::features::Deriving;
+pub use tables::homes::HEALTHY_HOME;
+pub use tables::members::{exact_range, member_payload, with_boundaries};
+pub use tables::settings::NotStored;
+pub use tables::splits::Heard;
+
+/// The number of partitions that are written or checked in one turn.
+const SLICE: usize = 16;
+
+/// Why an admin command has changed nothing. A plain message converts to a final rejection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rejected {
+    pub message: String,
+    /// The sender repeats the command by itself, so the audit log does not record a failure.
+    pub is_temporary: bool,
+}
+
+impl Rejected {
+    /// The response has no error code, so senders retry only if the message has "try again" or "does not lead".
+    pub fn temporary(message: impl Into<String>) -> Rejected {
+        Rejected { message: message.into(), is_temporary: true }
+    }
+}
+
+impl<T: Into<String>> From<T> for Rejected {
+    fn from(message: T) -> Rejected {
+        Rejected { message: message.into(), is_temporary: false }
+    }
+}
+
+/// An item of the system group that is to be logged.
+#[derive(Debug)]
+pub struct Write {
+    pub key: KeyBuf,
+    /// None: it is removed.
+    pub item: Option<Vec<u8>>,
+    /// The table that it belongs to.
+    table: TableId,
+    /// What to call [`SystemState::chosen`] with when it is chosen.
+    pub then: Option<Chosen>,
+    /// The write is visible to later table requests.
+    pub shows: bool,
+}
+
+/// What a chosen write has made durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Chosen {
+    /// The table is CREATING.
+    Creating(TableId),
+    /// It is ACTIVE.
+    Active(TableId),
+    /// Its restore is complete.
+    Opened(TableId),
+    /// It is DELETING.
+    Deleting(TableId),
+    /// Its name is free, although its partitions wait for the archive, or for an absent shard to drop them.
+    Retired(TableId),
+    /// It is gone.
+    Deleted(TableId),
+    /// The group's members since this slot, and its key range in this epoch.
+    Members(GroupId, forebay_core::ids::Slot, u64),
+    /// The same for all groups of a table, as of the last write of its item.
+    MembersOf(TableId),
+    /// The table's capacity or settings.
+    Capacity(TableId),
+}
+
+/// An instruction to the shard `to`.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Create the shard's members of the groups in `part`, which describes only some of a table's partitions.
+    Found { to: Peer, part: Box<TableDescription> },
+    /// Drop the shard's members of all the table's groups.
+    Drop { to: Peer, table: TableId },
+    /// Close the table's partitions to clients.
+    Retire { to: Peer, table: TableId },
+    /// Accept clients' writes to the table.
+    Open { to: Peer, table: TableId },
+    /// Apply the table's capacity limit.
+    Capacity { to: Peer, table: TableId, notice: CapacityNotice },
+}
+
+/// A completed table change, for the client that requested it.
+#[derive(Debug)]
+pub struct Answer {
+    pub table: TableId,
+    pub description: TableDescription,
+    /// The creation could not give every group a quorum, and the table is gone.
+    pub is_cancelled: bool,
+}
+
+/// The parameters of a new term of leadership.
+#[derive(Debug)]
+pub struct Begin {
+    pub ballot: Ballot,
+    pub random_seed: u64,
+    /// The number of shards, on a standalone node.
+    pub shards: usize,
+    pub topology: Option<Arc<Topology>>,
+    /// An unresponsive node's members are replaced after this long.
+    pub replace_after_nanos: u64,
+    /// Replicas and leaders are rebalanced automatically.
+    pub balances: bool,
+    /// Wall-clock milliseconds since 1970 at zero of the shard's clock.
+    pub unix_millis_at_zero: u64,
+}
+
+/// The state of the system group's leader. Each part owns its state, and takes the other parts that it needs as
+/// arguments. The methods of this type drive the parts, and make the changes that rewrite a table's item.
+#[derive(Debug)]
+pub struct SystemState {
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    pub context: Context,
+    balances: bool,
+    pub drains: Drains,
+    pub maintenance: Maintenance,
+    pub credentials: Credentials,
+    pub archiving: Archiving,
+    pub lingering: Lingering,
+    pub deriving: Deriving,
+    loading: Option<Loading>,
+    pub catalog: Catalog,
+    pub placement: Placement,
+    pub creations: Creations,
+    pub changes: Changes,
+    notices: CapacityNotices,
+    leftovers: Leftovers,
+}
+
+impl SystemState {
+    /// Creates an empty state, for [`SystemState::load`] to fill.
+    pub fn new(begin: Begin) -> SystemState {
+        let mut state = SystemState {
+            ballot: begin.ballot,
+            context: Context::new(&begin),
+            balances: begin.balances,
+            drains: Drains::default(),
+            maintenance: Maintenance::default(),
+            credentials: Credentials::default(),
+            archiving: Archiving::new(random::next(&mut !begin.random_seed)),
+            lingering: Lingering::default(),
+            deriving: Deriving::new(begin.random_seed),
+            loading: Some(Loading::default()),
+            catalog: Catalog::default(),
+            placement: Placement::new(begin.replace_after_nanos),
+            creations: Creations::default(),
+            changes: Changes::default(),
+            notices: CapacityNotices::default(),
+            leftovers: Leftovers::default(),
+        };
+        if let Some(topology) = begin.topology {
+            state.set_nodes(topology);
+        } else {
+            state.placement.set_standalone(begin.shards.max(1) as u16);
+        }
+        state
+    }
+
+    /// Sets the list of nodes, and with it the active cluster version.
+    pub fn set_nodes(&mut self, topology: Arc<Topology>) {
+        self.context.version = self.context.version.max(topology.version);
+        self.placement.set_nodes(&topology);
+        self.placement.set_moves(self.context.version >= ClusterVersion::MOVES, self.balances);
+        self.context.topology = Some(topology);
+        self.drains.apply(&self.context, &mut self.placement);
+        self.maintenance.apply(&self.context, &mut self.placement);
+    }
+
+    /// Does one slice of the pending work.
+    pub fn work(&mut self, now: Nanos) {
+        // A request's record must not be bound to a write of this work.
+        if self.is_loading()
+            || !self.context.writes.is_empty()
+            || self.context.audit.request.is_some()
+        {
+            return;
+        }
+        self.derive_some(now);
+        self.create_some();
+        self.migrate_slice();
+        self.write_members(now);
+        self.leftovers.remove_some(&mut self.context, &mut self.catalog, &mut self.placement);
+        self.retire_one(now);
+        self.drain_home(now);
+        self.ask_some(now);
+        self.notices.send_due(&mut self.context, &self.catalog, now);
+    }
+
+    /// Whether there is more to do at once.
+    pub fn is_busy(&self) -> bool {
+        let has_work = !(self.creations.queue.is_empty()
+            && self.catalog.dirty.is_empty()
+            && self.leftovers.queue.is_empty())
+            || self.changes.is_busy()
+            || self.deriving.is_busy()
+            || self.catalog.is_migrating(&self.context);
+        has_work && !self.is_loading() && self.context.writes.is_empty()
+    }
+
+    /// When the next timer is due.
+    pub fn wake_at(&self) -> Option<Nanos> {
+        let asks = self.changes.wake_at();
+        let retires = self.lingering.unflushed.values().map(|it| it.due_at).min();
+        let drains = self.lingering.home_drain.as_ref().map(|it| it.due_at);
+        let timers =
+            [asks, self.catalog.inline.write_at(), self.notices.wake_at(), retires, drains];
+        timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
+    }
+
+    /// Logs a table's item as `record` has it; with its partitions, if it has them now.
+    fn write_table(&mut self, record: &TableRecord, then: Option<Chosen>) {
+        let table = self.catalog.get_mut(record.id).expect("the table is known");
+        table.logged = record.status;
+        self.deriving.note(record.id, &table.settings);
+        let item = match table.is_inline {
+            true => {
+                let count = table.partitions.len();
+                record.add_capacity(record.describe(count, |at| table.partitions.get(at)).to_item())
+            }
+            false => record.to_item(),
+        };
+        let item = table.settings.add_to(item);
+        let bytes = item.to_bytes().expect("a table's item is far smaller than items may be");
+        let mut key = KeyBuf::new();
+        system_key(&self.catalog.name_of(record), &mut key);
+        self.archiving.note_table(record.id, true);
+        self.context.write(record.id, then, bytes, key);
+    }
+
+    /// Frees one slice of the state after leadership has ended. Returns true while more remains.
+    pub fn shed(&mut self) -> bool {
+        let has_groups = self.placement.shed(SLICE);
+        let has_tables = self.catalog.shed(SLICE);
+        let has_changes = self.changes.shed();
+        has_groups || has_tables || has_changes
+    }
+}

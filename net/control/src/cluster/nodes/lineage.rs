@@ -1,0 +1,65 @@
+//! Where a cluster comes from, and the [identity](forebay_core::identity) that its servers show.
+
+use std::collections::BTreeSet;
+
+use forebay_core::identity::{ClusterId, ClusterIdentity};
+use forebay_core::version::ClusterVersion;
+use forebay_storage::directory::origin_of;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Topology;
+
+/// The part of a node list that is fixed when the cluster is created or recovered. Since cluster version 15.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lineage {
+    /// See [`ClusterIdentity::alias`].
+    pub alias: Option<ClusterId>,
+    /// The clusters that `forebay recover --replace` has superseded, and the standalone node that founded the first.
+    pub predecessors: Vec<ClusterId>,
+    /// HOST:PORT of their nodes, which must stop if they return.
+    pub former: BTreeSet<String>,
+}
+
+impl Lineage {
+    /// The lineage of a new cluster. If a `standalone` node founds it, that node's clients follow.
+    #[must_use]
+    pub fn founding(alias: Option<ClusterId>, standalone: Option<[u8; 16]>) -> Lineage {
+        let predecessors = Vec::from_iter(standalone.map(|it| standalone_identity(it).id));
+        Lineage { alias, predecessors, former: BTreeSet::new() }
+    }
+
+    /// The lineage of a cluster that supersedes `old`.
+    #[must_use]
+    pub fn replacing(old: &Topology) -> Lineage {
+        let ClusterIdentity { id, alias, mut predecessors, .. } = old.identity();
+        predecessors.push(id);
+        let mut former = old.lineage.former.clone();
+        former.extend(old.nodes.iter().filter_map(|it| Some(it.native.first()?.to_string())));
+        former.extend(old.nodes.iter().filter(|it| !it.is_gone()).map(|it| it.name()));
+        Lineage { alias, predecessors, former }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Lineage::default()
+    }
+}
+
+/// A standalone node's identity, which a repair with `forebay recover` keeps.
+pub fn standalone_identity(node_id: [u8; 16]) -> ClusterIdentity {
+    let id = ClusterId(origin_of(u128::from_be_bytes(node_id)).to_be_bytes());
+    ClusterIdentity { is_upgraded: true, ..ClusterIdentity::of(id) }
+}
+
+impl Topology {
+    /// What the cluster's servers show to their clients.
+    #[must_use]
+    pub fn identity(&self) -> ClusterIdentity {
+        ClusterIdentity {
+            id: ClusterId(self.cluster_id),
+            alias: self.lineage.alias,
+            predecessors: self.lineage.predecessors.clone(),
+            is_upgraded: self.version >= ClusterVersion::IDENTITY,
+        }
+    }
+}

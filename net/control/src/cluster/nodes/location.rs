@@ -1,0 +1,132 @@
+//! A node's host name and its changes of address, as the node list records them from cluster version 15 on.
+//!
+//! A node changes its own address without a leader, perhaps while the leader changes the rest of its entry. So the
+//! address has a counter of its own, and a merge keeps both changes.
+
+use std::net::SocketAddr;
+
+use forebay_core::liveness::Peer;
+use forebay_core::version::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Topology, TopologyError, TopologyNode, node_of};
+
+/// The part of a node's entry that helps to find it again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Location {
+    /// Counts the changes of its addresses and its host name.
+    pub serial: u32,
+    /// Its host name, without a port.
+    pub host: Option<String>,
+    /// Its certificate had that host name.
+    pub is_certified: bool,
+    /// Its previous client address. After a swap, another node of the cluster listens there.
+    pub previous: Option<SocketAddr>,
+}
+
+impl Location {
+    pub fn is_none(&self) -> bool {
+        *self == Location::default()
+    }
+}
+
+/// The addresses for another shard count. Further shards have the following ports.
+fn resized(listed: &[SocketAddr], shards: usize) -> Vec<SocketAddr> {
+    let next = |at: &SocketAddr| Some(SocketAddr::new(at.ip(), at.port().checked_add(1)?));
+    let further = std::iter::successors(listed.last().and_then(next), next);
+    listed.iter().copied().chain(further).take(shards).collect()
+}
+
+impl TopologyNode {
+    /// The node in messages: `HOST:PORT` of its first shard, or its id if it has no address.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match self.native.first().or(self.struck_out.as_ref()) {
+            Some(address) => self.name_at(*address),
+            None => format!("{:032x}", u128::from_be_bytes(self.node_id)),
+        }
+    }
+
+    fn name_at(&self, address: SocketAddr) -> String {
+        match &self.location.host {
+            Some(host) => format!("{host}:{}", address.port()),
+            None => address.to_string(),
+        }
+    }
+
+    /// The entry with addresses for this many shards.
+    #[must_use]
+    pub fn with_shards(&self, shards: usize) -> TopologyNode {
+        let [native, peer] = [&self.native, &self.peer].map(|it| resized(it, shards));
+        TopologyNode { native, peer, ..self.clone() }
+    }
+
+    /// Whether the first shards of both entries have the same addresses.
+    #[must_use]
+    pub fn begins_where(&self, other: &TopologyNode) -> bool {
+        (self.native.first(), self.peer.first()) == (other.native.first(), other.peer.first())
+    }
+
+    /// This entry, with the addresses and location of `other`.
+    pub(crate) fn located_as(&self, other: &TopologyNode) -> TopologyNode {
+        let TopologyNode { native, peer, location, .. } = other.with_shards(self.peer.len());
+        TopologyNode { native, peer, location, ..self.clone() }
+    }
+
+    /// The location that records the addresses of `next`, and its host name if it has one.
+    pub(crate) fn next_location(&self, next: &TopologyNode) -> Location {
+        let named = if next.location.host.is_some() { &next.location } else { &self.location };
+        let Location { serial, previous, .. } = self.location;
+        if self.begins_where(next) && named.host == self.location.host {
+            return self.location.clone();
+        }
+        let left = self.native.first().filter(|_| !self.begins_where(next)).copied();
+        Location { serial: serial.saturating_add(1), previous: left.or(previous), ..named.clone() }
+    }
+}
+
+impl Topology {
+    /// A shard in messages: `HOST:PORT`, with its node's host name if that is known.
+    #[must_use]
+    pub fn name(&self, peer: Peer) -> Option<String> {
+        Some(self.nodes.get(node_of(peer))?.name_at(self.native(peer)?))
+    }
+
+    /// The same for the shard at this client address.
+    #[must_use]
+    pub fn name_at(&self, address: SocketAddr) -> String {
+        let node = self.nodes.iter().find(|node| node.native.contains(&address));
+        node.map_or_else(|| address.to_string(), |node| node.name_at(address))
+    }
+
+    /// The entry of the node with this id, unless it was removed.
+    #[must_use]
+    pub fn member(&self, node_id: &[u8; 16]) -> Option<&TopologyNode> {
+        self.place_of(node_id).map(|place| &self.nodes[place]).filter(|node| !node.is_gone())
+    }
+
+    /// Whether the list may hold locations. An older release would drop them.
+    #[must_use]
+    pub fn has_locations(&self) -> bool {
+        self.version >= ClusterVersion::IDENTITY
+    }
+
+    /// The list with the addresses of `node`, and its host name if it has one. Another node may still be listed at
+    /// these addresses, because nodes can swap them.
+    ///
+    /// # Errors
+    /// The node was removed, or other nodes cannot reach such addresses.
+    pub fn relocated(&self, node: &TopologyNode) -> Result<Topology, TopologyError> {
+        assert!(self.has_locations(), "the caller checks the version");
+        let gone = TopologyError::Gone { node_id: u128::from_be_bytes(node.node_id) };
+        let listed = self.member(&node.node_id).ok_or(gone)?;
+        if !listed.native.first().is_some_and(|at| at.ip().is_loopback()) {
+            self.check_reachable(node)?;
+        }
+        let mut new = self.clone();
+        new.nodes[self.place_of(&node.node_id).expect("it is listed")] =
+            TopologyNode { location: listed.next_location(node), ..listed.located_as(node) };
+        Ok(new)
+    }
+}

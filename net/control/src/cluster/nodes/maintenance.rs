@@ -1,0 +1,57 @@
+//! Announced maintenance: an item of the system group, so that it holds whichever shard leads that group.
+//!
+//! [Placement](crate::cluster::placement) decides what it means for the node's members.
+
+use std::collections::BTreeMap;
+
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::items::{MAINTENANCE_KEY, maintenance_item};
+use crate::cluster::{Context, Placement};
+
+/// The nodes in announced maintenance.
+#[derive(Debug, Default)]
+pub struct Maintenance {
+    /// By node id, in wall-clock milliseconds: the next leader has another clock.
+    pub until: BTreeMap<[u8; 16], u64>,
+}
+
+impl Maintenance {
+    /// Passes the end times to placement, after they or the node list have changed.
+    pub fn apply(&self, context: &Context, placement: &mut Placement) {
+        let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
+        let until = nodes.filter(|(_, node)| !node.is_gone()).filter_map(|(place, node)| {
+            let unix_millis = self.until.get(&node.node_id)?;
+            let millis = unix_millis.saturating_sub(context.unix_millis_at_zero);
+            Some((place, Nanos(millis.saturating_mul(Nanos::PER_MILLI))))
+        });
+        placement.set_maintenance(until.collect());
+    }
+
+    /// Lets a node be absent until `until`; a time that has passed ends its maintenance. A change is written to
+    /// the log.
+    pub fn announce(
+        &mut self,
+        context: &mut Context,
+        placement: &mut Placement,
+        node_id: &[u8; 16],
+        until: Nanos,
+        now: Nanos,
+    ) -> Result<(), String> {
+        let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
+        context.require("maintenance requires", ClusterVersion::MAINTENANCE)?;
+        let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
+        place.ok_or("the cluster has no such node")?;
+        let mut nodes = self.until.clone();
+        nodes.insert(*node_id, context.unix_millis(until));
+        nodes.retain(|_, until| context.unix_millis(now) < *until);
+        if nodes != self.until {
+            // Even an empty list is stored, because a deletion cannot carry an audit record.
+            context.store(MAINTENANCE_KEY, maintenance_item(&nodes));
+            self.until = nodes;
+            self.apply(context, placement);
+        }
+        Ok(())
+    }
+}

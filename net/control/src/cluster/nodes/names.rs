@@ -1,0 +1,151 @@
+//! Certificate names: how a plain-text cluster moves to TLS, node by node.
+//!
+//! ```text
+//!   plain text        every node in turn: certificates, and plain text as well        certificates only
+//!   A   B   C   ────► A: node.a  B   C ────► A: node.a  B: node.b  C: node.c ────► A: node.a  B: node.b  C: node.c
+//!                     its name gets into the list of nodes                  `forebay admin end-plain-text`
+//! ```
+//!
+//! A node's certificate name enters the list of nodes once, and never changes. From then on it belongs to that
+//! data directory, and a handshake under another name is rejected. Until then the node may present any
+//! certificate of the cluster's CA that is not another node's.
+//!
+//! The list also records the end of plain text ([`Topology::secured`]), so a node that was down or has an old
+//! configuration cannot enable it again.
+
+use crate::cluster::{Topology, TopologyError, TopologyNode};
+
+/// Why a node's name is not listed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NameError {
+    /// It is no node of the cluster.
+    #[error(transparent)]
+    Gone(#[from] TopologyError),
+    /// It has shown another certificate before.
+    #[error(
+        "the cluster knows this node as node.{known}, and its certificate is for node.{shown}: give it one for \
+         node.{known} (`forebay certs DIR {known} --renew`)"
+    )]
+    Changed {
+        /// The name that is listed.
+        known: String,
+        /// The name in the certificate.
+        shown: String,
+    },
+    /// Two nodes have the same certificate.
+    #[error(
+        "node.{name} is the node with index {place}: each node needs a certificate of its own. Make one with \
+         `forebay certs DIR NEW-NAME`, and restart this node with it"
+    )]
+    Taken {
+        /// The name.
+        name: String,
+        /// Whose it is.
+        place: usize,
+    },
+}
+
+impl Topology {
+    /// Whether the node in this place is listed without the name that this certificate has, or with another one.
+    #[must_use]
+    pub fn lacks_name(&self, place: usize, certified: Option<&str>) -> bool {
+        let listed = self.nodes.get(place).and_then(|node| node.certified.as_deref());
+        certified.is_some() && listed != certified
+    }
+
+    /// The list in which the node's certificate has a name.
+    ///
+    /// # Errors
+    /// The name cannot be this node's.
+    pub fn named(&self, node_id: &[u8; 16], name: &str) -> Result<Topology, NameError> {
+        let place = self.place_of(node_id).filter(|place| !self.nodes[*place].is_gone());
+        let gone = TopologyError::Gone { node_id: u128::from_be_bytes(*node_id) };
+        let place = place.ok_or(gone)?;
+        if let Some(known) = self.own_name(&self.nodes[place]).filter(|known| *known != name) {
+            return Err(NameError::Changed { known: known.to_owned(), shown: name.to_owned() });
+        }
+        let is_taken = |node: &TopologyNode| node.certified.as_deref() == Some(name);
+        if let Some(other) = self.nodes.iter().position(is_taken).filter(|other| *other != place) {
+            return Err(NameError::Taken { name: name.to_owned(), place: other });
+        }
+        let mut new = self.clone();
+        let node = &mut new.nodes[place];
+        let before = node.certified.replace(name.to_owned());
+        // A merge prefers the entry with more moves.
+        node.moves += u32::from(before.is_some_and(|before| before != name));
+        Ok(new)
+    }
+
+    /// The name listed for the node, unless an earlier node has it too.
+    fn own_name<'a>(&self, node: &'a TopologyNode) -> Option<&'a str> {
+        node.certified.as_deref().filter(|_| self.check_certificate(node).is_ok())
+    }
+
+    /// Nodes of the cluster that have shown no certificate yet.
+    pub fn unnamed(&self) -> impl Iterator<Item = [u8; 16]> + '_ {
+        let unnamed = |node: &&TopologyNode| !node.is_gone() && self.own_name(node).is_none();
+        self.nodes.iter().filter(unnamed).map(|node| node.node_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::version::ClusterVersion;
+
+    use super::*;
+
+    fn two_nodes() -> Topology {
+        let node = |number: u8| TopologyNode {
+            node_id: [number; 16],
+            az: 0,
+            certified: None,
+            native: vec![([10, 0, 0, number], 4700).into()],
+            peer: vec![([10, 0, 0, number], 4800).into()],
+            struck_out: None,
+            first_az: None,
+            location: Default::default(),
+            resize: Default::default(),
+            moves: 0,
+        };
+        let (version, nodes) = (ClusterVersion::NEWEST, vec![node(1), node(2)]);
+        Topology {
+            cluster_id: [9; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        }
+    }
+
+    #[test]
+    fn the_second_of_two_nodes_with_one_name_may_take_another() {
+        let mut list = two_nodes();
+        list.nodes.iter_mut().for_each(|node| node.certified = Some("x".to_owned()));
+        assert_eq!(list.unnamed().collect::<Vec<_>>(), [[2; 16]]);
+        assert!(matches!(list.named(&[2; 16], "x"), Err(NameError::Taken { place: 0, .. })));
+        assert!(matches!(list.named(&[1; 16], "b"), Err(NameError::Changed { .. })));
+        let renamed = list.named(&[2; 16], "b").unwrap();
+        assert_eq!(renamed.unnamed().count(), 0);
+        assert_eq!(list.merged(&renamed), Ok(renamed));
+    }
+
+    #[test]
+    fn a_name_is_listed_once_and_is_no_other_node_s() {
+        let list = two_nodes();
+        let named = list.named(&[1; 16], "a").unwrap();
+        assert!(list.lacks_name(0, Some("a")) && !named.lacks_name(0, Some("a")));
+        assert!(!named.lacks_name(0, None), "it shows none at the moment");
+        assert_eq!(named.unnamed().collect::<Vec<_>>(), [[2; 16]]);
+        assert_eq!(named.named(&[1; 16], "a"), Ok(named.clone()));
+        let (known, shown) = ("a".to_owned(), "b".to_owned());
+        assert_eq!(named.named(&[1; 16], "b"), Err(NameError::Changed { known, shown }));
+        let taken = NameError::Taken { name: "a".to_owned(), place: 0 };
+        assert_eq!(named.named(&[2; 16], "a"), Err(taken));
+        assert!(named.named(&[3; 16], "c").is_err());
+        // Whichever list is the older one.
+        assert_eq!(list.merged(&named), Ok(named.clone()));
+        let ended = Topology { secured: true, ..list };
+        let both = named.merged(&ended).unwrap();
+        assert!(both.secured && both.nodes == named.nodes);
+    }
+}

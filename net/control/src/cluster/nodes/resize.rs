@@ -1,0 +1,207 @@
+//! Changes of a node's shard count, as the list of nodes records them.
+//!
+//! ```text
+//!   more    restart with more ─► the node updates its entry ─► rebalancing fills the new shards
+//!   fewer   drain: `keeps` ─► `is_drained` ─► restart with fewer ─► the node updates its entry ─► deletes the files
+//! ```
+//!
+//! Every node stores the list, so it can check a lower count before it starts.
+
+use forebay_core::liveness::SHARDS_PER_NODE;
+use forebay_core::plural::counted;
+use forebay_core::version::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{
+    Catalog, Context, Creations, MEMBERS_WANTED, Placement, Topology, TopologyError, TopologyNode,
+    name_of,
+};
+
+/// The part of a node's entry that concerns its shard count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resize {
+    /// The shards from this number on are being drained, and get no new members.
+    pub keeps: Option<u16>,
+    /// They are empty.
+    pub is_drained: bool,
+    /// [`Topology::published_shards`] when the node got its count, if that count is lower.
+    pub published: u16,
+}
+
+impl Resize {
+    pub fn is_none(&self) -> bool {
+        *self == Resize::default()
+    }
+}
+
+impl TopologyNode {
+    /// How many of its shards may hold members in the long run.
+    #[must_use]
+    pub fn kept_shards(&self) -> u16 {
+        self.resize.keeps.unwrap_or(u16::MAX).min(self.peer.len() as u16)
+    }
+}
+
+impl Topology {
+    /// All shard numbers that table descriptions have ever named are below this. Clients may keep a description
+    /// forever, so every node lists a port for each of these numbers.
+    #[must_use]
+    pub fn published_shards(&self) -> usize {
+        self.nodes.iter().map(|node| node.resize.published.into()).fold(self.shards(), usize::max)
+    }
+
+    pub(crate) fn resized_to(&self, shards: usize) -> Resize {
+        let published = self.published_shards();
+        let is_needed = shards < published || self.shards() < published;
+        Resize { published: if is_needed { published as u16 } else { 0 }, ..Resize::default() }
+    }
+
+    /// Checks that the node in this place may run with so many shards.
+    ///
+    /// # Errors
+    /// What the operator must do first.
+    pub fn check_resize(&self, place: usize, shards: usize) -> Result<(), TopologyError> {
+        let node = &self.nodes[place];
+        let listed = node.peer.len();
+        let is_possible = self.version >= ClusterVersion::SHARD_MOVES
+            && (1..=SHARDS_PER_NODE as usize).contains(&shards);
+        if shards != listed && !is_possible {
+            return Err(TopologyError::Shards { shards, expected: listed });
+        }
+        let needed = if node.resize.is_drained { node.kept_shards().into() } else { listed };
+        if shards < needed { Err(TopologyError::Undrained { shards, listed }) } else { Ok(()) }
+    }
+
+    /// The list in which the node's shards from number `keeps` on are drained; with None, in which none are. Returns
+    /// None if that is this list, and an error message for the operator.
+    pub fn keeping(
+        &self,
+        node_id: &[u8; 16],
+        keeps: Option<u16>,
+    ) -> Result<Option<Topology>, String> {
+        let place = self.place_of(node_id).filter(|place| !self.nodes[*place].is_gone());
+        let place = place.ok_or("the cluster has no such node")?;
+        let node = &self.nodes[place];
+        if node.resize.keeps == keeps {
+            return Ok(None);
+        }
+        let (version, needed, shards) =
+            (self.version, ClusterVersion::SHARD_MOVES, node.peer.len());
+        if version < needed {
+            return Err(format!(
+                "--keep-shards requires cluster version {needed} (active: {version}); run `forebay admin \
+                 finish-upgrade`"
+            ));
+        }
+        if keeps.is_some_and(|keeps| !(1..shards).contains(&keeps.into())) {
+            let name = name_of(place, node);
+            return Err(format!(
+                "{name} has {}: --keep-shards must be lower, and at least 1",
+                counted(shards, "shard")
+            ));
+        }
+        if keeps.is_some() && self.nodes.len() - self.former().count() < MEMBERS_WANTED {
+            let words = "replicas move only in a cluster of three nodes or more: add a node first (`forebay admin \
+                join`)";
+            return Err(words.to_owned());
+        }
+        Ok(Some(self.with_resize(place, Resize { keeps, is_drained: false, ..node.resize })))
+    }
+
+    fn with_resize(&self, place: usize, resize: Resize) -> Topology {
+        let mut new = self.clone();
+        new.nodes[place].resize = resize;
+        new.nodes[place].moves += 1;
+        new
+    }
+}
+
+impl Context {
+    /// The list that records this. None if `known` has changes that placement has not seen.
+    pub fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
+        let seen = self.topology.as_deref().filter(|seen| *seen == known)?;
+        Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))
+    }
+}
+
+impl Placement {
+    /// The place of a node whose draining shards have become empty, which its entry does not say yet.
+    pub fn newly_drained(
+        &self,
+        context: &Context,
+        catalog: &Catalog,
+        creations: &Creations,
+    ) -> Option<usize> {
+        let mut nodes = context.topology.iter().flat_map(|known| &known.nodes).enumerate();
+        nodes.position(|(place, node)| {
+            let keeps = node.resize.keeps.filter(|_| !node.resize.is_drained && !node.is_gone());
+            keeps.is_some_and(|keeps| {
+                self.is_drained(place, keeps, |it| creations.is_going(catalog, it))
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: u8, shards: u16) -> TopologyNode {
+        let at = |port: u16| (port..port + shards).map(|it| ([10, 0, 0, id], it).into()).collect();
+        TopologyNode {
+            node_id: [id; 16],
+            az: 0,
+            certified: None,
+            native: at(4700),
+            peer: at(4800),
+            struck_out: None,
+            first_az: None,
+            location: Default::default(),
+            resize: Resize::default(),
+            moves: 0,
+        }
+    }
+
+    fn three(version: ClusterVersion) -> Topology {
+        let nodes = (1..=3).map(|id| node(id, 4)).collect();
+        Topology {
+            cluster_id: [7; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        }
+    }
+
+    #[test]
+    fn a_node_loses_only_drained_shards_and_their_numbers_stay_published() {
+        let four = three(ClusterVersion::SHARD_MOVES);
+        let undrained = |shards| Err(TopologyError::Undrained { shards, listed: 4 });
+        let draining = four.keeping(&[1; 16], Some(2)).unwrap().unwrap();
+        assert_eq!(draining.moved(&node(1, 2)), undrained(2));
+        let drained =
+            draining.with_resize(0, Resize { is_drained: true, ..draining.nodes[0].resize });
+        assert_eq!(drained.moved(&node(1, 1)), undrained(1));
+        let cancelled = drained.keeping(&[1; 16], None).unwrap().unwrap();
+        assert_eq!(drained.merged(&cancelled).unwrap().moved(&node(1, 2)), undrained(2));
+        let two = drained.moved(&node(1, 2)).unwrap();
+        assert_eq!((two.shards(), two.published_shards()), (2, 4));
+        let stored = serde_json::to_string(&two.nodes[0].resize).unwrap();
+        assert_eq!(stored, r#"{"keeps":null,"is_drained":false,"published":4}"#);
+        let later = two.joined(node(4, 1), None).unwrap().moved(&node(1, 8)).unwrap();
+        assert_eq!((later.shards(), later.published_shards()), (1, 4));
+        assert!(
+            four.keeping(&[1; 16], Some(0)).is_err() && four.keeping(&[1; 16], Some(4)).is_err()
+        );
+    }
+
+    #[test]
+    fn counts_stay_as_they_are_until_the_upgrade_is_finished() {
+        let old = three(ClusterVersion::GLOBAL_TABLES);
+        assert!(old.joined(node(4, 2), None).is_err() && old.moved(&node(1, 8)).is_err());
+        assert!(old.keeping(&[1; 16], Some(2)).unwrap_err().contains("finish-upgrade"));
+        let larger = old.joined(node(4, 8), None).unwrap();
+        assert!(!serde_json::to_string(&larger).unwrap().contains("resize"));
+    }
+}

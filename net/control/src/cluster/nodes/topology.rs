@@ -1,0 +1,735 @@
+//! The topology: the cluster's list of nodes and their addresses, which a shard needs before it can accept any
+//! peer.
+//!
+//! ```text
+//!   peer number = 256 * node + shard, the node by its place in the list, which never changes
+//!
+//!   nodes   A  B  C          join D          A  B  C  D         C's data is gone: it is E now
+//!   place   0  1  2   ─────────────────────► 0  1  2  3   ────► A  B  –  D  E
+//! ```
+//!
+//! A node that lost its data rejoins with a new id, in a new place. Its old place stays in the list without
+//! addresses, as does that of a node that an operator removed. **A peer number always means the same data
+//! directory**, so a node is never mistaken for its former self.
+//!
+//! # Which list is newer
+//! Two lists are merged ([`Topology::merged`]): each place takes the later entry (a removed node never returns),
+//! the higher cluster version wins, and plaintext stays disabled once it was. One list is newer than another if the
+//! merge changes that other. This order is needed because release 3cbff81 compares only lengths, and drops unknown
+//! fields when it extends the list. Cluster version 1 tolerates that.
+//!
+//! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]). The
+//! entry with more moves is the later one. Its addresses come from the entry with the later [`Location`].
+//!
+//! While version 1 is active, a removed node's empty place is also appended to the list, so that release 3cbff81
+//! notices the change ([`Topology::struck_out`]).
+
+use std::net::SocketAddr;
+
+use forebay_core::digest::Digest;
+use forebay_core::ids::ShardId;
+use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_core::message::peer::Expected;
+use forebay_core::paxos::{Az, MemberId};
+use forebay_core::plural::counted;
+use forebay_core::version::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Lineage;
+use crate::cluster::nodes::location::Location;
+use crate::cluster::nodes::resize::Resize;
+use crate::link::PeerInfo;
+
+/// Nodes whose shard 0 holds a member of the system group from the beginning.
+const FOUNDERS: usize = 3;
+
+/// A node of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopologyNode {
+    /// Its data directory's random id.
+    pub node_id: [u8; 16],
+    /// Where it stands.
+    pub az: u16,
+    /// Its name in its certificate, without `node.`; none where no certificates are in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certified: Option<String>,
+    /// Where its shards listen for clients, by shard number.
+    pub native: Vec<SocketAddr>,
+    /// Where its shards listen for peers, by shard number; none if the node is gone.
+    pub peer: Vec<SocketAddr>,
+    /// Where it listened for clients, if an operator struck it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub struck_out: Option<SocketAddr>,
+    /// Where it stood when it joined, if it has changed its zone since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_az: Option<u16>,
+    /// Its host name, and its changes of address.
+    #[serde(default, skip_serializing_if = "Location::is_none")]
+    pub location: Location,
+    /// Changes of its shard count. Since cluster version 13.
+    #[serde(default, skip_serializing_if = "Resize::is_none")]
+    pub resize: Resize,
+    /// How often this entry has changed since the node joined.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub moves: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
+impl TopologyNode {
+    /// Whether it is in the cluster no more: it lost its data, or was struck out.
+    #[must_use]
+    pub fn is_gone(&self) -> bool {
+        self.peer.is_empty()
+    }
+
+    /// The later of two descriptions of one place. The rest of the order only makes every copy choose the
+    /// same one.
+    fn later<'a>(&'a self, other: &'a TopologyNode) -> TopologyNode {
+        let order = |node: &'a TopologyNode| {
+            let TopologyNode { az, certified, native, peer, struck_out, moves, .. } = node;
+            (node.is_gone(), struck_out, moves, az, certified, native, peer, node.resize)
+        };
+        let (earlier, later) =
+            if order(other) > order(self) { (self, other) } else { (other, self) };
+        match earlier.location > later.location {
+            true => later.located_as(earlier),
+            false => later.clone(),
+        }
+    }
+
+    /// Whether it listens where the other description says.
+    #[must_use]
+    pub fn is_where(&self, other: &TopologyNode) -> bool {
+        (&self.native, &self.peer) == (&other.native, &other.peer)
+    }
+
+    /// The zone that its greetings name. It is the same for good, or a node that has missed a move would refuse the
+    /// link by which it could learn of it.
+    #[must_use]
+    pub fn greets_from(&self) -> u16 {
+        self.first_az.unwrap_or(self.az)
+    }
+
+    fn go(&mut self) {
+        (self.native, self.peer) = (Vec::new(), Vec::new());
+        // Whoever shows that name from now on is another node.
+        self.certified = None;
+    }
+}
+
+/// A cluster's id, its active version, and its nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topology {
+    /// Random, drawn when the cluster was made.
+    pub cluster_id: [u8; 16],
+    /// What its nodes may say and write.
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_first")]
+    pub version: ClusterVersion,
+    /// Plain text has ended for good: who shows no certificate is refused, whatever a node's configuration says.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub secured: bool,
+    /// Where the cluster comes from.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub lineage: Lineage,
+    /// Its nodes; places are never reused.
+    pub nodes: Vec<TopologyNode>,
+}
+
+/// News of the cluster that a node is to write down, and then to tell all its shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// Who is in it.
+    pub topology: Topology,
+    /// The cluster is new: its first nodes create the system group.
+    pub founded: bool,
+}
+
+/// The place of a shard's node.
+pub fn node_of(peer: Peer) -> usize {
+    (peer.0 / SHARDS_PER_NODE) as usize
+}
+
+/// Why a node cannot join, or a list of nodes does not follow another.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TopologyError {
+    /// Ask the node again: its data directory is another one now.
+    #[error("node {node_id:032x} is in the cluster already, at index {place}")]
+    Joined {
+        /// Which.
+        node_id: u128,
+        /// Where.
+        place: usize,
+    },
+    /// Configure other addresses, or end the node that has them.
+    #[error(
+        "{address} is the address of node {node_id:032x}, at index {place}; start that node at its new address, or, \
+         if it is lost, add `--replace {node_id:032x}`"
+    )]
+    AddressTaken {
+        /// Which.
+        address: SocketAddr,
+        /// Whose.
+        node_id: u128,
+        /// Where that is.
+        place: usize,
+    },
+    /// Give the new node a certificate of its own.
+    #[error(
+        "the certificate of node.{name} belongs to the node at {holder}, and each node needs its own: make one \
+         with `forebay certs DIR NEW-NAME` and restart the new node with it. If the node at {holder} is gone for \
+         good, `forebay admin join --replace {holder}` replaces it, and `forebay admin forget` frees its name"
+    )]
+    CertificateTaken {
+        /// The name in the certificate.
+        name: String,
+        /// Where the node that has it listens for clients.
+        holder: SocketAddr,
+    },
+    /// Finish the upgrade, or configure the same number.
+    #[error(
+        "the node has {shards} shards, and the cluster expects {expected}; another count, from 1 to 256, requires \
+         cluster version 13 (`forebay admin finish-upgrade`)"
+    )]
+    Shards {
+        /// Of the new node.
+        shards: usize,
+        /// Of the cluster's.
+        expected: usize,
+    },
+    /// Drain them.
+    #[error(
+        "the node cannot run with {} until the others are drained: start it with `shards = \
+         {listed}`, and run `forebay admin drain NODE --keep-shards {shards}`",
+        counted(shards, "shard")
+    )]
+    Undrained {
+        /// The new count.
+        shards: usize,
+        /// The count in the list.
+        listed: usize,
+    },
+    /// Configure addresses that the other nodes can reach.
+    #[error("{address} is not an address that other nodes can reach")]
+    Unreachable {
+        /// Which.
+        address: SocketAddr,
+    },
+    /// The node is one of another cluster: leave it where it is.
+    #[error("the list of nodes belongs to cluster {found:032x}, not {expected:032x}")]
+    OtherCluster {
+        /// Its own.
+        expected: u128,
+        /// The other's.
+        found: u128,
+    },
+    /// One of the lists is made up: compare the nodes' cluster.json.
+    #[error("the list of nodes has a different node at index {place} than before")]
+    Rewritten {
+        /// Which.
+        place: usize,
+    },
+    /// Look at `forebay admin nodes`.
+    #[error("node {node_id:032x} was removed from the cluster")]
+    Gone {
+        /// Which.
+        node_id: u128,
+    },
+    /// There is no room for more.
+    #[error("a cluster can have at most {max} nodes, including removed ones")]
+    Full {
+        /// The limit.
+        max: usize,
+    },
+}
+
+/// Nodes that a cluster can have in all its time: what peer numbers have room for is far more.
+const NODES_MAX: usize = 4096;
+
+/// The number of a node's shard.
+#[must_use]
+pub fn peer_of(node: usize, shard: ShardId) -> Peer {
+    Peer(node as u32 * SHARDS_PER_NODE + u32::from(shard.0))
+}
+
+impl Topology {
+    /// Every shard of every node, with its node's AZ.
+    pub fn peers(&self) -> impl Iterator<Item = (PeerInfo, Az)> + '_ {
+        self.nodes.iter().enumerate().flat_map(|(place, node)| {
+            node.peer.iter().enumerate().map(move |(shard, address)| {
+                let (node_id, az, shard) = (node.node_id, node.greets_from(), shard as u16);
+                let Peer(peer) = peer_of(place, ShardId(shard));
+                let expected = Expected { node_id, peer, shard, az };
+                (PeerInfo { expected, address: *address }, Az(node.az))
+            })
+        })
+    }
+
+    /// Whether the shard or its node was removed from the cluster.
+    #[must_use]
+    pub fn is_gone(&self, peer: Peer) -> bool {
+        self.nodes.get(node_of(peer)).is_some_and(|node| node.peer.len() <= peer.shard().0.into())
+    }
+
+    /// The shards of the node in this place.
+    pub fn peers_of(&self, place: usize) -> impl Iterator<Item = Peer> + Clone + use<> {
+        let shards = self.nodes.get(place).map_or(0, |node| node.peer.len());
+        (0..shards).map(move |shard| peer_of(place, ShardId(shard as u16)))
+    }
+
+    /// Where a shard listens for clients.
+    #[must_use]
+    pub fn native(&self, peer: Peer) -> Option<SocketAddr> {
+        let node = self.nodes.get(node_of(peer))?;
+        node.native.get((peer.0 % SHARDS_PER_NODE) as usize).copied()
+    }
+
+    /// The node whose certificate bears this name.
+    #[must_use]
+    pub fn certified(&self, name: &str) -> Option<&TopologyNode> {
+        self.nodes.iter().find(|node| node.certified.as_deref() == Some(name))
+    }
+
+    /// Where a node of the cluster has these data, if it has.
+    #[must_use]
+    pub fn place_of(&self, node_id: &[u8; 16]) -> Option<usize> {
+        self.nodes.iter().position(|node| node.node_id == *node_id)
+    }
+
+    /// The list with one more node. Where `replaces` names a place, the node there has lost its data,
+    /// and its addresses are the new one's.
+    ///
+    /// # Errors
+    /// If the node cannot be one of this cluster.
+    pub fn joined(
+        &self,
+        mut node: TopologyNode,
+        replaces: Option<usize>,
+    ) -> Result<Topology, TopologyError> {
+        if let Some(place) = self.place_of(&node.node_id) {
+            let node_id = u128::from_be_bytes(node.node_id);
+            return Err(TopologyError::Joined { node_id, place });
+        }
+        if self.nodes.len() >= NODES_MAX {
+            return Err(TopologyError::Full { max: NODES_MAX });
+        }
+        let (shards, expected) = (node.peer.len(), self.shards());
+        let least = if self.version < ClusterVersion::SHARD_MOVES { expected } else { 1 };
+        if shards < least || shards != node.native.len() || shards > SHARDS_PER_NODE as usize {
+            return Err(TopologyError::Shards { shards, expected });
+        }
+        node.resize = self.resized_to(shards);
+        if !self.has_locations() {
+            node.location = Location::default();
+        }
+        let mut new = self.clone();
+        if let Some(replaced) = replaces.and_then(|place| new.nodes.get_mut(place)) {
+            replaced.go();
+        }
+        new.check_addresses(&node)?;
+        new.check_certificate(&node)?;
+        new.nodes.push(node);
+        Ok(new)
+    }
+
+    /// Whether `node` is listed in another zone than it says, and may change that: before members move, nothing would
+    /// part those that come to share one.
+    #[must_use]
+    pub fn changes_zone(&self, node: &TopologyNode) -> bool {
+        let listed = self.place_of(&node.node_id).map(|place| &self.nodes[place]);
+        self.version >= ClusterVersion::MOVES && listed.is_some_and(|listed| listed.az != node.az)
+    }
+
+    /// The list in which a node of the cluster listens and stands where `node` says. It keeps its name.
+    ///
+    /// # Errors
+    /// If the others cannot find it there.
+    pub fn moved(&self, node: &TopologyNode) -> Result<Topology, TopologyError> {
+        let node_id = u128::from_be_bytes(node.node_id);
+        let place = self.place_of(&node.node_id).filter(|place| !self.nodes[*place].is_gone());
+        let place = place.ok_or(TopologyError::Gone { node_id })?;
+        let (shards, expected) = (node.peer.len(), self.nodes[place].peer.len());
+        if shards != node.native.len() {
+            return Err(TopologyError::Shards { shards, expected });
+        }
+        self.check_resize(place, shards)?;
+        self.check_addresses(node)?;
+        let mut new = self.clone();
+        let listed = &mut new.nodes[place];
+        if self.has_locations() {
+            listed.location = listed.next_location(node);
+        }
+        (listed.native, listed.peer) = (node.native.clone(), node.peer.clone());
+        if shards != expected {
+            listed.resize = self.resized_to(shards);
+        }
+        if self.changes_zone(node) {
+            (listed.first_az, listed.az) = (Some(listed.greets_from()), node.az);
+        }
+        listed.moves += 1;
+        Ok(new)
+    }
+
+    /// Checks that no other node has this node's certificate. Links identify a node by it, so only one of the two
+    /// could ever connect.
+    ///
+    /// # Errors
+    /// Another node has it.
+    pub fn check_certificate(&self, node: &TopologyNode) -> Result<(), TopologyError> {
+        let Some(name) = &node.certified else { return Ok(()) };
+        let other = self.certified(name).filter(|other| other.node_id != node.node_id);
+        match other.and_then(|other| other.native.first()) {
+            Some(&holder) => Err(TopologyError::CertificateTaken { name: name.clone(), holder }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that other nodes could connect to such addresses.
+    pub(crate) fn check_reachable(&self, node: &TopologyNode) -> Result<(), TopologyError> {
+        let mut others = self.current().filter(|other| other.node_id != node.node_id);
+        let loopback = others.any(|other| other.peer.iter().all(|at| at.ip().is_loopback()));
+        let is_bad = |at: &&SocketAddr| {
+            at.port() == 0 || at.ip().is_unspecified() || (at.ip().is_loopback() && !loopback)
+        };
+        let bad = node.native.iter().chain(&node.peer).find(is_bad);
+        bad.map_or(Ok(()), |&address| Err(TopologyError::Unreachable { address }))
+    }
+
+    /// Whether the others can find the node at its addresses, and nobody else.
+    fn check_addresses(&self, node: &TopologyNode) -> Result<(), TopologyError> {
+        let others =
+            || self.nodes.iter().filter(|other| !other.is_gone() && other.node_id != node.node_id);
+        self.check_reachable(node)?;
+        for address in node.native.iter().chain(&node.peer).copied() {
+            let has = |other: &&TopologyNode| {
+                other.native.contains(&address) || other.peer.contains(&address)
+            };
+            if let Some(other) = others().find(has) {
+                let node_id = u128::from_be_bytes(other.node_id);
+                let place = self.place_of(&other.node_id).unwrap_or(0);
+                return Err(TopologyError::AddressTaken { address, node_id, place });
+            }
+        }
+        Ok(())
+    }
+
+    /// The list without the node in this place, for good.
+    ///
+    /// # Errors
+    /// If there is none, or no more.
+    pub fn struck_out(&self, place: usize) -> Result<Topology, TopologyError> {
+        let mut new = self.clone();
+        let node = new.nodes.get_mut(place).filter(|node| !node.is_gone());
+        let Some(node) = node else {
+            let node_id = self.nodes.get(place).map_or(0, |node| u128::from_be_bytes(node.node_id));
+            return Err(TopologyError::Gone { node_id });
+        };
+        node.struck_out = node.native.first().copied();
+        node.go();
+        if self.version.is_first() {
+            if self.nodes.len() >= NODES_MAX {
+                return Err(TopologyError::Full { max: NODES_MAX });
+            }
+            // Release 3cbff81 notices only a longer list.
+            let echo = node.clone();
+            new.nodes.push(echo);
+        }
+        Ok(new)
+    }
+
+    /// Whether the place only repeats an earlier one.
+    #[must_use]
+    pub fn is_echo(&self, place: usize) -> bool {
+        self.nodes.get(place).is_some_and(|node| self.place_of(&node.node_id) != Some(place))
+    }
+
+    /// What both lists know. Each place takes the later entry, and the higher version wins.
+    ///
+    /// # Errors
+    /// If they are not of the same cluster, or have other nodes in the same places.
+    pub fn merged(&self, other: &Topology) -> Result<Topology, TopologyError> {
+        if self.cluster_id != other.cluster_id {
+            let [expected, found] = [self, other].map(|list| u128::from_be_bytes(list.cluster_id));
+            return Err(TopologyError::OtherCluster { expected, found });
+        }
+        let both = || self.nodes.iter().zip(&other.nodes);
+        if let Some(place) = both().position(|(here, there)| here.node_id != there.node_id) {
+            return Err(TopologyError::Rewritten { place });
+        }
+        let longer = if self.nodes.len() < other.nodes.len() { other } else { self };
+        let rest = &longer.nodes[self.nodes.len().min(other.nodes.len())..];
+        let later = both().map(|(here, there)| here.later(there));
+        Ok(Topology {
+            cluster_id: self.cluster_id,
+            version: self.version.max(other.version),
+            secured: self.secured || other.secured,
+            // An older binary's `admin join` drops it from the list that it gives a new node.
+            lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
+            nodes: later.chain(rest.iter().cloned()).collect(),
+        })
+    }
+
+    /// A number that differs where lists do, so that nodes find out who has news without sending them. It
+    /// is never 0.
+    #[must_use]
+    pub fn mark(&self) -> u64 {
+        Digest::of(&self.cluster_id, &self.to_json()).0 as u64 | 1
+    }
+
+    /// Encodes the list for other nodes.
+    #[must_use]
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain data serializes")
+    }
+
+    /// Parses the result of [`Topology::to_json`].
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Topology> {
+        serde_json::from_slice(json)
+    }
+
+    /// How often nodes have come, moved and gone: of two lists, the one that knows more has the higher number.
+    #[must_use]
+    pub fn age(&self) -> u64 {
+        let changes = |node: &TopologyNode| u64::from(node.moves) + u64::from(node.location.serial);
+        let moves: u64 = self.current().map(changes).sum();
+        // One that has gone counts for more than all the moves it may have made.
+        self.nodes.len() as u64 + moves + ((self.former().count() as u64) << 32)
+    }
+
+    /// Nodes that were in the cluster, and are so no more.
+    pub fn former(&self) -> impl Iterator<Item = &TopologyNode> {
+        self.nodes.iter().filter(|node| node.is_gone())
+    }
+
+    /// Nodes that are in the cluster.
+    fn current(&self) -> impl Iterator<Item = &TopologyNode> {
+        self.nodes.iter().filter(|node| !node.is_gone())
+    }
+
+    /// Shards of every node, at least.
+    #[must_use]
+    pub fn shards(&self) -> usize {
+        self.current().map(|node| node.peer.len()).min().unwrap_or(0)
+    }
+
+    /// Availability zones.
+    #[must_use]
+    pub fn azs(&self) -> u16 {
+        let mut azs: Vec<u16> = self.current().map(|node| node.az).collect();
+        azs.sort_unstable();
+        azs.dedup();
+        azs.len() as u16
+    }
+
+    /// The members that the system group begins with.
+    #[must_use]
+    pub fn system_founders(&self) -> Vec<(MemberId, Peer, Az)> {
+        let founders = self.nodes.iter().take(FOUNDERS).enumerate();
+        let founder = |(place, node): (usize, &TopologyNode)| {
+            // As random as the two ids; every founder computes the same.
+            let id = Digest::of(&self.cluster_id, &node.node_id).0 as u64;
+            (MemberId(id | 1), peer_of(place, ShardId(0)), Az(node.greets_from()))
+        };
+        founders.map(founder).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn topology(azs: &[u16]) -> Topology {
+        let address = |port: u16| vec![SocketAddr::from(([127, 0, 0, 1], port))];
+        let node = |(place, az): (usize, &u16)| TopologyNode {
+            node_id: [place as u8; 16],
+            az: *az,
+            certified: None,
+            native: address(1000 + place as u16),
+            peer: address(2000 + place as u16),
+            struck_out: None,
+            first_az: None,
+            location: Default::default(),
+            resize: Default::default(),
+            moves: 0,
+        };
+        Topology {
+            cluster_id: [7; 16],
+            version: ClusterVersion::NEWEST,
+            secured: false,
+            lineage: Default::default(),
+            nodes: azs.iter().enumerate().map(node).collect(),
+        }
+    }
+
+    #[test]
+    fn numbers_name_addresses() {
+        let topology = topology(&[0, 1, 2]);
+        let peer = peer_of(2, ShardId(0));
+        assert_eq!(topology.native(peer), Some(SocketAddr::from(([127, 0, 0, 1], 1002))));
+        assert_eq!(topology.native(peer_of(3, ShardId(0))), None);
+        assert_eq!(topology.peers().count(), 3);
+        assert_eq!(topology.azs(), 3);
+    }
+
+    #[test]
+    fn a_list_of_the_first_programs_is_read_and_written_as_they_do() {
+        let text = r#"{"cluster_id":[7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7],"nodes":[]}"#;
+        let list: Topology = serde_json::from_str(text).unwrap();
+        assert_eq!(list.version, ClusterVersion::FIRST);
+        assert_eq!(serde_json::to_string(&list).unwrap(), text);
+        let newer = Topology { version: ClusterVersion::NEWEST, ..list };
+        let text = serde_json::to_string(&newer).unwrap();
+        assert_eq!(serde_json::from_str::<Topology>(&text).unwrap(), newer);
+    }
+
+    #[test]
+    fn a_node_joins_in_a_place_of_its_own() {
+        let node = |n: u8, port: u16| TopologyNode {
+            node_id: [n; 16],
+            az: 0,
+            certified: None,
+            native: vec![SocketAddr::from(([127, 0, 0, 1], port))],
+            peer: vec![SocketAddr::from(([127, 0, 0, 1], port + 1000))],
+            struck_out: None,
+            first_az: None,
+            location: Default::default(),
+            resize: Default::default(),
+            moves: 0,
+        };
+        let three = topology(&[0, 1, 2]);
+        let four = three.joined(node(9, 1003), None).unwrap();
+        assert_eq!(three.merged(&four), Ok(four.clone()));
+        assert_eq!(four.merged(&three), Ok(four.clone()));
+        assert_eq!(four.place_of(&[9; 16]), Some(3));
+        let joined = four.joined(node(9, 1004), None);
+        assert!(matches!(joined, Err(TopologyError::Joined { place: 3, .. })));
+        let taken = four.joined(node(10, 1001), None);
+        assert!(matches!(taken, Err(TopologyError::AddressTaken { place: 1, .. })), "{taken:?}");
+        let other = Topology { cluster_id: [8; 16], ..three.clone() };
+        assert!(matches!(other.merged(&three), Err(TopologyError::OtherCluster { .. })));
+        let mut rewritten = four.clone();
+        rewritten.nodes[1].node_id = [77; 16];
+        assert_eq!(rewritten.merged(&three), Err(TopologyError::Rewritten { place: 1 }));
+    }
+
+    #[test]
+    fn a_node_that_changes_its_zone_is_greeted_as_before() {
+        let three = topology(&[0, 1, 2]);
+        let in_zone = |az| TopologyNode { az, ..three.nodes[1].clone() };
+        let twice = three.moved(&in_zone(7)).unwrap().moved(&in_zone(0)).unwrap();
+        assert_eq!((twice.nodes[1].az, twice.azs()), (0, 2));
+        assert_eq!(three.merged(&twice), Ok(twice.clone()));
+        let expected = |list: &Topology| list.peers().nth(1).unwrap().0.expected;
+        assert_eq!(expected(&twice), expected(&three));
+        assert_eq!(twice.system_founders(), three.system_founders());
+        let older = Topology { version: ClusterVersion::SPLITS, ..three.clone() };
+        assert_eq!(older.moved(&in_zone(7)).unwrap().nodes[1].az, 1);
+    }
+
+    #[test]
+    fn a_node_that_lost_its_data_is_another_one() {
+        let three = topology(&[0, 1, 2]);
+        let again = TopologyNode { node_id: [9; 16], ..three.nodes[1].clone() };
+        assert!(three.joined(again.clone(), None).is_err(), "the addresses are the old one's");
+        let four = three.joined(again.clone(), Some(1)).unwrap();
+        assert_eq!(four.native(peer_of(1, ShardId(0))), None);
+        assert_eq!(four.native(peer_of(3, ShardId(0))), Some(again.native[0]));
+        assert_eq!((four.peers().count(), four.azs(), four.shards()), (3, 3, 1));
+    }
+
+    #[test]
+    fn a_node_cannot_join_with_the_certificate_of_one_that_it_does_not_replace() {
+        let mut two = topology(&[0, 1]);
+        two.nodes[0].certified = Some("a".to_owned());
+        let certified = two.nodes[0].certified.clone();
+        let node = TopologyNode { certified, ..topology(&[0, 1, 2]).nodes[2].clone() };
+        let refused = two.joined(node.clone(), None);
+        assert!(matches!(refused, Err(TopologyError::CertificateTaken { .. })), "{refused:?}");
+        assert!(two.joined(node.clone(), Some(1)).is_err());
+        assert!(two.joined(node.clone(), Some(0)).is_ok());
+        assert!(two.struck_out(0).unwrap().joined(node, None).is_ok());
+    }
+
+    #[test]
+    fn a_node_that_is_struck_out_never_returns_whoever_writes_the_list() {
+        let two = Topology { version: ClusterVersion::FIRST, ..topology(&[0, 1]) };
+        let address = two.nodes[1].native[0];
+        let struck = two.struck_out(1).unwrap();
+        assert_eq!((struck.peers().count(), struck.nodes.len()), (1, 3), "longer, for 3cbff81");
+        assert_eq!(struck.nodes[1].struck_out, Some(address));
+        assert!(struck.is_echo(2) && !struck.is_echo(1));
+        assert_eq!(struck.place_of(&[1; 16]), Some(1));
+        assert!(matches!(struck.struck_out(1), Err(TopologyError::Gone { .. })));
+        assert!(struck.struck_out(7).is_err());
+        // Its addresses are free, and what 3cbff81 drops is found again.
+        let node = TopologyNode { node_id: [9; 16], ..two.nodes[1].clone() };
+        let mut rewritten = struck.joined(node, None).unwrap();
+        rewritten.nodes.iter_mut().for_each(|node| node.struck_out = None);
+        let merged = rewritten.merged(&struck).unwrap();
+        assert_eq!((merged.nodes.len(), merged.nodes[1].struck_out), (4, Some(address)));
+        assert_eq!(merged.merged(&two), Ok(merged.clone()));
+        let finished = Topology { version: ClusterVersion::NEWEST, ..two };
+        assert_eq!(finished.struck_out(1).unwrap().nodes.len(), 2);
+    }
+
+    /// A life of a list: what operators do, and what a program does that drops what it does not know.
+    fn grown(steps: &[u8]) -> Vec<Topology> {
+        let mut lists = vec![Topology { version: ClusterVersion::FIRST, ..topology(&[0, 1, 2]) }];
+        for (number, step) in steps.iter().enumerate() {
+            let last = lists.last().unwrap();
+            let place = usize::from(*step / 8) % last.nodes.len();
+            let port = 3000 + number as u16;
+            let node = TopologyNode {
+                node_id: [100 + number as u8; 16],
+                native: vec![SocketAddr::from(([127, 0, 0, 1], port))],
+                peer: vec![SocketAddr::from(([127, 0, 0, 1], port + 1000))],
+                ..topology(&[1]).nodes[0].clone()
+            };
+            let next = match step % 8 {
+                0..2 => last.joined(node, None),
+                2 => last.joined(node, Some(place)),
+                3 if last.has_locations() => {
+                    last.relocated(&TopologyNode { node_id: last.nodes[place].node_id, ..node })
+                }
+                3..6 => last.struck_out(place),
+                6 => Ok(Topology { version: ClusterVersion::NEWEST, ..last.clone() }),
+                _ => {
+                    let mut next = last.joined(node, None).unwrap_or_else(|_| last.clone());
+                    next.version = ClusterVersion::FIRST;
+                    next.nodes.iter_mut().for_each(|node| node.struck_out = None);
+                    Ok(next)
+                }
+            };
+            lists.extend(next);
+        }
+        lists
+    }
+
+    proptest! {
+        #[test]
+        fn merging_is_the_same_in_any_order_and_loses_nothing(
+            steps in proptest::collection::vec(any::<u8>(), 1..12),
+            chosen in any::<[prop::sample::Index; 3]>(),
+        ) {
+            let lists = grown(&steps);
+            let [a, b, c] = chosen.map(|index| index.get(&lists).clone());
+            let merge = |a: &Topology, b: &Topology| a.merged(b).unwrap();
+            let ab = merge(&a, &b);
+            prop_assert_eq!(&ab, &merge(&b, &a));
+            prop_assert_eq!(merge(&ab, &c), merge(&a, &merge(&b, &c)));
+            prop_assert_eq!(&merge(&a, &a), &a);
+            prop_assert_eq!(&merge(&ab, &a), &ab);
+            prop_assert!(ab.version >= a.version && ab.nodes.len() >= a.nodes.len());
+            for (place, node) in a.nodes.iter().enumerate() {
+                prop_assert!(!node.is_gone() || ab.nodes[place].is_gone());
+                prop_assert!(node.struck_out.is_none() || ab.nodes[place].struck_out.is_some());
+            }
+            prop_assert_eq!(ab == a, ab.mark() == a.mark());
+            prop_assert!(ab.age() >= a.age());
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! What the node list says about redundancy: whether groups spread over zones, and how many nodes are missing.
+//!
+//! The list keeps removed nodes with their zones, so it also shows what the cluster once had.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use forebay_core::paxos::VOTERS_PER_AZ_MAX;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::{MEMBERS_WANTED, Topology};
+
+/// The nodes that a cluster lacks for three replicas of each group. It is displayed as advice for the operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    pub nodes: usize,
+    /// A zone with running nodes cannot take all further replicas.
+    needs_other_zone: bool,
+    /// Some listed nodes are down.
+    has_absent_nodes: bool,
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let start = if self.has_absent_nodes { "start the nodes that are down, or " } else { "" };
+        let (noun, zone) = match self.nodes {
+            1 => ("node", " in another zone"),
+            _ => ("nodes", " in other zones"),
+        };
+        let zone = if self.needs_other_zone { zone } else { "" };
+        write!(f, "{start}add {} {noun}{zone} with `forebay admin join`", self.nodes)
+    }
+}
+
+impl Topology {
+    /// Whether the cluster has had enough nodes for three replicas of each group.
+    #[must_use]
+    pub fn has_had_three_nodes(&self) -> bool {
+        (0..self.nodes.len())
+            .filter(|place| !self.is_echo(*place))
+            .nth(MEMBERS_WANTED - 1)
+            .is_some()
+    }
+
+    pub fn has_had_three_zones(&self) -> bool {
+        self.nodes.iter().map(|node| node.az).collect::<BTreeSet<_>>().len() >= MEMBERS_WANTED
+    }
+
+    /// Whether zones restrict where a group's voters are: the cluster has three zones, or two are left of three.
+    pub(crate) fn spreads_over_zones(&self) -> bool {
+        match self.azs() {
+            0 | 1 => false,
+            2 => self.version >= ClusterVersion::SHARED_ZONES && self.has_had_three_zones(),
+            _ => true,
+        }
+    }
+
+    /// The nodes that are missing if only those in the places that are `is_up` run. `shares_zones` is the setting.
+    pub fn shortage(&self, shares_zones: bool, is_up: impl Fn(usize) -> bool) -> Option<Shortage> {
+        let zone_max = match self.spreads_over_zones() {
+            true if shares_zones && self.version >= ClusterVersion::SHARED_ZONES => {
+                VOTERS_PER_AZ_MAX
+            }
+            true => 1,
+            false => MEMBERS_WANTED,
+        };
+        let (mut running, mut has_absent_nodes) = (BTreeMap::<u16, usize>::new(), false);
+        for (place, node) in self.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone()) {
+            match is_up(place) {
+                true => *running.entry(node.az).or_default() += 1,
+                false => has_absent_nodes = true,
+            }
+        }
+        let replicas: usize = running.values().map(|nodes| zone_max.min(*nodes)).sum();
+        let nodes = MEMBERS_WANTED.saturating_sub(replicas);
+        let needs_other_zone = running.values().any(|count| count + nodes > zone_max);
+        (nodes > 0 && self.has_had_three_nodes()).then_some(Shortage {
+            nodes,
+            needs_other_zone,
+            has_absent_nodes,
+        })
+    }
+}

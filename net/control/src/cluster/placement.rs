@@ -1,0 +1,737 @@
+//! Placement: the system group's leader decides which members each group should have, and replaces lost replicas
+//! step by step.
+//!
+//! ```text
+//!     reports of the groups' leaders ─┐                 ┌─► Create ─► a spare shard
+//!     which shards reach which others ┼─► Placement ────┼─► Remove, Add, Promote ─► the group's leader
+//!     spare shards' responses ────────┘   step(now)
+//!
+//!     {A B C}  C dead ─► Create d ─► Remove C ─► {A B} ─► Add d ─► {A B d} ─► Promote d ─► {A B D}
+//! ```
+//!
+//! This is a state machine without I/O, and it keeps **no plan of record**. The next step follows from the
+//! configuration that a group's leader reported last, so the system group's next leader continues where this one
+//! stopped. It would lose only the id of a member that was created but never added, and that member's shard drops
+//! it once the group is complete ([`MemberStep::Holds`]).
+//!
+//! **When a member is lost.** A member is lost if its group's leader does not reach it, and no other storage
+//! replica of the group has for [`DEAD_AFTER_NANOS`] (configurable). It is also lost if its shard is up and reports
+//! that it has no such member. Each shard's heartbeats list the peers that it reaches
+//! ([`Liveness::reached_by`](forebay_core::liveness::Liveness::reached_by)), so the system group's leader knows the
+//! state of other shards' links. One broken link therefore replaces no member, wherever the leaders are: the group
+//! continues with two replicas until leadership moves to a member that reaches all ([`successor`]), which copies no
+//! data. A member that no possible leader reaches is useless to its group, even if other shards reach it. A restart
+//! within the timeout copies no data either.
+//!
+//! **The spare** is created before anything is removed, and the dead member is removed before the spare is added.
+//! {A B} needs the same two votes as {A B C} without C, whereas {A B C d} would need all three live members. Also,
+//! with three AZs, a spare in C's AZ could not be added while C is a member. The spare goes into the dead member's
+//! AZ if possible, and where the fewest members are. It goes into another member's AZ only if fewer than three are
+//! usable (module `zones`). Module `selection` chooses the shard.
+//!
+//! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
+//! those moves, after all lost replicas are replaced.
+//!
+//! **Members on an absent node** are rebuilt elsewhere only after a delay: see module `absence`. So are those on a
+//! shard with a full or hung disk: see module `stalls`.
+//!
+//! Asserted invariants: an order to a group's leader names the configuration that it was derived from; a member is
+//! removed only if it is dead or stalled, or one of four; no group is left with only log replicas.
+
+mod absence;
+mod after_split;
+mod maintenance;
+mod moving;
+mod selection;
+mod stalls;
+mod zones;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::{GroupId, ShardId, Slot};
+use forebay_core::liveness::Peer;
+use forebay_core::message::peer::{DiskFault, GroupReport, MemberStep};
+use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use super::balance::Balance;
+use crate::cluster::nodes::topology::{Topology, TopologyNode, node_of, peer_of};
+use after_split::Relief;
+use moving::Moving;
+pub use moving::UnderWay;
+
+/// A shard that is unreachable for this long is lost, and its members are replaced. The [400
+/// ms](forebay_core::liveness::LivenessSettings) after its last heartbeat come on top. It is longer than a restart
+/// takes, and short enough to spend with two replicas.
+pub const DEAD_AFTER_NANOS: u64 = 5 * Nanos::PER_SECOND;
+/// If a leader cannot reach a member for this long, it transfers leadership to a replica that can. That is longer
+/// than a link needs to recover by itself. A transfer copies no data, so this is not configurable.
+pub const APART_NANOS: u64 = 5 * Nanos::PER_SECOND;
+/// Members that a group should have.
+pub const MEMBERS_WANTED: usize = 3;
+/// An order whose effect has not appeared in a report is repeated after this long.
+const RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
+/// The same for a promotion, which may wait for a long rebuild.
+const PROMOTE_RETRY_NANOS: u64 = 500 * Nanos::PER_MILLI;
+/// A shard that must keep an earlier member of a group is not chosen for that group again for this long.
+const OCCUPIED_NANOS: u64 = 2 * Nanos::PER_SECOND;
+/// The limit on groups whose members are replaced concurrently. Each takes a few round trips.
+const REPLACED_AT_ONCE: usize = 64;
+/// The limit on groups checked in one step, which takes a few hundred microseconds.
+const GROUPS_A_STEP: usize = 512;
+/// The minimum interval between liveness checks of all shards.
+const LOOK_NANOS: u64 = 100 * Nanos::PER_MILLI;
+
+/// A member that is being created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Spare {
+    /// Its identity.
+    pub member: MemberId,
+    /// The shard that holds it.
+    pub peer: Peer,
+    az: Az,
+    /// Its shard has confirmed the creation.
+    pub(crate) created: bool,
+    /// It replaces a healthy member, in a move.
+    moves: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Group {
+    shard: ShardId,
+    /// The members' shards according to the catalog, used until the first report.
+    peers: Vec<Peer>,
+    /// The leader, and its latest report.
+    report: Option<(Peer, GroupReport)>,
+    spare: Option<Spare>,
+    /// The member that a planned move removes once the fourth member has the data.
+    leaves: Option<Peer>,
+    retry_at: Nanos,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Node {
+    az: Az,
+    /// 0 if the node was removed or replaced.
+    shards: u16,
+}
+
+/// The next action for a group. Few exist at a time, so their size does not matter.
+#[allow(clippy::large_enum_variant)]
+enum Next {
+    /// Nothing, until the next report or liveness change.
+    Nothing,
+    /// Check again in the next step.
+    Wait,
+    /// Send this order, and repeat it after this many nanoseconds.
+    Order(Peer, MemberStep, u64),
+    /// Make this log replica on that shard a storage replica.
+    Promote(MemberId, Peer),
+}
+
+/// The placement state machine. Each group's reported members, and the membership changes in progress.
+#[derive(Debug)]
+pub struct Placement {
+    /// A shard that is unreachable for this long counts as dead.
+    dead_after_nanos: u64,
+    nodes: Vec<Node>,
+    groups: BTreeMap<GroupId, Group>,
+    /// Groups with fewer than three storage replicas. Rebalancing waits until there are none.
+    lacking: BTreeSet<GroupId>,
+    /// Groups to check, and where the next step starts if they are too many for one.
+    sick: BTreeSet<GroupId>,
+    next_sick: GroupId,
+    /// All groups from this id on need checking as well.
+    all_from: Option<GroupId>,
+    /// Members on each shard, with those that are being created.
+    load: BTreeMap<Peer, u32>,
+    /// Pairs of shard numbers, the lower one first, that a group has had at the same time.
+    further: BTreeSet<(ShardId, ShardId)>,
+    /// Groups that have a spare.
+    sparing: BTreeSet<GroupId>,
+    /// The group that each shard is currently rebuilding.
+    filling: BTreeMap<Peer, GroupId>,
+    /// The shards that respond, and whose disks do not hang. Replicas can still move away from a full disk.
+    heard: BTreeSet<Peer>,
+    dead: BTreeSet<Peer>,
+    /// The stalled shards, and whether each has been so for the replacement timeout.
+    stalled: BTreeMap<Peer, bool>,
+    /// Broken links, as (from, to), and since when.
+    cuts: BTreeMap<(Peer, Peer), Nanos>,
+    /// Links that have been broken for at least the replacement timeout.
+    apart: BTreeSet<(Peer, Peer)>,
+    /// The time of the last liveness check.
+    looked_at: Option<Nanos>,
+    occupied: Vec<(GroupId, Peer, Nanos)>,
+    /// The number of groups that each shard leads, according to the reports.
+    leads: BTreeMap<Peer, u32>,
+    /// Until when each node is in maintenance, by place.
+    maintenance: BTreeMap<usize, Nanos>,
+    pub absences: absence::Absences,
+    relief: Relief,
+    pub balance: Balance,
+    moving: Moving,
+    zones: zones::Zones,
+}
+
+/// The liveness of a shard, as the system group's leader currently sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Seen<'a> {
+    /// How long it has been unreachable; 0 if it is reachable.
+    pub missed_nanos: u64,
+    /// The fault of its disk, and how long that has stalled it.
+    pub stall: Option<(DiskFault, u64)>,
+    /// The peers that it reaches.
+    pub reaches: &'a [Peer],
+    /// The shards of its groups that it does not reach, and since when. None if all shards exchange heartbeats: only
+    /// then is `reaches` complete.
+    pub unreached: Option<&'a [(Peer, Nanos)]>,
+}
+
+/// Candidates to take over from the leader on shard `me`, which has long been unable to reach some members: the
+/// storage replicas that reach all members, so that no healthy member is replaced. The caller must check that it
+/// reaches the candidate.
+pub fn successor(
+    members: &[Member],
+    me: Peer,
+    reaches: impl Fn(Peer, Peer) -> bool,
+) -> impl Iterator<Item = Member> {
+    let reaches_all = move |member: &Member| {
+        let others = members.iter().filter(|other| other.peer != member.peer);
+        others.map(|other| other.peer).all(|other| reaches(member.peer, other))
+    };
+    let able = |member: &&Member| member.role == MemberRole::Storage;
+    let others = members.iter().filter(move |member| member.peer != me);
+    others.filter(able).copied().filter(reaches_all)
+}
+
+/// Adjusts a shard's count of members.
+fn add(load: &mut BTreeMap<Peer, u32>, peer: Peer, by: i32) {
+    let members = load.entry(peer).or_default();
+    *members = members.checked_add_signed(by).expect("every member was counted");
+}
+
+/// Counts the group's members, without a spare.
+fn count(load: &mut BTreeMap<Peer, u32>, group: &Group, by: i32) {
+    group.holders().for_each(|peer| add(load, peer, by));
+}
+
+impl Group {
+    /// The shards of its members.
+    fn holders(&self) -> impl Iterator<Item = Peer> {
+        let reported = self.report.iter().flat_map(|(_, report)| report.at.configuration.members());
+        let known = self.peers.iter().filter(|_| self.report.is_none());
+        reported.map(|member| member.peer).chain(known.copied())
+    }
+}
+
+impl Placement {
+    /// Creates an empty state, with the timeout after which a shard counts as dead.
+    #[must_use]
+    pub fn new(dead_after_nanos: u64) -> Placement {
+        Placement {
+            dead_after_nanos,
+            nodes: Vec::new(),
+            groups: BTreeMap::new(),
+            lacking: BTreeSet::new(),
+            sick: BTreeSet::new(),
+            next_sick: GroupId(0),
+            all_from: None,
+            load: BTreeMap::new(),
+            further: BTreeSet::new(),
+            sparing: BTreeSet::new(),
+            filling: BTreeMap::new(),
+            heard: BTreeSet::new(),
+            dead: BTreeSet::new(),
+            stalled: BTreeMap::new(),
+            cuts: BTreeMap::new(),
+            apart: BTreeSet::new(),
+            looked_at: None,
+            occupied: Vec::new(),
+            leads: BTreeMap::new(),
+            maintenance: BTreeMap::new(),
+            absences: absence::Absences::default(),
+            relief: Relief::default(),
+            balance: Balance::default(),
+            moving: Moving::default(),
+            zones: zones::Zones::default(),
+        }
+    }
+
+    /// Learns the cluster's nodes.
+    pub fn set_nodes(&mut self, topology: &Topology) {
+        let node = |node: &TopologyNode| Node { az: Az(node.az), shards: node.peer.len() as u16 };
+        self.nodes = topology.nodes.iter().map(node).collect();
+        self.balance.changes_numbers = topology.version >= ClusterVersion::SHARD_MOVES;
+        self.balance.set_nodes(topology.nodes.iter().map(|it| (Az(it.az), it.kept_shards())));
+        self.set_zones(topology);
+        self.all_from = Some(GroupId(0));
+        self.moving.changed_at = None;
+        self.absences.may_demote = topology.version >= ClusterVersion::MAINTENANCE;
+    }
+
+    /// Sets the nodes that are being drained, by their places in the list.
+    pub(crate) fn set_drains(&mut self, places: &BTreeSet<usize>) {
+        self.balance.set_drains(places);
+        self.all_from = Some(GroupId(0));
+    }
+
+    /// Adds a group on shards of this number. Returns false if it was already known.
+    pub fn know(
+        &mut self,
+        group: GroupId,
+        shard: ShardId,
+        peers: impl Iterator<Item = Peer>,
+    ) -> bool {
+        let Entry::Vacant(place) = self.groups.entry(group) else { return false };
+        let (peers, report, spare, leaves) = (peers.collect(), None, None, None);
+        let new = Group { shard, peers, report, spare, leaves, retry_at: Nanos(0) };
+        count(&mut self.load, place.insert(new), 1);
+        self.settle(group);
+        true
+    }
+
+    /// Removes a deleted group.
+    pub fn forget(&mut self, group: GroupId) {
+        self.set_spare(group, None);
+        if let Some(known) = self.groups.remove(&group) {
+            count(&mut self.load, &known, -1);
+            let led = known.report.map(|(leader, _)| leader);
+            led.into_iter().for_each(|leader| self.ends_lead(leader));
+        }
+        self.sick.remove(&group);
+        self.lacking.remove(&group);
+        self.filling.retain(|_, filled| *filled != group);
+        self.balance.forget(group);
+        self.moving.forget(group);
+        self.absences.forget(group);
+        self.zones.short_of_space.remove(&group);
+    }
+
+    fn set_spare(&mut self, id: GroupId, spare: Option<Spare>) {
+        let Some(group) = self.groups.get_mut(&id).filter(|group| group.spare != spare) else {
+            return;
+        };
+        for (spare, by) in [(group.spare, -1), (spare, 1)] {
+            if let Some(spare) = spare {
+                add(&mut self.load, spare.peer, by);
+            }
+        }
+        group.spare = spare;
+        if spare.is_some() {
+            self.sparing.insert(id)
+        } else {
+            self.sparing.remove(&id)
+        };
+        self.settle(id);
+    }
+
+    /// Forgets some groups; true while there are more.
+    pub fn shed(&mut self, count: usize) -> bool {
+        (0..count).for_each(|_| _ = (self.groups.pop_last(), self.sick.pop_last()));
+        self.balance.shed(count) || !(self.groups.is_empty() && self.sick.is_empty())
+    }
+
+    /// The newest report about the group.
+    #[must_use]
+    pub fn report(&self, group: GroupId) -> Option<&GroupReport> {
+        self.groups.get(&group)?.report.as_ref().map(|(_, report)| report)
+    }
+
+    /// The group's leader, according to the latest report.
+    #[must_use]
+    pub fn leader(&self, group: GroupId) -> Option<Peer> {
+        self.groups.get(&group)?.report.as_ref().map(|(leader, _)| *leader)
+    }
+
+    /// Groups that have a member on the node in this place (true), or may have one (false) because their leader has
+    /// not reported yet or is changing the membership.
+    pub(crate) fn held_by(&self, place: usize) -> impl Iterator<Item = (GroupId, bool)> {
+        let held = move |(id, group): (&GroupId, &Group)| {
+            let here = |peer: Peer| node_of(peer) == place;
+            let has_spare = group.spare.is_some_and(|spare| here(spare.peer));
+            let Some((_, report)) = &group.report else { return Some((*id, false)) };
+            let has_member = report.at.configuration.members().iter().any(|m| here(m.peer));
+            match has_member || has_spare {
+                true => Some((*id, true)),
+                false => report.marks.is_changing().then_some((*id, false)),
+            }
+        };
+        self.groups.iter().filter_map(held)
+    }
+
+    /// Whether most of the partition's voters are on dead shards. A short stall does not count.
+    pub(crate) fn lacks_quorum(&self, partition: &PartitionRecord) -> bool {
+        let configuration = &partition.members.configuration;
+        !configuration.has_quorum(|it| !self.is_dead(it.peer))
+    }
+
+    /// Members that are being created.
+    pub fn spares(&self) -> impl Iterator<Item = (GroupId, &Spare)> {
+        self.sparing.iter().filter_map(|id| Some((*id, self.groups.get(id)?.spare.as_ref()?)))
+    }
+
+    /// Records a report from a group's leader, unless a newer one is known.
+    pub fn reported(&mut self, from: Peer, report: GroupReport) {
+        let Some(group) = self.groups.get_mut(&report.group) else { return };
+        let order = |report: &GroupReport| (report.ballot, report.at.slot);
+        if let Some((_, known)) = &group.report
+            && known.ballot.era() >= report.ballot.era()
+            && (order(known) > order(&report) || known.at.slot > report.at.slot)
+        {
+            return;
+        }
+        count(&mut self.load, group, -1);
+        let before = group.report.replace((from, report)).map(|(leader, _)| leader);
+        count(&mut self.load, group, 1);
+        for one in group.holders().map(Peer::shard) {
+            let higher = group.holders().map(Peer::shard).filter(|other| one < *other);
+            self.further.extend(higher.map(|other| (one, other)));
+        }
+        group.retry_at = Nanos(0);
+        let listed = |spare: &Spare| report.at.configuration.find(spare.member).is_some();
+        if group.spare.as_ref().is_some_and(listed) {
+            self.set_spare(report.group, None);
+        }
+        self.sick.insert(report.group);
+        *self.leads.entry(from).or_default() += 1;
+        before.into_iter().for_each(|leader| self.ends_lead(leader));
+        let members = report.at.configuration.members().iter();
+        let storage = members.filter(|member| member.role == MemberRole::Storage).count();
+        if storage < MEMBERS_WANTED {
+            self.lacking.insert(report.group);
+        } else {
+            self.lacking.remove(&report.group);
+        }
+        self.note_move(report.group);
+        self.settle(report.group);
+    }
+
+    /// Records that a shard has created the spare.
+    pub fn created(&mut self, id: GroupId, member: MemberId, from: Peer) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some(spare) = &mut group.spare else { return };
+        if (spare.member, spare.peer) == (member, from) {
+            spare.created = true;
+            group.retry_at = Nanos(0);
+            self.sick.insert(id);
+        }
+    }
+
+    /// Records that a shard declined the spare, because it must keep an earlier member of the group.
+    pub fn occupied(&mut self, group: GroupId, from: Peer, now: Nanos) {
+        self.occupied.retain(|(id, peer, _)| (*id, *peer) != (group, from));
+        self.occupied.push((group, from, now + OCCUPIED_NANOS));
+        self.balance.postpone(group, now + OCCUPIED_NANOS);
+        let Some(known) = self.groups.get(&group) else { return };
+        let spare = known.spare.filter(|spare| spare.peer != from);
+        self.set_spare(group, spare);
+        self.sick.insert(group);
+    }
+
+    /// Whether a shard may drop `member`, which no leader sends entries to. It may if the group is deleted, or
+    /// excludes the member and has three storage replicas again (**Rule (trimming)**). `written` is the slot up to
+    /// which the system group has recorded the membership. It must be current, so that no group is created again
+    /// from an old record.
+    #[must_use]
+    pub fn may_drop(&self, group: GroupId, member: MemberId, written: Slot) -> bool {
+        let Some(known) = self.groups.get(&group) else { return true };
+        let Some((_, report)) = &known.report else { return false };
+        let members = report.at.configuration.members();
+        let storage = members.iter().filter(|member| member.role == MemberRole::Storage);
+        storage.count() >= MEMBERS_WANTED
+            && !report.marks.is_incomplete()
+            && written >= report.at.slot
+            && members.iter().all(|listed| listed.id != member)
+            && known.spare.is_none_or(|spare| spare.member != member)
+    }
+
+    /// Appends the orders that are due to `orders`. `see` returns a shard's current liveness.
+    /// [`MemberStep::Create`] is returned without its payload. Returns true if more groups need checking soon.
+    pub fn step<'a>(
+        &mut self,
+        now: Nanos,
+        see: impl Fn(Peer) -> Seen<'a>,
+        mut random: impl FnMut() -> u64,
+        orders: &mut Vec<(Peer, MemberStep)>,
+    ) -> bool {
+        self.time_absences(now, |peer| see(peer).unusable_nanos());
+        self.look(now, see);
+        self.expire_maintenance(now);
+        self.occupied.retain(|(_, _, until)| now < *until);
+        if let Some(from) = self.all_from.take() {
+            let mut all = self.groups.range(from..).map(|(id, _)| *id);
+            self.sick.extend(all.by_ref().take(GROUPS_A_STEP));
+            self.all_from = all.next();
+        }
+        self.relieve_next(now, orders);
+        self.move_next(now, &mut random, orders);
+        let from = self.next_sick;
+        let sick = self.sick.range(from..).chain(self.sick.range(..from));
+        let some: Vec<GroupId> = sick.take(GROUPS_A_STEP).copied().collect();
+        let is_all = some.len() == self.sick.len();
+        let last = some.last().filter(|_| !is_all);
+        self.next_sick = last.map_or(GroupId(0), |last| GroupId(last.0.wrapping_add(1)));
+        for id in some {
+            self.zones.short_of_space.remove(&id);
+            let next = self.next(id, &mut random);
+            self.filling.retain(|_, filled| *filled != id);
+            let group = self.groups.get_mut(&id).expect("sick groups are known");
+            let due = now >= group.retry_at;
+            match next {
+                Next::Nothing => _ = self.sick.remove(&id),
+                Next::Wait => {}
+                Next::Order(to, order, pause) => {
+                    if due {
+                        orders.push((to, order));
+                        group.retry_at = now + pause;
+                    }
+                }
+                Next::Promote(member, holder) => {
+                    // A shard rebuilds one replica at a time.
+                    if *self.filling.entry(holder).or_insert(id) == id && due {
+                        let (leader, report) = group.report.as_ref().expect("it was decided by it");
+                        let slot = report.at.slot;
+                        orders.push((*leader, MemberStep::Promote { group: id, slot, member }));
+                        // The shard's next move waits for this one, so a learner's promotion is retried sooner.
+                        let learns = report.at.configuration.is_learner(member);
+                        group.retry_at =
+                            now + if learns { LOOK_NANOS } else { PROMOTE_RETRY_NANOS };
+                    }
+                }
+            }
+        }
+        self.all_from.is_some() || !is_all
+    }
+
+    /// Discards the ages of broken links, after a period in which this shard could not observe them.
+    pub fn look_anew(&mut self) {
+        self.cuts.clear();
+        self.looked_at = None;
+    }
+
+    /// Checks the liveness of all shards. If a shard or a link has failed or recovered, all groups are checked.
+    /// This costs about as much as a round of heartbeats.
+    fn look<'a>(&mut self, now: Nanos, see: impl Fn(Peer) -> Seen<'a>) {
+        if self.looked_at.is_some_and(|last| now.since(last) < LOOK_NANOS) {
+            return;
+        }
+        self.look_at_zones(now, &see);
+        // A draining node's members leave anyway, so a longer configured timeout does not apply.
+        let patience = |peer: Peer| match self.balance.drains(node_of(peer)) {
+            true => self.dead_after_nanos.min(DEAD_AFTER_NANOS),
+            false => self.dead_after_nanos,
+        };
+        let (mut heard, mut dead) = (BTreeSet::new(), BTreeSet::new());
+        let nodes = self.nodes.iter().enumerate();
+        let shards = nodes.flat_map(|(place, node)| {
+            (0..node.shards).map(move |shard| peer_of(place, ShardId(shard)))
+        });
+        let shards: Vec<(Peer, u64)> = shards.map(|peer| (peer, see(peer).missed_nanos)).collect();
+        let mut stalled = BTreeMap::new();
+        for (peer, missed) in &shards {
+            let stall = see(*peer).stall;
+            stalled.extend(stall.map(|(_, nanos)| (*peer, nanos >= patience(*peer))));
+            match *missed {
+                _ if self.absences.is_driveless(*peer) => _ = dead.insert(*peer),
+                0 if matches!(stall, Some((DiskFault::Hung, _))) => {}
+                0 => _ = heard.insert(*peer),
+                missed if missed >= patience(*peer) => _ = dead.insert(*peer),
+                _ => {}
+            }
+        }
+        let mut cuts = BTreeMap::new();
+        let mut reaches: BTreeSet<Peer> = BTreeSet::new();
+        for from in shards.iter().map(|(peer, _)| *peer) {
+            if let Some(unreached) = see(from).unreached {
+                cuts.extend(unreached.iter().map(|(to, since)| ((from, *to), *since)));
+                continue;
+            }
+            // Only these shards can share a group.
+            let beside = |to: &Peer| {
+                let (one, other) = (from.shard(), to.shard());
+                one == other || self.further.contains(&(one.min(other), one.max(other)))
+            };
+            reaches.clear();
+            reaches.extend(see(from).reaches.iter().filter(|to| beside(to)));
+            for (to, missed) in shards.iter().filter(|(to, _)| *to != from && beside(to)) {
+                if !reaches.contains(to) {
+                    // On the first check, count the time that this shard has already seen the peer missing: the
+                    // previous leader waited as long.
+                    let before = Nanos(now.since(Nanos(*missed)));
+                    let begun = if self.looked_at.is_some() { now } else { before };
+                    let since = self.cuts.get(&(from, *to)).copied().unwrap_or(begun);
+                    cuts.insert((from, *to), since);
+                }
+            }
+        }
+        (self.cuts, self.looked_at) = (cuts, Some(now));
+        let lasting = self.cuts.iter().filter(|((_, to), since)| {
+            let lasted = now.since(**since);
+            lasted >= patience(*to)
+        });
+        let apart = lasting.map(|(pair, _)| *pair).collect();
+        if (&heard, &dead, &stalled, &apart)
+            != (&self.heard, &self.dead, &self.stalled, &self.apart)
+        {
+            (self.heard, self.dead, self.stalled, self.apart) = (heard, dead, stalled, apart);
+            self.all_from = Some(GroupId(0));
+            self.moving.changed_at = Some(now);
+        }
+    }
+
+    /// Whether `lost` has been stalled for the timeout, or every other storage replica among `members` has been unable to
+    /// reach it for as long.
+    fn is_lost_to(&self, members: &[Member], lost: &Member) -> bool {
+        if self.stalled.get(&lost.peer) == Some(&true) {
+            return true;
+        }
+        let able = |member: &&Member| member.role == MemberRole::Storage && member.id != lost.id;
+        let mut able = members.iter().filter(able);
+        able.all(|it| self.apart.contains(&(it.peer, lost.peer)) || self.dead.contains(&it.peer))
+    }
+
+    /// Whether the shard's node was removed, or has been unreachable for the timeout.
+    fn is_dead(&self, peer: Peer) -> bool {
+        self.is_gone(peer) || self.dead.contains(&peer)
+    }
+
+    /// Whether the shard or its node was removed from the cluster.
+    fn is_gone(&self, peer: Peer) -> bool {
+        self.nodes.get(node_of(peer)).is_some_and(|node| node.shards <= peer.shard().0)
+    }
+
+    fn next(&mut self, id: GroupId, random: &mut impl FnMut() -> u64) -> Next {
+        let group = &self.groups[&id];
+        let Some((leader, report)) = group.report else { return Next::Nothing };
+        if self.is_dead(leader) {
+            // A new leader will report soon.
+            return Next::Nothing;
+        }
+        if report.marks.is_changing() {
+            return Next::Wait;
+        }
+        let configuration = &report.at.configuration;
+        let (slot, members) = (report.at.slot, configuration.members());
+        // Fix zones first, because every other decision depends on them.
+        if let Some((member, az)) = self.in_another_zone(members) {
+            let order = MemberStep::SetAz { group: id, slot, member, az };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        let gone = |(place, member): &(usize, &Member)| {
+            let unreached = report.marks.is_unreached(*place);
+            let silent =
+                unreached && (self.is_gone(member.peer) || self.is_lost_to(members, member));
+            let silent = silent && !self.is_awaited(configuration, member);
+            member.peer != leader && (report.marks.is_lost(*place) || silent)
+        };
+        let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
+        let learner = members.iter().find(|member| configuration.is_learner(member.id)).copied();
+        if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
+            // After an interrupted move within a node, it has the third copy. Once it is removed, its shard keeps
+            // that data and takes no new member, so it stays until another shard can.
+            let voters = Vec::from_iter(configuration.voters().copied());
+            if voters.len() < MEMBERS_WANTED
+                && self.balance.is_kept(lost.peer)
+                && !self.heard.contains(&lost.peer)
+                && self.choose(id, None, &voters).is_none()
+            {
+                return self.copy_without_spare(&voters).unwrap_or(Next::Wait);
+            }
+            // A learner has no vote, so removing it does not affect the quorum.
+            let order = MemberStep::Remove { group: id, slot, member: lost.id };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        let left = configuration.voters();
+        let left = left.filter(|member| dead.is_none_or(|dead| dead.id != member.id));
+        let left: Vec<Member> = left.copied().collect();
+        if left.iter().all(|member| member.role == MemberRole::Log) {
+            // The dead member has the only copy of the data, so it must not be removed.
+            return Next::Nothing;
+        }
+        let nodes = self.nodes.iter().filter(|node| node.shards > 0).count();
+        if dead.is_none() && (left.len() >= MEMBERS_WANTED || nodes < MEMBERS_WANTED) {
+            let after_demotion =
+                self.next_after_demotion(id, &left).or_else(|| self.await_space(id, &left));
+            return after_demotion.unwrap_or_else(|| self.next_of_whole(id, &left));
+        }
+        // A sole voter waits for its learner, instead of collecting more.
+        if let Some(Member { id: member, peer, az, .. }) = learner
+            && configuration.votes() == 1
+        {
+            self.set_spare(id, None);
+            let order = match self.fits_beside(peer, &left) && !self.is_dead(peer) {
+                true => MemberStep::Add { group: id, slot, member, peer, az },
+                false => MemberStep::Remove { group: id, slot, member },
+            };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        // An existing learner becomes the replacement at once, if its node and zone fit.
+        let learner = learner.filter(|learner| !absence::misses(&report, |it| it.id == learner.id));
+        let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left));
+        if let Some(Member { id: member, peer, az, .. }) = learner
+            && left.len() < MEMBERS_WANTED
+        {
+            self.set_spare(id, None);
+            let order = match dead {
+                Some(dead) => MemberStep::Remove { group: id, slot, member: dead.id },
+                None => MemberStep::Add { group: id, slot, member, peer, az },
+            };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        if left.len() < MEMBERS_WANTED {
+            let spare = group.spare.filter(|spare| self.is_free(id, spare.peer, &left));
+            let spare = spare.map(|spare| Spare { moves: false, ..spare });
+            let may_begin = self.sparing.len() < REPLACED_AT_ONCE || group.spare.is_some();
+            let spare = spare.or_else(|| {
+                let (peer, az) = may_begin.then(|| self.choose(id, dead, &left)).flatten()?;
+                let member = MemberId(random() | 1);
+                Some(Spare { member, peer, az, created: false, moves: false })
+            });
+            self.set_spare(id, spare);
+            let Some(Spare { member, peer, az, created, .. }) = spare else {
+                let waits = !may_begin
+                    || self.awaits_sizes()
+                    || self.occupied.iter().any(|(group, _, _)| *group == id);
+                if !waits && self.lacks_only_space(id, dead, &left) {
+                    self.zones.short_of_space.insert(id);
+                }
+                let otherwise = if waits { Next::Wait } else { Next::Nothing };
+                return self.copy_without_spare(&left).unwrap_or(otherwise);
+            };
+            if !created {
+                let order = MemberStep::Create { group: id, member, payload: Vec::new() };
+                return Next::Order(peer, order, RETRY_NANOS);
+            }
+            if dead.is_none() {
+                // A sole voter would depend on the new member at once, so that begins without a vote.
+                let order = match left.len() == 1 && self.absences.may_demote {
+                    true => MemberStep::Learn { group: id, slot, member, peer, az },
+                    false => MemberStep::Add { group: id, slot, member, peer, az },
+                };
+                return Next::Order(leader, order, RETRY_NANOS);
+            }
+        }
+        let dead = dead.expect("the group has enough members, or one to remove");
+        let order = match self.is_to_be_demoted(&report, &dead) {
+            true => MemberStep::Demote { group: id, slot, member: dead.id },
+            false => MemberStep::Remove { group: id, slot, member: dead.id },
+        };
+        Next::Order(leader, order, RETRY_NANOS)
+    }
+
+    /// Whether a new member of the group may be on that shard, next to the members `left`.
+    fn is_free(&self, group: GroupId, peer: Peer, left: &[Member]) -> bool {
+        self.is_working(peer) && !self.is_occupied(group, peer) && self.fits_beside(peer, left)
+    }
+
+    fn is_occupied(&self, group: GroupId, peer: Peer) -> bool {
+        self.occupied.iter().any(|(id, at, _)| (*id, *at) == (group, peer))
+    }
+}
+
+#[cfg(test)]
+mod tests;

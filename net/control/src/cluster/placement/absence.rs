@@ -1,0 +1,201 @@
+//! Absent members: a log replica preserves the quorum at once, and data is copied only after a delay.
+//!
+//! ```text
+//!   {A B C} ─ C is silent ─► Create d ─► Demote C ─► Add d ─► {A B d} c
+//!
+//!   {A B d} c ─┬─ C returns, also during d's copy ───► Promote c ─► Remove d ─► {A B C}
+//!              └─ the delay ends, or B is in doubt ──► Promote d ─► Remove c ─► {A B D}
+//! ```
+//!
+//! The absent member stays listed as a learner, so the configuration itself says which member the group waits for.
+//! Without a delay, only members in announced maintenance are awaited. A member whose shard reports that it is
+//! gone, as after a drive failure, never is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::message::peer::{GroupReport, MemberStep};
+use forebay_core::paxos::{Configuration, Member, MemberId, MemberRole};
+use forebay_core::planted::{self, Bug};
+use forebay_core::time::Nanos;
+
+use super::{MEMBERS_WANTED, Next, PROMOTE_RETRY_NANOS, Placement, RETRY_NANOS, node_of};
+
+/// A shard that has not repeated [`MemberStep::NoDrive`] for this long has a drive again.
+const DRIVELESS_NANOS: u64 = 2 * Nanos::PER_SECOND;
+
+/// A second replica that is silent for less than this has only paused. A copy that has begun is not stopped.
+const DOUBT_NANOS: u64 = 2 * Nanos::PER_SECOND;
+
+/// The absent members whose replacement is delayed.
+#[derive(Debug, Default)]
+pub struct Absences {
+    /// The delay, counted from the start of the absence.
+    pub rebuild_after_nanos: Option<u64>,
+    /// The cluster's version can demote members.
+    pub(super) may_demote: bool,
+    /// The stand-ins whose delays start in the next step, each with the absent member's shard.
+    untimed: Vec<(GroupId, MemberId, Peer)>,
+    /// Each waiting group's stand-in, and the end of its delay.
+    delays: BTreeMap<GroupId, (MemberId, Nanos)>,
+    /// The ends that are still ahead.
+    timers: BTreeSet<(Nanos, GroupId)>,
+    /// Since when a second replica of each waiting group is in doubt.
+    doubts: BTreeMap<GroupId, Nanos>,
+    /// The time of the current step.
+    now: Nanos,
+    /// Since when, and until when, each shard counts as driveless.
+    driveless: BTreeMap<Peer, (Nanos, Nanos)>,
+}
+
+impl Absences {
+    pub fn note_driveless(&mut self, peer: Peer, now: Nanos) {
+        self.driveless.entry(peer).or_insert((now, now)).1 = now + DRIVELESS_NANOS;
+    }
+
+    /// For how long the shard has been without a drive; 0 if it has one.
+    pub(super) fn driveless_nanos(&self, peer: Peer) -> u64 {
+        self.driveless.get(&peer).map_or(0, |(since, _)| self.now.since(*since))
+    }
+
+    /// Whether the shard responds, but can hold no member.
+    pub(super) fn is_driveless(&self, peer: Peer) -> bool {
+        self.driveless.contains_key(&peer)
+    }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.doubts.remove(&group);
+        if let Some((_, end)) = self.delays.remove(&group) {
+            self.timers.remove(&(end, group));
+        }
+    }
+
+    /// Whether the stand-in's delay has ended. The first call starts it.
+    fn is_overdue(&mut self, group: GroupId, stand_in: MemberId, absent: Peer) -> bool {
+        let Some((_, end)) = self.delays.get(&group).filter(|(id, _)| *id == stand_in) else {
+            self.untimed.push((group, stand_in, absent));
+            return false;
+        };
+        !self.timers.contains(&(*end, group))
+    }
+}
+
+fn storage_replicas(configuration: &Configuration) -> Vec<Member> {
+    let members = configuration.members().iter();
+    members.filter(|member| member.role == MemberRole::Storage).copied().collect()
+}
+
+/// Whether the leader does not reach a member that `is_meant`.
+pub(super) fn misses(report: &GroupReport, is_meant: impl Fn(&Member) -> bool) -> bool {
+    let mut members = report.at.configuration.members().iter().enumerate();
+    members.any(|(place, member)| is_meant(member) && report.marks.is_unreached(place))
+}
+
+impl Placement {
+    /// Starts and ends delays. They count the time that a shard was already missed, so that they outlast a change
+    /// of the system group's leader.
+    pub(super) fn time_absences(&mut self, now: Nanos, missed_nanos: impl Fn(Peer) -> u64) {
+        let absences = &mut self.absences;
+        absences.now = now;
+        absences.driveless.retain(|_, (_, until)| now < *until);
+        for (group, stand_in, absent) in std::mem::take(&mut absences.untimed) {
+            let delay_nanos = absences.rebuild_after_nanos.unwrap_or(0);
+            let end = now + delay_nanos.saturating_sub(missed_nanos(absent));
+            absences.forget(group);
+            absences.delays.insert(group, (stand_in, end));
+            absences.timers.insert((end, group));
+        }
+        let ended = absences.timers.extract_if(..=(now, GroupId(u64::MAX)), |_| true);
+        self.sick.extend(ended.map(|(_, group)| group).filter(|id| self.groups.contains_key(id)));
+    }
+
+    /// Whether groups wait for this shard's members when it is silent.
+    fn may_return(&self, peer: Peer) -> bool {
+        let has_delay = self.absences.may_demote && self.absences.rebuild_after_nanos.is_some();
+        let stays = self.balance.is_kept(peer) && !self.balance.drains(node_of(peer));
+        self.is_in_maintenance(peer) || (has_delay && stays)
+    }
+
+    /// Whether a member that the group is about to do without stays listed, as a learner.
+    pub(super) fn is_to_be_demoted(&self, report: &GroupReport, member: &Member) -> bool {
+        let configuration = &report.at.configuration;
+        let mut places = configuration.members().iter().enumerate();
+        let is_lost = places.any(|(at, other)| other.id == member.id && report.marks.is_lost(at));
+        self.may_return(member.peer)
+            && !is_lost
+            && configuration.members().len() == MEMBERS_WANTED
+            && storage_replicas(configuration).len() == MEMBERS_WANTED
+    }
+
+    /// Whether the member is a learner that the group waits for, although it is silent.
+    pub(super) fn is_awaited(&self, configuration: &Configuration, member: &Member) -> bool {
+        self.may_return(member.peer) && self.would_complete(configuration, member)
+    }
+
+    /// Whether the member is a learner, and the one storage replica that the group lacks.
+    fn would_complete(&self, configuration: &Configuration, member: &Member) -> bool {
+        configuration.is_learner(member.id) && !self.is_gone(member.peer) && {
+            let storage = storage_replicas(configuration);
+            storage.len() == MEMBERS_WANTED - 1
+                && self.fits_beside(member.peer, &storage)
+                && !self.would_be_third_in_zone(configuration, member)
+        }
+    }
+
+    /// The next step of a group that has all its `voters`, if a log replica stands in for a demoted member. None if
+    /// the log replica is to get the data.
+    pub(super) fn next_after_demotion(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
+        let (leader, report) = self.groups[&id].report?;
+        let (slot, configuration) = (report.at.slot, &report.at.configuration);
+        let Some(stand_in) = voters.iter().find(|member| member.role == MemberRole::Log) else {
+            self.absences.forget(id);
+            return None;
+        };
+        if storage_replicas(configuration).len() >= MEMBERS_WANTED {
+            let order = MemberStep::Remove { group: id, slot, member: stand_in.id };
+            return Some(Next::Order(leader, order, RETRY_NANOS));
+        }
+        let mut members = configuration.members().iter();
+        let demoted = members.find(|member| self.would_complete(configuration, member))?;
+        let peer = demoted.peer;
+        if self.balance.drains(node_of(peer))
+            || self.balance.is_full(peer) && !self.is_stalled(peer)
+        {
+            return None;
+        }
+        self.set_spare(id, None);
+        if self.is_working(peer) && !misses(&report, |member| member.id == demoted.id) {
+            // Most returning members only catch up, so they do not queue like copies.
+            let order = MemberStep::Promote { group: id, slot, member: demoted.id };
+            return Some(Next::Order(leader, order, PROMOTE_RETRY_NANOS));
+        }
+        // **Rule (absence).**
+        let is_storage = |it: &Member| it.role == MemberRole::Storage;
+        let is_unfit = |it: &Member| {
+            self.is_stalled(it.peer) || self.is_stalled(peer) && self.balance.is_full(it.peer)
+        };
+        let is_in_doubt = report.marks.is_incomplete()
+            || misses(&report, is_storage)
+            || voters.iter().any(|it| is_storage(it) && is_unfit(it));
+        let waits = self.is_in_maintenance(peer)
+            || (self.may_return(peer) && !self.absences.is_overdue(id, stand_in.id, peer));
+        if !waits || planted::has(Bug::RebuildAtOnce) {
+            return None;
+        }
+        if !is_in_doubt {
+            self.absences.doubts.remove(&id);
+            return Some(Next::Nothing);
+        }
+        let now = self.absences.now;
+        let since = *self.absences.doubts.entry(id).or_insert(now);
+        (now.since(since) < DOUBT_NANOS).then_some(Next::Wait)
+    }
+
+    /// The copy that a group can make although no shard is free to replace its lost member.
+    pub(super) fn copy_without_spare(&self, voters: &[Member]) -> Option<Next> {
+        let log =
+            voters.iter().find(|it| it.role == MemberRole::Log && self.is_working(it.peer))?;
+        Some(Next::Promote(log.id, log.peer))
+    }
+}

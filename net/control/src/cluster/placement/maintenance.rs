@@ -1,0 +1,35 @@
+//! Announced maintenance: until it ends, groups wait for the node's members however long it is absent (module
+//! `absence`).
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::time::Nanos;
+
+use super::{Placement, node_of};
+
+impl Placement {
+    /// The nodes in these places, and no others, are in maintenance until these times.
+    pub(crate) fn set_maintenance(&mut self, until: BTreeMap<usize, Nanos>) {
+        self.maintenance = until;
+        self.all_from = Some(GroupId(0));
+    }
+
+    /// The places of the nodes in maintenance, and until when.
+    pub fn maintenance(&self, now: Nanos) -> impl Iterator<Item = (usize, Nanos)> {
+        let all = self.maintenance.iter().map(|(place, until)| (*place, *until));
+        all.filter(move |(_, until)| now < *until)
+    }
+
+    pub(super) fn expire_maintenance(&mut self, now: Nanos) {
+        if self.maintenance.values().any(|until| *until <= now) {
+            self.set_maintenance(self.maintenance(now).collect());
+        }
+    }
+
+    /// A drain overrides maintenance: the node's members are to leave anyway.
+    pub(super) fn is_in_maintenance(&self, peer: Peer) -> bool {
+        self.maintenance.contains_key(&node_of(peer)) && !self.balance.drains(node_of(peer))
+    }
+}

@@ -1,0 +1,349 @@
+//! Executes the moves of healthy replicas that [`balance`](crate::cluster::balance) chooses.
+//!
+//! ```text
+//!     {A B C}  D joins ─► Create d ─► Learn d ─► {A B C} d ─► Promote d ─► {A B C D} ─► Remove A ─► {B C D}
+//!                                                                           └ HandOver, if A leads
+//! ```
+//!
+//! Here too, the next step follows from the group leader's last report: a learner gets the data and then a vote,
+//! and the surplus member is removed. So a move survives a change of the system group's leader, and a restart of
+//! any of its nodes. A member that was only created is forgotten when the leader that ordered it steps down, and
+//! its shard drops it.
+//!
+//! Within a node, the group's leader responds to `Promote` by removing the old voter first.
+//!
+//! No move starts or continues while a member of the group is unreachable, because four voters with one lost are
+//! worse than waiting.
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::message::peer::{GroupLoad, GroupReport, MemberStep};
+use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
+use forebay_core::planted::{self, Bug};
+use forebay_core::time::Nanos;
+
+use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
+use crate::cluster::balance::{Load, Move, Seat, Sight, ZoneRule};
+use crate::cluster::nodes::topology::node_of;
+
+/// Members and leads are balanced when nodes have neither come nor gone for so long, nor links.
+const CALM_NANOS: u64 = 10 * Nanos::PER_SECOND;
+/// And so long after this one began to lead: what groups weigh has been told by then.
+const FIRST_NANOS: u64 = 30 * Nanos::PER_SECOND;
+
+/// A member on its way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnderWay {
+    /// Who goes, as far as was planned.
+    pub from: Option<Peer>,
+    pub to: Peer,
+    pub since: Nanos,
+}
+
+/// What has moved since this leader began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moved {
+    pub members: u64,
+    pub bytes: u64,
+    /// Leads that moved because they were asked to.
+    pub leads: u64,
+}
+
+/// The state of replica moves.
+#[derive(Debug, Default)]
+pub(super) struct Moving {
+    /// The cluster's version knows it.
+    is_possible: bool,
+    /// Operators want members and leads to be balanced.
+    balances: bool,
+    /// Divides the delays before rebalancing, in simulations.
+    haste: u64,
+    /// The first look, and the last one.
+    began_at: Option<Nanos>,
+    now: Nanos,
+    /// When nodes or links last came or went; None: since the last look.
+    pub(super) changed_at: Option<Nanos>,
+    under_way: BTreeMap<GroupId, UnderWay>,
+    moved: Moved,
+}
+
+impl Moving {
+    /// The group exists no more.
+    pub(super) fn forget(&mut self, id: GroupId) {
+        self.under_way.remove(&id);
+    }
+}
+
+/// Whether the group's leader reaches all its members, and each has what it should.
+fn is_well(report: &GroupReport) -> bool {
+    let mut places = 0..report.at.configuration.members().len();
+    places.all(|place| !report.marks.is_unreached(place) && !report.marks.is_lost(place))
+}
+
+impl Placement {
+    /// Whether members may move at all, and whether they are balanced without being asked.
+    pub(crate) fn set_moves(&mut self, are_possible: bool, balances: bool) {
+        (self.moving.is_possible, self.moving.balances) = (are_possible, balances);
+    }
+
+    #[cfg(test)]
+    pub(super) fn moves(&self) -> bool {
+        self.moving.is_possible
+    }
+
+    /// Members on their way.
+    pub fn under_way(&self) -> impl Iterator<Item = (GroupId, UnderWay)> {
+        self.moving.under_way.iter().map(|(id, under_way)| (*id, *under_way))
+    }
+
+    /// Rebalancing waits only this part of its usual delays.
+    pub fn hasten(&mut self, factor: u64) {
+        self.moving.haste = factor;
+    }
+
+    /// Whether a node's shards from this number on hold nothing that a group needs, or may be about to get.
+    pub fn is_drained(
+        &self,
+        place: usize,
+        number: u16,
+        is_going: impl Fn(GroupId) -> bool,
+    ) -> bool {
+        self.members_from(place, number) == 0
+            // **Rule (trimming).** Removed replicas stay until their groups are complete.
+            && self.lacking.iter().all(|id| is_going(*id))
+            && self.held_by(place).all(|(id, is_known)| is_known || is_going(id))
+    }
+
+    /// The members on a node's shards from this number on, and the bytes of their states.
+    pub fn left_on(&self, place: usize, number: u16) -> (u64, u64) {
+        let members = self.members_from(place, number);
+        let (_, stay) = self.balance.held_by(place, number);
+        let is_here = |from: Peer| node_of(from) == place && from.shard().0 >= number;
+        let leaves = |moved: &&UnderWay| moved.from.is_some_and(is_here);
+        let under_way = self.moving.under_way.iter().filter(|(_, moved)| leaves(moved));
+        let leave: u64 = under_way.map(|(id, _)| self.balance.load(*id).bytes).sum();
+        (members.into(), stay + leave)
+    }
+
+    /// A shard says what some of its groups weigh, and how much room its disk has.
+    pub fn weigh(
+        &mut self,
+        from: Peer,
+        (drive, room_bytes, drive_bytes): (u16, Option<u64>, Option<u64>),
+        loads: &[GroupLoad],
+    ) {
+        self.balance.set_drive(from, drive);
+        self.balance.set_room(from, room_bytes);
+        self.balance.set_drive_bytes(from, drive_bytes);
+        for GroupLoad { group, bytes, units } in loads {
+            self.balance.weigh(*group, Load { bytes: *bytes, units: *units });
+        }
+    }
+
+    /// What has moved since this leader began.
+    pub fn moved(&self) -> Moved {
+        self.moving.moved
+    }
+
+    /// Tells the balance where the group's members are, or will be when what is under way is done.
+    pub(super) fn settle(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get(&id) else { return };
+        let Some((leader, report)) = &group.report else {
+            self.balance.hold(id, &group.peers, None, None, false);
+            return;
+        };
+        let configuration = &report.at.configuration;
+        let members = configuration.members();
+        let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
+        let mut seats: Vec<Seat> = members.iter().map(seat).collect();
+        let mut logs = members.iter().filter(|member| member.role == MemberRole::Log);
+        // A stand-in under the disk limit reserves its space, although the absent member is listed before it.
+        let reserves = |it: &&Member| {
+            let near = configuration.voters().filter(|other| other.az == it.az);
+            let shares_zone = self.balance.zone_rule() != ZoneRule::Any && near.count() > 1;
+            !configuration.is_learner(it.id) && (shares_zone || self.replaces_stalled(id, None))
+        };
+        let copies = logs.clone().find(reserves).or_else(|| logs.next());
+        let mut incoming = copies.map(|member| member.peer);
+        if let Some(spare) = group.spare.filter(|spare| seats.iter().all(|s| s.peer != spare.peer))
+        {
+            seats.push(Seat { peer: spare.peer, number: u32::MAX });
+            incoming = incoming.or(Some(spare.peer));
+        }
+        let is_whole =
+            members.len() == MEMBERS_WANTED && is_well(report) && !report.marks.is_changing();
+        let marks = &report.marks;
+        let mut places = members.iter().enumerate();
+        let lost = places.find(|(at, _)| marks.is_unreached(*at) || marks.is_lost(*at));
+        let planned = lost.map(|(_, member)| member.peer).or(group.leaves);
+        while seats.len() > MEMBERS_WANTED {
+            let is_planned = |seat: &Seat| Some(seat.peer) == planned;
+            let leaver = match seats.iter().any(is_planned) {
+                true => planned,
+                false => self.balance.leaver(id, &seats),
+            };
+            seats.retain(|seat| Some(seat.peer) != leaver);
+        }
+        let places: Vec<Peer> = seats.iter().map(|seat| seat.peer).collect();
+        let has_moved = self.balance.hold(id, &places, incoming, Some(*leader), is_whole);
+        self.moving.moved.leads += u64::from(has_moved);
+    }
+
+    /// Takes note of what the newest report says of a move.
+    pub(super) fn note_move(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some((_, report)) = &group.report else { return };
+        let configuration = &report.at.configuration;
+        let members = configuration.members();
+        let newest = members.iter().max_by_key(|member| member.number);
+        let is_moving = members.len() > MEMBERS_WANTED;
+        // A voter without the state replaces a lost member, or stands in for one in maintenance.
+        let is_healing = configuration.voters().any(|member| member.role == MemberRole::Log);
+        if let Some(newest) = newest.filter(|_| is_moving && !is_healing) {
+            let (from, to, since) = (group.leaves, newest.peer, self.moving.now);
+            self.moving.under_way.entry(id).or_insert(UnderWay { from, to, since });
+        } else if group.spare.is_none() {
+            group.leaves = None;
+            let moved = self.moving.under_way.remove(&id);
+            if moved.is_some_and(|moved| members.iter().any(|member| member.peer == moved.to)) {
+                self.moving.moved.members += 1;
+                self.moving.moved.bytes += self.balance.load(id).bytes;
+            }
+        }
+    }
+
+    /// Begins the next moves.
+    pub(super) fn move_next(
+        &mut self,
+        now: Nanos,
+        random: &mut impl FnMut() -> u64,
+        orders: &mut Vec<(Peer, MemberStep)>,
+    ) {
+        let began_at = *self.moving.began_at.get_or_insert(now);
+        self.moving.now = now;
+        if !self.moving.is_possible {
+            return;
+        }
+        let changed_at = *self.moving.changed_at.get_or_insert(now);
+        let since = |at: Nanos| now.since(at) * self.moving.haste.max(1);
+        let is_calm = since(changed_at) >= CALM_NANOS && since(began_at) >= FIRST_NANOS;
+        let heard = &self.heard;
+        let is_settled = is_calm && self.lacking.is_empty();
+        let balances = is_settled && self.moving.balances;
+        let spreads = balances || (is_settled && self.always_spreads());
+        let sight = Sight { hears: &|peer| heard.contains(&peer), balances, spreads };
+        let mut moves = Vec::new();
+        self.balance.next(now, &sight, &mut moves);
+        for next in moves {
+            match next {
+                Move::Lead { group: id, from, to } => {
+                    let report = self.groups.get(&id).and_then(|group| group.report.as_ref());
+                    let slot = report.map(|(_, report)| report.at.slot);
+                    let order = |slot| MemberStep::HandOver { group: id, slot, to };
+                    orders.extend(slot.map(|slot| (from, order(slot))));
+                }
+                Move::Member { group: id, from, to } => {
+                    let is_occupied = self.is_occupied(id, to);
+                    let az = self.nodes[node_of(to)].az;
+                    let Some(group) = self.groups.get_mut(&id).filter(|_| !is_occupied) else {
+                        continue;
+                    };
+                    group.leaves = Some(from);
+                    let member = MemberId(random() | 1);
+                    let spare = Spare { member, peer: to, az, created: false, moves: true };
+                    self.set_spare(id, Some(spare));
+                    let under_way = UnderWay { from: Some(from), to, since: now };
+                    self.moving.under_way.insert(id, under_way);
+                    self.sick.insert(id);
+                }
+            }
+        }
+    }
+
+    /// A member whose node has changed its zone, and where it is now.
+    pub(super) fn in_another_zone(&self, members: &[Member]) -> Option<(MemberId, Az)> {
+        members.iter().filter(|_| self.moving.is_possible).find_map(|member| {
+            let node = self.nodes.get(node_of(member.peer)).filter(|node| node.shards > 0)?;
+            (node.az != member.az).then_some((member.id, node.az))
+        })
+    }
+
+    /// What is to be done about a group that lacks no member; `voters` are those that count.
+    pub(super) fn next_of_whole(&mut self, id: GroupId, voters: &[Member]) -> Next {
+        let group = &self.groups[&id];
+        let (leader, report) = group.report.expect("it was decided by it");
+        let (slot, configuration) = (report.at.slot, &report.at.configuration);
+        let is_heard = |member: &&Member| self.heard.contains(&member.peer);
+        let log = voters.iter().find(|member| member.role == MemberRole::Log && is_heard(member));
+        if let Some(log) = log {
+            self.set_spare(id, None);
+            return Next::Promote(log.id, log.peer);
+        }
+        let learner = configuration.members().iter().find(|m| configuration.is_learner(m.id));
+        if let Some(learner) = learner {
+            self.set_spare(id, None);
+            if !self.balance.takes_members(learner.peer)
+                || self.would_be_third_in_zone(configuration, learner)
+            {
+                let order = MemberStep::Remove { group: id, slot, member: learner.id };
+                return Next::Order(leader, order, RETRY_NANOS);
+            }
+            if planted::has(Bug::RemoveNeeded) {
+                return self.next_leaver(id, voters);
+            }
+            let goes_on = is_well(&report) && self.heard.contains(&learner.peer);
+            return if goes_on { Next::Promote(learner.id, learner.peer) } else { Next::Nothing };
+        }
+        if voters.len() > MEMBERS_WANTED {
+            self.set_spare(id, None);
+            return self.next_leaver(id, voters);
+        }
+        let spare = group.spare.filter(|spare| {
+            let mut staying = voters.iter().filter(|member| Some(member.peer) != group.leaves);
+            let is_there = staying.any(|member| node_of(member.peer) == node_of(spare.peer));
+            let goes = !self.balance.takes_members(spare.peer);
+            let is_free = self.heard.contains(&spare.peer) && !is_there && !goes;
+            spare.moves && is_free && is_well(&report)
+        });
+        self.set_spare(id, spare);
+        let Some(Spare { member, peer, az, created, .. }) = spare else {
+            self.moving.under_way.remove(&id);
+            return Next::Nothing;
+        };
+        if created {
+            let order = MemberStep::Learn { group: id, slot, member, peer, az };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        let order = MemberStep::Create { group: id, member, payload: Vec::new() };
+        Next::Order(peer, order, RETRY_NANOS)
+    }
+
+    /// The group has one member more than it needs, and all have the state.
+    fn next_leaver(&mut self, id: GroupId, voters: &[Member]) -> Next {
+        let group = &self.groups[&id];
+        let (leader, report) = group.report.expect("it was decided by it");
+        let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
+        let seats: Vec<Seat> = voters.iter().map(seat).collect();
+        let planned = group.leaves.filter(|peer| seats.iter().any(|seat| seat.peer == *peer));
+        let leaver = planned.or_else(|| self.balance.leaver(id, &seats));
+        let leaver = voters.iter().find(|member| Some(member.peer) == leaver);
+        let Some(leaver) = leaver.filter(|_| is_well(&report)) else { return Next::Nothing };
+        let slot = report.at.slot;
+        if leaver.peer != leader {
+            let order = MemberStep::Remove { group: id, slot, member: leaver.id };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        let leads = |member: &&Member| {
+            let leads = self.leads.get(&member.peer).copied().unwrap_or(0);
+            (self.balance.drains(node_of(member.peer)), leads, member.peer)
+        };
+        let heirs = voters.iter().filter(|member| member.peer != leader);
+        let heir = heirs.min_by_key(leads).expect("there are four");
+        // Other groups' moves change the shards' weights, so a new choice could fall on the heir.
+        self.groups.entry(id).and_modify(|it| it.leaves = Some(leader));
+        let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
+        Next::Order(leader, order, RETRY_NANOS)
+    }
+}

@@ -1,0 +1,197 @@
+//! Lost zones: three copies come before three zones.
+//!
+//! ```text
+//!   zones 1 2 3      zone 3 has no usable node         zone 3 returns
+//!                    for the rebuild delay
+//!   {A B C}   ─────► {A B A'}   ─────────────────────► {A B A'} c ─► {A B A' C} ─► {A B C}
+//! ```
+//!
+//! A node is *lost* when all its shards have been unreachable, stalled or without a drive for the rebuild delay, unless it is
+//! in announced maintenance. While fewer than three zones have a node that is neither lost nor draining, a new voter
+//! may share its zone with one other ([`ZoneRule::Pairs`]). Replacements, drains and new tables all follow that
+//! rule, and [`balance`](crate::cluster::balance) spreads the groups again when a third zone is usable.
+//!
+//! Nothing is stored. Every shard times its peers' absences, so the system group's next leader continues the delay.
+//! A leader that has just restarted knows less, and so waits longer. Any contact with a node restarts its delay.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Configuration, Member, VOTERS_PER_AZ_MAX};
+use forebay_core::planted::{self, Bug};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use super::{Placement, Seen, Topology, node_of, peer_of};
+use crate::cluster::balance::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
+use crate::cluster::nodes::zones::Shortage;
+
+/// A new leader has learned all disks and the sizes of all groups after this long. A group that it lacks counts as empty.
+const SIZES_KNOWN_NANOS: u64 = 15 * Nanos::PER_SECOND;
+/// Groups that have found no disk space try again after this long, plus [`RETRY_GROUP_NANOS`] for each of them.
+const RETRY_SPACE_NANOS: u64 = 10 * Nanos::PER_SECOND;
+const RETRY_GROUP_NANOS: u64 = Nanos::PER_MILLI;
+
+/// What placement tracks about zones.
+#[derive(Debug, Default)]
+pub(super) struct Zones {
+    /// The setting `share_zones`.
+    is_sharing_enabled: bool,
+    /// The cluster version allows sharing.
+    is_sharing_supported: bool,
+    /// See [`Topology::spreads_over_zones`].
+    spreads: bool,
+    lost_nodes: BTreeSet<usize>,
+    /// When another node last reached each node that this shard has missed, by place.
+    reached_at: BTreeMap<usize, Nanos>,
+    first_look_at: Option<Nanos>,
+    /// The time between the first liveness check and the last.
+    observed_nanos: u64,
+    /// Groups that only the disk limit keeps from their third replica.
+    pub(super) short_of_space: BTreeSet<GroupId>,
+    retry_at: Nanos,
+}
+
+/// Why lost replicas are not being rebuilt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Too few nodes are up.
+    Nodes(Shortage),
+    /// A zone is down, but not lost yet.
+    Delay,
+    /// This many groups have found no disk that would stay within [`FILL_PERCENT_MAX`].
+    Space(usize),
+}
+
+impl Obstacle {
+    pub fn nodes_to_add(self) -> usize {
+        if let Obstacle::Nodes(shortage) = self { shortage.nodes } else { 0 }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::Nodes(shortage) => write!(f, "too few nodes can take a replica; {shortage}"),
+            Obstacle::Delay => f.write_str(
+                "a zone has no running node; the other zones take its replicas when it has been down for \
+                 rebuild_after_seconds and its nodes are not in maintenance",
+            ),
+            Obstacle::Space(groups) => write!(
+                f,
+                "the third replica of {groups} {} would fill a disk beyond \
+                 {FILL_PERCENT_MAX} %; add a node or disk space",
+                if *groups == 1 { "group" } else { "groups" }
+            ),
+        }
+    }
+}
+
+impl Placement {
+    /// Applies the setting `share_zones`.
+    pub fn set_shares_zones(&mut self, shares_zones: bool) {
+        if std::mem::replace(&mut self.zones.is_sharing_enabled, shares_zones) != shares_zones {
+            self.apply_zone_facts();
+        }
+    }
+
+    pub(super) fn set_zones(&mut self, topology: &Topology) {
+        self.zones.spreads = topology.spreads_over_zones();
+        self.zones.is_sharing_supported = topology.version >= ClusterVersion::SHARED_ZONES;
+        self.apply_zone_facts();
+    }
+
+    fn apply_zone_facts(&mut self) {
+        let (zones, before) = (&self.zones, self.balance.zone_rule());
+        self.balance.set_zone_facts(ZoneFacts {
+            spreads: zones.spreads,
+            may_share: zones.is_sharing_enabled && zones.is_sharing_supported,
+            lost_nodes: zones.lost_nodes.clone(),
+        });
+        if self.balance.zone_rule() != before {
+            self.all_from = Some(GroupId(0));
+        }
+    }
+
+    /// Whether groups leave a shared zone even if rebalancing is off.
+    pub(super) fn always_spreads(&self) -> bool {
+        self.zones.is_sharing_supported
+    }
+
+    /// Finds the lost nodes, and retries the groups that have found no disk space.
+    pub(super) fn look_at_zones<'a>(&mut self, now: Nanos, see: &impl Fn(Peer) -> Seen<'a>) {
+        self.zones.observed_nanos = now.since(*self.zones.first_look_at.get_or_insert(now));
+        let delay_nanos = self.absences.rebuild_after_nanos.unwrap_or(0).max(self.dead_after_nanos);
+        let delay_nanos = delay_nanos >> u32::from(planted::has(Bug::ShareZoneEarly));
+        let listed = || self.nodes.iter().enumerate().filter(|(_, node)| node.shards > 0);
+        let mut lost_nodes = BTreeSet::new();
+        for (place, node) in listed() {
+            let first = peer_of(place, ShardId(0));
+            // This shard's own link may be all that is broken.
+            let reaches = |other| see(peer_of(other, ShardId(0))).reaches.contains(&first);
+            if see(first).missed_nanos > 0 && listed().any(|(other, _)| reaches(other)) {
+                self.zones.reached_at.insert(place, now);
+            }
+            let is_unusable = |peer| {
+                see(peer).unusable_nanos().max(self.absences.driveless_nanos(peer)) >= delay_nanos
+            };
+            if (0..node.shards).all(|number| is_unusable(peer_of(place, ShardId(number))))
+                && self.zones.reached_at.get(&place).is_none_or(|at| now.since(*at) >= delay_nanos)
+                && !self.is_in_maintenance(first)
+            {
+                lost_nodes.insert(place);
+            }
+        }
+        self.zones.lost_nodes = lost_nodes;
+        self.apply_zone_facts();
+        if now >= self.zones.retry_at {
+            let groups = self.zones.short_of_space.len() as u64;
+            self.zones.retry_at = now + (RETRY_SPACE_NANOS + groups * RETRY_GROUP_NANOS);
+            self.sick.extend(&self.zones.short_of_space);
+        }
+    }
+
+    /// Whether some new members may fill a disk only up to [`FILL_PERCENT_MAX`].
+    pub(super) fn limits_space(&self) -> bool {
+        self.balance.zone_rule() == ZoneRule::Pairs || !self.stalled.is_empty()
+    }
+
+    /// Whether that limit still lacks reports. It also needs the sizes of the queued groups.
+    pub(super) fn awaits_sizes(&self) -> bool {
+        self.limits_space() && self.zones.observed_nanos < SIZES_KNOWN_NANOS
+    }
+
+    /// Whether a vote for this learner would be the third in its zone, if only until another member has left.
+    pub(super) fn would_be_third_in_zone(
+        &self,
+        configuration: &Configuration,
+        learner: &Member,
+    ) -> bool {
+        self.balance.zone_rule() != ZoneRule::Any
+            && configuration.displaced_by(learner.id).is_none()
+            && configuration.voters().filter(|it| it.az == learner.az).count() >= VOTERS_PER_AZ_MAX
+    }
+
+    /// What keeps lost replicas from being rebuilt. `hears` tells whether a shard has been reachable lately.
+    pub fn obstacle(&self, topology: &Topology, hears: impl Fn(Peer) -> bool) -> Option<Obstacle> {
+        let is_up = |place| topology.peers_of(place).any(|it| hears(it) && !self.is_down(it));
+        if let Some(shortage) = topology.shortage(self.zones.is_sharing_enabled, is_up) {
+            return Some(Obstacle::Nodes(shortage));
+        }
+        let is_distinct = self.balance.zone_rule() == ZoneRule::Distinct;
+        if is_distinct && topology.shortage(false, is_up).is_some() {
+            return Some(Obstacle::Delay);
+        }
+        Some(self.zones.short_of_space.len()).filter(|groups| *groups > 0).map(Obstacle::Space)
+    }
+
+    /// Whether the shard shares no node with these members, and their zones leave room for it.
+    pub(super) fn fits_beside(&self, peer: Peer, members: &[Member]) -> bool {
+        let node = node_of(peer);
+        let is_near = |member: &&Member| self.nodes.get(node).is_some_and(|it| it.az == member.az);
+        members.iter().all(|member| node_of(member.peer) != node)
+            && members.iter().filter(is_near).count() < self.balance.zone_rule().voters_max()
+    }
+}

@@ -1,0 +1,116 @@
+//! The cluster's name and its [pairings](Pairings) with other regions: one item of the system group.
+
+pub mod pairings;
+pub(super) mod replicas;
+
+use forebay_core::global::check_region_name;
+use forebay_core::keyring::KeyId;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::items::{REGIONS_KEY, pairings_item};
+use crate::cluster::regions::pairings::{Pairings, RegionCommand};
+use crate::cluster::{Archiving, Catalog, Context, Credentials, NotStored};
+
+const UNNAMED: &str = "this cluster has no region name; run `forebay admin regions name`";
+
+impl Credentials {
+    pub fn pairings(&self) -> &Pairings {
+        &self.pairings
+    }
+
+    /// The cluster's name, if it is paired with `region`.
+    pub fn name_for(&self, region: &str) -> Result<&str, NotStored> {
+        let name = self.pairings.name.as_deref().ok_or(NotStored::Invalid(UNNAMED.to_owned()))?;
+        if name != region && !self.pairings.peers.contains_key(region) {
+            let words = format!("{name} is not paired with {region}; see `forebay admin regions`");
+            return Err(NotStored::Invalid(words));
+        }
+        Ok(name)
+    }
+
+    pub(super) fn store_pairings(
+        &mut self,
+        context: &mut Context,
+        next: Pairings,
+        cluster_key: Option<KeyId>,
+    ) -> Result<(), String> {
+        let item = pairings_item(&self.wrapped(&next, cluster_key)?)
+            .ok_or("all pairings together must fit into 400 KB")?;
+        context.store(REGIONS_KEY, item);
+        self.pairings = next;
+        Ok(())
+    }
+
+    pub fn change_pairings(
+        &mut self,
+        context: &mut Context,
+        archiving: &Archiving,
+        catalog: &Catalog,
+        command: RegionCommand,
+    ) -> Result<(), NotStored> {
+        if matches!(command, RegionCommand::Update { .. }) {
+            context.check_version(ClusterVersion::PAIRING_UPDATES)?;
+        }
+        match &command {
+            RegionCommand::Fetch | RegionCommand::Update { .. } => self.check_unwrapped(),
+            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => {
+                self.check_new_secret(context, archiving).map_err(|it| it.message)
+            }
+            _ => Ok(()),
+        }
+        .map_err(NotStored::Invalid)?;
+        let mut next = self.pairings.clone();
+        Self::edit(catalog, &mut next, command).map_err(NotStored::Invalid)?;
+        if next == self.pairings {
+            return Ok(());
+        }
+        context.check_version(match next.deletes_removed {
+            true => ClusterVersion::REPLICA_DELETION,
+            false => ClusterVersion::GLOBAL_TABLES,
+        })?;
+        self.store_pairings(context, next, self.access_keys.cluster_key).map_err(NotStored::Invalid)
+    }
+
+    fn edit(
+        catalog: &Catalog,
+        pairings: &mut Pairings,
+        command: RegionCommand,
+    ) -> Result<(), String> {
+        match command {
+            RegionCommand::Name(name) => {
+                check_region_name(&name)?;
+                if let Some(old) = pairings.name.replace(name.clone())
+                    && old != name
+                    && !pairings.peers.is_empty()
+                {
+                    return Err(format!(
+                        "other regions know this one as {old}; remove its pairings first"
+                    ));
+                }
+            }
+            RegionCommand::Add(region, pairing) => {
+                check_region_name(&region)?;
+                if pairings.name.as_ref().ok_or(UNNAMED)? == &region {
+                    return Err(format!("{region} is this cluster's own name"));
+                }
+                pairings.peers.insert(region, pairing);
+            }
+            RegionCommand::Remove(region) => {
+                if let Some(table) = catalog.table_shared_with(&region) {
+                    return Err(format!(
+                        "the table {table} has a replica in {region}; remove that first, with `forebay replicas remove`"
+                    ));
+                }
+                pairings.peers.remove(&region);
+            }
+            RegionCommand::DeleteRemoved(deletes) => pairings.deletes_removed = deletes,
+            RegionCommand::Update { region, old, new } => {
+                if pairings.peers.get(&region) == Some(&old) {
+                    pairings.peers.insert(region, *new);
+                }
+            }
+            RegionCommand::List | RegionCommand::Fetch | RegionCommand::Issued(_) => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,238 @@
+//! Stores the [replicas](forebay_core::global::Replicas) of global tables, and creates those that other regions ask for.
+
+use forebay_core::global::{Greeting, LOST_TABLE, ReplicaChange, Replicas, Safeguards};
+use forebay_core::ids::TableId;
+use forebay_core::table::{ExtendedSettings, FeatureState, TableRecord, TableSettings};
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::{Chosen, Context, Creations, Credentials, NewTable, NotStored, SystemState};
+
+/// No greeting waits longer for its changes to be chosen. One that seems older shows that the clock has fallen.
+const GREETING_MICROS_MAX: u64 = 30_000_000;
+
+/// Whether the change removes the own replica, and that has no write which the others lack.
+fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -> bool {
+    let is_drained = matches!(change, ReplicaChange::Detach { region, lost_after_micros: None, .. } if *region == new.regions.region);
+    !old.regions.is_detached()
+        && new.regions.is_detached()
+        && (is_drained && old.regions.is_leaving || new.is_filling())
+}
+
+/// Completes a change. **Rule (region drain).** A table that awaits its deletion goes on rejecting writes.
+fn settle_deletion(
+    before: &FeatureState,
+    change: &ReplicaChange,
+    state: &mut FeatureState,
+    may_delete: bool,
+) {
+    let Some((old, new)) = before.replicas.as_ref().zip(state.replicas.as_mut()) else { return };
+    if new.awaits_deletion() {
+        // Even a greeting clears `is_leaving` of a detached replica.
+        state.clone_from(before);
+    } else if may_delete && leaves_without_loss(old, change, new) {
+        new.safeguards.get_or_insert_default().awaits_deletion = true;
+        new.regions.is_leaving = true;
+    }
+}
+
+impl Credentials {
+    /// Notes that this paired region's addresses for the cluster lead here.
+    pub fn note_contact(&mut self, region: &str) {
+        self.contacts.insert(region.to_owned());
+    }
+
+    /// The paired regions that have not contacted this leader.
+    pub fn silent_regions(&self) -> impl Iterator<Item = &String> {
+        self.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
+    }
+}
+
+impl Creations {
+    /// Begins to create this region's replica of another region's table. It is closed until it is filled.
+    pub fn create_replica(
+        &mut self,
+        context: &mut Context,
+        region: &str,
+        (source, settings): (&TableRecord, TableSettings),
+        greeting: &Greeting,
+        partitions_min: u32,
+        now_micros: u64,
+    ) -> Result<(), NotStored> {
+        context.check_version(ClusterVersion::GLOBAL_TABLES)?;
+        // However slow the clock here is, no write may be older than the other regions' floors.
+        let revision = now_micros.max(settings.feature_state.revision);
+        let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
+            NotStored::Invalid(format!(
+                "{region} {LOST_TABLE} {}; remove the replica, and add it again",
+                source.name
+            ))
+        })?;
+        if context.check_version(ClusterVersion::COMPLETENESS).is_ok() {
+            let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
+            replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
+            replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
+        }
+        let is_extended = context.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
+        let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
+        let settings = TableSettings {
+            declared_capacity,
+            infrequent_access,
+            features,
+            extended: settings
+                .extended
+                .filter(|_| is_extended)
+                .map(|it| ExtendedSettings { recovery_days: None, ..it }),
+            ..TableSettings::default()
+        };
+        let (name, schema) = (source.name.clone(), source.schema.clone());
+        let new = NewTable { name, schema, partitions: 0, created_unix_millis: now_micros / 1000 };
+        let id = self.create_closed(context, new, source, settings, partitions_min)?;
+        replicas.regions.table = id.0;
+        replicas.regions.members.entry(region.to_owned()).and_modify(|it| it.table = Some(id.0));
+        let state = &mut self.queue.back_mut().expect("it was just queued").settings.feature_state;
+        (state.revision, state.replicas) = (revision, Some(replicas));
+        Ok(())
+    }
+}
+
+impl SystemState {
+    /// The settings keep their revision, so that no user's update conflicts with the change.
+    pub fn change_replicas(
+        &mut self,
+        id: TableId,
+        change: &ReplicaChange,
+        now_micros: u64,
+    ) -> Result<(), NotStored> {
+        self.context.check_version(match change {
+            ReplicaChange::Repair(_) | ReplicaChange::ShareDefinition => {
+                ClusterVersion::COMPLETENESS
+            }
+            _ => ClusterVersion::GLOBAL_TABLES,
+        })?;
+        let version = if self.context.topology.is_some() {
+            self.context.version
+        } else {
+            ClusterVersion::NEWEST
+        };
+        let deletes_removed = self.credentials.pairings.deletes_removed;
+        // Before the change, which forgets that the table awaits its deletion.
+        if deletes_removed && *change == (ReplicaChange::Dispose { deletes: true }) {
+            self.archiving.check_deletable(&self.catalog, id).map_err(NotStored::Invalid)?;
+        }
+        let table = self.changeable(id)?;
+        NotStored::check_not_home(&table.record.name)?;
+        if table.settings.derived.is_some() {
+            return Err(NotStored::derived(&table.record.name));
+        }
+        let (before, was_closed) =
+            (table.settings.feature_state.clone(), table.settings.is_closed());
+        if was_closed && matches!(change, ReplicaChange::Add { .. }) {
+            return Err(NotStored::Busy);
+        }
+        table
+            .settings
+            .feature_state
+            .change_replicas(id.0, change, version, now_micros)
+            .map_err(NotStored::Invalid)?;
+        let may_delete = deletes_removed && !table.settings.deletion_protection;
+        let is_awaited = before.replicas.as_ref().is_some_and(Replicas::awaits_deletion);
+        if may_delete && is_awaited && *change == (ReplicaChange::Dispose { deletes: true }) {
+            let name = table.record.name.clone();
+            tracing::info!("deleting table {name}, whose replica was removed");
+            self.archiving.date_deletion(&self.context, &mut self.catalog, id, now_micros / 1000);
+            self.delete(id);
+            return Ok(());
+        }
+        settle_deletion(&before, change, &mut table.settings.feature_state, may_delete);
+        if table.settings.feature_state != before {
+            let then = (was_closed && !table.settings.is_closed()).then_some(Chosen::Opened(id));
+            let record = table.record.clone();
+            self.write_table(&record, then);
+        }
+        Ok(())
+    }
+
+    /// Takes over what is newer in the definition of a greeting's sender, and notes what still differs.
+    pub fn follow_definition(
+        &mut self,
+        id: TableId,
+        (source, sent): (&TableRecord, &TableSettings),
+        greeting: &Greeting,
+        arrived_micros: u64,
+    ) -> Result<(), NotStored> {
+        // The definitions differ until this region has finished its upgrade.
+        let is_too_new = sent.features.indexes.iter().any(|it| it.is_vector())
+            && self.context.check_version(ClusterVersion::VECTORS).is_err();
+        let table = self.changeable(id)?;
+        let (old, mut new) = (&table.settings, table.settings.clone());
+        let replicas = old.feature_state.replicas.as_ref();
+        if !replicas.is_some_and(|it| it.safeguards.is_some() && it.knows(greeting)) {
+            return Ok(());
+        }
+        if !is_too_new {
+            new.adopt_parts(sent, &table.record.schema);
+        }
+        let is_adopted = !new.differing_parts(old).is_empty();
+        if is_adopted {
+            // A user's concurrent update must not write the old definition back.
+            new.revision += 1;
+            new.prune_throughput();
+            new.feature_state.follow(&old.features, &new.features, arrived_micros);
+        }
+        let is_enforced = |record: &TableRecord, settings: &TableSettings| {
+            record.capacity.is_some() && record.capacity == settings.declared_capacity
+        };
+        if new.declared_capacity != old.declared_capacity
+            && (is_enforced(source, sent) || is_enforced(&table.record, old))
+        {
+            table.record.capacity = new.declared_capacity.or(table.record.capacity);
+        }
+        let parts = new.differing_parts(sent);
+        let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;
+        let mut peer = peers.get(&greeting.from).cloned().unwrap_or_default();
+        // A greeting runs again when its changes are chosen, so two could undo each other for ever.
+        let age_micros = peer.compared_micros.checked_sub(arrived_micros);
+        if peer.differing_parts != parts && age_micros.is_none_or(|it| it > GREETING_MICROS_MAX) {
+            (peer.differing_parts, peer.compared_micros) = (parts, arrived_micros);
+            peers.insert(greeting.from.clone(), peer);
+        }
+        if new != *old {
+            table.settings = new;
+            let record = table.record.clone();
+            self.write_table(&record, is_adopted.then_some(Chosen::Capacity(id)));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_replica_rejects_writes_until_its_table_is_kept() {
+        let add = ReplicaChange::Add { own: "a".to_owned(), region: "b".to_owned() };
+        for keep in [ReplicaChange::Dispose { deletes: false }, add.clone()] {
+            let mut state = FeatureState::default();
+            let mut apply = |change: &ReplicaChange| {
+                let before = state.clone();
+                state.change_replicas(1, change, ClusterVersion::NEWEST, 1).unwrap();
+                settle_deletion(&before, change, &mut state, true);
+                (state.replicas.clone().unwrap(), state.revision)
+            };
+            let peer = Replicas::joining(&apply(&add).0.greeting(), "b", 2, 1).unwrap();
+            let greet = ReplicaChange::Merge(Greeting { filled: [2].into(), ..peer.greeting() });
+            apply(&greet);
+            let copy = apply(&ReplicaChange::Drain("a".to_owned())).0.regions.copy;
+            let waiting = apply(&ReplicaChange::Detach {
+                copy,
+                region: "a".to_owned(),
+                lost_after_micros: None,
+            });
+            assert!(waiting.0.awaits_deletion() && waiting.0.regions.is_leaving);
+            assert_eq!(apply(&greet), waiting);
+            let (kept, revision) = apply(&keep);
+            assert!(!kept.awaits_deletion() && !kept.regions.is_leaving && revision > waiting.1);
+        }
+    }
+}

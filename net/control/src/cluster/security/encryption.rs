@@ -1,0 +1,211 @@
+//! Which cluster key is active, and whether all drives are encrypted. Both are stored with the access keys.
+//!
+//! A key becomes active when it is the last in every node's key file, so no node writes what another cannot read.
+//! One node of three or more may be silent instead. If it returns without the key, it serves items but uploads nothing.
+//! Secrets are wrapped as their items are written, and unwrapped as they are loaded. A leader that lacks the key keeps
+//! them wrapped: it can list and remove them, but neither send nor add any. It transfers its leadership if it can.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use forebay_core::ids::ShardId;
+use forebay_core::keyring::{KeyId, Keyring, is_wrapped};
+use forebay_core::liveness::Peer;
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::archive::protocol::{ArchiverReport, EncryptionReport, EncryptionState};
+use crate::cluster::nodes::topology::peer_of;
+use crate::cluster::regions::pairings::Pairings;
+use crate::cluster::security::keys::AccessKeys;
+use crate::cluster::{Archiving, Context, Rejected};
+use crate::rights::Policy;
+
+const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
+                           key file, and restart the node (see `forebay admin encryption`)";
+/// The commands repeat a request after these last words.
+const KEY_NOT_ACTIVE: &str = "no cluster key is active until all nodes run with the same key file (see `forebay admin \
+                              encryption`); try again";
+
+/// How long an activation waits for the only node without a report. A new leader has no reports yet.
+const SILENCE_NANOS: u64 = 10 * Nanos::PER_SECOND;
+
+/// What a node has read at its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeEncryption {
+    /// Its key file.
+    pub keys: Keyring,
+    /// All its data directories are on dm-crypt, or the operator has declared them encrypted.
+    pub drives_encrypted: bool,
+}
+
+impl NodeEncryption {
+    /// The same without the keys themselves.
+    #[must_use]
+    pub fn report(&self) -> EncryptionReport {
+        EncryptionReport { keys: self.keys.ids(), drives_encrypted: self.drives_encrypted }
+    }
+}
+
+/// An item with secrets.
+pub(crate) trait Secrets: Clone {
+    /// Calls `replace` with each owner and its secret, and keeps the secret for None.
+    fn replace_secrets(&mut self, replace: impl FnMut(&str, &str) -> Option<String>);
+}
+
+impl Secrets for AccessKeys {
+    fn replace_secrets(&mut self, mut replace: impl FnMut(&str, &str) -> Option<String>) {
+        for key in &mut self.keys {
+            if let Some(secret) = replace(&key.info.id, key.secret.expose()) {
+                key.secret = secret.as_str().into();
+            }
+        }
+    }
+}
+
+impl Secrets for Pairings {
+    fn replace_secrets(&mut self, mut replace: impl FnMut(&str, &str) -> Option<String>) {
+        for (region, pairing) in &mut self.peers {
+            if let Some(tls) = &mut pairing.tls
+                && let Some(key) = replace(region, &tls.key)
+            {
+                tls.key = key;
+            }
+        }
+    }
+}
+
+/// Which clients and regions may use the cluster, and the keys that wrap their secrets.
+#[derive(Debug, Default)]
+pub struct Credentials {
+    pub(crate) access_keys: AccessKeys,
+    pub(crate) pairings: Pairings,
+    /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
+    pub(in crate::cluster) contacts: BTreeSet<String>,
+    /// The rights of certificates. They may not be chosen yet.
+    pub policy: Arc<Policy>,
+    /// Set it before the items are loaded.
+    pub node: NodeEncryption,
+    /// Why no key could be activated at this revision of the access keys.
+    failure: Option<(u64, String)>,
+    /// Since when all nodes but a silent one have reported this leader's key as their last.
+    one_silent_since: Option<Nanos>,
+}
+
+impl Credentials {
+    pub(crate) fn unwrapped<T: Secrets>(&self, mut item: T) -> T {
+        item.replace_secrets(|owner, secret| self.node.keys.unwrap_secret(owner, secret));
+        item
+    }
+
+    /// The item as it is stored while `key` is active.
+    pub(crate) fn wrapped<T: Secrets>(&self, item: &T, key: Option<KeyId>) -> Result<T, String> {
+        let (mut item, mut lacks_key) = (item.clone(), false);
+        item.replace_secrets(|owner, secret| {
+            let key = key.filter(|_| !is_wrapped(secret))?;
+            let wrapped = self.node.keys.wrap_secret(key, owner, secret);
+            lacks_key |= wrapped.is_err();
+            wrapped.ok()
+        });
+        if lacks_key { Err(KEY_MISSING.to_owned()) } else { Ok(item) }
+    }
+
+    /// Fails if this leader could not unwrap the secrets.
+    pub fn check_unwrapped(&self) -> Result<(), String> {
+        let of_keys = self.access_keys.keys.iter().map(|it| it.secret.expose());
+        let of_regions =
+            self.pairings.peers.values().flat_map(|it| &it.tls).map(|it| it.key.as_str());
+        if of_keys.chain(of_regions).any(is_wrapped) { Err(KEY_MISSING.to_owned()) } else { Ok(()) }
+    }
+
+    /// The shard that should lead instead, because its node has the active key and this one does not.
+    pub fn successor_with_key(&self, context: &Context, report: &ArchiverReport) -> Option<Peer> {
+        let key = self.access_keys.cluster_key?;
+        let place = context.topology.as_ref()?.place_of(&report.node_id)?;
+        (report.encryption.keys.contains(&key) && !self.node.keys.ids().contains(&key))
+            .then(|| peer_of(place, ShardId(0)))
+    }
+
+    /// Fails if a new secret would reach the WAL unwrapped, although a node has a key.
+    pub(crate) fn check_new_secret(
+        &self,
+        context: &Context,
+        archiving: &Archiving,
+    ) -> Result<(), Rejected> {
+        let has_key = !self.node.keys.is_empty()
+            || archiving.reports.values().any(|(_, it)| !it.encryption.keys.is_empty());
+        let is_pending = has_key
+            && self.access_keys.cluster_key.is_none()
+            && context.check_version(ClusterVersion::ENCRYPTION).is_ok();
+        if is_pending { Err(Rejected::temporary(KEY_NOT_ACTIVE)) } else { Ok(()) }
+    }
+
+    /// A file without the active key may be there by mistake. Once that is corrected, nobody could read the objects
+    /// with its key, and the feeds would have dropped their records.
+    fn may_replace_key(&self, archiving: &Archiving) -> bool {
+        let own = self.node.keys.ids();
+        let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));
+        self.check_unwrapped().is_ok()
+            && (has_active || archiving.archive().is_none_or(|it| !it.is_on))
+    }
+
+    pub(crate) fn encryption_state(&self) -> EncryptionState {
+        let AccessKeys { cluster_key, drives_encrypted, revision, .. } = self.access_keys;
+        let failure = self.failure.clone().filter(|(failed, _)| *failed == revision);
+        let problem = self.check_unwrapped().err().or(failure.map(|(_, problem)| problem));
+        EncryptionState { key: cluster_key, drives_encrypted, problem }
+    }
+
+    /// Stores what follows from the nodes' reports. A node without a recent report keeps the drives' state as it is.
+    pub fn settle_encryption(&mut self, context: &mut Context, archiving: &Archiving, now: Nanos) {
+        if context.check_version(ClusterVersion::ENCRYPTION).is_err() {
+            return;
+        }
+        let own = self.node.report();
+        let nodes = context.nodes();
+        let reports = nodes.map(|it| Some(&archiving.recent(&it.node_id, now)?.encryption));
+        let reports: Vec<_> = reports.chain([Some(&own)]).collect();
+        let stored = &self.access_keys;
+        let drives_encrypted =
+            reports.iter().all(|it| it.map_or(stored.drives_encrypted, |it| it.drives_encrypted));
+        let is_same = reports.iter().flatten().all(|it| it.keys.last() == own.keys.last());
+        let silent = reports.iter().filter(|it| it.is_none()).count();
+        let lacks_one = is_same && silent == 1 && context.nodes().count() > 2;
+        self.one_silent_since = lacks_one.then(|| self.one_silent_since.unwrap_or(now));
+        let is_agreed = is_same && silent == 0
+            || self.one_silent_since.is_some_and(|at| now.since(at) >= SILENCE_NANOS);
+        let key =
+            own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
+        let mut result = Ok(());
+        // What has failed fails again until the keys change, and wrapping them all takes milliseconds.
+        let revision = self.access_keys.revision;
+        if let Some(key) = key.filter(|_| self.may_replace_key(archiving))
+            && self.failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
+        {
+            result = self.activate(context, key, now);
+        }
+        // Second, because the item's first write carries the activation's audit record.
+        if drives_encrypted != self.access_keys.drives_encrypted {
+            let next = AccessKeys { drives_encrypted, ..self.access_keys.clone() };
+            result = self.store_keys_item(context, next, now);
+        }
+        if let Err(problem) = result {
+            self.failure = Some((revision, problem));
+        }
+    }
+
+    fn activate(&mut self, context: &mut Context, key: KeyId, now: Nanos) -> Result<(), String> {
+        // The access keys come last, so that the next leader repeats an interrupted activation.
+        if self.pairings.peers.values().any(|it| it.tls.is_some()) {
+            self.store_pairings(context, self.pairings.clone(), Some(key))?;
+        }
+        self.store_keys_item(
+            context,
+            AccessKeys { cluster_key: Some(key), ..self.access_keys.clone() },
+            now,
+        )?;
+        context.bind_own_change("ActivateClusterKey", &key.to_string(), now);
+        tracing::info!("the cluster key {key} is active");
+        Ok(())
+    }
+}

@@ -1,0 +1,21 @@
+//! The [policy](crate::rights) of certificates: one item of the system group.
+
+use std::sync::Arc;
+
+use crate::cluster::items::{RIGHTS_KEY, json_item};
+use crate::cluster::{Context, Credentials};
+use crate::rights::Policy;
+
+/// It leaves space in the item for an audit record.
+const POLICY_BYTES_MAX: usize = 384 * 1024;
+
+impl Credentials {
+    pub fn store_policy(&mut self, context: &mut Context, policy: Policy) -> Result<(), String> {
+        let item = json_item(RIGHTS_KEY, &policy).filter(|it| it.len() <= POLICY_BYTES_MAX);
+        let item =
+            item.ok_or("the rights of all certificates must fit into 384 KB; use fewer patterns")?;
+        context.store(RIGHTS_KEY, item);
+        self.policy = Arc::new(policy);
+        Ok(())
+    }
+}

@@ -1,0 +1,216 @@
+//! A table's capacity limit: stored in its item, and sent to the shards that serve it.
+//!
+//! ```text
+//!   set ─► the table's item: logged, chosen ─► every shard with a member ─► again after 1 s, 2 s, … 32 s
+//!                                                  ▲
+//!   the leader or the members change ──────────────┘ at once
+//! ```
+//!
+//! Shards keep the limit only in memory, and messages can be lost. So once a limit was set, the leader repeats it
+//! for as long as the table exists.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::admission::{BURST_SECONDS, Capacity, partition_weight};
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::item::{Item, ItemRef, ValueRef};
+use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemState};
+
+/// The first and the longest interval between a table's notices.
+const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
+
+/// Weighing more partitions would stall the shard. Each shard then leads so many that their count is as accurate.
+const WEIGHED_PARTITIONS_MAX: usize = 4096;
+
+/// A table's capacity, as the system group's leader sends it to the shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CapacityNotice {
+    /// The table's capacity.
+    pub capacity: Capacity,
+    /// How many partitions it has.
+    pub partitions: u64,
+    /// The sum of their [`partition_weight`]s. Older releases do not send it.
+    pub weight: Option<u64>,
+    /// See [`Throughput::on_demand_max`].
+    pub on_demand_max: [u64; 2],
+    /// See [`Throughput::warm_partitions`].
+    pub warm_partitions: u64,
+    /// What may be left of the burst capacity that the table has begun with. Older releases ignore it.
+    pub initial_burst_seconds: u64,
+}
+
+/// Whether the table's shards need a [`CapacityNotice`].
+pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool {
+    record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
+}
+
+/// A provisioned table of the DynamoDB API begins with its full burst capacity, and so does each of its indexes. That
+/// shrinks with age, because the table's own savings take its place. A limit that an operator has set begins without any.
+fn initial_burst_seconds(catalog: &Catalog, id: TableId, unix_millis: u64) -> Option<u64> {
+    let table = catalog.get(id)?;
+    let base = catalog.get(table.settings.derived.as_ref().map_or(id, |it| TableId(it.table)))?;
+    let is_declared = matches!(base.record.capacity, Some(Capacity::Provisioned { .. }))
+        && base.record.capacity == base.settings.declared_capacity;
+    let age_seconds = unix_millis.saturating_sub(table.record.created_unix_millis) / 1000;
+    (BURST_SECONDS as u64).checked_sub(age_seconds).filter(|_| is_declared)
+}
+
+/// When to send each table's next [`CapacityNotice`].
+#[derive(Debug, Default)]
+pub(crate) struct CapacityNotices {
+    due: BTreeSet<(Nanos, TableId)>,
+    /// When each is due, and the pause after that.
+    tables: BTreeMap<TableId, (Nanos, u64)>,
+}
+
+impl CapacityNotices {
+    /// Restarts the table's notices, because its capacity or its shards have changed.
+    pub(crate) fn begin(&mut self, table: TableId, now: Nanos) {
+        self.set(table, now, AGAIN_NANOS.0);
+    }
+
+    fn set(&mut self, table: TableId, at: Nanos, pause: u64) {
+        if let Some((before, _)) = self.tables.insert(table, (at, pause)) {
+            self.due.remove(&(before, table));
+        }
+        self.due.insert((at, table));
+    }
+
+    pub(crate) fn wake_at(&self) -> Option<Nanos> {
+        self.due.first().map(|(at, _)| *at)
+    }
+
+    fn next(&mut self, now: Nanos) -> Option<TableId> {
+        let due = self.due.first().copied().filter(|(at, _)| *at <= now)?;
+        self.due.remove(&due);
+        Some(due.1)
+    }
+
+    /// Makes a table's notice due at once, because this group may have a new leader or new members.
+    pub(crate) fn repeat_for(&mut self, catalog: &Catalog, group: GroupId) {
+        let table = catalog.table_of(group).and_then(|table| catalog.get(table));
+        if let Some(table) = table.filter(|it| has_notice(&it.record, &it.settings)) {
+            self.begin(table.record.id, Nanos(0));
+        }
+    }
+
+    /// Queues one slice of the notices that are due.
+    pub(crate) fn send_due(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
+        for _ in 0..SLICE {
+            let Some(id) = self.next(now) else { return };
+            let known = catalog.get(id).filter(|t| t.record.status == TableStatus::Active);
+            // A restore is not charged to the table's capacity.
+            let known = known.filter(|_| !catalog.is_closed(id));
+            let Some(table) = known.filter(|it| has_notice(&it.record, &it.settings)) else {
+                self.tables.remove(&id);
+                continue;
+            };
+            let partitions = table.partitions.len() as u64;
+            let weight = (table.partitions.len() <= WEIGHED_PARTITIONS_MAX).then(|| {
+                let all = table.partitions.some(0, usize::MAX);
+                all.map(|record| partition_weight(record.range.hashes(), partitions)).sum()
+            });
+            let capacity = table.record.capacity.unwrap_or_default();
+            let Throughput { on_demand_max, warm_partitions, .. } = table.settings.throughput(None);
+            let initial_burst_seconds =
+                initial_burst_seconds(catalog, id, context.unix_millis(now)).unwrap_or(0);
+            let notice = CapacityNotice {
+                capacity,
+                partitions,
+                weight,
+                on_demand_max,
+                warm_partitions,
+                initial_burst_seconds,
+            };
+            let tell = |to| Order::Capacity { to, table: id, notice };
+            context.orders.extend(table.partitions.holders().map(tell));
+            let (_, pause) = self.tables[&id];
+            self.set(id, now + pause, (2 * pause).min(AGAIN_NANOS.1));
+        }
+    }
+}
+
+impl SystemState {
+    /// Stores a capacity that has passed [`Capacity::check`]. Returns false if the table already has it.
+    pub fn set_capacity(&mut self, id: TableId, capacity: Capacity) -> Result<bool, Rejected> {
+        if self.context.check_version(ClusterVersion::SPLITS).is_err() {
+            return Err(format!(
+                "capacity limits require cluster version {} (active: {}); upgrade every node, then run `forebay \
+                 admin finish-upgrade`",
+                ClusterVersion::SPLITS,
+                self.context.version
+            ).into());
+        }
+        let is_migrating = self.catalog.is_migrating(&self.context);
+        let table = self.catalog.get_mut(id).ok_or("there is no such table")?;
+        if table.record.status != TableStatus::Active || (table.is_inline && is_migrating) {
+            return Err(Rejected::temporary("the table is changing at this moment; try again"));
+        }
+        if table.settings.derived.is_some() {
+            return Err("an index's capacity is declared with the index; use UpdateTable".into());
+        }
+        if table.record.name == forebay_core::transaction::HOME_TABLE {
+            return Err(
+                "this table holds the decisions of transactions, and has no capacity".into()
+            );
+        }
+        if table.record.capacity.unwrap_or_default() == capacity {
+            return Ok(false);
+        }
+        table.record.capacity = Some(capacity);
+        let record = table.record.clone();
+        self.write_table(&record, Some(Chosen::Capacity(id)));
+        Ok(true)
+    }
+}
+
+const CAPACITY: &str = "capacity";
+const PARTITIONS: &str = "partitions";
+const WEIGHT: &str = "weight";
+/// Each is absent if it is 0.
+const THROUGHPUT: [&str; 4] =
+    ["read_units_max", "write_units_max", "warm_partitions", "initial_burst_seconds"];
+
+impl CapacityNotice {
+    pub fn to_bytes(self) -> Vec<u8> {
+        let mut item =
+            Item::new().with(CAPACITY, self.capacity.to_value()).with(PARTITIONS, self.partitions);
+        if let Some(weight) = self.weight {
+            item = item.with(WEIGHT, weight);
+        }
+        let numbers = self
+            .on_demand_max
+            .into_iter()
+            .chain([self.warm_partitions, self.initial_burst_seconds]);
+        for (name, number) in THROUGHPUT.into_iter().zip(numbers).filter(|it| it.1 > 0) {
+            item = item.with(name, number);
+        }
+        item.to_bytes().expect("a small item")
+    }
+
+    /// None if it is of another version.
+    pub fn from_bytes(bytes: &[u8]) -> Option<CapacityNotice> {
+        let item = ItemRef::validate(bytes).ok()?;
+        let number = |name| match item.get(name) {
+            Some(ValueRef::N(number)) => number.to_number().to_u64(),
+            _ => None,
+        };
+        let Some(ValueRef::M(capacity)) = item.get(CAPACITY) else { return None };
+        let (capacity, partitions) = (Capacity::from_map(capacity)?, number(PARTITIONS)?);
+        let [on_demand_max @ .., warm_partitions, initial_burst_seconds] =
+            THROUGHPUT.map(|it| number(it).unwrap_or(0));
+        let weight = number(WEIGHT);
+        Some(CapacityNotice {
+            capacity,
+            partitions,
+            weight,
+            on_demand_max,
+            warm_partitions,
+            initial_burst_seconds,
+        })
+    }
+}

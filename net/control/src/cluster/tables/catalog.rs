@@ -1,0 +1,490 @@
+//! All tables and their partitions, in the memory of the shard that leads the system group.
+//!
+//! No operation scans all tables or all of a table's partitions: each costs at most logarithmic time. A caller that
+//! needs all of them iterates in slices.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use forebay_core::admission::Capacity;
+use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::ConfigurationAt;
+use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
+use forebay_core::table::{
+    Derived, TableDescription, TableRecord, TableSettings, TableStatus, Throughput,
+};
+use forebay_core::transaction::HOME_TABLE;
+
+use crate::cluster::archive::protocol::retired_name;
+use crate::cluster::tables::compat::InlineTables;
+use crate::cluster::{Context, Placement};
+
+/// A partition's record, and which version of it the system group has chosen.
+#[derive(Debug)]
+pub(crate) struct Partition {
+    pub record: PartitionRecord,
+    /// The slot of the stored membership. No leader founds the group again with an earlier one.
+    pub written: Slot,
+    /// The epoch of the stored key range; 0 until the first record is chosen.
+    pub recorded: u64,
+}
+
+/// The partitions of a table in key order.
+#[derive(Debug, Default)]
+pub struct Partitions {
+    #[allow(clippy::vec_box, reason = "one more amid a hundred thousand must cost microseconds")]
+    list: Vec<Box<Partition>>,
+    /// Members on each shard.
+    holders: BTreeMap<Peer, u32>,
+    /// Neighbours that leave a gap, or overlap.
+    breaks: usize,
+}
+
+fn peers(at: &ConfigurationAt) -> impl Iterator<Item = Peer> + '_ {
+    at.configuration.members().iter().map(|member| member.peer)
+}
+
+fn recount(holders: &mut BTreeMap<Peer, u32>, before: &ConfigurationAt, after: &ConfigurationAt) {
+    for peer in peers(after) {
+        *holders.entry(peer).or_default() += 1;
+    }
+    for peer in peers(before) {
+        let members = holders.get_mut(&peer).expect("it was counted");
+        *members -= 1;
+        if *members == 0 {
+            holders.remove(&peer);
+        }
+    }
+}
+
+fn follow(before: &PartitionRecord, after: &PartitionRecord) -> bool {
+    before.range.end() == Some(after.range.first())
+}
+
+impl Partitions {
+    /// Appends a partition. [`Partitions::settle`] sorts those that arrive out of key order.
+    pub fn push(&mut self, record: PartitionRecord) {
+        let last = self.list.last();
+        self.breaks += usize::from(last.is_some_and(|last| !follow(&last.record, &record)));
+        for peer in peers(&record.members) {
+            *self.holders.entry(peer).or_default() += 1;
+        }
+        let (written, recorded) = (record.members.slot, record.epoch);
+        self.list.push(Box::new(Partition { record, written, recorded }));
+    }
+
+    /// Inserts a split's child, whose record is not stored yet, and shortens the partition before it. Returns the
+    /// child's position, or None if another partition begins at its first key.
+    pub fn insert(&mut self, mut record: PartitionRecord) -> Option<usize> {
+        let first = record.range.first().clone();
+        let at = self.list.partition_point(|other| *other.record.range.first() < first);
+        let next = self.list.get(at).map(|next| next.record.range.first());
+        if next == Some(&first) {
+            return None;
+        }
+        record.range = KeyRange::new(first.clone(), next.cloned())?;
+        let before = &mut self.list.get_mut(at.checked_sub(1)?)?.record;
+        before.range = KeyRange::new(before.range.first().clone(), Some(first))?;
+        for peer in peers(&record.members) {
+            *self.holders.entry(peer).or_default() += 1;
+        }
+        self.list.insert(at, Box::new(Partition { record, written: Slot(0), recorded: 0 }));
+        Some(at)
+    }
+
+    /// The place of the partition that begins where `range` does.
+    pub(crate) fn beginning_like(&self, range: &KeyRange) -> Option<usize> {
+        self.list.binary_search_by(|it| it.record.range.first().cmp(range.first())).ok()
+    }
+
+    /// Gives the keys of an older partition with the same first key to `new`. Returns the place and the old record.
+    pub fn replace(&mut self, new: &PartitionRecord) -> Option<(usize, PartitionRecord)> {
+        let at = self.beginning_like(&new.range).filter(|at| self.get(*at).epoch < new.epoch)?;
+        let record = PartitionRecord { range: self.get(at).range.clone(), ..new.clone() };
+        let old = std::mem::replace(
+            &mut *self.list[at],
+            Partition { record, written: Slot(0), recorded: 0 },
+        )
+        .record;
+        recount(&mut self.holders, &old.members, &new.members);
+        Some((at, old))
+    }
+
+    /// Puts them in order if they did not come so, keeps the newer one of two of one group, and says whether
+    /// each key belongs to exactly one.
+    pub fn settle(&mut self) -> bool {
+        if self.breaks > 0 {
+            // Interrupted while a table was taken over or a split written down, or partitions that share a hash.
+            let mut all: BTreeMap<GroupId, PartitionRecord> = BTreeMap::new();
+            for Partition { record, .. } in std::mem::take(self).list.into_iter().map(|of| *of) {
+                let known = all.get(&record.group);
+                if known.is_none_or(|known| record.is_newer_than(known)) {
+                    all.insert(record.group, record);
+                }
+            }
+            let mut all: Vec<PartitionRecord> = all.into_values().collect();
+            all.sort_by(|a, b| a.range.first().cmp(b.range.first()).then(b.epoch.cmp(&a.epoch)));
+            // A recovery writes a new group's record before it deletes the old one's.
+            all.dedup_by(|old, new| {
+                old.range.first() == new.range.first() && old.epoch < new.epoch
+            });
+            for at in 1..all.len() {
+                // The upper part was given to the next one, whose record is written first.
+                let (before, next) = (all[at - 1].range.clone(), all[at].range.first().clone());
+                if before.end().is_none_or(|end| next < *end)
+                    && let Some(left) = KeyRange::new(before.first().clone(), Some(next))
+                {
+                    all[at - 1].range = left;
+                }
+            }
+            all.into_iter().for_each(|record| self.push(record));
+        }
+        let begins = self.list.first().map(|first| first.record.range.first());
+        let last = self.list.last().map(|last| last.record.range.end());
+        self.breaks == 0 && begins == Some(&Separator::START) && last == Some(None)
+    }
+
+    pub fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    pub fn get(&self, index: usize) -> &PartitionRecord {
+        &self.list[index].record
+    }
+
+    pub(crate) fn some(&self, from: usize, count: usize) -> impl Iterator<Item = &PartitionRecord> {
+        self.list.iter().skip(from).take(count).map(|partition| &partition.record)
+    }
+
+    pub(crate) fn members_on(&self, peer: Peer) -> u32 {
+        self.holders.get(&peer).copied().unwrap_or(0)
+    }
+
+    /// The shards that hold a member.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.holders.keys().copied()
+    }
+
+    /// Removes the last partition of a table that is being discarded.
+    pub fn pop(&mut self) -> Option<PartitionRecord> {
+        self.list.pop().map(|partition| partition.record)
+    }
+
+    fn index_of(&self, group: GroupId, hash: u64) -> Option<usize> {
+        let from =
+            self.list.partition_point(|partition| partition.record.range.first().hash() < hash);
+        let found = self.list[from..].iter().position(|partition| partition.record.group == group);
+        found.map(|at| from + at)
+    }
+}
+
+/// A table.
+#[derive(Debug)]
+pub struct Table {
+    pub record: TableRecord,
+    pub settings: TableSettings,
+    pub partitions: Partitions,
+    /// The status in the table's last write. It takes effect when that write is chosen.
+    pub(crate) logged: TableStatus,
+    /// Its item holds the partitions too.
+    pub(crate) is_inline: bool,
+}
+
+impl Table {
+    /// The table's description for clients.
+    pub fn describe(&self) -> TableDescription {
+        self.record.describe(self.partitions.len(), |index| self.partitions.get(index))
+    }
+}
+
+/// Where to look for a group.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    table: TableId,
+    hash: u64,
+}
+
+/// The cluster's tables and partitions.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    tables: BTreeMap<TableId, Table>,
+    names: BTreeMap<String, TableId>,
+    /// Tables that are being restored. A table leaves the set when its opening is chosen.
+    pub closed: BTreeSet<TableId>,
+    /// Deleted tables that have given up their names.
+    pub(crate) retired: BTreeSet<TableId>,
+    /// Includes the groups of tables that are not in `tables` yet, or no longer.
+    groups: BTreeMap<GroupId, Place>,
+    /// Groups whose membership needs to be recorded.
+    pub(in crate::cluster) dirty: BTreeSet<GroupId>,
+    pub(in crate::cluster) inline: InlineTables,
+}
+
+impl Catalog {
+    pub(crate) fn names(&self) -> &BTreeMap<String, TableId> {
+        &self.names
+    }
+
+    /// The number of all groups, including the system group.
+    pub fn group_count(&self) -> usize {
+        self.groups.len() + 1
+    }
+
+    pub fn get(&self, table: TableId) -> Option<&Table> {
+        self.tables.get(&table)
+    }
+
+    /// The next higher id of a table.
+    pub fn after(&self, table: TableId) -> Option<TableId> {
+        self.tables.range((Bound::Excluded(table), Bound::Unbounded)).next().map(|(id, _)| *id)
+    }
+
+    pub fn get_mut(&mut self, table: TableId) -> Option<&mut Table> {
+        self.tables.get_mut(&table)
+    }
+
+    /// The name under which the table is stored and found.
+    pub fn name_of(&self, record: &TableRecord) -> String {
+        if self.retired.contains(&record.id) {
+            retired_name(record.id.0)
+        } else {
+            record.name.clone()
+        }
+    }
+
+    pub fn retire(&mut self, id: TableId) {
+        if let Some(table) = self.remove(id) {
+            self.retired.insert(id);
+            self.insert(table);
+        }
+    }
+
+    pub fn insert(&mut self, table: Table) {
+        if table.settings.is_closed() {
+            self.closed.insert(table.record.id);
+        }
+        self.names.insert(self.name_of(&table.record), table.record.id);
+        self.tables.insert(table.record.id, table);
+    }
+
+    pub fn remove(&mut self, table: TableId) -> Option<Table> {
+        let table = self.tables.remove(&table)?;
+        self.names.remove(&self.name_of(&table.record));
+        self.retired.remove(&table.record.id);
+        self.closed.remove(&table.record.id);
+        Some(table)
+    }
+
+    /// Notes which partition the record's group holds.
+    pub fn know(&mut self, record: &PartitionRecord) {
+        let place = Place { table: record.table, hash: record.range.first().hash() };
+        self.groups.insert(record.group, place);
+    }
+
+    /// Notes that the group no longer holds a partition.
+    pub fn forget(&mut self, group: GroupId) {
+        self.groups.remove(&group);
+    }
+
+    /// The group's table, even if that is not completely created, or already deleted.
+    pub fn table_of(&self, group: GroupId) -> Option<TableId> {
+        self.groups.get(&group).map(|place| place.table)
+    }
+
+    /// The group's table, and which of its partitions it keeps.
+    pub fn find(&self, group: GroupId) -> Option<(&Table, usize)> {
+        let place = self.groups.get(&group)?;
+        let table = self.tables.get(&place.table)?;
+        Some((table, table.partitions.index_of(group, place.hash)?))
+    }
+
+    /// The slot of the group's stored membership.
+    pub(crate) fn written(&self, group: GroupId) -> Option<Slot> {
+        let (table, index) = self.find(group)?;
+        Some(table.partitions.list[index].written)
+    }
+
+    /// The epoch of the group's stored key range; 0 if none is stored.
+    pub fn recorded(&self, group: GroupId) -> u64 {
+        self.find(group).map_or(0, |(table, index)| table.partitions.list[index].recorded)
+    }
+
+    /// Notes that the group's record with this slot and epoch is chosen. Returns whether it is the group's first.
+    pub fn write(&mut self, group: GroupId, slot: Slot, epoch: u64) -> bool {
+        let Some(partition) = self.partition_mut(group) else { return false };
+        partition.written = slot.max(partition.written);
+        let is_first = partition.recorded == 0;
+        partition.recorded = epoch.max(partition.recorded);
+        is_first
+    }
+
+    /// Raises the group's epoch after a split. Returns whether it has changed.
+    pub(crate) fn raise(&mut self, group: GroupId, epoch: u64) -> bool {
+        let Some(partition) = self.partition_mut(group) else { return false };
+        let is_news = epoch > partition.record.epoch;
+        partition.record.epoch = epoch.max(partition.record.epoch);
+        is_news
+    }
+
+    fn partition_mut(&mut self, group: GroupId) -> Option<&mut Partition> {
+        let Place { table, hash } = self.groups.get(&group).copied()?;
+        let partitions = &mut self.tables.get_mut(&table)?.partitions;
+        let index = partitions.index_of(group, hash)?;
+        Some(&mut partitions.list[index])
+    }
+
+    /// Applies the membership that the group's leader has reported. Returns whether it is newer.
+    pub(crate) fn learn(&mut self, group: GroupId, ballot: Ballot, at: &ConfigurationAt) -> bool {
+        let Some(Place { table, hash }) = self.groups.get(&group).copied() else { return false };
+        let Some(table) = self.tables.get_mut(&table) else { return false };
+        let Some(index) = table.partitions.index_of(group, hash) else { return false };
+        let record = &mut table.partitions.list[index].record;
+        let before = record.members;
+        if !record.learn_members(ballot, at) {
+            return false;
+        }
+        recount(&mut table.partitions.holders, &before, at);
+        true
+    }
+
+    /// Frees one slice, because freeing everything would take milliseconds. Returns true while more remains.
+    pub fn shed(&mut self, count: usize) -> bool {
+        for _ in 0..count {
+            self.groups.pop_last();
+            match self.tables.last_entry() {
+                Some(mut last) if last.get().partitions.len() > count => {
+                    (0..count).for_each(|_| _ = last.get_mut().partitions.pop());
+                    return true;
+                }
+                Some(last) => _ = last.remove(),
+                None => {}
+            }
+            self.names.pop_last();
+        }
+        !(self.groups.is_empty() && self.tables.is_empty() && self.names.is_empty())
+    }
+
+    /// The table of this name.
+    pub fn named(&self, name: &str) -> Option<&TableRecord> {
+        self.table(*self.names.get(name)?)
+    }
+
+    /// The table with this number.
+    pub fn table(&self, id: TableId) -> Option<&TableRecord> {
+        self.get(id).map(|table| &table.record)
+    }
+
+    /// The table that the group keeps a partition of.
+    pub fn record_of(&self, group: GroupId) -> Option<&TableRecord> {
+        self.table(self.table_of(group)?)
+    }
+
+    pub fn settings(&self, id: TableId) -> Option<&TableSettings> {
+        self.get(id).map(|table| &table.settings)
+    }
+
+    /// The table's capacity, and how many partitions it has.
+    pub fn capacity(&self, table: TableId) -> Option<(Capacity, usize)> {
+        let table = self.get(table)?;
+        Some((table.record.capacity.unwrap_or_default(), table.partitions.len()))
+    }
+
+    /// A table's description for clients.
+    pub fn describe(&self, context: &Context, table: TableId) -> Option<TableDescription> {
+        let mut description = self.get(table).map(Table::describe)?;
+        // A client fails if none of the nodes that it knows has the number. Larger nodes redirect.
+        let common = context.shard_count().max(1) as u16;
+        description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
+        Some(description)
+    }
+
+    /// The table names after this one, in order.
+    pub fn names_after(&self, name: &str) -> impl Iterator<Item = &String> {
+        let after = (Bound::Excluded(name), Bound::Unbounded);
+        let names = self.names().range::<str, _>(after);
+        names.filter(|(_, id)| !self.is_retired(**id)).map(|(name, _)| name)
+    }
+
+    pub fn is_closed(&self, id: TableId) -> bool {
+        self.closed.contains(&id)
+    }
+
+    pub fn is_restoring(&self, id: TableId) -> bool {
+        self.is_closed(id) && self.settings(id).is_some_and(|it| it.restore.is_some())
+    }
+
+    /// Whether the table is active, and not being restored.
+    pub fn is_usable(&self, id: TableId) -> bool {
+        self.table(id).is_some_and(|it| it.status == TableStatus::Active) && !self.is_restoring(id)
+    }
+
+    pub fn is_retired(&self, id: TableId) -> bool {
+        self.retired.contains(&id)
+    }
+
+    /// Whether the table is in the catalog, and not only as a reminder for absent shards to drop it.
+    pub fn exists(&self, id: TableId) -> bool {
+        self.settings(id).is_some_and(|it| !(it.history.is_drained && self.is_retired(id)))
+    }
+
+    /// The table of any status whose [`retired_name`] this is.
+    pub fn with_retired_name(&self, name: &str) -> Option<&TableRecord> {
+        let id = u64::from_str_radix(name.rsplit('.').next()?, 16).ok()?;
+        self.table(TableId(id)).filter(|_| retired_name(id) == name)
+    }
+
+    pub fn has_lost_quorum(&self, context: &Context, id: TableId) -> bool {
+        let Some(partitions) = self.get(id).map(|it| &it.partitions) else { return false };
+        partitions.holders().any(|peer| context.is_gone(peer))
+            && partitions.some(0, partitions.len()).any(|it| context.is_lost(it))
+    }
+
+    pub(crate) fn register(&mut self, placement: &mut Placement, record: &PartitionRecord) {
+        self.know(record);
+        let peers = record.members.configuration.members().iter().map(|member| member.peer);
+        placement.know(record.group, record.shard(), peers);
+    }
+
+    /// The throughput settings of the index that a derived table holds.
+    pub(crate) fn throughput_of(&self, derived: &Derived) -> Throughput {
+        let index = self.settings(TableId(derived.table)).zip(derived.index.as_ref());
+        index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
+    }
+
+    /// Whether this is [`HOME_TABLE`], deleted in order to be replaced. A cancelled creation has nothing to drain.
+    pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
+        self.get(id).is_some_and(|it| {
+            it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()
+        })
+    }
+
+    /// Notes that a group's record is chosen. After the first one, placement maintains the group's members.
+    pub(crate) fn record_chosen(
+        &mut self,
+        placement: &mut Placement,
+        group: GroupId,
+        slot: Slot,
+        epoch: u64,
+    ) {
+        if !self.write(group, slot, epoch) {
+            return;
+        }
+        if let Some((table, index)) = self.find(group) {
+            let record = table.partitions.get(index);
+            let peers = record.members.configuration.members().iter().map(|member| member.peer);
+            if placement.know(group, record.shard(), peers) {
+                placement.relieve(group);
+            }
+        }
+    }
+
+    pub(crate) fn table_shared_with(&self, region: &str) -> Option<&str> {
+        let mut tables = self.names().values().filter_map(|id| self.get(*id));
+        let shared = tables.find(|table| {
+            let replicas = table.settings.feature_state.replicas.as_ref();
+            replicas.is_some_and(|it| it.regions.peers().any(|(peer, _)| peer == region))
+        });
+        Some(&shared?.record.name)
+    }
+}

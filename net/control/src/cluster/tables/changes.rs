@@ -1,0 +1,660 @@
+//! Creates and deletes tables on the shards that hold their partitions.
+//!
+//! ```text
+//!   create ─► its partitions, some a turn ─► the table, CREATING ─► found ─► … made ─► ACTIVE ─► answer
+//!   delete ─► the table, DELETING ─► drop ─► … no quorum ─► retired ─► answer ─► … all gone ─► no table
+//! ```
+//!
+//! A large table's partitions are created (*founded*) in *parts*, a few at a time. Orders to other nodes can be
+//! lost, so they are repeated until all shards have responded. A table is active when a majority of each group's
+//! initial members exist.
+//!
+//! **Rule (no wait for a minority).** A deleted table is [retired](crate::cluster::archive::retired), which frees its
+//! name, once none of its groups can have a quorum. Its record stays until all holders have confirmed the drop,
+//! because the record makes every later leader repeat the order to a node that was absent.
+//!
+//! A shard that has lost its WAL may have to decline its members. If a group can then have no majority, the creation is
+//! cancelled: the table is deleted, and the client is told to create it again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+
+use forebay_core::ids::{GroupId, Slot, TableId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::Member;
+use forebay_core::planted::{self, Bug};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{TableRecord, TableStatus};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::tables::catalog::{Catalog, Table};
+use crate::cluster::tables::creations::Creation;
+use crate::cluster::{
+    Answer, Chosen, Context, Order, Placement, SLICE, SystemState, Write, node_of,
+};
+
+/// The partitions in one order to a shard, if they have items of their own.
+const PART: usize = 16;
+/// Parts of a table that shards are working on at a time.
+const PARTS_AT_ONCE: usize = 16;
+/// The groups of a deleted table that are checked for a quorum in one turn.
+const CHECKED_AT_ONCE: usize = 256;
+/// An unanswered order is repeated after this long. Once its groups have majorities, the interval doubles.
+const AGAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
+const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
+/// Without a majority, a founder's response counts for so long, because the founder may lose its data meanwhile.
+const RESPONSE_NANOS: u64 = Nanos::PER_SECOND;
+
+/// When to ask again, for which part of which table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
+    at: Nanos,
+    table: TableId,
+    part: GroupId,
+}
+
+/// Neighbouring partitions, known by the first one's group; or a whole table that is dropped.
+#[derive(Debug, Default)]
+struct Part {
+    /// The place of the first one in the table, and how many they are.
+    at: usize,
+    len: usize,
+    /// The shards that have not confirmed the order.
+    waits_for: Vec<Peer>,
+    /// The shards that will never create their members.
+    declined: Vec<Peer>,
+    /// When all founders were last asked.
+    asked_at: Nanos,
+    /// Each group has a majority of its founders. In a deletion, no group has a quorum.
+    enough: bool,
+    pause_nanos: u64,
+    again_at: Nanos,
+}
+
+/// A creation or deletion in progress, or an active table whose groups lack some initial members.
+#[derive(Debug, Default)]
+pub struct Change {
+    /// A client waits for the response.
+    asked: bool,
+    dropping: bool,
+    /// The deletion ends a creation.
+    is_cancelled: bool,
+    /// The first partition for which no order was sent yet. In a deletion, the first that may still have a quorum.
+    next: usize,
+    parts: BTreeMap<GroupId, Part>,
+    /// The number of parts with a group that has no majority yet.
+    lacking: usize,
+    /// The end of the change is being logged, or was.
+    finished: bool,
+    /// Each founder's incarnation when it was first asked. None if an earlier leader may have asked.
+    first_incarnations: Option<BTreeMap<Peer, u64>>,
+}
+
+impl Change {
+    pub(crate) fn founding() -> Change {
+        Change::default()
+    }
+
+    pub(crate) fn dropping() -> Change {
+        Change { dropping: true, ..Change::founding() }
+    }
+}
+
+/// The creations and deletions that wait for shards.
+#[derive(Debug, Default)]
+pub struct Changes {
+    pub by_table: BTreeMap<TableId, Change>,
+    /// Changes with orders to send.
+    pub(crate) asking: VecDeque<TableId>,
+    /// When to repeat which order.
+    due: BTreeSet<Due>,
+    /// Active tables whose groups may still lack some of their initial members.
+    pub(crate) unfounded: VecDeque<TableId>,
+    /// The deleted tables without a quorum that each shard has yet to drop. The shard gets one order for each interval
+    /// and each confirmation, so a long absence costs the same however many tables are deleted meanwhile.
+    undropped: BTreeMap<Peer, BTreeSet<TableId>>,
+    remind_at: Nanos,
+    answers: Vec<Answer>,
+}
+
+impl Changes {
+    pub fn is_busy(&self) -> bool {
+        !self.asking.is_empty() || !self.unfounded.is_empty()
+    }
+
+    pub fn wake_at(&self) -> Option<Nanos> {
+        let reminds = (!self.undropped.is_empty()).then_some(self.remind_at);
+        self.due.first().map(|due| due.at).into_iter().chain(reminds).min()
+    }
+
+    /// Frees one slice. Returns true while more may remain.
+    pub fn shed(&mut self) -> bool {
+        self.undropped.pop_last().is_some()
+            | (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
+    }
+
+    /// Sends a part's order to the shards that have not confirmed it.
+    fn order(&self, context: &mut Context, catalog: &Catalog, id: TableId, first: GroupId) {
+        let (Some(change), Some(table)) = (self.by_table.get(&id), catalog.get(id)) else {
+            return;
+        };
+        let Some(part) = change.parts.get(&first) else { return };
+        if change.dropping {
+            let drop = |to: &Peer| Order::Drop { to: *to, table: id };
+            return context.orders.extend(part.waits_for.iter().map(drop));
+        }
+        let some = table.partitions.some(part.at, part.len);
+        let description = Box::new(table.record.describe_some(some));
+        let found = |to: &Peer| Order::Found { to: *to, part: description.clone() };
+        context.orders.extend(part.waits_for.iter().map(found));
+    }
+
+    /// For an order to found the table's groups that is about to go to a shard whose incarnation is at least `heard`: no
+    /// incarnation before the result got such an order. **Rule (identity).** A shard that has lost its WAL needs this proof.
+    pub fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {
+        let first = self.by_table.get_mut(&id).and_then(|it| it.first_incarnations.as_mut());
+        first.map_or(0, |first| *first.entry(to).or_insert(heard))
+    }
+
+    /// Shifts the parts' positions after a split has inserted a partition, which needs no founders, at `place`.
+    pub(crate) fn make_place(&mut self, id: TableId, place: usize) {
+        let Some(change) = self.by_table.get_mut(&id) else { return };
+        for part in change.parts.values_mut() {
+            if part.at >= place {
+                part.at += 1;
+            } else if part.at + part.len > place {
+                part.len += 1;
+            }
+        }
+        change.next += usize::from(change.next >= place);
+    }
+
+    pub fn take_answers(&mut self) -> Vec<Answer> {
+        std::mem::take(&mut self.answers)
+    }
+
+    pub fn answer(&mut self, context: &Context, catalog: &Catalog, id: TableId) {
+        let Some(change) = self.by_table.get_mut(&id).filter(|change| change.asked) else {
+            return;
+        };
+        change.asked = false;
+        let is_cancelled = change.is_cancelled;
+        if let Some(description) = catalog.describe(context, id) {
+            self.answers.push(Answer { table: id, description, is_cancelled });
+        }
+    }
+
+    /// Has all shards drop their members of a table's groups.
+    pub(crate) fn begin_dropping(
+        &mut self,
+        context: &mut Context,
+        catalog: &Catalog,
+        id: TableId,
+        now: Nanos,
+    ) {
+        let Some(table) = catalog.get(id) else { return };
+        // Where a node is gone, its data went with it.
+        let waits_for = table.partitions.holders().filter(|it| !context.is_gone(*it)).collect();
+        let Some(change) = self.by_table.get_mut(&id).filter(|it| it.dropping) else { return };
+        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
+        let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
+        change.parts.insert(GroupId::SYSTEM, part);
+        self.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
+        self.order(context, catalog, id, GroupId::SYSTEM);
+        self.asking.push_back(id);
+    }
+
+    /// Removes the table's record once no member is left. Returns true, once, when some are left but none of its groups
+    /// has a quorum.
+    fn advance_drop(
+        &mut self,
+        context: &mut Context,
+        catalog: &mut Catalog,
+        placement: &mut Placement,
+        id: TableId,
+    ) -> bool {
+        let (Some(change), Some(table)) = (self.by_table.get_mut(&id), catalog.get(id)) else {
+            return false;
+        };
+        let Some(part) = change.parts.get_mut(&GroupId::SYSTEM) else { return false };
+        let due = Due { at: part.again_at, table: id, part: GroupId::SYSTEM };
+        if part.waits_for.is_empty() {
+            self.due.remove(&due);
+            if !std::mem::replace(&mut change.finished, true) {
+                context.free_name(id, &catalog.name_of(&table.record), Chosen::Deleted(id));
+                // Nothing is written to the item any more.
+                catalog.inline.remove(id);
+            }
+            return false;
+        }
+        if part.enough || planted::has(Bug::DeletionAwaitsAll) {
+            return false;
+        }
+        for record in table.partitions.some(change.next, CHECKED_AT_ONCE) {
+            if may_have_quorum(record, &part.waits_for) {
+                return false;
+            }
+            // Neither healing nor a drain may wait for this group.
+            placement.forget(record.group);
+            change.next += 1;
+        }
+        if change.next < table.partitions.len() {
+            self.asking.push_back(id);
+            return false;
+        }
+        part.enough = true;
+        self.due.remove(&due);
+        if self.undropped.is_empty() {
+            self.remind_at = due.at;
+        }
+        for peer in &part.waits_for {
+            self.undropped.entry(*peer).or_default().insert(id);
+        }
+        true
+    }
+
+    /// Repeats one order to each shard that has yet to drop a table without a quorum. Returns some of the orders that are
+    /// void, because their shards were removed.
+    fn remind_holders(&mut self, context: &mut Context, now: Nanos) -> Vec<(TableId, Peer)> {
+        let mut void = Vec::new();
+        if self.undropped.is_empty() || now < self.remind_at {
+            return void;
+        }
+        self.remind_at = now + AGAIN_NANOS;
+        for (&to, tables) in &self.undropped {
+            match context.is_gone(to) {
+                true => void.extend(tables.iter().take(SLICE).map(|id| (*id, to))),
+                false => {
+                    context.orders.extend(tables.first().map(|&table| Order::Drop { to, table }))
+                }
+            }
+        }
+        void
+    }
+
+    /// Notes that the shard has dropped the table. If that order was a repeated one, sends the shard's next.
+    fn note_dropped(&mut self, context: &mut Context, id: TableId, from: Peer) {
+        let Some(tables) = self.undropped.get_mut(&from) else { return };
+        if !tables.remove(&id) {
+            return;
+        }
+        let next = tables.range((Bound::Excluded(id), Bound::Unbounded)).next();
+        context.orders.extend(next.map(|table| Order::Drop { to: from, table: *table }));
+        if tables.is_empty() {
+            self.undropped.remove(&from);
+        }
+    }
+}
+
+/// Whether the group may choose an entry with only the members on these sorted shards. The record may lack the latest
+/// membership change, after which any two members can be a quorum.
+fn may_have_quorum(record: &PartitionRecord, shards: &[Peer]) -> bool {
+    let configuration = &record.members.configuration;
+    let remains = |member: &Member| shards.binary_search(&member.peer).is_ok();
+    let mut nodes =
+        configuration.members().iter().filter(|it| remains(it)).map(|it| node_of(it.peer));
+    let first = nodes.next();
+    nodes.any(|node| Some(node) != first) || configuration.quorum_value(remains)
+}
+
+/// The shards that the group begins on.
+fn founders(record: &PartitionRecord) -> impl Iterator<Item = Peer> + '_ {
+    let begins = record.members.slot == Slot(0);
+    let members = record.members.configuration.members().iter().filter(move |_| begins);
+    members.map(|member| member.peer)
+}
+
+/// The shards that found any of `len` partitions.
+fn all_founders(table: &Table, at: usize, len: usize) -> Vec<Peer> {
+    let mut peers: Vec<Peer> = table.partitions.some(at, len).flat_map(founders).collect();
+    peers.sort_unstable();
+    peers.dedup();
+    peers
+}
+
+/// Whether each group has a majority of founders that have not declined, and that `counts` selects.
+fn has_majorities(table: &Table, part: &Part, counts: impl Fn(&Peer) -> bool) -> bool {
+    table.partitions.some(part.at, part.len).all(|partition| {
+        let made = founders(partition)
+            .filter(|peer| counts(peer) && !part.declined.contains(peer))
+            .count();
+        let all = founders(partition).count();
+        made * 2 > all || all == 0
+    })
+}
+
+impl SystemState {
+    /// Places one slice of a new table's partitions. After the last one, adds the table to the catalog.
+    pub(crate) fn create_some(&mut self) {
+        let Some(mut creation) = self.creations.queue.pop_front() else { return };
+        for _ in 0..SLICE.min(creation.count - creation.partitions.len()) {
+            let record = creation.new_partition(&mut self.context, &mut self.placement);
+            self.catalog.register(&mut self.placement, &record);
+            if !creation.is_inline {
+                self.context.write_partition(&record, None);
+            }
+            creation.partitions.push(record);
+        }
+        if creation.partitions.len() < creation.count {
+            return self.creations.queue.push_front(creation);
+        }
+        let Creation { record, settings, mut partitions, is_inline, .. } = creation;
+        assert!(partitions.settle(), "even ranges cover all hashes");
+        let id = record.id;
+        let logged = record.status;
+        let table = Table { record: record.clone(), settings, partitions, logged, is_inline };
+        self.catalog.insert(table);
+        if is_inline {
+            self.catalog.inline.insert(id);
+        }
+        let first_incarnations = Some(BTreeMap::new());
+        self.changes
+            .by_table
+            .insert(id, Change { asked: true, first_incarnations, ..Change::founding() });
+        self.write_table(&record, Some(Chosen::Creating(id)));
+    }
+
+    /// Begins to delete a table, which is active.
+    pub fn delete(&mut self, id: TableId) {
+        let Some(table) = self.catalog.get_mut(id) else { return };
+        table.record.status = TableStatus::Deleting;
+        // Its settings may stem from a deleted table's.
+        table.settings.history.is_drained = false;
+        let record = table.record.clone();
+        self.changes.by_table.insert(id, Change { asked: true, ..Change::dropping() });
+        self.write_table(&record, Some(Chosen::Deleting(id)));
+    }
+
+    /// Handles a write that a full disk has rejected. If it begins a creation, cancels that and returns the table,
+    /// so that the shard can fail its request. Any other write is queued again.
+    pub fn no_room(&mut self, write: Write) -> Option<TableId> {
+        let id = write.table;
+        match write.then {
+            Some(Chosen::Creating(_)) => {
+                self.changes.by_table.remove(&id);
+                self.catalog.inline.remove(id);
+                self.remove_table(id);
+            }
+            None if write.item.is_some() && self.creations.begins(&self.context, id) => {
+                let is_it = |creation: &Creation| creation.record.id == id;
+                if let Some(at) = self.creations.queue.iter().position(is_it)
+                    && let Some(creation) = self.creations.queue.remove(at)
+                {
+                    self.leftovers.add(&self.context, creation.partitions, creation.is_inline);
+                }
+                self.remove_table(id);
+                self.changes.by_table.remove(&id);
+            }
+            _ => {
+                self.context.write_later(write);
+                return None;
+            }
+        }
+        self.context.writes.retain(|write| write.table != id);
+        Some(id)
+    }
+
+    fn remove_table(&mut self, id: TableId) {
+        if let Some(table) = self.catalog.remove(id) {
+            self.deriving.forget(id, &table.settings);
+            self.archiving.note_table(id, false);
+            self.leftovers.add(&self.context, table.partitions, table.is_inline);
+        }
+    }
+
+    /// Continues the change whose [`Write`] is now chosen.
+    pub fn chosen(&mut self, chosen: Chosen, now: Nanos) {
+        match chosen {
+            Chosen::Creating(id) => self.changes.asking.push_back(id),
+            Chosen::Active(id) => {
+                if let Some(table) = self.catalog.get_mut(id) {
+                    table.record.status = TableStatus::Active;
+                    self.deriving.note(id, &table.settings);
+                    if crate::cluster::tables::capacity::has_notice(&table.record, &table.settings)
+                    {
+                        self.notices.begin(id, now);
+                    }
+                }
+                self.changes.answer(&self.context, &self.catalog, id);
+                self.end_founding(id);
+            }
+            Chosen::Deleting(id) => self.drop_after_flush(id, now),
+            Chosen::Retired(id) => {
+                self.changes.answer(&self.context, &self.catalog, id);
+                if self.catalog.is_replaced_home(id) {
+                    self.creations.recreate_home(&mut self.context, &self.catalog, now);
+                }
+            }
+            Chosen::Deleted(id) => {
+                let is_replaced = self.catalog.is_replaced_home(id);
+                self.changes.answer(&self.context, &self.catalog, id);
+                self.changes.by_table.remove(&id);
+                self.catalog.inline.remove(id);
+                self.remove_table(id);
+                if is_replaced {
+                    self.creations.recreate_home(&mut self.context, &self.catalog, now);
+                }
+            }
+            Chosen::Opened(id) => {
+                self.catalog.open_members(&mut self.context, id);
+                self.catalog.closed.remove(&id);
+                if let Some(table) = self.catalog.get(id) {
+                    self.deriving.note(id, &table.settings);
+                }
+                self.notices.begin(id, now);
+            }
+            Chosen::Members(group, slot, epoch) => {
+                self.catalog.record_chosen(&mut self.placement, group, slot, epoch)
+            }
+            Chosen::MembersOf(table) => self.catalog.inline_written(table),
+            Chosen::Capacity(table) => self.notices.begin(table, now),
+        }
+    }
+
+    /// Asks shards to found some parts, and once more those that have not answered.
+    pub(crate) fn ask_some(&mut self, now: Nanos) {
+        for _ in 0..SLICE {
+            let Some(due) = self.changes.due.first().copied().filter(|due| due.at <= now) else {
+                break;
+            };
+            self.changes.due.pop_first();
+            self.ask_again(due, now);
+        }
+        for (id, peer) in self.changes.remind_holders(&mut self.context, now) {
+            self.answered(id, None, peer, true);
+        }
+        while self.changes.asking.len() < PARTS_AT_ONCE
+            && let Some(id) = self.changes.unfounded.pop_front()
+        {
+            let lacks =
+                |table: &Table| table.record.status == TableStatus::Active && !table.record.founded;
+            if self.catalog.get(id).is_some_and(lacks) && !self.changes.by_table.contains_key(&id) {
+                self.changes.by_table.insert(id, Change { finished: true, ..Change::founding() });
+                self.changes.asking.push_back(id);
+            }
+        }
+        if let Some(id) = self.changes.asking.pop_front() {
+            self.ask_next(id, now);
+        }
+    }
+
+    /// Asks for the next part of a new table, or checks the next groups of a deleted one.
+    fn ask_next(&mut self, id: TableId, now: Nanos) {
+        let Some(change) = self.changes.by_table.get_mut(&id) else { return };
+        if change.dropping {
+            return self.look_at(id, GroupId::SYSTEM);
+        }
+        let Some(table) = self.catalog.get(id) else { return };
+        let open = if change.finished { change.parts.len() } else { change.lacking };
+        let (at, count) = (change.next, table.partitions.len());
+        if at == count || open >= PARTS_AT_ONCE {
+            return;
+        }
+        let len = if table.is_inline && at == 0 { count } else { PART.min(count - at) };
+        let waits_for = all_founders(table, at, len);
+        let first = table.partitions.get(at).group;
+        let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
+        let part =
+            Part { at, len, waits_for, asked_at: now, pause_nanos, again_at, ..Part::default() };
+        change.next = at + len;
+        change.lacking += 1;
+        change.parts.insert(first, part);
+        self.changes.due.insert(Due { at: again_at, table: id, part: first });
+        self.changes.order(&mut self.context, &self.catalog, id, first);
+        self.changes.asking.push_back(id);
+        self.look_at(id, first);
+    }
+
+    fn ask_again(&mut self, due: Due, now: Nanos) {
+        let Due { at, table, part: first } = due;
+        let Some(change) = self.changes.by_table.get_mut(&table) else { return };
+        let Some(part) = change.parts.get_mut(&first).filter(|part| part.again_at == at) else {
+            return;
+        };
+        part.waits_for.retain(|peer| !(change.dropping && self.context.is_gone(*peer)));
+        let is_creating = !(change.dropping || change.finished || part.enough);
+        if is_creating
+            && now.since(part.asked_at) >= RESPONSE_NANOS
+            && let Some(table) = self.catalog.get(table)
+        {
+            (part.waits_for, part.asked_at) = (all_founders(table, part.at, part.len), now);
+        }
+        part.again_at = now + part.pause_nanos;
+        if part.enough {
+            part.pause_nanos = (2 * part.pause_nanos).min(AGAIN_NANOS_MAX);
+        }
+        self.changes.due.insert(Due { at: part.again_at, ..due });
+        self.changes.order(&mut self.context, &self.catalog, table, first);
+        self.look_at(table, first);
+    }
+
+    /// Handles a shard's confirmation of an order. Without `part`, the order was for the entire table.
+    pub fn answered(&mut self, id: TableId, part: Option<GroupId>, from: Peer, dropped: bool) {
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|c| c.dropping == dropped)
+        else {
+            return;
+        };
+        let first = part.or_else(|| change.parts.keys().next().copied());
+        let Some(first) = first else { return };
+        let Some(part) = change.parts.get_mut(&first) else { return };
+        part.waits_for.retain(|peer| *peer != from);
+        self.changes.note_dropped(&mut self.context, id, from);
+        self.look_at(id, first);
+    }
+
+    /// A shard will never create its members of the part.
+    pub fn declined(&mut self, id: TableId, part: Option<GroupId>, from: Peer) {
+        // In an active table, the other founders replace those members.
+        if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
+            && let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| !it.finished)
+            && let Some(first) = part.or_else(|| change.parts.keys().next().copied())
+            && let Some(part) =
+                change.parts.get_mut(&first).filter(|it| !it.declined.contains(&from))
+        {
+            part.declined.push(from);
+        }
+        self.answered(id, part, from, false);
+    }
+
+    /// Deletes a table that is being created, if a group of the part can never have a quorum.
+    fn cancel_if_hopeless(&mut self, id: TableId, first: GroupId) -> Option<()> {
+        self.context.check_version(ClusterVersion::COMPLETENESS).ok()?;
+        let change = self.changes.by_table.get(&id).filter(|it| !it.dropping && !it.finished)?;
+        if has_majorities(self.catalog.get(id)?, change.parts.get(&first)?, |it| {
+            !self.context.is_gone(*it)
+        }) {
+            return None;
+        }
+        let table = self.catalog.get_mut(id)?;
+        let name = &table.record.name;
+        tracing::warn!(
+            "cancelling the creation of table {name}: too many of its nodes have lost data"
+        );
+        // The deletion must not wait for the archive, which cannot read such a group.
+        table.settings.archive_disabled = true;
+        self.delete(id);
+        self.changes.by_table.get_mut(&id)?.is_cancelled = true;
+        Some(())
+    }
+
+    /// Advances a table's creation or deletion after one of its parts has changed.
+    fn look_at(&mut self, id: TableId, first: GroupId) {
+        if self.cancel_if_hopeless(id, first).is_some() {
+            return;
+        }
+        let (Some(change), Some(table)) =
+            (self.changes.by_table.get_mut(&id), self.catalog.get(id))
+        else {
+            return;
+        };
+        let Some(part) = change.parts.get_mut(&first) else { return };
+        if change.dropping {
+            let SystemState { changes, context, catalog, placement, .. } = self;
+            if !changes.advance_drop(context, catalog, placement, id) || catalog.is_retired(id) {
+                return;
+            }
+            if context.check_version(ClusterVersion::COMPLETENESS).is_err() {
+                // Older releases cannot load a retired table, so it keeps its name.
+                return changes.answer(context, catalog, id);
+            }
+            // The next leader must not wait for the archive, even if that is started meanwhile.
+            catalog.get_mut(id).expect("just found").settings.history.is_drained = true;
+            return self.retire(id);
+        }
+        if !part.enough && has_majorities(table, part, |peer| !part.waits_for.contains(peer)) {
+            part.enough = true;
+            change.lacking -= 1;
+        }
+        if part.waits_for.is_empty() {
+            self.changes.due.remove(&Due { at: part.again_at, table: id, part: first });
+            change.parts.remove(&first);
+        }
+        let count = table.partitions.len();
+        if change.next < count && !self.changes.asking.contains(&id) {
+            self.changes.asking.push_back(id);
+        }
+        if change.next == count && change.lacking == 0 && !change.finished {
+            change.finished = true;
+            let founded = change.parts.is_empty();
+            let active =
+                TableRecord { status: TableStatus::Active, founded, ..table.record.clone() };
+            // In memory it is active when that is chosen.
+            self.catalog.get_mut(id).expect("just found").record.founded = founded;
+            return self.write_table(&active, Some(Chosen::Active(id)));
+        }
+        self.end_founding(id);
+    }
+
+    /// Ends an active table's change once no initial member of its groups is awaited.
+    fn end_founding(&mut self, id: TableId) {
+        let Some(table) = self.catalog.get_mut(id) else { return };
+        let Some(change) = self.changes.by_table.get(&id) else { return };
+        let is_asked = change.next == table.partitions.len() && change.parts.is_empty();
+        if change.dropping || !is_asked || table.record.status != TableStatus::Active {
+            return;
+        }
+        let is_news = !std::mem::replace(&mut table.record.founded, true) && !table.is_inline;
+        let record = table.record.clone();
+        self.changes.by_table.remove(&id);
+        if is_news {
+            self.write_table(&record, None);
+        }
+    }
+
+    /// Stops waiting for the founders of a group whose membership has changed, because they will never be created.
+    pub(crate) fn founders_replaced(&mut self, group: GroupId) {
+        let Some((table, index)) = self.catalog.find(group) else { return };
+        let id = table.record.id;
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| !change.dropping)
+        else {
+            return;
+        };
+        let has_it = |part: &Part| (part.at..part.at + part.len).contains(&index);
+        let found = change.parts.iter_mut().find(|(_, part)| has_it(part));
+        let Some((first, part)) = found.map(|(first, part)| (*first, part)) else { return };
+        let some = || table.partitions.some(part.at, part.len).flat_map(founders);
+        part.waits_for.retain(|peer| some().any(|it| it == *peer));
+        self.look_at(id, first);
+    }
+}

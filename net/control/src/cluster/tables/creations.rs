@@ -1,0 +1,188 @@
+//! New tables that are not in the catalog yet, because their partitions are still being placed, one slice per turn.
+
+use std::collections::VecDeque;
+
+use forebay_core::admission::Capacity;
+use forebay_core::ids::{Ballot, GroupId, TableId};
+use forebay_core::paxos::MemberId;
+use forebay_core::planted::{self, Bug};
+use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_core::space::Claim;
+use forebay_core::table::{
+    FeatureState, Features, Founder, KeySchema, TableRecord, TableSettings, TableStatus,
+    even_range, founded_by, partitions_a_range,
+};
+
+use crate::cluster::tables::catalog::Partitions;
+use crate::cluster::{Catalog, Chosen, Context, NotStored, Placement, Write};
+
+/// The parameters of a request to create a table.
+#[derive(Debug)]
+pub struct NewTable {
+    pub name: String,
+    pub schema: KeySchema,
+    /// 0: one for each shard of a node.
+    pub partitions: u32,
+    pub created_unix_millis: u64,
+}
+
+/// A new table, with the partitions that are placed so far.
+#[derive(Debug)]
+pub(crate) struct Creation {
+    pub record: TableRecord,
+    pub settings: TableSettings,
+    pub(super) count: usize,
+    pub(super) partitions: Partitions,
+    pub(super) is_inline: bool,
+}
+
+impl Creation {
+    /// Chooses the key range and the founders of the next partition.
+    pub(super) fn new_partition(
+        &self,
+        context: &mut Context,
+        placement: &mut Placement,
+    ) -> PartitionRecord {
+        let index = self.partitions.len();
+        let group = GroupId(context.random() | 1);
+        let (first, last) = even_range(index as u64, self.count as u64);
+        // Neighbours that are described as one range begin on the same shards.
+        let place = index / partitions_a_range(self.count);
+        let mut members = if index.is_multiple_of(partitions_a_range(self.count)) {
+            placement.founders_beside(place, |peer| self.partitions.members_on(peer))
+        } else {
+            let before = self.partitions.get(index - 1).members.configuration.members();
+            before.iter().map(|member| (member.peer, member.az)).collect()
+        };
+        let shard = members.first().map(|(peer, _)| peer.shard()).unwrap_or_default();
+        if context.topology.is_none() {
+            // A standalone shard names its member itself.
+            members.clear();
+        }
+        let founder = |(peer, az)| Founder { id: MemberId(context.random() | 1), peer, az };
+        let founders: Vec<Founder> = members.into_iter().map(founder).collect();
+        PartitionRecord {
+            table: self.record.id,
+            range: KeyRange::of_hashes(first, last),
+            epoch: 1,
+            group,
+            ballot: Ballot(0),
+            members: founded_by(&founders, shard).expect("members are placed by the same rules"),
+            addresses: Vec::new(),
+        }
+    }
+}
+
+/// The creations, in the order of their requests.
+#[derive(Debug, Default)]
+pub struct Creations {
+    pub(in crate::cluster) queue: VecDeque<Creation>,
+    /// Of new tables. None gives each a random one.
+    pub hash_seed: Option<[u8; 16]>,
+}
+
+impl Creations {
+    /// Queues a table's creation. The caller has checked that the name is free.
+    pub fn create(&mut self, context: &mut Context, new: NewTable) -> TableId {
+        let id = TableId(context.random() | 1);
+        context.audit.bind_creation(id, &new.name);
+        let mut hash_seed = [0; 16];
+        hash_seed[..8].copy_from_slice(&context.random().to_le_bytes());
+        hash_seed[8..].copy_from_slice(&context.random().to_le_bytes());
+        let record = TableRecord {
+            id,
+            name: new.name,
+            schema: new.schema,
+            hash_seed: self.hash_seed.unwrap_or(hash_seed),
+            status: TableStatus::Creating,
+            created_unix_millis: new.created_unix_millis,
+            founded: false,
+            capacity: None,
+        };
+        let count = match new.partitions {
+            0 => context.shard_count(),
+            count => count as usize,
+        };
+        let (partitions, is_inline) = (Partitions::default(), !context.writes_partitions());
+        let settings = TableSettings::default();
+        self.queue.push_back(Creation { record, settings, count, partitions, is_inline });
+        id
+    }
+
+    /// Begins to create a table with these settings, an enforced capacity, and at least the partitions for that.
+    pub fn create_with_settings(
+        &mut self,
+        context: &mut Context,
+        mut new: NewTable,
+        settings: TableSettings,
+        enforced: Option<Capacity>,
+        partitions_min: u32,
+    ) -> Result<TableId, NotStored> {
+        context.check_stores(&settings)?;
+        settings.features.validate(&new.schema).map_err(NotStored::Invalid)?;
+        let mut feature_state = FeatureState::default();
+        // A restored table's features begin when it opens.
+        if !settings.is_restoring() {
+            let now_micros = new.created_unix_millis * 1000;
+            feature_state.follow(&Features::default(), &settings.features, now_micros);
+        }
+        let mut settings = TableSettings { feature_state, derived: None, ..settings };
+        settings.prune_throughput();
+        if new.partitions == 0 {
+            new.partitions = context.shard_count() as u32;
+        }
+        new.partitions = new.partitions.max(partitions_min).max(context.warm_partitions(&settings));
+        let id = self.create(context, new);
+        let creation = self.queue.back_mut().expect("it was just queued");
+        (creation.settings, creation.record.capacity) = (settings, enforced);
+        Ok(id)
+    }
+
+    /// Begins to create a closed table with the hash seed and capacity of `source`.
+    pub fn create_closed(
+        &mut self,
+        context: &mut Context,
+        new: NewTable,
+        source: &TableRecord,
+        settings: TableSettings,
+        partitions_min: u32,
+    ) -> Result<TableId, NotStored> {
+        let id =
+            self.create_with_settings(context, new, settings, source.capacity, partitions_min)?;
+        self.queue.back_mut().expect("it was just queued").record.hash_seed = source.hash_seed;
+        Ok(id)
+    }
+
+    /// Whether a table of this name is about to exist.
+    pub fn is_creating(&self, name: &str) -> bool {
+        self.queue.iter().any(|creation| creation.record.name == name)
+    }
+
+    /// Whether the group is of a table that is being deleted.
+    pub(crate) fn is_going(&self, catalog: &Catalog, group: GroupId) -> bool {
+        let Some(id) = catalog.table_of(group) else { return false };
+        match catalog.get(id) {
+            Some(table) => table.record.status == TableStatus::Deleting,
+            None => self.queue.iter().all(|creation| creation.record.id != id),
+        }
+    }
+
+    /// Whether the table's first item has yet to be proposed.
+    pub fn begins(&self, context: &Context, id: TableId) -> bool {
+        let begins = |write: &Write| write.table == id && write.then == Some(Chosen::Creating(id));
+        self.queue.iter().any(|creation| creation.record.id == id)
+            || context.writes.iter().any(begins)
+    }
+
+    /// **Rule (free space).** A full disk rejects only new tables. Writes are logged in order, so any other that waited
+    /// would block the deletion behind it.
+    pub fn claim_of(&self, context: &Context, write: &Write) -> Claim {
+        let creates = matches!(write.then, Some(Chosen::Creating(_)))
+            || write.then.is_none() && self.begins(context, write.table);
+        if creates || planted::has(Bug::RejectCatalogWhenFull) {
+            Claim::Growth
+        } else {
+            Claim::Release
+        }
+    }
+}

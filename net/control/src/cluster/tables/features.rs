@@ -1,0 +1,298 @@
+//! Keeps each table's [derived tables](forebay_core::derived) in line with its features.
+//!
+//! ```text
+//!   a base or derived table changes ─► reconcile the base ─► create, update or delete derived tables
+//!                                          ▲            │
+//!                                          └── 100 ms ──┘ while one of them is still changing
+//! ```
+//!
+//! Reconciling depends only on the catalog, so a new leader continues by reconciling every base table once. Its writes
+//! follow those that they stem from in the log, and so are never chosen without them.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use forebay_core::admission::Capacity;
+use forebay_core::derived;
+use forebay_core::ids::TableId;
+use forebay_core::table::{
+    Derived, FeatureState, IndexState, Progress, TableRecord, TableSettings, TableStatus,
+};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::change_order::ChangeOrder;
+use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
+
+const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
+/// A derived table begins with its base table's number of partitions, up to this. It splits as it grows.
+const PARTITIONS_MAX: usize = 64;
+
+/// The pending work on derived tables.
+#[derive(Debug, Default)]
+pub struct Deriving {
+    /// Derived tables, and tables that have or had features.
+    listed: BTreeSet<TableId>,
+    /// Each derived table, after its base table.
+    by_base: BTreeSet<(TableId, TableId)>,
+    /// Base tables to reconcile now, and at `retry_at`.
+    due: BTreeSet<TableId>,
+    waiting: BTreeSet<TableId>,
+    retry_at: Option<Nanos>,
+    /// Odd, so that it is never 0.
+    generation: u64,
+    journal: ChangeOrder<TableId>,
+}
+
+impl Deriving {
+    pub fn new(random_seed: u64) -> Deriving {
+        Deriving {
+            generation: random_seed | 1,
+            journal: ChangeOrder::new(random_seed),
+            ..Deriving::default()
+        }
+    }
+
+    pub fn is_busy(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub fn wake_at(&self) -> Option<Nanos> {
+        self.retry_at
+    }
+
+    /// Notes that a table was loaded or has changed.
+    pub fn note(&mut self, id: TableId, settings: &TableSettings) {
+        let base = match &settings.derived {
+            Some(derived) => {
+                self.by_base.insert((TableId(derived.table), id));
+                TableId(derived.table)
+            }
+            None if settings.feature_state.revision > 0 => id,
+            None => return,
+        };
+        self.listed.insert(id);
+        self.journal.note(id);
+        // A full disk cancels a derived table's creation. Beginning it again at once would flood the log.
+        if base == id || !self.waiting.contains(&base) {
+            self.due.insert(base);
+        }
+        self.generation = self.generation.wrapping_add(2);
+    }
+
+    /// Notes that a table is gone.
+    pub fn forget(&mut self, id: TableId, settings: &TableSettings) {
+        self.note(id, settings);
+        if self.listed.remove(&id) {
+            self.journal.remove(id);
+        }
+        if let Some(derived) = &settings.derived {
+            self.by_base.remove(&(TableId(derived.table), id));
+        }
+    }
+
+    /// Changes whenever [`Deriving::listed_after`] would give other tables or other definitions.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// The number of derived tables, and of tables that have or had features.
+    pub fn listed_count(&self) -> usize {
+        self.listed.len()
+    }
+
+    /// The tables of [`Deriving::listed_count`] that are active and not being restored, by ascending id.
+    pub fn listed_after(&self, catalog: &Catalog, id: TableId) -> impl Iterator<Item = TableId> {
+        let listed = self.listed.range((Bound::Excluded(id), Bound::Unbounded)).copied();
+        listed.filter(|id| catalog.is_usable(*id))
+    }
+
+    /// The changes of derived tables, and of tables that have or had features.
+    pub fn journal(&self) -> &ChangeOrder<TableId> {
+        &self.journal
+    }
+}
+
+/// The capacity that is enforced on a derived table. Only a global index has its own.
+fn capacity_of(base: &TableRecord, derived: &Derived) -> Option<Capacity> {
+    let enforced = base.capacity.filter(|capacity| *capacity != Capacity::Unmetered)?;
+    let index = derived.index.as_ref().filter(|index| !index.is_local)?;
+    index.declared_capacity.or(Some(enforced).filter(|it| *it == Capacity::OnDemand))
+}
+
+impl Creations {
+    fn create_derived(
+        &mut self,
+        context: &mut Context,
+        catalog: &Catalog,
+        name: String,
+        capacity: Option<Capacity>,
+        derived: Derived,
+    ) {
+        let base = catalog.get(TableId(derived.table)).expect("it needs the derived table");
+        let hash_seed = base.record.hash_seed;
+        let mut settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
+        settings.set_throughput(None, catalog.throughput_of(&derived));
+        let partitions = base.partitions.len().min(PARTITIONS_MAX) as u32;
+        self.create(
+            context,
+            NewTable {
+                name,
+                schema: derived::schema(),
+                partitions: partitions.max(context.warm_partitions(&settings)),
+                created_unix_millis: base.settings.feature_state.revision / 1000,
+            },
+        );
+        let creation = self.queue.back_mut().expect("it was just queued");
+        (creation.record.hash_seed, creation.record.capacity) = (hash_seed, capacity);
+        creation.settings = TableSettings { derived: Some(derived), ..settings };
+    }
+}
+
+impl SystemState {
+    /// Stores the coordinator's report. The settings keep their revision, so that no user's update conflicts with it.
+    pub fn report_progress(&mut self, id: TableId, progress: &Progress) -> Result<(), NotStored> {
+        let table = self.changeable(id)?;
+        let mut state = table.settings.feature_state.clone();
+        state.report(progress);
+        if table.settings.feature_state.has_stream_table && !state.has_stream_table {
+            let name = &table.record.name;
+            tracing::warn!("a disk is full: deleting the disabled streams of table {name} early");
+        }
+        self.store_feature_state(id, state)
+    }
+
+    /// Begins to delete a derived table, if it holds only disabled streams. The next stream gets a new one.
+    pub fn delete_derived(&mut self, id: TableId) -> Result<(), NotStored> {
+        let table = self.changeable(id)?;
+        let streams = table.settings.derived.as_ref().filter(|it| it.index.is_none());
+        let base = TableId(streams.ok_or_else(|| NotStored::derived(&table.record.name))?.table);
+        self.context.check_version(ClusterVersion::COMPLETENESS)?;
+        let table = self.changeable(base)?;
+        let mut state = table.settings.feature_state.clone();
+        if !state.discard_streams() {
+            let name = &table.record.name;
+            return Err(NotStored::Invalid(format!(
+                "the name is reserved for the stream of table {name}; disable that stream first"
+            )));
+        }
+        self.store_feature_state(base, state)
+    }
+
+    /// Asks for a new backfill of one index or of all, unless one that was asked for since `asked_micros` is under way.
+    pub fn rebuild(
+        &mut self,
+        id: TableId,
+        only: Option<&str>,
+        asked_micros: u64,
+    ) -> Result<(), NotStored> {
+        let mut state = self.changeable(id)?.settings.feature_state.clone();
+        let meant = state.indexes.iter().filter(|(name, _)| only.is_none_or(|it| it == *name));
+        let meant: Vec<&IndexState> = meant.map(|(_, index)| index).collect();
+        if meant.is_empty() {
+            let which = only.map_or_else(|| "indexes".to_owned(), |name| format!("index {name}"));
+            return Err(NotStored::Invalid(format!("the table has no {which}")));
+        }
+        let has_begun =
+            |it: &&IndexState| it.backfill >= asked_micros && it.progress.backfilled < it.backfill;
+        if !meant.iter().all(has_begun) {
+            state.rebuild(only, asked_micros);
+        }
+        self.store_feature_state(id, state)
+    }
+
+    pub(super) fn store_feature_state(
+        &mut self,
+        id: TableId,
+        state: FeatureState,
+    ) -> Result<(), NotStored> {
+        let table = self.changeable(id)?;
+        if table.settings.feature_state != state {
+            table.settings.feature_state = state;
+            let record = table.record.clone();
+            self.write_table(&record, None);
+            // At once, so that no response shows an index as ready before its derived table is.
+            self.reconcile(id);
+        }
+        Ok(())
+    }
+
+    /// Reconciles one base table.
+    pub(crate) fn derive_some(&mut self, now: Nanos) {
+        let Deriving { due, waiting, retry_at, .. } = &mut self.deriving;
+        if retry_at.take_if(|at| *at <= now).is_some() {
+            due.append(waiting);
+        }
+        let Some(base) = due.pop_first() else { return };
+        if !self.reconcile(base) {
+            self.deriving.waiting.insert(base);
+            self.deriving.retry_at.get_or_insert(now + RETRY_NANOS);
+        }
+    }
+
+    /// Returns whether the base table has exactly the derived tables that it needs. A creation that a full
+    /// disk has cancelled is begun again by a later call.
+    fn reconcile(&mut self, id: TableId) -> bool {
+        let base = self.catalog.get(id).filter(|it| it.record.status != TableStatus::Deleting);
+        let mut wanted = base.map_or_else(Vec::new, |base| {
+            let TableSettings { features, feature_state, .. } = &base.settings;
+            let tables = feature_state.derived_tables(id.0, &base.record.name, features);
+            tables
+                .into_iter()
+                .map(|(name, it)| (name, capacity_of(&base.record, &it), it))
+                .collect()
+        });
+        let existing = self.deriving.by_base.range((id, TableId(0))..=(id, TableId(u64::MAX)));
+        let existing = existing.map(|(_, derived)| *derived);
+        let existing = Vec::from_iter(existing.filter(|it| !self.catalog.is_retired(*it)));
+        let mut is_settled = true;
+        for derived_id in existing {
+            let held = self.catalog.settings(derived_id).and_then(|it| it.derived.as_ref());
+            let throughput = held.map(|it| self.catalog.throughput_of(it)).unwrap_or_default();
+            let Ok(table) = self.changeable(derived_id) else {
+                is_settled = false;
+                continue;
+            };
+            let created = table.settings.derived.as_ref().map(|it| it.created);
+            let at = wanted.iter().position(|(name, _, it)| {
+                *name == table.record.name && Some(it.created) == created
+            });
+            let Some((_, capacity, derived)) = at.map(|at| wanted.swap_remove(at)) else {
+                self.delete(derived_id);
+                is_settled = false;
+                continue;
+            };
+            // Shards keep a limit until they get another.
+            let capacity = capacity.or(table.record.capacity.map(|_| Capacity::Unmetered));
+            if table.settings.derived.as_ref() != Some(&derived)
+                || table.record.capacity != capacity
+                || table.settings.throughput(None) != throughput
+            {
+                table.settings.set_throughput(None, throughput);
+                (table.settings.derived, table.record.capacity) = (Some(derived), capacity);
+                let record = table.record.clone();
+                self.write_table(&record, Some(Chosen::Capacity(derived_id)));
+            }
+        }
+        is_settled &= wanted.is_empty();
+        for (name, capacity, derived) in wanted {
+            let Some(holder) = self.catalog.named(&name).map(|record| record.id) else {
+                if !self.creations.is_creating(&name) {
+                    self.creations.create_derived(
+                        &mut self.context,
+                        &self.catalog,
+                        name,
+                        capacity,
+                        derived,
+                    );
+                }
+                continue;
+            };
+            // `forebay recover` keeps a derived table even if its settings are lost.
+            if self.changeable(holder).is_ok_and(|table| table.settings.derived.is_none()) {
+                self.delete(holder);
+            }
+        }
+        is_settled
+    }
+}

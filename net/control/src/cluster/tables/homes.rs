@@ -1,0 +1,196 @@
+//! The table of transactions' homes: its creation, and its replacement after a partition has lost its quorum.
+//!
+//! ```text
+//!   DELETING ─► each partition stops deciding and completes its commits, or has lost its nodes
+//!            ─► ten minutes, until all tokens have expired ─► dropped ─► created again
+//! ```
+//!
+//! **Rule (lasting home).** Recovery releases a lock whose home's table does not exist. So the table stays while any
+//! partition that can still serve has an unfinished commit. Until the drop, a new leader asks again.
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::planted::{self, Bug};
+use forebay_core::plural::counted;
+use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_core::table::{KeySchema, KeyType, TableSettings, TableStatus};
+use forebay_core::time::Nanos;
+use forebay_core::transaction::{HOME_TABLE, RECEIPT_MICROS};
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::archive::protocol::retired_name;
+use crate::cluster::{
+    Catalog, Context, Creations, Lingering, NewTable, NotStored, Order, SystemState,
+};
+
+/// The table begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
+const PARTITIONS_MAX: usize = 64;
+const GROUPS_NAMED_MAX: usize = 16;
+/// Why DeleteTable leaves the table alone.
+pub const HEALTHY_HOME: &str = "transactions need this table, and each of its partitions has a quorum of \
+    running nodes; if it has lost data nevertheless, run `forebay admin recover`, or `forebay admin replace-transactions`";
+/// A claim's transaction may commit up to 30 s after it.
+const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
+
+/// The DELETING table, while its partitions exist.
+#[derive(Debug)]
+pub(crate) struct HomeDrain {
+    pub table: TableId,
+    pub due_at: Nanos,
+    /// As their leaders have reported them, because the catalog may lack the latest splits.
+    drained: BTreeMap<GroupId, KeyRange>,
+    /// Since when every key's partition is drained or lost.
+    complete_at: Option<Nanos>,
+}
+
+impl HomeDrain {
+    pub(crate) fn new(table: TableId, now: Nanos) -> HomeDrain {
+        HomeDrain { table, due_at: now, drained: BTreeMap::new(), complete_at: None }
+    }
+
+    fn tokens_expire_at(&self) -> Option<Nanos> {
+        self.complete_at.map(|at| at + TOKEN_NANOS)
+    }
+}
+
+impl Creations {
+    /// Creates [`HOME_TABLE`] again once its predecessor has freed the name. Released Rust clients keep the old id until
+    /// they find a new one.
+    pub(crate) fn recreate_home(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
+        if catalog.named(HOME_TABLE).is_none() && !self.is_creating(HOME_TABLE) {
+            let _ = self.create_home(context, context.unix_millis(now));
+        }
+    }
+
+    /// Begins to create [`HOME_TABLE`].
+    pub fn create_home(
+        &mut self,
+        context: &mut Context,
+        created_unix_millis: u64,
+    ) -> Result<TableId, NotStored> {
+        context.check_version(ClusterVersion::TRANSACTIONS)?;
+        let new = NewTable {
+            name: HOME_TABLE.to_owned(),
+            schema: KeySchema::partition_only("token", KeyType::B),
+            partitions: context.shard_count().min(PARTITIONS_MAX) as u32,
+            created_unix_millis,
+        };
+        let settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
+        self.create_with_settings(context, new, settings, None, 0)
+    }
+}
+
+impl Lingering {
+    /// A partition has logged that it decides nothing more, and has no unfinished commit.
+    pub fn home_drained(&mut self, partition: PartitionRecord) {
+        if let Some(drain) = self.home_drain.as_mut().filter(|it| it.table == partition.table) {
+            drain.drained.insert(partition.group, partition.range);
+        }
+    }
+
+    /// What the table's replacement waits for, for the operator.
+    pub fn describe_home_drain(
+        &self,
+        context: &Context,
+        catalog: &Catalog,
+        id: TableId,
+        now: Nanos,
+    ) -> Option<String> {
+        let table = catalog.get(id).filter(|_| catalog.is_replaced_home(id))?;
+        let (name, drain) =
+            (retired_name(id.0), self.home_drain.as_ref().filter(|it| it.table == id));
+        let awaited = match drain.map(|it| (it, it.tokens_expire_at())) {
+            None => "its nodes to drop it; start or remove those that are down".to_owned(),
+            Some((_, Some(at))) => format!(
+                "request tokens to expire in {} s; if no client will retry an earlier transaction, delete the table \
+                 {name} to skip the wait",
+                at.since(now).div_ceil(Nanos::PER_SECOND)
+            ),
+            Some((drain, None)) => {
+                let all = table.partitions.some(0, table.partitions.len());
+                let open = all.filter(|it| {
+                    drain.drained.get(&it.group) != Some(&it.range) && !context.is_lost(it)
+                });
+                let groups = Vec::from_iter(open.map(|it| it.group.to_string()));
+                format!(
+                    "{} with no leader or with unfinished commits: {}; delete the other tables without a \
+                     quorum, and remove the lost nodes (the last resort is to delete {name}, which discards their decisions)",
+                    counted(groups.len(), "group"),
+                    groups[..groups.len().min(GROUPS_NAMED_MAX)].join(", ")
+                )
+            }
+        };
+        Some(format!("the table for transactions is being replaced, and waits for {awaited}"))
+    }
+}
+
+impl SystemState {
+    /// Begins to replace [`HOME_TABLE`], which has this id.
+    pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
+        self.context.check_version(ClusterVersion::HOME_DRAINS)?;
+        // `forebay recover` may have found an earlier one too.
+        if self.lingering.home_drain.is_some() {
+            return Err(NotStored::Busy);
+        }
+        self.changeable(id)?.settings.history.deleted_unix_millis = Some(unix_millis);
+        tracing::warn!(
+            "replacing table {HOME_TABLE}: transactions that need it are rejected meanwhile"
+        );
+        self.delete(id);
+        Ok(())
+    }
+
+    /// The same by an operator's command, which can be repeated.
+    pub fn force_home_replacement(&mut self, unix_millis: u64) -> Result<(), NotStored> {
+        let table = self.catalog.named(HOME_TABLE).ok_or(NotStored::UnknownTable)?;
+        match table.status {
+            TableStatus::Deleting => Ok(()),
+            _ => self.replace_home(table.id, unix_millis),
+        }
+    }
+
+    /// The same for DeleteTable. Returns false, and changes nothing, unless a partition has lost its quorum.
+    pub fn replace_broken_home(
+        &mut self,
+        id: TableId,
+        unix_millis: u64,
+    ) -> Result<bool, NotStored> {
+        let partitions = &self.catalog.get(id).ok_or(NotStored::UnknownTable)?.partitions;
+        if !partitions.some(0, partitions.len()).any(|it| self.placement.lacks_quorum(it)) {
+            return Ok(false);
+        }
+        self.replace_home(id, unix_millis).map(|()| true)
+    }
+
+    /// Once a second: asks the shards again, or drops the table.
+    pub(crate) fn drain_home(&mut self, now: Nanos) {
+        let Some(drain) = self.lingering.home_drain.as_mut().filter(|it| it.due_at <= now) else {
+            return;
+        };
+        drain.due_at = now + Nanos::PER_SECOND;
+        let table = drain.table;
+        let partitions = &self.catalog.get(table).expect("it is not dropped yet").partitions;
+        let lost = partitions.some(0, partitions.len()).filter(|it| self.context.is_lost(it));
+        let is_complete =
+            KeyRange::cover_all(lost.map(|it| &it.range).chain(drain.drained.values()))
+                || planted::has(Bug::DropUndrainedHome);
+        drain.complete_at = is_complete.then(|| drain.complete_at.unwrap_or(now));
+        if drain.tokens_expire_at().is_some_and(|at| at <= now) {
+            return self.drop_home(table, now);
+        }
+        self.context.orders.extend(partitions.holders().map(|to| Order::Retire { to, table }));
+    }
+
+    /// Ends the wait, if the table is the one that drains.
+    pub fn drop_home(&mut self, id: TableId, now: Nanos) {
+        let Some(drain) = self.lingering.home_drain.take_if(|it| it.table == id) else { return };
+        let state = match drain.tokens_expire_at() {
+            None => "although it may have unfinished commits",
+            Some(at) if now < at => "before its tokens have expired",
+            Some(_) => "now that it is drained",
+        };
+        tracing::warn!("dropping table {HOME_TABLE} {state}, and creating it again");
+        self.drop_drained(id, now);
+    }
+}

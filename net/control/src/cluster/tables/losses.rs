@@ -1,0 +1,67 @@
+//! Records what `forebay admin recover` has done to a table.
+
+use std::collections::BTreeSet;
+
+use forebay_core::ids::TableId;
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::TableStatus;
+
+use crate::cluster::{Chosen, SystemState};
+
+impl SystemState {
+    /// Makes a new group the partition at its first key. None if the table is not active, or has a newer one there.
+    pub fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
+        if self.catalog.find(new.group).is_some() {
+            return Some(());
+        }
+        let table = self.catalog.get_mut(new.table);
+        let table = table.filter(|it| it.record.status == TableStatus::Active && !it.is_inline)?;
+        let (place, old) = match table.partitions.insert(new.clone()) {
+            Some(place) => (place, None),
+            None => table.partitions.replace(new).map(|(place, old)| (place, Some(old)))?,
+        };
+        let (record, definition) = (table.partitions.get(place).clone(), table.record.clone());
+        self.catalog.know(&record);
+        // A leader that finds both items takes the one with the higher epoch.
+        let then = Chosen::Members(record.group, record.members.slot, record.epoch);
+        self.context.write_partition(&record, Some(then));
+        if let Some(old) = old {
+            self.catalog.forget(old.group);
+            self.placement.forget(old.group);
+            self.context.delete_partition(&old);
+        } else {
+            self.changes.make_place(new.table, place);
+        }
+        self.founders_replaced(new.group);
+        self.write_table(&definition, Some(Chosen::Capacity(new.table)));
+        Some(())
+    }
+
+    /// Brings a table's indexes, stream and replicas in line again. `lost` has it or its derived tables, each with
+    /// whether a range starts empty.
+    pub fn resync(&mut self, base: TableId, lost: &BTreeSet<(TableId, bool)>, now_micros: u64) {
+        let Some(mut state) = self.catalog.settings(base).map(|it| it.feature_state.clone()) else {
+            return;
+        };
+        let has_base = lost.iter().any(|it| it.0 == base);
+        if has_base {
+            state.resync(base.0, now_micros);
+        }
+        for (id, is_emptied) in lost {
+            match self.catalog.settings(*id).and_then(|it| it.derived.as_ref()).map(|it| &it.index)
+            {
+                Some(Some(index)) => {
+                    state.rebuild(Some(&index.name), now_micros);
+                    // It would miss items of any age, so it serves no reads until it is complete.
+                    if let Some(it) = state.indexes.get_mut(&index.name).filter(|_| *is_emptied) {
+                        it.progress.backfilled = 0;
+                    }
+                }
+                Some(None) if !has_base => state.restart_stream(now_micros),
+                _ => {}
+            }
+        }
+        // This fails for a table that is being restored or deleted, which has no consumers.
+        let _ = self.store_feature_state(base, state);
+    }
+}

@@ -1,0 +1,80 @@
+//! Records split partitions in the system group. Every shard with a member of a half reports it until it is
+//! recorded.
+//!
+//! ```text
+//!   every member's shard ── table, range, epoch, members ─► Heard::Later     not yet: report again
+//!                        ◄─ recorded in this epoch ────────┤ Heard::Recorded  the table now lists it
+//!                        ◄─ drop the member ───────────────┘ Heard::Gone      the table was deleted
+//! ```
+//!
+//! **Rule (unknown groups).** A group that names an existing table is recorded, whichever shard reports it
+//! and in whatever order. While the table is being deleted, its shards are told to wait, and once it is gone they
+//! drop their members. So a deletion also covers groups that were never recorded.
+//!
+//! **Every key always has a partition.** A split gives away the upper part, so a partition ends where the next one
+//! begins. The child's record is written before the parent's shorter one. A reader between the two writes finds an
+//! overlap, in which the partition that starts later wins.
+
+use forebay_core::planted::{self, Bug};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::TableStatus;
+
+use crate::cluster::{Chosen, SystemState};
+
+/// The response to a shard's report of a split partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Heard {
+    /// There is no response yet, so the shard repeats its report.
+    Later,
+    /// The partition's record is chosen, with this epoch.
+    Recorded(u64),
+    /// The table was deleted.
+    Gone,
+}
+
+impl SystemState {
+    /// Handles a shard's report of a partition that has split, or that a split has created.
+    pub fn divided(&mut self, told: PartitionRecord) -> Heard {
+        let (group, epoch) = (told.group, told.epoch);
+        let is_new = self.catalog.table_of(group).is_none();
+        let Some(table) = self.catalog.get_mut(told.table) else {
+            let begins =
+                self.creations.queue.iter().any(|creation| creation.record.id == told.table);
+            return if begins { Heard::Later } else { Heard::Gone };
+        };
+        // A table whose item still contains its partitions is migrated first.
+        if table.record.status != TableStatus::Active || table.is_inline || epoch == 0 {
+            return Heard::Later;
+        }
+        if is_new && planted::has(Bug::DropUnrecorded) {
+            return Heard::Gone;
+        }
+        if is_new {
+            let rival = table.partitions.beginning_like(&told.range);
+            if rival.is_some_and(|at| table.partitions.get(at).epoch > epoch) {
+                // A recovery has replaced the group. Its shard may now ask whether to drop the member.
+                return Heard::Recorded(epoch);
+            }
+            let Some(place) = table.partitions.insert(told.clone()) else { return Heard::Later };
+            let parent = table.partitions.get(place - 1).clone();
+            let child = table.partitions.get(place).clone();
+            self.catalog.know(&child);
+            self.placement.balance.divided(parent.group);
+            self.changes.make_place(told.table, place);
+            for record in [child, parent] {
+                let then = Chosen::Members(record.group, record.members.slot, record.epoch);
+                self.context.write_partition(&record, Some(then));
+            }
+            return Heard::Later;
+        }
+        if self.catalog.raise(group, epoch) {
+            self.catalog.dirty.insert(group);
+        }
+        let Some((table, index)) = self.catalog.find(group) else { return Heard::Later };
+        let known = table.partitions.get(index);
+        // The shard may then refer clients to the description, which must also list the other half.
+        let is_so = known.epoch > epoch || known.range == told.range;
+        let recorded = self.catalog.recorded(group);
+        if is_so && recorded >= epoch { Heard::Recorded(recorded) } else { Heard::Later }
+    }
+}

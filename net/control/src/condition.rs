@@ -1,0 +1,128 @@
+//! The verdicts on shards and replicas, and their words for operators. A node's replication decides them.
+
+use forebay_core::message::peer::DiskFault;
+
+/// Why a running shard makes no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stall {
+    /// The shard reports this fault.
+    Disk(DiskFault),
+    /// The network between the two shards loses large packets.
+    LargePackets,
+    /// The shard reports no fault. It may be overloaded, or run an older release.
+    Unexplained,
+}
+
+/// The verdict on a shard, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Condition {
+    /// It follows its leaders.
+    Current,
+    /// It follows them far more slowly than the other shards.
+    Slow,
+    /// It runs, but does not follow them.
+    Stalled(Stall),
+    /// It does not respond.
+    Unreachable,
+}
+
+impl Condition {
+    /// The condition and the cause of a stall, as `/health` and `/status` name them. These words never change.
+    #[must_use]
+    pub fn names(self) -> (&'static str, Option<&'static str>) {
+        match self {
+            Condition::Current => ("current", None),
+            Condition::Slow => ("slow", None),
+            Condition::Stalled(Stall::Disk(DiskFault::Full)) => ("stalled", Some("disk_full")),
+            Condition::Stalled(Stall::Disk(DiskFault::Hung)) => ("stalled", Some("disk_hangs")),
+            Condition::Stalled(Stall::LargePackets) => ("stalled", Some("large_packets")),
+            Condition::Stalled(Stall::Unexplained) => ("stalled", Some("unknown")),
+            Condition::Unreachable => ("unreachable", None),
+        }
+    }
+
+    /// What is wrong with a member on such a shard.
+    #[must_use]
+    pub fn cause(self) -> Option<Cause> {
+        Some(match self {
+            Condition::Current => return None,
+            Condition::Slow => Cause::Slow,
+            Condition::Stalled(Stall::Disk(DiskFault::Full)) => Cause::FullDisk,
+            Condition::Stalled(Stall::Disk(DiskFault::Hung)) => Cause::HungDisk,
+            Condition::Stalled(Stall::LargePackets) => Cause::LargePackets,
+            Condition::Stalled(Stall::Unexplained) => Cause::Stuck,
+            Condition::Unreachable => Cause::Away,
+        })
+    }
+}
+
+forebay_core::listed_enum! {
+    /// What is wrong with a member.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Cause {
+        /// Its heartbeats fail in at least one direction.
+        Away,
+        /// Its log takes nothing.
+        Stuck,
+        /// Its log is far slower than the others.
+        Slow,
+        /// What it needs has left the logs: it gets a copy of the state.
+        Copying,
+        /// It has much to catch up with.
+        Behind,
+        /// The group has too few members.
+        Few,
+        /// Its shard responds, but does not have it.
+        Missing,
+        /// Its disk has no space for the entries.
+        FullDisk,
+        /// Its disk does not complete an operation.
+        HungDisk,
+        /// Its link loses large packets.
+        LargePackets,
+    }
+}
+
+impl Cause {
+    /// Its number in messages.
+    #[must_use]
+    pub fn number(self) -> u8 {
+        1 + Cause::ALL.iter().position(|cause| *cause == self).expect("all of them") as u8
+    }
+
+    /// The cause with this number; an unknown one counts as `Few`.
+    #[must_use]
+    pub fn from_number(number: u8) -> Cause {
+        let place = usize::from(number).checked_sub(1);
+        place.and_then(|place| Cause::ALL.get(place)).copied().unwrap_or(Cause::Few)
+    }
+
+    /// A description for operators. `node` names the member's node.
+    #[must_use]
+    pub fn words(self, node: &str) -> String {
+        match self {
+            Cause::Away => format!("{node} is not reached"),
+            Cause::Stuck => {
+                format!("the WAL of {node} accepts no writes: its disk is full or hangs")
+            }
+            Cause::Slow => format!("the WAL of {node} is far slower than the others"),
+            Cause::Copying => format!("{node} has no complete copy of the data yet"),
+            Cause::Behind => format!("{node} is catching up"),
+            Cause::Few => "the group has fewer than three replicas".to_owned(),
+            Cause::Missing => format!("{node} does not have its replica"),
+            Cause::FullDisk => format!("the WAL of {node} accepts no writes: its disk is full"),
+            Cause::HungDisk => format!("the WAL of {node} accepts no writes: its disk hangs"),
+            Cause::LargePackets => {
+                format!(
+                    "the link to {node} loses large packets; check the MTU of the network between the nodes"
+                )
+            }
+        }
+    }
+
+    /// Whether the member cannot acknowledge any entry.
+    #[must_use]
+    pub fn blocks_entries(self) -> bool {
+        !matches!(self, Cause::Slow | Cause::Copying | Cause::Behind | Cause::Few)
+    }
+}

@@ -1,0 +1,438 @@
+//! Keeps a node's address in the node list current, and finds peers that have moved. It needs no leader.
+//!
+//! ```text
+//!   start ─ at its listed address? ─ yes ─► the shards dial their peers
+//!                 │ no                                     ▲
+//!   held: the shards dial nobody                           │
+//!                 ▼                                        │
+//!   ask the listed address and the peers ─ no twin ─► write the new address into the own list; gossip spreads it
+//! ```
+//!
+//! **Rule (announcements).** A disk snapshot has its original's ids and a later incarnation, so a single link handshake
+//! would make the peers reject the original. A node that starts elsewhere therefore dials nobody, and announces
+//! nothing, until all of this holds:
+//!
+//! - No other process with its id, a *twin*, responds at its listed address.
+//! - No peer has a link to a twin.
+//! - Enough peers have responded, and its files are not a detected copy. `--accept-copy` waives both.
+//!
+//! A clone behind a firewall can pass these checks. Peers reject its handshakes while its original is connected, and it
+//! exits when it finds that out.
+//!
+//! A node that is listed at a loopback address, while a peer is on another machine, announces another address in the
+//! same way.
+//!
+//! The [`Locator`] makes no system calls. A thread off the shards, or the simulator, supplies its [`Surroundings`].
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use forebay_core::ids::ShardId;
+use forebay_core::planted::{self, Bug};
+use forebay_core::plural::counted;
+
+use crate::admin::NodeDescription;
+use crate::cluster::{Topology, TopologyError, TopologyNode, peer_of};
+
+/// The peers that one step asks. They take turns.
+const ASKED_MAX: usize = 16;
+/// The same for a node at its listed address, which needs only one response.
+const SOUGHT_MAX: usize = 3;
+/// So many responses are enough in a cluster of any size.
+const RESPONSES_MAX: usize = 4;
+/// The steps for which a displaced process waits for its twin to respond: at least ten seconds.
+const DISPLACED_STEPS: u32 = 50;
+
+/// A node's machine and network. Calls may block for a few seconds.
+pub trait Surroundings {
+    /// Whether this machine has the IP address.
+    fn is_local(&mut self, ip: IpAddr) -> bool;
+    /// The IP address from which this machine would connect to `peer`.
+    fn source_towards(&mut self, peer: SocketAddr) -> Option<IpAddr>;
+    /// The addresses of those `HOST:PORT` names that resolve.
+    fn resolve(&mut self, names: &[String]) -> Vec<SocketAddr>;
+    /// The responses of the nodes at these client addresses.
+    fn describe(&mut self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, NodeDescription)>;
+    /// Whether a shard of this node has detected that its files are copies. None while one is recovering.
+    fn is_copy(&mut self) -> Option<bool>;
+}
+
+/// What a node knows at its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Setup {
+    /// It runs with `--accept-copy`.
+    pub accepts_copy: bool,
+    /// [`Locator::is_direct`] of its last run.
+    pub is_direct: bool,
+}
+
+/// Why a node does not announce its address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// The process must exit.
+    #[error(
+        "another process with this node's id runs at {0}, where the cluster lists the node, so one of the two data \
+         directories is a copy of the other. To move the node here, stop that process first. To add this server as \
+         a further node, empty its data directories, and run `forebay admin join`"
+    )]
+    Twin(SocketAddr),
+    /// It may end in a moment, if the node has just moved.
+    #[error("{0} has a link to another process with this node's id; stop one of the two processes")]
+    TwinLinked(String),
+    /// It ends when a process responds there, or after a while.
+    #[error("the cluster has just listed it at {0}, where a clone may be starting")]
+    Displaced(SocketAddr),
+    /// It needs the operator.
+    #[error(
+        "its data directory is a copy; if the original will never start again, start this node with --accept-copy"
+    )]
+    Copy,
+    /// It ends when more nodes run.
+    #[error(
+        "it has reached {}, and {needed} must confirm that it no longer runs at its listed \
+         address; start the others, or run `forebay admin join THIS-NODE --node ANOTHER-NODE`",
+        counted(responses, "other node")
+    )]
+    FewResponses {
+        /// Peers that have responded.
+        responses: usize,
+        /// Peers that must respond.
+        needed: usize,
+    },
+    /// Behind NAT, the listed address may still be right.
+    #[error(
+        "it cannot tell at which address the others reach it; if that address has changed, run `forebay admin \
+         join THIS-NODE --node ANOTHER-NODE`"
+    )]
+    UnknownAddress,
+    /// Its configuration must change.
+    #[error(transparent)]
+    Rejected(#[from] TopologyError),
+}
+
+/// The result of a step.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// A newer list, which the node must persist and give to its shards before it releases them.
+    pub list: Option<Topology>,
+    /// Why the node is still listed elsewhere.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// One process's decisions about its node's address.
+#[derive(Debug)]
+pub struct Locator {
+    setup: Setup,
+    /// The node's entry as configured. An unspecified IP address stands for any of the machine's.
+    configured: TopologyNode,
+    is_held: bool,
+    /// An address that is not the machine's, but has led to this process.
+    mapped: Option<SocketAddr>,
+    /// Where this process was last listed, and the steps since the list has had another address.
+    home: Option<(SocketAddr, u32)>,
+    /// Counts the peers that were asked.
+    turn: usize,
+}
+
+impl Locator {
+    /// For a node that starts with this list, and listens as `configured` says.
+    pub fn new(
+        setup: Setup,
+        list: &Topology,
+        configured: &TopologyNode,
+        around: &mut impl Surroundings,
+    ) -> Locator {
+        let (configured, turn) = (configured.clone(), 0);
+        let mut locator =
+            Locator { setup, configured, is_held: false, mapped: None, home: None, turn };
+        let mut list = list.clone();
+        let mut is_listed = locator.listens_as_listed(&list, around);
+        if is_listed && list.has_locations() {
+            // An old snapshot may run at an address that its original has left since.
+            let peers = locator.next_peers(&list, SOUGHT_MAX);
+            let addresses = Vec::from_iter(peers.iter().flat_map(|it| it.native.first().copied()));
+            merge_responses(&mut list, around.describe(&addresses));
+            is_listed = locator.listens_as_listed(&list, around);
+        }
+        locator.is_held = !is_listed && list.has_locations();
+        locator
+    }
+
+    /// Whether the node's shards must not dial.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.is_held && !planted::has(Bug::DialAsClone)
+    }
+
+    /// Whether peers reach the node at an address of its own machine, without NAT. The node persists this, because it
+    /// cannot tell once the address has changed.
+    #[must_use]
+    pub fn is_direct(&self) -> bool {
+        self.setup.is_direct
+    }
+
+    /// Call it about once a second, with the description of the node's shard 0. It uses the network only while the node
+    /// is listed elsewhere, reaches no leader of the system group, or misses a peer.
+    pub fn step(&mut self, own: &NodeDescription, around: &mut impl Surroundings) -> Outcome {
+        let Some(known) = own.topology.as_ref().filter(|it| it.member(&own.node_id).is_some())
+        else {
+            return Outcome::default();
+        };
+        let mut list = known.clone();
+        let is_listed = self.listens_as_listed(known, around);
+        if !known.has_locations() && !self.is_held {
+            return Outcome::default();
+        }
+        let mut obstacle = None;
+        if !is_listed || self.is_held {
+            obstacle = self.announce(own, &mut list, around).err();
+        } else if own.live_system_leader().is_none() || !own.missed.is_empty() {
+            let responses = self.ask_peers(&mut known.clone(), SOUGHT_MAX, around);
+            // A linked node sends its list itself, so a response in its name can only add a clone's claim.
+            let unlinked = responses.iter().filter(|(_, it)| {
+                it.node_id != own.node_id
+                    && !known.place_of(&it.node_id).is_some_and(|it| own.reaches(it))
+            });
+            merge_responses(&mut list, unlinked.cloned().collect());
+            // A list that differs without being newer was edited, and the links reject its node.
+            if list.age() <= known.age() {
+                list.clone_from(known);
+            }
+            obstacle = linked_twin(own, &list, &responses).map(Obstacle::Twin);
+            self.is_held = !self.listens_as_listed(&list, around);
+        }
+        Outcome { list: (list != *known).then_some(list), obstacle }
+    }
+
+    fn listens_as_listed(&mut self, list: &Topology, around: &mut impl Surroundings) -> bool {
+        // A removed node dials, so that its peers tell it.
+        let Some(listed) = list.member(&self.configured.node_id) else { return true };
+        if self.peer_beyond_loopback(list, around).is_some() {
+            return false;
+        }
+        let address = listed.native[0];
+        let is_local = self.listens_on(address.ip(), around);
+        self.setup.is_direct |= is_local;
+        let is_listed = (is_local || self.mapped == Some(address))
+            && listed.begins_where(&self.configured.reached_at(address.ip()));
+        if is_listed {
+            self.home = Some((address, 0));
+        }
+        is_listed
+    }
+
+    /// A peer on another machine, if this node is listed at a loopback address but also listens on the network.
+    fn peer_beyond_loopback(
+        &self,
+        list: &Topology,
+        around: &mut impl Surroundings,
+    ) -> Option<SocketAddr> {
+        let listed = list.member(&self.configured.node_id)?.native[0];
+        if !listed.ip().is_loopback() || !self.configured.native[0].ip().is_unspecified() {
+            return None;
+        }
+        let mut addresses = list.nodes.iter().filter_map(|it| it.native.first().copied());
+        // 0.0.0.0 serves only IPv4.
+        let is_served = |at: &SocketAddr| at.is_ipv4() || self.configured.native[0].is_ipv6();
+        addresses.find(|at| is_served(at) && !at.ip().is_loopback() && !around.is_local(at.ip()))
+    }
+
+    fn listens_on(&self, ip: IpAddr, around: &mut impl Surroundings) -> bool {
+        let bound = self.configured.native[0].ip();
+        bound == ip || bound.is_unspecified() && around.is_local(ip)
+    }
+
+    fn announce(
+        &mut self,
+        own: &NodeDescription,
+        list: &mut Topology,
+        around: &mut impl Surroundings,
+    ) -> Result<(), Obstacle> {
+        let place = list.place_of(&own.node_id).expect("it is listed");
+        let (listed, had_locations) = (list.nodes[place].clone(), list.has_locations());
+        let responses = self.ask_peers(list, ASKED_MAX, around);
+        if !list.nodes[place].begins_where(&listed) || !had_locations {
+            // The next step starts from the newer list.
+            return Ok(());
+        }
+        let (twins, peers): (Vec<_>, Vec<_>) =
+            responses.into_iter().partition(|(_, it)| it.node_id == own.node_id);
+        let (mine, twins): (Vec<_>, Vec<_>) =
+            twins.into_iter().partition(|(_, it)| it.instance.process == own.instance.process);
+        if twins.iter().any(|(at, _)| *at == listed.native[0]) {
+            return Err(Obstacle::Twin(listed.native[0]));
+        }
+        // A twin that has taken over is silent while it discards its stale replicas. If this process dialed or announced
+        // meanwhile, the two would displace each other in turn.
+        if let Some((home, steps @ ..DISPLACED_STEPS)) = &mut self.home
+            && *home != listed.native[0]
+            && !mine.iter().any(|(at, _)| *at == listed.native[0])
+        {
+            (*steps, self.is_held) = (*steps + 1, true);
+            return Err(Obstacle::Displaced(listed.native[0]));
+        }
+        let mut responders = BTreeSet::new();
+        for (_, peer) in &peers {
+            let Some(other) = list.place_of(&peer.node_id) else { continue };
+            if peer.reaches(place) && !own.reaches(other) {
+                return Err(Obstacle::TwinLinked(list.nodes[other].name()));
+            }
+            responders.insert(other);
+        }
+        let mine = Vec::from_iter(mine.into_iter().map(|(at, _)| at));
+        let towards = peers.first().map_or(listed.native[0], |(at, _)| *at);
+        let ip = match self.peer_beyond_loopback(list, around) {
+            Some(peer) => around.source_towards(peer),
+            None => self.own_ip(&listed, &mine, towards, around),
+        };
+        let next = ip.map(|ip| self.configured.reached_at(ip));
+        let stays = next.as_ref().is_some_and(|next| listed.begins_where(next));
+        // A held node's links were dialed by its peers, at its listed address.
+        let is_linked = (0..list.nodes.len()).any(|other| other != place && own.reaches(other));
+        self.is_held &= !stays && !is_linked;
+        if stays {
+            return Ok(());
+        }
+        if !self.setup.accepts_copy {
+            let Some(is_copy) = around.is_copy() else { return Ok(()) };
+            if is_copy {
+                return Err(Obstacle::Copy);
+            }
+            // With this node, that is a majority.
+            let needed = ((list.nodes.len() - list.former().count()) / 2).min(RESPONSES_MAX);
+            if responders.len() < needed {
+                return Err(Obstacle::FewResponses { responses: responders.len(), needed });
+            }
+        }
+        self.is_held = false;
+        *list = list.relocated(&next.ok_or(Obstacle::UnknownAddress)?)?;
+        Ok(())
+    }
+
+    /// The IP address at which peers reach this process, which has responded at the addresses `mine`.
+    fn own_ip(
+        &mut self,
+        listed: &TopologyNode,
+        mine: &[SocketAddr],
+        peer: SocketAddr,
+        around: &mut impl Surroundings,
+    ) -> Option<IpAddr> {
+        let (address, bound) = (listed.native[0], self.configured.native[0].ip());
+        if self.listens_on(address.ip(), around) {
+            return Some(address.ip());
+        }
+        // A server often resolves its own name to a loopback address.
+        let usable = mine.iter().filter(|at| at.ip().is_loopback() == address.ip().is_loopback());
+        if let Some(&at) = usable.min_by_key(|at| **at != address) {
+            self.setup.is_direct = self.listens_on(at.ip(), around);
+            self.mapped = Some(at).filter(|_| !self.setup.is_direct);
+            return Some(at.ip());
+        }
+        match bound.is_unspecified() {
+            true => around.source_towards(peer).filter(|_| self.setup.is_direct),
+            false => Some(bound),
+        }
+    }
+
+    fn next_peers<'a>(&mut self, list: &'a Topology, count: usize) -> Vec<&'a TopologyNode> {
+        let own = self.configured.node_id;
+        let peers = list.nodes.iter().filter(|it| !it.is_gone() && it.node_id != own);
+        let total = peers.clone().count();
+        // Each node starts with its own neighbours, which spreads the requests.
+        let first = (list.place_of(&own).unwrap_or(0) + self.turn) % total.max(1);
+        self.turn += count;
+        peers.cycle().skip(first).take(count.min(total)).collect()
+    }
+
+    /// Asks wherever this node and `count` peers may be, and merges their lists into `list`.
+    fn ask_peers(
+        &mut self,
+        list: &mut Topology,
+        count: usize,
+        around: &mut impl Surroundings,
+    ) -> Vec<(SocketAddr, NodeDescription)> {
+        let mut nodes = self.next_peers(list, count);
+        nodes.extend(list.member(&self.configured.node_id));
+        let named = nodes.iter().filter(|it| it.location.host.is_some());
+        let mut addresses = around.resolve(&Vec::from_iter(named.map(|it| it.name())));
+        for node in nodes {
+            addresses.extend(node.native.first().into_iter().chain(&node.location.previous));
+        }
+        addresses.sort_unstable();
+        addresses.dedup();
+        merge_responses(list, around.describe(&addresses))
+    }
+}
+
+/// The address of a twin that a peer lists, and has a link to.
+fn linked_twin(
+    own: &NodeDescription,
+    list: &Topology,
+    responses: &[(SocketAddr, NodeDescription)],
+) -> Option<SocketAddr> {
+    let place = list.place_of(&own.node_id)?;
+    responses.iter().find_map(|(at, peer)| {
+        // A peer at an unlisted address may be a clone itself.
+        let other =
+            list.place_of(&peer.node_id).filter(|it| list.nodes[*it].native.first() == Some(at))?;
+        let theirs = peer.topology.as_ref()?.member(&own.node_id)?.native[0];
+        let (_, twin) = responses.iter().find(|(at, _)| *at == theirs)?;
+        let is_twin = twin.node_id == own.node_id && twin.instance.process != own.instance.process;
+        (is_twin && other != place && peer.reaches(place) && twin.reaches(other)).then_some(theirs)
+    })
+}
+
+/// Returns the responses that come from the list's cluster.
+fn merge_responses(
+    list: &mut Topology,
+    mut responses: Vec<(SocketAddr, NodeDescription)>,
+) -> Vec<(SocketAddr, NodeDescription)> {
+    responses.retain(|(_, node)| {
+        let merged = node.topology.as_ref().and_then(|theirs| list.merged(theirs).ok());
+        merged.map(|merged| *list = merged).is_some()
+    });
+    responses
+}
+
+/// Whether `found` looks like the server of `old` with an empty data directory. An address alone does not show that:
+/// it may have passed to another server, even of another cluster.
+#[must_use]
+pub fn may_replace(old: &TopologyNode, found: &NodeDescription) -> bool {
+    let is_empty = found.topology.is_none() && !found.began_alone && !found.instance.has_joined;
+    let mut host = old.location.host.iter().filter(|_| old.location.is_certified);
+    found.clustered
+        && is_empty
+        && found.node_id != old.node_id
+        && found.az == old.az
+        && (old.certified.is_none() || found.certified == old.certified)
+        && host.all(|host| found.instance.hosts.contains(host))
+}
+
+impl NodeDescription {
+    /// Whether it has a working link to the node in this place.
+    #[must_use]
+    pub fn reaches(&self, place: usize) -> bool {
+        // A shard that has just started misses nobody yet.
+        self.seen.get(place).is_some_and(|seen| seen.shown.is_some())
+            && !self.missed.contains(&peer_of(place, ShardId(0)).0)
+    }
+
+    /// The shard that leads the system group, if it reaches that shard.
+    #[must_use]
+    pub fn live_system_leader(&self) -> Option<u32> {
+        self.system_leader.filter(|leader| !self.missed.contains(leader))
+    }
+}
+
+impl TopologyNode {
+    /// The entry of a node with these configured addresses, which clients reach at `ip`.
+    fn reached_at(&self, ip: IpAddr) -> TopologyNode {
+        let mut node = self.clone();
+        let wildcards = node.peer.iter_mut().filter(|at| at.ip().is_unspecified());
+        node.native.iter_mut().chain(wildcards).for_each(|at| at.set_ip(ip));
+        node
+    }
+}

@@ -1,0 +1,751 @@
+//! A shard's metrics, which other threads read without synchronizing with the shard.
+//!
+//! ```text
+//!   shard ────── load + store ───────► ShardMetrics ◄────── load ─────── control lane
+//!           (the only writer)            (an Arc)          (any number of readers)
+//! ```
+//!
+//! One thread writes each value, so an update is a plain load and store, without a lock prefix or a contended cache
+//! line. A reader does not get a consistent snapshot of several values, and none needs one.
+//! One table here gives each value its field, kind, help text and name, so metrics and documentation cannot differ.
+//!
+//! *Invariant*: only the shard's thread writes, except for the disk's free space and hangs, which its watchers write.
+//! A second writer of one value would lose updates, but could not corrupt memory.
+
+mod disk_io;
+mod histogram;
+mod notes;
+mod partition;
+mod refusal_log;
+mod tables;
+mod timings;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+
+pub use disk_io::{DiskIo, DiskTask};
+use forebay_client::availability::TableCounts;
+use forebay_core::ids::ShardId;
+use forebay_core::message::peer::HelloRefusal;
+pub use histogram::{LatencyHistogram, LatencySum};
+pub use notes::{ConditionNote, LeaveNote, RiskNote};
+pub use partition::PartitionStatus;
+pub use refusal_log::{Line, ShardsLog};
+pub use tables::{TableCounter, table_of};
+pub use timings::{ApiLatency, Stage, Timings};
+pub use timings::{SlowLog, Slowest};
+
+use crate::admin::CopyStatus;
+use crate::admin::{MovesStatus, TableHeat};
+use crate::definitions::Definitions;
+use crate::link::handshake::REFUSED_BY_PEER;
+use crate::link::{hello_refusal_names, link_refusal_names};
+use crate::rejections::RefusalDetails;
+
+/// A number that only grows. One writer.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    /// Adds `n`. Only the owning shard calls this.
+    #[inline]
+    pub fn add(&self, n: u64) {
+        self.0.store(self.0.load(Relaxed).wrapping_add(n), Relaxed);
+    }
+
+    /// Adds `n` to a counter that has several writers.
+    pub fn add_shared(&self, n: u64) {
+        self.0.fetch_add(n, Relaxed);
+    }
+
+    /// Takes over a total that the shard's own parts keep.
+    #[inline]
+    pub fn set_total(&self, total: u64) {
+        self.0.store(total, Relaxed);
+    }
+
+    /// The count so far.
+    #[inline]
+    #[must_use]
+    pub fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+/// A number that goes up and down. One writer.
+///
+/// A reader that sees a value, such as the phase, also sees what was set before it. On x86 that costs nothing.
+#[derive(Debug, Default)]
+pub struct Gauge(AtomicU64);
+
+impl Gauge {
+    /// Replaces the value. Only the owning shard calls this.
+    #[inline]
+    pub fn set(&self, value: u64) {
+        self.0.store(value, Release);
+    }
+
+    /// Replaces one writer's part of a sum that has several writers.
+    #[inline]
+    pub fn set_part(&self, part: &mut u64, value: u64) {
+        if *part != value {
+            self.0.fetch_add(value.wrapping_sub(std::mem::replace(part, value)), Relaxed);
+        }
+    }
+
+    /// Raises the value to `value` if that is more.
+    #[inline]
+    pub fn raise_to(&self, value: u64) {
+        if value > self.0.load(Relaxed) {
+            self.0.store(value, Relaxed);
+        }
+    }
+
+    /// The value now.
+    #[inline]
+    #[must_use]
+    pub fn get(&self) -> u64 {
+        self.0.load(Acquire)
+    }
+}
+
+/// The names behind the indices of a shard's labelled metrics. They come from the message
+/// definitions, so that this module need not know them.
+#[derive(Clone, Copy, Debug)]
+pub struct MetricNames {
+    /// Request kinds, in the order of their indices: `put`, `get`, …
+    pub requests: &'static [&'static str],
+    /// Reply codes, in the order of their indices; `ok` is one of them.
+    pub replies: &'static [&'static str],
+    /// Reasons for which a frame is refused before it is a request.
+    pub refusals: &'static [&'static str],
+}
+
+/// What a shard is doing, in the order in which it normally happens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum ShardPhase {
+    /// Opening files, building the ring.
+    Starting = 0,
+    /// Reading superblock and log.
+    Recovering = 1,
+    /// Answering requests.
+    Serving = 2,
+    /// Writing what remains before it ends.
+    Stopping = 3,
+    /// A write or flush of the log failed; nothing is served until recovery.
+    Failed = 4,
+}
+
+impl ShardPhase {
+    /// The word that status and metrics show.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            ShardPhase::Starting => "starting",
+            ShardPhase::Recovering => "recovering",
+            ShardPhase::Serving => "serving",
+            ShardPhase::Stopping => "stopping",
+            ShardPhase::Failed => "failed",
+        }
+    }
+
+    fn from_index(index: u64) -> ShardPhase {
+        match index {
+            0 => ShardPhase::Starting,
+            1 => ShardPhase::Recovering,
+            2 => ShardPhase::Serving,
+            3 => ShardPhase::Stopping,
+            _ => ShardPhase::Failed,
+        }
+    }
+}
+
+/// One plain value for the exposition.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample {
+    /// Exposition name without prefix; it ends in its unit.
+    pub name: &'static str,
+    /// One sentence.
+    pub help: &'static str,
+    /// Counters get `_total` in the exposition.
+    pub is_counter: bool,
+    /// The value now.
+    pub value: u64,
+}
+
+macro_rules! shard_metrics {
+    ($( #[doc = $help:literal] $kind:ident $field:ident; )*) => {
+        /// Everything one shard counts. The shard writes, the control lane reads.
+        #[derive(Debug)]
+        pub struct ShardMetrics {
+            shard: ShardId,
+            names: MetricNames,
+            phase: Gauge,
+            /// Requests that arrived, by kind index.
+            pub requests: Box<[Counter]>,
+            /// Replies that left, by code index.
+            pub replies: Box<[Counter]>,
+            /// Frames refused, by reason index.
+            pub refusals: Box<[Counter]>,
+            /// Time from the frame's arrival to the reply's hand-over, by request kind index.
+            pub latency: Box<[LatencyHistogram]>,
+            /// The same for requests for items, by stage.
+            pub timings: Timings,
+            /// The oldest disk operation in flight.
+            pub disk_io: DiskIo,
+            /// What peers and strangers sent and was refused, by the index of
+            /// [`link_refusal_names`](crate::link::link_refusal_names).
+            pub link_refusals: Box<[Counter]>,
+            /// Greetings of this shard that peers refused, by the index of
+            /// [`hello_refusal_names`](crate::link::hello_refusal_names).
+            pub refused_by_peers: Box<[Counter]>,
+            /// Responses to requests for items, without redirects. The shard adds to them with `try_lock`.
+            pub tables: Mutex<TableCounts>,
+            refusal_details: Mutex<RefusalDetails>,
+            partitions: Mutex<Vec<PartitionStatus>>,
+            risks: Mutex<Vec<RiskNote>>,
+            nodes_down: Mutex<Vec<[u8; 16]>>,
+            conditions: Mutex<Vec<ConditionNote>>,
+            heat: Mutex<Vec<TableHeat>>,
+            jobs_json: Mutex<String>,
+            /// Where the node serves these metrics. That port opens after the shards have started.
+            pub http_addr: std::sync::OnceLock<std::net::SocketAddr>,
+            definitions: Mutex<Arc<Definitions>>,
+            leave: Mutex<LeaveNote>,
+            moves: Mutex<Option<MovesStatus>>,
+            copies: Mutex<Vec<CopyStatus>>,
+            $( #[doc = $help] pub $field: $kind, )*
+        }
+
+        impl ShardMetrics {
+            /// All zero, in phase [`ShardPhase::Starting`].
+            #[must_use]
+            pub fn new(shard: ShardId, names: MetricNames) -> ShardMetrics {
+                ShardMetrics {
+                    shard,
+                    names,
+                    phase: Gauge::default(),
+                    requests: names.requests.iter().map(|_| Counter::default()).collect(),
+                    replies: names.replies.iter().map(|_| Counter::default()).collect(),
+                    refusals: names.refusals.iter().map(|_| Counter::default()).collect(),
+                    latency: names.requests.iter().map(|_| Default::default()).collect(),
+                    timings: Timings::default(),
+                    disk_io: DiskIo::default(),
+                    link_refusals: link_refusal_names().map(|_| Counter::default()).collect(),
+                    refused_by_peers: hello_refusal_names().map(|_| Counter::default()).collect(),
+                    tables: Mutex::default(),
+                    refusal_details: Mutex::default(),
+                    partitions: Mutex::new(Vec::new()),
+                    risks: Mutex::new(Vec::new()),
+                    nodes_down: Mutex::default(),
+                    conditions: Mutex::default(),
+                    heat: Mutex::default(),
+                    jobs_json: Mutex::default(),
+                    http_addr: Default::default(),
+                    definitions: Mutex::default(),
+                    leave: Mutex::default(),
+                    moves: Mutex::default(),
+                    copies: Mutex::default(),
+                    $( $field: $kind::default(), )*
+                }
+            }
+
+            /// Every plain value, always in the same order.
+            #[must_use]
+            pub fn samples(&self) -> Vec<Sample> {
+                vec![$( Sample {
+                    name: stringify!($field),
+                    help: $help.trim_ascii(),
+                    is_counter: is_counter(stringify!($kind)),
+                    value: self.$field.get(),
+                }, )*]
+            }
+        }
+    };
+}
+
+fn is_counter(kind: &str) -> bool {
+    kind == "Counter"
+}
+
+shard_metrics! {
+    /// Bytes received from clients.
+    Counter received_bytes;
+    /// Bytes sent to clients.
+    Counter sent_bytes;
+    /// Connections accepted since the start.
+    Counter connections_accepted;
+    /// Connections refused because the limit was reached.
+    Counter connections_refused;
+    /// Turns in which a lease expired after a read, so that the responses that rested on it were replaced by errors.
+    Counter turns_beyond_lease;
+    /// Connections open now.
+    Gauge connections_open;
+    /// Connections that are paused because their clients do not read their responses.
+    Gauge connections_paused;
+    /// Members of replicated groups on this shard.
+    Gauge members;
+    /// Replicated groups that this shard leads and serves.
+    Gauge groups_led;
+    /// Groups led here that hold a valid lease, and so serve strongly consistent reads.
+    Gauge groups_leased;
+    /// Members that follow a leader.
+    Gauge members_following;
+    /// Members that have no known leader.
+    Gauge members_without_leader;
+    /// Log replicas: members that keep a log but no data.
+    Gauge members_log_only;
+    /// Groups led here that have fewer than three current replicas, or cannot survive the loss of another member.
+    Gauge groups_at_risk;
+    /// Groups led here whose acknowledged writes may be in one zone only, in a cluster that has had three zones.
+    Gauge groups_in_one_zone;
+    /// Shards that this one finds far slower than the others, which may include itself.
+    Gauge shards_slow;
+    /// Shards that run but cannot follow their leaders, as this one sees them, which may include itself.
+    Gauge shards_stalled;
+    /// Members that wait for a snapshot, because their peers have trimmed the entries that they need.
+    Gauge members_awaiting_snapshot;
+    /// The largest number of chosen but unapplied entries of any member.
+    Gauge member_lag_slots_max;
+    /// Splits of partitions led here.
+    Counter partitions_divided;
+    /// Partitions led here that are too large, but cannot be split at the moment.
+    Gauge partitions_undivided;
+    /// Times that a member here became leader.
+    Counter leads_won;
+    /// Times that a member here stopped leading.
+    Counter leads_lost;
+    /// Messages for groups or members that are not here, or with a false sender.
+    Counter messages_misdirected;
+    /// Messages whose sending member is not on the peer that sent them.
+    Counter messages_false_sender;
+    /// Messages with a ballot below the promised one.
+    Counter messages_stale_ballot;
+    /// Liveness messages from an earlier incarnation or an expired epoch.
+    Counter messages_stale_epoch;
+    /// Messages that violate the replication protocol.
+    Counter protocol_errors;
+    /// Comparisons of the replicas of groups led here.
+    Counter digests_compared;
+    /// Comparisons that found replicas to differ.
+    Counter digests_different;
+    /// Groups led here whose replicas differ, with no way to tell which is correct.
+    Gauge groups_undecided;
+    /// Whether this shard leads the system group of a cluster that has, or had, an archive.
+    Gauge archive_configured;
+    /// Whether a call waits for `forebay dev` to start an archive.
+    Gauge archive_wanted;
+    /// On the system group's leader: the tables that have or had indexes, a stream or TTL, and their derived tables.
+    Gauge feature_tables;
+    /// On the system group's leader: the regions that the cluster is paired with.
+    Gauge paired_regions;
+    /// Partitions led here that have a change queue.
+    Gauge change_queues;
+    /// On shard 0: the node's background jobs.
+    Gauge jobs;
+    /// On shard 0: the node's jobs whose rate was raised, because they are behind.
+    Gauge jobs_behind;
+    /// On shard 0: the longest time for which one of the node's jobs has made no progress.
+    Gauge job_stalled_seconds;
+    /// On shard 0: the background services that have failed within the last hour.
+    Gauge services_restarted;
+    /// Partitions led here that have served transactions.
+    Gauge transaction_partitions;
+    /// Keys that transactions have locked in the partitions led here.
+    Gauge transaction_locks;
+    /// The age of the oldest of those locks; 0 without locks.
+    Gauge transaction_oldest_lock_nanoseconds;
+    /// Steps of transactions, and plain writes, that another transaction's lock or write has cancelled.
+    Counter transaction_conflicts;
+    /// How far the node's clock is from the cluster's time, which the shard uses instead; 0 up to a second.
+    Gauge clock_error_nanoseconds;
+    /// How far the time has jumped, until the jump is undone or has lasted an hour; otherwise 0.
+    Gauge clock_jump_nanoseconds;
+    /// When the machine booted, since 1970, by the time before any such jump; 0 until the shard has checked its clock.
+    Gauge clock_boot_time_microseconds;
+    /// How far the timestamps of a partition led here are in the future; 0 up to two seconds.
+    Gauge timestamps_ahead_nanoseconds;
+    /// Members that have stopped because their log contradicts their leader's.
+    Gauge members_contradicted;
+    /// Members that stay inactive until peers have confirmed that this node's data is current.
+    Gauge members_held_back;
+    /// Groups with a member here that have no known leader able to serve strongly consistent requests.
+    Gauge groups_leaderless;
+    /// Since when a group has had no leader, on CLOCK_BOOTTIME; 0 if all have one.
+    Gauge leaderless_since_boottime_nanoseconds;
+    /// Since when the node has waited to join a cluster, on CLOCK_BOOTTIME; 0 once it has joined.
+    Gauge clusterless_since_boottime_nanoseconds;
+    /// When a peer last rejected this shard's handshake for a non-transient reason, on CLOCK_BOOTTIME.
+    Gauge refused_by_peers_boottime_nanoseconds;
+    /// Since when writes are rejected because the disk is full, on CLOCK_BOOTTIME; otherwise 0.
+    Gauge puts_refused_since_boottime_nanoseconds;
+    /// Since when connections are rejected because of the limit, on CLOCK_BOOTTIME; otherwise 0.
+    Gauge connections_refused_since_boottime_nanoseconds;
+    /// Since when all GAC servers are silent, on CLOCK_BOOTTIME; 0 while one runs, none ever ran, or no table is provisioned.
+    Gauge gac_lost_since_boottime_nanoseconds;
+    /// Since when several routers cannot connect to the shard, on CLOCK_BOOTTIME; 0 while they can.
+    Gauge unreachable_since_boottime_nanoseconds;
+    /// WAL records that were still needed, and were rewritten at the WAL's head.
+    Counter log_copied_records;
+    /// Bytes that WAL compaction has written, which `log_written_bytes` includes.
+    Counter log_compaction_written_bytes;
+    /// Bytes that WAL compaction has read.
+    Counter log_compaction_read_bytes;
+    /// Peers to which a link is up.
+    Gauge links_up;
+    /// Peers to which this shard needs a link.
+    Gauge link_peers;
+    /// Peer links that completed their handshake.
+    Counter links_established;
+    /// Peer links that were established again after the first time.
+    Counter link_reconnects;
+    /// Links that were replaced by a newer connection from the same peer.
+    Counter links_replaced;
+    /// Connection attempts to peers.
+    Counter link_dials;
+    /// Connection attempts to peers that failed.
+    Counter link_dials_failed;
+    /// Peer connections whose handshake timed out.
+    Counter link_greetings_timed_out;
+    /// Connections without a handshake that were closed to admit newer ones.
+    Counter link_strangers_evicted;
+    /// Ranges of entries cut short because the queue to a peer was full.
+    Counter link_ranges_cut;
+    /// Links that timed out because nothing was received.
+    Counter links_silent;
+    /// Liveness and group messages sent to peers.
+    Counter link_sent_messages;
+    /// Liveness and group messages received from peers.
+    Counter link_received_messages;
+    /// Bytes sent to peers.
+    Counter link_sent_bytes;
+    /// Bytes received on peer connections, including unidentified ones.
+    Counter link_received_bytes;
+    /// Batches sent to peers.
+    Counter link_sent_batches;
+    /// Messages to peers that were dropped because the link was down or its queue was full.
+    Counter link_dropped_messages;
+    /// Replies waiting for durability or for a page.
+    Gauge pending_replies;
+    /// Page reads in flight.
+    Gauge waiting_page_reads;
+    /// Reads waiting for a page.
+    Gauge waiting_reads;
+    /// Bytes appended to the WAL, including block padding.
+    Counter log_written_bytes;
+    /// Bytes of log entries, without padding.
+    Counter log_entry_bytes;
+    /// Batches appended to the WAL.
+    Counter log_batches;
+    /// Entries appended to the WAL.
+    Counter log_entries;
+    /// Batches written and not yet durable.
+    Gauge log_batches_in_flight;
+    /// Position up to which the WAL is durable.
+    Gauge log_durable_lsn;
+    /// WAL position of the next batch.
+    Gauge log_next_lsn;
+    /// Oldest WAL position that is still needed.
+    Gauge log_oldest_lsn;
+    /// Free bytes in the WAL, until a checkpoint must free more.
+    Gauge log_free_bytes;
+    /// Size of the WAL file.
+    Gauge log_capacity_bytes;
+    /// Pages found in the cache.
+    Counter cache_hits;
+    /// Pages that had to be read.
+    Counter cache_misses;
+    /// Pages evicted from the cache.
+    Counter cache_evictions;
+    /// Bytes of cached pages.
+    Gauge cache_used_bytes;
+    /// Bytes that the cache may use.
+    Gauge cache_capacity_bytes;
+    /// Bytes in the overlay generation that takes new writes.
+    Gauge overlay_active_bytes;
+    /// Bytes in the overlay generation that is being merged.
+    Gauge overlay_frozen_bytes;
+    /// Bytes that both generations may use.
+    Gauge overlay_capacity_bytes;
+    /// Capacity used by reads, in half units, as DynamoDB counts them.
+    Counter consumed_read_half_units;
+    /// Capacity used by writes, in units.
+    Counter consumed_write_units;
+    /// Bytes read by vector searches.
+    Counter consumed_search_bytes;
+    /// Pages of vector searches that had to wait because of their partition's limit.
+    Counter searches_delayed;
+    /// Reads throttled by their table's capacity.
+    Counter reads_throttled;
+    /// Writes throttled by their table's capacity.
+    Counter writes_throttled;
+    /// Writes refused because too many of their table's were waiting on this overloaded shard.
+    Counter writes_shed;
+    /// Retried writes that got the response of an earlier attempt, and were not executed again.
+    Counter retries_recognised;
+    /// Clients' writes that had to wait for free space in the WAL or in memory, or for a lagging index.
+    Counter writes_stalled;
+    /// Total time that stalled writes waited.
+    Counter writes_stalled_nanoseconds;
+    /// Writes that are stalled now.
+    Gauge waiting_writes;
+    /// Number of the last finished checkpoint.
+    Gauge checkpoint_number;
+    /// When the last checkpoint finished, in nanoseconds of CLOCK_BOOTTIME; 0 before the first.
+    Gauge checkpoint_finished_boottime_nanoseconds;
+    /// Duration of the last checkpoint.
+    Gauge checkpoint_duration_microseconds;
+    /// Pages written by checkpoints.
+    Counter checkpoint_written_pages;
+    /// Bytes written by checkpoints.
+    Counter checkpoint_written_bytes;
+    /// Bytes written as leaves of items.
+    Counter pages_leaf_written_bytes;
+    /// Bytes written as interior pages.
+    Counter pages_interior_written_bytes;
+    /// Bytes written as leaves of change logs and other reserved rows.
+    Counter pages_change_log_written_bytes;
+    /// Bytes written as extents of large items and rows.
+    Counter pages_extent_written_bytes;
+    /// Bytes read as leaves of items, without scrubbing.
+    Counter pages_leaf_read_bytes;
+    /// Bytes read as interior pages, without scrubbing.
+    Counter pages_interior_read_bytes;
+    /// Bytes read as leaves of change logs and other reserved rows, without scrubbing.
+    Counter pages_change_log_read_bytes;
+    /// Bytes read as extents of large items and rows, without scrubbing.
+    Counter pages_extent_read_bytes;
+    /// Size of the pages file.
+    Gauge pages_file_bytes;
+    /// Bytes of the current trees' pages, without those that await reuse.
+    Gauge pages_live_bytes;
+    /// Bytes of the items of deleted tables and moved replicas whose pages have yet to be freed.
+    Gauge pages_dropped_bytes;
+    /// Unused blocks in the pages file.
+    Gauge pages_free_blocks;
+    /// Bytes of the pages file that were released to the file system.
+    Gauge pages_returned_bytes;
+    /// Bytes of pages that were moved so that their space can be released.
+    Counter pages_moved_bytes;
+    /// Free bytes on the shard's drive, which it shares with the other shards there; 0 if unknown.
+    Gauge disk_available_bytes;
+    /// Size of that drive's file system; 0 if unknown.
+    Gauge disk_size_bytes;
+    /// Since when the shard has run without its drive; 0 if it has one.
+    Gauge drive_failed_since_boottime_nanoseconds;
+    /// When the oldest disk operation began, if it has been in flight for over 10 s; otherwise 0.
+    Gauge disk_hung_since_boottime_nanoseconds;
+    /// WAL bytes replayed by recovery so far.
+    Gauge recovery_replayed_bytes;
+    /// WAL bytes that recovery has to replay.
+    Gauge recovery_total_bytes;
+    /// Entries applied by recovery.
+    Gauge recovery_applied_entries;
+    /// Duration of the last recovery.
+    Gauge recovery_duration_microseconds;
+    /// Corruption found in the WAL or in pages: checksum or binding mismatches.
+    Counter damage_found;
+    /// Corrupt pages of replicas, each confirmed by a second read.
+    Counter damage_pages_found;
+    /// Corrupt pages that were repaired from another replica.
+    Counter damage_pages_repaired;
+    /// Replicas with corrupt data that are not repaired yet.
+    Gauge damage_members;
+    /// Corrupt ranges of the WAL that were still needed, since the start.
+    Counter damage_log_ranges;
+    /// Members that were lost with a corrupt WAL, and are not replaced yet.
+    Gauge damage_members_lost;
+    /// Pages that the scrubber has read from disk and found intact.
+    Counter scrub_pages;
+    /// Corrupt pages that the scrubber found, each confirmed by a second read.
+    Counter scrub_damaged_pages;
+    /// Complete passes of the scrubber over all trees.
+    Counter scrub_passes;
+    /// When the scrubber last completed a pass, on CLOCK_BOOTTIME; 0 before the first.
+    Gauge scrub_passed_boottime_nanoseconds;
+    /// Snapshots installed on members here.
+    Counter snapshots_installed;
+    /// Incoming snapshots that were abandoned.
+    Counter snapshots_given_up;
+    /// Bytes of keys and items read here for snapshots of other members.
+    Counter snapshot_served_bytes;
+    /// Bytes of keys and items received for the current snapshot; 0 without one.
+    Gauge snapshot_arrived_bytes;
+    /// System calls that entered the ring.
+    Counter ring_enters;
+    /// Operations submitted to the ring.
+    Counter ring_submissions;
+    /// Completions taken from the ring.
+    Counter ring_completions;
+    /// Times that a multishot receive ran out of buffers.
+    Counter ring_buffer_shortages;
+    /// Turns of the event loop.
+    Counter turns;
+    /// Longest turn of the event loop.
+    Gauge turn_max_microseconds;
+    /// Longest turn of the event loop in the last one to two minutes.
+    Gauge turn_recent_max_microseconds;
+    /// WAL segments that the maintenance lane has verified.
+    Counter maintenance_verified_segments;
+    /// Sealed WAL segments that the maintenance lane found corrupt.
+    Counter maintenance_damage_found;
+    /// WAL bytes that the maintenance lane has verified.
+    Counter maintenance_verified_bytes;
+}
+
+impl ShardMetrics {
+    /// Which shard this is.
+    #[must_use]
+    pub fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    /// The names behind the indices.
+    #[must_use]
+    pub fn names(&self) -> MetricNames {
+        self.names
+    }
+
+    /// Counts one reply: its code, and its request's latency.
+    #[inline]
+    pub fn replied(&self, request: usize, code: usize, latency_nanos: u64) {
+        self.replies[code].add(1);
+        self.latency[request].record(latency_nanos);
+    }
+
+    /// Says what the shard is doing.
+    pub fn set_phase(&self, phase: ShardPhase) {
+        self.phase.set(phase as u64);
+    }
+
+    /// What the shard is doing.
+    #[must_use]
+    pub fn phase(&self) -> ShardPhase {
+        ShardPhase::from_index(self.phase.get())
+    }
+
+    /// Publishes the shard's partitions for status, and returns the previous list so that its
+    /// memory can be used again. Never blocks: when a reader holds the list at this moment, the
+    /// argument comes back as it is, and the shard publishes again another time. Meant for once
+    /// a checkpoint or a second, not for a request.
+    pub fn publish_partitions(
+        &self,
+        partitions: Vec<PartitionStatus>,
+    ) -> Result<Vec<PartitionStatus>, Vec<PartitionStatus>> {
+        match self.partitions.try_lock() {
+            Ok(mut held) => Ok(std::mem::replace(&mut *held, partitions)),
+            Err(TryLockError::Poisoned(poisoned)) => {
+                Ok(std::mem::replace(&mut *poisoned.into_inner(), partitions))
+            }
+            Err(TryLockError::WouldBlock) => Err(partitions),
+        }
+    }
+
+    /// Everything that this shard refuses of peers, by name, and how often; and what they refuse of it,
+    /// but for what is ordinary.
+    pub fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        let links = link_refusal_names().zip(self.link_refusals.iter().map(Counter::get));
+        let by_peers = self.refused_by_peers_for().map(|(_, count)| count).sum();
+        let false_senders = self.messages_false_sender.get();
+        links.chain([
+            ("misdirected", self.messages_misdirected.get().saturating_sub(false_senders)),
+            ("false_sender", false_senders),
+            ("stale_ballot", self.messages_stale_ballot.get()),
+            ("stale_epoch", self.messages_stale_epoch.get()),
+            ("protocol_error", self.protocol_errors.get()),
+            (REFUSED_BY_PEER, by_peers),
+        ])
+    }
+
+    /// Greetings of this shard that peers refused, but for what is ordinary, by reason.
+    pub fn refused_by_peers_for(&self) -> impl Iterator<Item = (HelloRefusal, u64)> + '_ {
+        let all = HelloRefusal::ALL.iter().zip(&self.refused_by_peers);
+        let all = all.filter(|(reason, _)| !reason.is_ordinary());
+        all.map(|(reason, counter)| (*reason, counter.get()))
+    }
+
+    /// Leaves the newest words about what was refused. Never blocks: while a reader holds them, they
+    /// stay where they are.
+    pub fn publish_refusals(&self, words: &mut RefusalDetails) {
+        if !words.is_empty()
+            && let Ok(mut held) = self.refusal_details.try_lock()
+        {
+            held.append(words);
+        }
+    }
+
+    pub(crate) fn take_refusal_details(&self, name: &str) -> Option<String> {
+        self.refusal_details.lock().unwrap_or_else(PoisonError::into_inner).take(name)
+    }
+
+    /// Gives the shard the node's background jobs, in JSON. It blocks, so no shard calls it.
+    pub fn publish_jobs(&self, json: String) {
+        *self.jobs_json.lock().unwrap_or_else(PoisonError::into_inner) = json;
+    }
+
+    /// None while they are being published.
+    pub fn published_jobs(&self) -> Option<String> {
+        self.jobs_json.try_lock().ok().map(|json| json.clone())
+    }
+
+    /// Gives the shard the node's copy of the tables' definitions. It blocks, so no shard calls it.
+    pub fn publish_definitions(&self, definitions: Definitions) {
+        *self.definitions.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(definitions);
+    }
+
+    /// None while they are being published.
+    pub fn published_definitions(&self) -> Option<Arc<Definitions>> {
+        self.definitions.try_lock().ok().map(|it| Arc::clone(&it))
+    }
+
+    /// Publishes what was used of tables in the last second. Never blocks, like the others.
+    pub fn publish_heat(&self, heat: Vec<TableHeat>) {
+        if let Ok(mut held) = self.heat.try_lock() {
+            *held = heat;
+        }
+    }
+
+    /// The heat as last published.
+    #[must_use]
+    pub fn heat(&self) -> Vec<TableHeat> {
+        self.heat.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Publishes which members move, where this shard decides that. Never blocks: if a reader holds it, the next
+    /// call says it.
+    pub fn publish_moves(&self, moves: Option<MovesStatus>) {
+        if let Ok(mut held) = self.moves.try_lock() {
+            *held = moves;
+        }
+    }
+
+    /// Which members move, as last published.
+    #[must_use]
+    pub fn moves(&self) -> Option<MovesStatus> {
+        self.moves.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Publishes the copies that this shard receives or waits for. Never blocks, like the others.
+    pub fn publish_copies(&self, copies: Vec<CopyStatus>) {
+        if let Ok(mut held) = self.copies.try_lock() {
+            *held = copies;
+        }
+    }
+
+    /// The copies as last published.
+    #[must_use]
+    pub fn copies(&self) -> Vec<CopyStatus> {
+        self.copies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The partitions as last published.
+    #[must_use]
+    pub fn partitions(&self) -> Vec<PartitionStatus> {
+        self.partitions.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,209 @@
+//! The [`Policy`]: which certificates are restricted or revoked. Shards enforce it, also for routers' clients.
+//!
+//! ```text
+//!   system group's leader ◄─ poll ─ shard 0 of each node ─► its other shards ◄─ poll ─ routers
+//!                                        └─► the file `rights`, for the next start
+//! ```
+//!
+//! A router has a node's certificate. So it *tags* a request with its client's identity, if the request is audited or
+//! the client may be restricted. The frame's message version then has the bit [`TAGGED`], and its payload is:
+//!
+//! | bytes | field |
+//! |---|---|
+//! | any | the request's own payload |
+//! | n | the identity, a space, and the source address if it is known |
+//! | 2 | n, little-endian |
+
+use std::collections::BTreeMap;
+
+use forebay_client::tls::{REGION_PREFIX, Role};
+use forebay_dynamodb::auth::{Rights, check_pattern};
+use serde::{Deserialize, Serialize};
+
+use crate::audit::Sender;
+
+/// The bit in a frame's version that marks a request with a router's tag. A node from before cluster version 13 responds with `UnsupportedVersion`.
+pub const TAGGED: u16 = 1 << 15;
+/// The error for a revoked certificate.
+pub const REVOKED: &str = "the certificate is revoked; ask an operator for one with another name";
+/// That of a DNS name.
+const NAME_BYTES_MAX: usize = 253;
+
+/// What an operator has decided about the certificates of one name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Limit {
+    /// They have only these rights.
+    Restricted(Rights),
+    /// They cannot connect.
+    Revoked,
+}
+
+impl std::fmt::Display for Limit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Limit::Restricted(rights) if *rights == Rights::default() => f.write_str("no rights"),
+            Limit::Restricted(rights) => write!(f, "{rights}"),
+            Limit::Revoked => f.write_str("revoked"),
+        }
+    }
+}
+
+/// The system group, the archive and every node store this JSON, from cluster version 13 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// Grows with every change. It follows the wall clock, so that routers accept a recreated cluster's.
+    pub revision: u64,
+    /// By name, such as `client.shop`. Any other certificate has all rights of its role.
+    pub certificates: BTreeMap<String, Limit>,
+}
+
+impl Policy {
+    /// What restricts this identity, if anything does.
+    pub fn limit(&self, identity: &str) -> Option<&Limit> {
+        self.certificates.get(identity)
+    }
+
+    /// Encodes the policy for other nodes, and for the data directory.
+    #[must_use]
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain data serializes")
+    }
+
+    /// Parses the result of [`Policy::to_json`].
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Policy> {
+        serde_json::from_slice(json)
+    }
+
+    /// The policy after a change; None if it is the same.
+    pub fn with(
+        &self,
+        name: &str,
+        limit: Option<Limit>,
+        unix_millis: u64,
+    ) -> Result<Option<Policy>, String> {
+        check_name(name)?;
+        match (self.limit(name), &limit) {
+            (old, new) if old == new.as_ref() => return Ok(None),
+            (Some(Limit::Revoked), _) => {
+                return Err(format!(
+                    "{name} is revoked permanently; issue a certificate with another name"
+                ));
+            }
+            (_, Some(Limit::Restricted(_))) if !name.starts_with(Role::Client.prefix()) => {
+                return Err("only a client's certificate can have rights by table".to_owned());
+            }
+            (_, Some(Limit::Restricted(Rights { read, write, admin }))) => {
+                read.iter().chain(write).chain(admin).try_for_each(|it| check_pattern(it))?;
+            }
+            _ => {}
+        }
+        let mut certificates = self.certificates.clone();
+        match limit {
+            Some(limit) => certificates.insert(name.to_owned(), limit),
+            None => certificates.remove(name),
+        };
+        Ok(Some(Policy { revision: unix_millis.max(self.revision + 1), certificates }))
+    }
+}
+
+/// Whether a policy can name this identity.
+pub fn is_revocable(identity: &str) -> bool {
+    [Role::Client.prefix(), Role::Operator.prefix(), REGION_PREFIX]
+        .iter()
+        .any(|prefix| identity.strip_prefix(prefix).is_some_and(|name| !name.is_empty()))
+}
+
+/// Checks that a policy can have this name.
+///
+/// # Errors
+/// What to do instead.
+pub fn check_name(name: &str) -> Result<(), &'static str> {
+    if name.starts_with(Role::Node.prefix()) {
+        return Err("a node's certificate cannot be restricted or revoked; rotate the CA instead");
+    }
+    let is_valid = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it));
+    match is_valid && is_revocable(name) && name.len() <= NAME_BYTES_MAX {
+        true => Ok(()),
+        false => Err(
+            "expected client.NAME, operator.NAME or region.NAME, as in `forebay certs DIR --list`",
+        ),
+    }
+}
+
+/// A command about the policy. Each can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RightsCommand {
+    /// Replaces a name's limit. Only for the shard that leads the system group, like the next.
+    Set {
+        /// The name in the certificates.
+        name: String,
+        /// None gives them all rights of their role.
+        limit: Option<Limit>,
+    },
+    /// Reads the policy.
+    List,
+    /// Reads any shard's copy, if it is newer than this revision. Otherwise the response is `Accepted`.
+    Poll(u64),
+}
+
+/// What follows the payload of this sender's requests.
+#[must_use]
+pub fn tag(sender: &Sender) -> Vec<u8> {
+    let source = sender.source.map(|it| it.to_string()).unwrap_or_default();
+    let text = format!("{} {source}", sender.identity);
+    [text.as_bytes(), &(text.len() as u16).to_le_bytes()].concat()
+}
+
+/// A tag, read in place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tag<'a> {
+    pub identity: &'a str,
+    pub source: &'a str,
+}
+
+/// Splits a tagged payload.
+pub fn untag(payload: &[u8]) -> Option<(&[u8], Tag<'_>)> {
+    let (rest, length) = payload.split_last_chunk()?;
+    let (own, text) = rest.split_at(rest.len().checked_sub(u16::from_le_bytes(*length).into())?);
+    let (identity, source) = str::from_utf8(text).ok()?.split_once(' ')?;
+    (identity.len() <= NAME_BYTES_MAX).then_some((own, Tag { identity, source }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_bytes_of_a_tag() {
+        let tagged = [b"own", &tag(&Sender::new("key.a", "1.2.3.4:5".parse().ok()))[..]].concat();
+        assert_eq!(tagged, b"ownkey.a 1.2.3.4:5\x0f\0");
+        assert_eq!(
+            untag(&tagged),
+            Some((&b"own"[..], Tag { identity: "key.a", source: "1.2.3.4:5" }))
+        );
+        assert!((4..tagged.len()).all(|from| untag(&tagged[from..]).is_none()));
+    }
+
+    #[test]
+    fn a_policy_has_fixed_json_and_rejects_invalid_changes() {
+        let reads = |it: &str| {
+            Some(Limit::Restricted(Rights { read: vec![it.to_owned()], ..Rights::default() }))
+        };
+        let policy = Policy::default().with("client.a", reads("a*"), 9).unwrap().unwrap();
+        let policy = policy.with("client.b", Some(Limit::Revoked), 0).unwrap().unwrap();
+        let json = r#"{"revision":10,"certificates":{"client.a":{"restricted":{"read":["a*"],"write":[],"admin":[]}},"client.b":"revoked"}}"#;
+        assert_eq!(policy.to_json(), json.as_bytes());
+        assert_eq!(policy.with("client.b", Some(Limit::Revoked), 0), Ok(None));
+        for (name, limit, words) in [
+            ("client.b", None, "permanently"),
+            ("operator.a", reads("*"), "only a client"),
+            ("node.a", Some(Limit::Revoked), "rotate the CA"),
+            ("shop", Some(Limit::Revoked), "client.NAME"),
+            ("client.a", reads("a b"), "a pattern"),
+        ] {
+            assert!(policy.with(name, limit, 0).unwrap_err().contains(words), "{name}");
+        }
+    }
+}
