@@ -297,6 +297,11 @@ impl Replication {
                 now,
             );
         }
+        if let Err(NotDivided::NotNow(NotSplit::Moving { .. })) = begun
+            && self.version() >= ClusterVersion::SPLITS_WITHOUT_ALL
+        {
+            self.members.report_waiting_split(group);
+        }
         begun
     }
 

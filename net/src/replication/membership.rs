@@ -50,6 +50,8 @@ pub(super) struct Watched {
     pub(super) removed: bool,
     /// Its log and its leader's contradict each other: it takes no part any more.
     pub(super) contradicted: bool,
+    /// The slot of the configuration in which a split last had to wait for a member.
+    pub(super) split_waits_in: Option<Slot>,
     /// The report that was sent last: to whom, when, and whether it was noted.
     told: Option<(Watcher, GroupReport, Nanos, bool)>,
     /// Members whose shards say that they have none: since when, and when they said so last.
@@ -133,6 +135,9 @@ impl Member {
         }
         if self.replica.is_changing() {
             marks.set_changing();
+        }
+        if self.watched.split_waits_in == Some(at.slot) {
+            marks.set_split_waits();
         }
         let ballot = self.replica.figures().promised;
         Some(GroupReport { group: self.group, ballot, at, marks })

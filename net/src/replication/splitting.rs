@@ -11,6 +11,8 @@
 //!
 //! **Rule (one at a time).** A split waits until the group's replicas have checkpoints of their own. The
 //! leader asks those without one to write it now. It does not wait for an unreachable or a stalled follower.
+//! If a log replica stands in for that follower, the group needs its third storage replica first, so the leader's
+//! report asks for the rebuild at once (**Rule (no wait for a minority)**).
 
 use forebay_core::changes;
 use forebay_core::changes::feed::ParentRun;
@@ -155,6 +157,13 @@ impl Members {
         }
         self.carry_out(store, group);
         Ok(begun?)
+    }
+
+    /// Reports that a split waits for one of the group's members, which ends the delay before that member's rebuild.
+    pub(super) fn report_waiting_split(&mut self, group: GroupOrdinal) {
+        let Some(member) = self.find(group) else { return };
+        member.watched.split_waits_in = member.replica.configuration().map(|it| it.slot);
+        self.is_news(group);
     }
 
     /// Members that the store has made because others passed a split get their replicas.

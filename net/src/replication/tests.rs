@@ -162,6 +162,9 @@ impl Node {
                 let answer = replication.members.unborn(store, (group, member), origin);
                 answer.iter().for_each(|answer| replication.mesh.send_member(from, answer));
             }
+            MemberStep::Stalled { fault, nanos } => {
+                replication.members.conditions.note_stall(from, fault, nanos, now);
+            }
             _ => {}
         }
     }

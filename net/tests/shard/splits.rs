@@ -375,8 +375,8 @@ fn cluster_of_one_partition(seed: u64) -> (Cluster, TableDescription, [Vec<Strin
 }
 
 impl Cluster {
-    /// Divides the group in the middle of the order; says who led it then.
-    fn halve(&mut self, group: GroupId) -> usize {
+    /// Splits the group in the middle of the key order. Returns the node that led it.
+    pub(crate) fn halve(&mut self, group: GroupId) -> usize {
         self.split_at(group, &Separator::before_hash(1 << 63))
     }
 

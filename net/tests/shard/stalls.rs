@@ -5,7 +5,7 @@ use forebay_core::message::{
     ArchivedErrorReply, DeleteTableRequest, ErrorCode, Eventual, GetRequest, Kind,
 };
 use forebay_core::time::Nanos;
-use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription};
+use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, GroupDescription};
 use forebay_net::frame::SendBuf;
 use forebay_net::replication::{Condition, Stall};
 
@@ -205,6 +205,46 @@ fn a_node_that_the_system_groups_leader_cannot_reach_drops_a_deleted_table_too()
     assert_eq!(kind, Kind::TableReply);
     cluster.millis(20);
     assert_eq!(held(&mut cluster), before - 4);
+}
+
+#[test]
+fn an_archived_table_frees_its_name_although_the_system_groups_leader_cannot_reach_a_partitions_leader()
+ {
+    let (mut cluster, _) = start(14, &[0, 1, 2]);
+    let members = cluster.members();
+    let leader = members.iter().find(|(_, it)| it.group == 0 && it.lease).unwrap().0;
+    let is_far = |(place, it): &&(usize, GroupDescription)| {
+        *place != leader && it.lease && it.table.as_deref() == Some("ledger")
+    };
+    let far = members.iter().find(is_far).unwrap().0;
+    // No archiver runs, so the table cannot be dropped.
+    let start = ArchiveCommand::Start { settings: Default::default(), node_id: [1; 16] };
+    let started = cluster.admin(leader, &AdminCommand::Archive(Box::new(start)));
+    assert!(matches!(started, Some(AdminAnswer::Archive(_))), "{started:?}");
+    cluster.broken_link = Some([leader, far]);
+    let began = cluster.now;
+    let (kind, _) = cluster.ask(leader, &DeleteTableRequest { name: "ledger" }).unwrap();
+    assert_eq!(kind, Kind::TableReply);
+    // That is the wait for the archive, and less than the wait for a leader transfer.
+    assert!(cluster.now.since(began) < 4 * Nanos::PER_SECOND);
+}
+
+#[test]
+fn a_split_beside_a_stand_in_ends_the_delay_of_its_own_group_only() {
+    let (mut cluster, _) = start(15, &[0, 1, 2, 0]);
+    let table = cluster.create_table("halved", 1);
+    let group = table.partitions[0].group;
+    let holds = |members: &Members, place| {
+        members.iter().any(|(at, it)| (*at, it.group) == (place, group.0))
+    };
+    let absent = if holds(&cluster.members(), 0) { 0 } else { 3 };
+    cluster.kill(absent);
+    cluster.wait_until("demoted", |it| holds(it, 3 - absent));
+    cluster.millis(2_000);
+    let began = cluster.now;
+    cluster.halve(group);
+    assert!(cluster.now.since(began) < REBUILD_AFTER_SECONDS / 3 * Nanos::PER_SECOND);
+    assert_eq!(places_with(&cluster.members(), "log"), [3 - absent]);
 }
 
 #[test]

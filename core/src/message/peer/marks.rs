@@ -9,6 +9,7 @@ pub struct Marks(pub(super) u32);
 const LOST_SHIFT: u32 = 8;
 const CHANGING: u32 = 1 << 16;
 const INCOMPLETE: u32 = 1 << 17;
+const SPLIT_WAITS: u32 = 1 << 18;
 const PLACES: u32 = (1 << MEMBERS_MAX) - 1;
 
 const _: () = assert!(PLACES < 1 << LOST_SHIFT && PLACES << LOST_SHIFT < CHANGING);
@@ -32,6 +33,17 @@ impl Marks {
     /// A storage replica reports no state: it is being rebuilt. Since cluster version 7.
     pub fn set_incomplete(&mut self) {
         self.0 |= INCOMPLETE;
+    }
+
+    /// A split waits for a member that is absent or lacks the data. Since cluster version 17.
+    pub fn set_split_waits(&mut self) {
+        self.0 |= SPLIT_WAITS;
+    }
+
+    /// See [`Marks::set_split_waits`].
+    #[must_use]
+    pub fn split_waits(self) -> bool {
+        self.0 & SPLIT_WAITS != 0
     }
 
     /// See [`Marks::set_incomplete`].

@@ -15,7 +15,7 @@
 //! also probes one of its links to other nodes each second, and the peer answers with a probe. If that connection ends
 //! without the answer, the shard probes all the others.
 
-use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{Hello, Probe};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -98,7 +98,7 @@ impl Links {
     /// Sends a probe if the link leads to another node, is up, and has no probe outstanding. Returns whether it did.
     fn probe(&mut self, place: usize) -> bool {
         let link = &self.links[place];
-        let is_remote = link.peer.0 / SHARDS_PER_NODE != self.me.peer / SHARDS_PER_NODE;
+        let is_remote = link.peer.first_shard() != Peer(self.me.peer).first_shard();
         let Some(conn) = link.established.filter(|_| is_remote) else { return false };
         let is_ready = |it: &&mut Conn| it.marks_early_acks && !it.is_silent && !it.awaits_probe;
         let Some(found) = self.conn(conn).filter(is_ready) else { return false };

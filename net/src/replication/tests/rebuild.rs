@@ -329,6 +329,18 @@ fn a_rebuild_ends_although_checkpoints_take_longer_than_the_timeout_for_a_digest
     assert!(last.interruption.is_some(), "{last}");
 }
 
+#[test]
+fn a_rebuild_is_verified_against_another_source_if_the_first_ones_disk_hangs() {
+    let (mut world, away) = World::with_returning_node(14);
+    world.run_until(true, |world| world.copy(away).is_some_and(|copy| copy.stage == "verifying"));
+    let source = (0..NODES).max_by_key(|node| world.served_bytes(*node)).expect("it has nodes");
+    world.nodes[source].disk_ops = 0;
+    let began = world.now;
+    world.run_until(false, |world| world.copy(away).is_none());
+    let waited_nanos = world.now.since(began);
+    assert!((1..10).contains(&(waited_nanos / Nanos::PER_SECOND)), "{waited_nanos}");
+}
+
 forebay_core::catches! {
     IgnoreGap => a_gap_in_the_log_begins_a_new_pass_and_is_reported,
     SkipVerification => a_replica_is_complete_only_with_its_sources_digest,

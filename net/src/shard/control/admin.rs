@@ -75,8 +75,8 @@ fn advice(reason: &NotDivided) -> &'static str {
         }
         NotDivided::NotNow(NotSplit::NotDurable { .. }) => "this resolves itself; try again",
         NotDivided::NotNow(NotSplit::Moving { .. }) => {
-            "if its node is down or stalled, the split waits for that node or for the replica's \
-             rebuild, which `forebay admin drain` starts at once; otherwise try again"
+            "the split needs that replica's copy, which begins now unless the absent node is in \
+             maintenance (see `forebay admin groups`); try again"
         }
         NotDivided::NotNow(NotSplit::LeftBehind { .. }) => {
             "start its node, or remove the node (`forebay admin forget`), and try again"

@@ -126,6 +126,15 @@ impl Control {
             }
             ShardMessage::RetirePartitions { table, from: asker } => {
                 let (is_retired, from) = (groups.retire(table), groups.me());
+                // Only a partition's leader can log the retirement, and the order may not reach it directly.
+                if !is_retired && groups.is_other_system_leader(asker) {
+                    for leader in groups.leaders_beside(table) {
+                        if ![from, asker].contains(&leader) {
+                            let order = ShardMessage::RetirePartitions { table, from };
+                            self.post(groups, requests, leader, order, now);
+                        }
+                    }
+                }
                 // Each is reported by itself, because a log that waits for space never applies the retirement.
                 let reports =
                     [is_retired.then_some(false), groups.table_lacks_space(table).then_some(true)];
@@ -362,6 +371,19 @@ impl Groups {
             }
         }
         holders
+    }
+
+    /// The shards that lead the table's groups that have a member here.
+    fn leaders_beside(&self, table: TableId) -> BTreeSet<Peer> {
+        let (Ok(table), Some(replication)) = (self.tables.get(table.0), self.cluster()) else {
+            return BTreeSet::new();
+        };
+        table.partitions().filter_map(|(group, _)| replication.leader(group, self.now)).collect()
+    }
+
+    /// Whether `peer` leads the system group, and is not this shard. Only its orders are relayed, so none circles.
+    fn is_other_system_leader(&self, peer: Peer) -> bool {
+        peer != self.me() && self.cluster().is_some_and(|it| it.mesh.roster.watcher() == Some(peer))
     }
 }
 

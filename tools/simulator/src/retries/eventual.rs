@@ -1,5 +1,5 @@
 //! Checks that the SDK's eventually consistent reads are no older than the routers' limit, unless a router has counted a
-//! read without a fresh replica at that time.
+//! read without a fresh replica at that time, and the read took as long as the search for one.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,10 @@ use super::super::checks::INSPECT_NANOS;
 use super::super::client::TABLE;
 use super::super::history::{History, Op};
 use super::super::staleness::{Answer, Read, Staleness};
-use super::KEY_PREFIX;
+use super::{KEY_PREFIX, MILLI};
+
+/// A router searches for a fresh replica for 300 ms of its own clock, which may be fast.
+const SEARCH_NANOS_MIN: u64 = 290 * MILLI;
 
 /// The operation and the body of an eventually consistent read of this key. `choice` selects the operation.
 pub(super) fn request(key: usize, choice: usize) -> (&'static str, String) {
@@ -66,7 +69,9 @@ impl EventualReads {
         let (keys, mut checked): (Vec<&[Op]>, u64) = (history.keys().collect(), 0);
         for (key, answer) in &self.answers {
             let during = answer.asked_at..=answer.answered_at + INSPECT_NANOS;
-            if excused_keys.contains(key) || self.stale_at.iter().any(|at| during.contains(at)) {
+            let has_fallen_back = answer.answered_at - answer.asked_at >= SEARCH_NANOS_MIN
+                && self.stale_at.iter().any(|at| during.contains(at));
+            if excused_keys.contains(key) || has_fallen_back {
                 continue;
             }
             checked += 1;

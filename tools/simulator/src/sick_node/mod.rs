@@ -41,7 +41,8 @@ const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 /// Each operation ends within this time, and so does everything else that the script waits for.
 pub const OPERATION_NANOS_MAX: u64 = 30 * SECOND;
-/// How long groups wait for the sick node before they copy its replicas, unless a drain is to end that wait.
+/// How long groups wait for the sick node before they copy its replicas: briefly in runs that check those copies, and
+/// otherwise for longer than any operation may take.
 const REBUILD_AFTER_NANOS: (u64, u64) = (8 * SECOND, 600 * SECOND);
 /// The fault lasts longer than that first wait, however soon the operations end.
 const FAULT_NANOS_MIN: u64 = 12 * SECOND;
@@ -56,6 +57,8 @@ const IN_FLIGHT_MAX: u64 = 4;
 struct Script<'a> {
     world: &'a mut World,
     case: Case,
+    /// The delay before a rebuild ends during the run.
+    has_short_delay: bool,
     illness: Option<Illness>,
     desk: Rc<RefCell<Desk>>,
     objects: MemoryObjects,
@@ -75,7 +78,8 @@ pub(crate) fn run(options: &Options, world: &mut World) {
     *world = World::scripted(&all, 0, Vec::new(), 0);
     let (case, random) = (Case::of(options.seed), SimRandom::new(mixed(options.seed, 770)));
     let (desk, objects) = Default::default();
-    Script { world, case, illness: None, desk, objects, random }.play();
+    let has_short_delay = !case.is_drained && options.seed / Case::COUNT % 4 < 2;
+    Script { world, case, has_short_delay, illness: None, desk, objects, random }.play();
     world.finish();
 }
 
@@ -143,10 +147,11 @@ impl Script<'_> {
         Some(())
     }
 
-    /// With a spare node, every group must get three replicas on other nodes. A slow node keeps its replicas, and
+    /// With a spare node and a short delay or a drain, every group must get three replicas on other nodes. A slow node keeps its replicas, and
     /// so does a full one for as long as it follows its leaders.
     fn check_replicas(&mut self, sick: usize) -> Option<()> {
-        if self.world.options.nodes == MEMBERS_WANTED {
+        let is_emptied = self.has_short_delay || self.case.is_drained;
+        if self.world.options.nodes == MEMBERS_WANTED || !is_emptied {
             return Some(());
         }
         if self.case.fault == NodeFault::SlowDisk && !self.case.is_drained {
@@ -221,10 +226,10 @@ impl Script<'_> {
             return;
         }
         self.world.start(place);
-        let (usual, long) = REBUILD_AFTER_NANOS;
+        let (short, long) = REBUILD_AFTER_NANOS;
         for number in self.world.beside(place) {
             let Some(shard) = &mut self.world.nodes[number].shard else { continue };
-            shard.set_rebuild_after(Some(if self.case.is_drained { long } else { usual }));
+            shard.set_rebuild_after(Some(if self.has_short_delay { short } else { long }));
             shard.set_encryption(services::encryption());
         }
         self.world.start_role(self.world.indexers()[place]);

@@ -8,6 +8,7 @@
 //! ```
 //!
 //! The absent member stays listed as a learner, so the configuration itself says which member the group waits for.
+//! A split needs three storage replicas, so a group whose split waits has no delay.
 //! Without a delay, only members in announced maintenance are awaited. A member whose shard reports that it is
 //! gone, as after a drive failure, never is.
 
@@ -179,7 +180,9 @@ impl Placement {
             || misses(&report, is_storage)
             || voters.iter().any(|it| is_storage(it) && is_unfit(it));
         let waits = self.is_in_maintenance(peer)
-            || (self.may_return(peer) && !self.absences.is_overdue(id, stand_in.id, peer));
+            || (self.may_return(peer)
+                && !report.marks.split_waits()
+                && !self.absences.is_overdue(id, stand_in.id, peer));
         if !waits || planted::has(Bug::RebuildAtOnce) {
             return None;
         }
