@@ -57,8 +57,9 @@ class Relay:
         return head + await stream.readexactly(int(re.search(rb"(?i)content-length: (\d+)", head)[1]))
 
 
-class Examples(Case):
-    def run_example(self, language, name, burst, *program):
+class ExampleCase(Case):
+    def run_example(self, language, name, with_burst, *program, **variables):
+        """`with_burst` returns the page's example, extended by a burst that adds CALLS to the item named `language`."""
         if "app-orders" not in self.client.list_tables()["TableNames"]:
             key = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}]}
             self.client.create_table(**definition("app-orders") | key)
@@ -67,8 +68,8 @@ class Examples(Case):
         forebay("certs", directory / "certificates", "relay", "--host", "127.0.0.1").check_returncode()
         relay = Relay(self, self.dev.url, directory / "certificates")
         example = re.search(f"(?s)```{language}\n(.*?)```", PAGE)[1]
-        (directory / name).write_text(example + burst % (ADD % language))
-        env = os.environ | {"AWS_ENDPOINT_URL_DYNAMODB": relay.url}
+        (directory / name).write_text(with_burst(example))
+        env = os.environ | {"AWS_ENDPOINT_URL_DYNAMODB": relay.url} | variables
         ended = subprocess.run(
             [*program, name], cwd=directory, env=env, capture_output=True, text=True, timeout=300, check=False
         )
@@ -77,11 +78,13 @@ class Examples(Case):
         counter = self.client.get_item(TableName="app-orders", Key={"id": {"S": language}}, ConsistentRead=True)
         self.assertEqual(counter["Item"]["n"]["N"], str(CALLS))
 
+
+class Examples(ExampleCase):
     def test_python(self):
         burst = "from concurrent.futures import ThreadPoolExecutor\n"
         burst += f"list(ThreadPoolExecutor({CONNECTIONS}).map(lambda _: db.update_item(**%s), range({CALLS})))\n"
-        self.run_example("python", "orders.py", burst, sys.executable)
+        self.run_example("python", "orders.py", lambda it: it + burst % (ADD % "python"), sys.executable)
 
     def test_javascript(self):
         burst = f"await Promise.all(Array.from({{ length: {CALLS} }}, () => db.updateItem(%s)));\n"
-        self.run_example("js", "orders.mjs", burst, "node", "--no-warnings")
+        self.run_example("js", "orders.mjs", lambda it: it + burst % (ADD % "js"), "node", "--no-warnings")

@@ -139,6 +139,11 @@ class Access(Case):
             ]:
                 self.assertEqual(error_of(client.list_tables), code)
 
+    def test_a_node_creates_no_file_that_other_users_can_read(self):
+        # The archive's files are created by a library, with the process's umask.
+        with open(f"/proc/{self.cluster.nodes[0].process.pid}/status") as status:
+            self.assertRegex(status.read(), r"Umask:\s+0\d\d7")
+
     def test_no_faults_can_be_injected(self):
         connection = http.client.HTTPConnection(self.cluster.http.ready["dynamodb"].removeprefix("http://"))
         self.addCleanup(connection.close)

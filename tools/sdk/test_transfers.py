@@ -179,6 +179,9 @@ class Transfers(Case):
         counts = [done[it] for it in ["ImportStatus", "ErrorCount", "ProcessedItemCount", "ImportedItemCount"]]
         self.assertEqual(counts, ["FAILED", 6, 8, 2])
         self.assertIn("bad-1.json, line 2: invalid key", done["FailureMessage"])
+        # The reason may quote an item, so the log lacks it.
+        eventually(lambda: "of table bad failed with" in self.dev.log())
+        self.assertNotIn("invalid key", self.dev.log())
         self.assertEqual(sorted(self.imported("bad")), [("a", "1"), ("b", "1")])
 
 

@@ -244,7 +244,7 @@ fn a_split_beside_a_stand_in_ends_the_delay_of_its_own_group_only() {
     let began = cluster.now;
     cluster.halve(group);
     assert!(cluster.now.since(began) < REBUILD_AFTER_SECONDS / 3 * Nanos::PER_SECOND);
-    assert_eq!(places_with(&cluster.members(), "log"), [3 - absent]);
+    assert_eq!(places_with(&cluster.members(), "log"), [3 - absent as u32]);
 }
 
 #[test]

@@ -33,6 +33,19 @@ def debian(program: str, package: str) -> str:
     return shutil.which(program) or unavailable(f"{package} does not provide {program}")
 
 
+def debian_files(path: str, package: str) -> Path:
+    """A file or directory of a package."""
+    if not Path(path).exists():
+        run("apt-get", "update")
+        run("apt-get", "install", "-y", "--no-install-recommends", package)
+    return Path(path)
+
+
+def java_sdk() -> Path:
+    """The jars of AWS's SDK, which Debian and conda-forge lack. This package of AWS's ships them beside DynamoDB Local."""
+    return npm_files("amplify-dynamodb-simulator@2.9.30", "emulator/DynamoDBLocal_lib")
+
+
 def conda(program: str, package: str) -> Path:
     """The program's path."""
     return conda_files(f"bin/{program}", package)

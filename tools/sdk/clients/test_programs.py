@@ -14,8 +14,7 @@ from support import CLIENTS, definition
 class Programs(ProgramCase):
     def test_javas_enhanced_client(self) -> None:
         javac = install.debian("javac", "default-jdk-headless")
-        # Neither Debian nor conda-forge has the SDK. This package of AWS's ships it beside DynamoDB Local.
-        jars = install.npm_files("amplify-dynamodb-simulator@2.9.30", "emulator/DynamoDBLocal_lib")
+        jars = install.java_sdk()
         classes = self.enterContext(tempfile.TemporaryDirectory(dir=CLIENTS))
         self.run_program(javac, "-proc:none", "--class-path", jars / "*", "-d", classes, HERE / "EnhancedClient.java")
         self.run_program("java", "--class-path", f"{classes}:{jars}/*", "EnhancedClient", self.dev.url)

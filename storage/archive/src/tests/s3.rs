@@ -144,6 +144,21 @@ fn a_404_means_a_missing_object_only_if_the_store_says_so() {
 }
 
 #[test]
+fn a_proxys_page_with_status_200_is_neither_an_empty_listing_nor_a_deletion() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));
+    let location = Location { endpoint, ..Location::new("s3://bucket") };
+    let bucket = Bucket::open_with(&location, variables("first", &[])).unwrap();
+    let (head, page) = ("200 OK\r\nContent-Type: text/html", "<html><p>Back soon</p></html>");
+    let listed = answered(&server, bucket.list("a"), head, page).0;
+    assert!(matches!(listed, Err(ObjectError::Unavailable(_))), "{listed:?}");
+    let deleted = answered(&server, bucket.delete("a"), head, page).0.unwrap_err();
+    assert!(deleted.to_string().contains("web page"), "{deleted}");
+    let from_store = format!("{head}\r\nx-amz-request-id: 1");
+    assert_eq!(answered(&server, bucket.get("a"), &from_store, page).0.unwrap(), page.as_bytes());
+}
+
+#[test]
 fn an_empty_variable_counts_as_unset() {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));

@@ -2,6 +2,7 @@
 
 mod foreign;
 mod key;
+mod proxy_pages;
 mod staging;
 mod walk;
 
@@ -270,6 +271,7 @@ impl Location {
         // Callers retry too, and should learn of an outage soon.
         let retry_timeout = Duration::from_secs(20);
         let builder = builder
+            .with_http_connector(proxy_pages::CheckingConnector)
             .with_bucket_name(bucket)
             .with_virtual_hosted_style_request(!path_style)
             .with_disable_bulk_delete(true)
