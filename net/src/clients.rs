@@ -9,7 +9,11 @@
 //! Replies to earlier requests are still sent. An outbox therefore never exceeds its limit by more than one reply.
 //! The server's own per-client state ([`Kept`]) can also pause a client.
 
-use forebay_core::message::{ErrorCode, ErrorReply, IdentityReply, Message};
+use forebay_client::guard;
+use forebay_core::message::{
+    Encoding, Envelope, ErrorCause, ErrorCode, ErrorDetail, ErrorReply, IdentityReply, Kind,
+    Message, compat,
+};
 
 use crate::frame::{self, Frame, FrameError, FrameSerializer, Inbox};
 use crate::large_buffers;
@@ -64,12 +68,16 @@ pub fn receive<S, K: Kept>(
     clients: impl Fn(&mut S) -> &mut Clients<K>,
     conn: ConnId,
     bytes: &[u8],
-    mut handle: impl FnMut(&mut S, &Frame<'_>),
+    mut handle: impl FnMut(&mut S, &Frame<'_>, &Envelope<'_>),
 ) -> Option<ErrorCode> {
     let mut inbox = clients(server).take_inbox(conn)?;
     let wanted = clients(server).wants_requests(conn);
-    let received = inbox.receive_while(bytes, wanted, |frame| {
-        handle(server, &frame);
+    let received = inbox.receive_arrivals(bytes, wanted, |arrival| {
+        clients(server).note_offer(conn, &arrival.frame);
+        match &arrival.open() {
+            Some((frame, envelope)) => handle(server, frame, envelope),
+            None => clients(server).reject_malformed(conn, arrival.frame.correlation),
+        }
         clients(server).wants_requests(conn)
     });
     let fits = clients(server).restore_inbox(conn, inbox);
@@ -90,6 +98,8 @@ pub fn receive<S, K: Kept>(
 struct Client<K> {
     generation: u32,
     open: bool,
+    /// The encoding of its replies.
+    encoding: Encoding,
     inbox: Inbox,
     outbox: SendBuf,
     /// The second buffer, while no send is in flight.
@@ -246,6 +256,23 @@ impl<K: Kept> Clients<K> {
         bytes == 0 || self.inbox_bytes <= K::INBOXES_BYTES_MAX
     }
 
+    /// Accepts the client's [offer](guard), if the frame has one.
+    #[inline]
+    pub fn note_offer(&mut self, conn: ConnId, frame: &Frame<'_>) {
+        if guard::has_offer(frame)
+            && let Some(client) = self.get(conn)
+        {
+            client.encoding = Encoding::Fields;
+        }
+    }
+
+    /// The encoding of the client's replies.
+    #[inline]
+    pub fn encoding(&self, conn: ConnId) -> Encoding {
+        let client = self.slots.get(conn.slot as usize);
+        client.map_or(Encoding::Released, |it| it.encoding)
+    }
+
     /// Counts a request as in flight until its reply.
     #[inline]
     pub fn asked(&mut self, conn: ConnId) {
@@ -312,7 +339,56 @@ impl<K: Kept> Clients<K> {
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
-        self.reply_by(conn, |outbox| frame::append(outbox, correlation, message));
+        match M::KIND {
+            Kind::DescribeNodeReply => self.reply_with(
+                conn,
+                correlation,
+                &Envelope { accepts_offer: true, ..Envelope::EMPTY },
+                message,
+            ),
+            // Without a cause in the envelope, the client would search the message for one.
+            Kind::ErrorReply => self.reply_with(
+                conn,
+                correlation,
+                &Envelope::of_error(ErrorDetail::default()),
+                message,
+            ),
+            _ => self.reply_by(conn, |outbox| frame::append(outbox, correlation, message)),
+        }
+    }
+
+    /// Like [`Self::reply`], with an envelope.
+    pub fn reply_with<M>(
+        &mut self,
+        conn: ConnId,
+        correlation: u64,
+        envelope: &Envelope<'_>,
+        message: &M,
+    ) where
+        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
+    {
+        let encoding = self.encoding(conn);
+        self.reply_by(conn, |outbox| {
+            frame::append_with(outbox, encoding, correlation, envelope, message)
+        });
+    }
+
+    /// Responds to a request that cannot be decoded.
+    pub fn reply_undecodable(&mut self, conn: ConnId, correlation: u64) {
+        let (code, message) = (ErrorCode::MalformedMessage as u16, compat::UNDECODABLE);
+        let error = ErrorReply { code, retry_after_micros: 0, message, item: None };
+        self.reply_with(
+            conn,
+            correlation,
+            &Envelope::of_error(ErrorCause::Undecodable.into()),
+            &error,
+        );
+    }
+
+    #[cold]
+    fn reject_malformed(&mut self, conn: ConnId, correlation: u64) {
+        self.asked(conn);
+        self.reply_undecodable(conn, correlation);
     }
 
     /// Sends `error` and closes the connection, because its stream is invalid or too large to buffer.

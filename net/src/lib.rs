@@ -18,4 +18,3 @@ mod partition;
 mod refusal;
 pub mod replication;
 pub mod shard;
-pub mod shedding;

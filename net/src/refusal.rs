@@ -11,7 +11,7 @@ use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::ItemError;
 use forebay_core::key::KeyError;
-use forebay_core::message::{ErrorCause, ErrorCode, ErrorReply, compat};
+use forebay_core::message::{ErrorCause, ErrorCode, ErrorDetail, ErrorReply, compat};
 use forebay_core::table::TableError;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::CONFLICT;
@@ -35,7 +35,7 @@ pub(crate) const RETRY_NANOS: u64 = 20 * Nanos::PER_MILLI;
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) code: ErrorCode,
-    pub(crate) cause: ErrorCause,
+    pub(crate) detail: ErrorDetail,
     pub(crate) message: Cow<'static, str>,
     pub(crate) retry_after_micros: u64,
     /// The current item, when a failed condition was asked to return it.
@@ -53,7 +53,7 @@ impl Refusal {
     pub(crate) fn constant(code: ErrorCode, message: &'static str) -> Refusal {
         Refusal {
             code,
-            cause: ErrorCause::Other,
+            detail: ErrorDetail::default(),
             message: Cow::Borrowed(message),
             retry_after_micros: 0,
             item: None,
@@ -69,17 +69,24 @@ impl Refusal {
         Refusal { message: Cow::Owned(message), ..Refusal::constant(code, "") }
     }
 
-    fn because(self, cause: ErrorCause) -> Refusal {
-        Refusal { cause, ..self }
+    pub(crate) fn because(self, cause: ErrorCause) -> Refusal {
+        Refusal { detail: cause.into(), ..self }
     }
 
-    /// The message must start with one of DynamoDB's names for a throttle.
-    pub(crate) fn throttled(message: String) -> Refusal {
-        Refusal::new(ErrorCode::Overloaded, message).because(ErrorCause::Throttled)
+    /// Released binaries find the detail in the message, so the two must agree.
+    pub(crate) fn throttled(message: String, detail: ErrorDetail) -> Refusal {
+        debug_assert_eq!(
+            compat::detail_of(ErrorCode::Overloaded as u16, &message),
+            detail.borrowed()
+        );
+        Refusal { detail, ..Refusal::new(ErrorCode::Overloaded, message) }
     }
 
     pub(crate) fn shed() -> Refusal {
-        Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE).because(ErrorCause::Shed)
+        Refusal {
+            detail: ErrorDetail::SHED,
+            ..Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE)
+        }
     }
 
     pub(crate) fn conflict() -> Refusal {
@@ -132,20 +139,20 @@ impl Refusal {
 
     /// Whether this is only a redirect to another shard.
     pub(crate) fn is_redirect(&self) -> bool {
-        self.is_leader_redirect() || self.cause == ErrorCause::NotHere
+        self.is_leader_redirect() || self.detail.cause == ErrorCause::NotHere
     }
 
     /// Whether this is only a redirect to the leader. Other `NotLeader` errors have a message that
     /// the client must see.
     pub(crate) fn is_leader_redirect(&self) -> bool {
-        self.code == ErrorCode::NotLeader && self.cause != ErrorCause::Leaderless
+        self.code == ErrorCode::NotLeader && self.detail.cause != ErrorCause::Leaderless
     }
 
     /// How the request counts for its table's availability; None if the client goes on to another shard.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         use ErrorCode::{ShuttingDown, TooStale, WrongPartition};
         let goes_on = matches!(self.code, WrongPartition | TooStale | ShuttingDown);
-        let outcome = Outcome::of_cause(self.code, self.cause);
+        let outcome = Outcome::of_cause(self.code, self.detail.cause);
         debug_assert_eq!(outcome, Outcome::of_code(self.code, &self.message), "{self:?}");
         (!goes_on && !self.is_leader_redirect()).then_some(outcome)
     }
@@ -165,6 +172,7 @@ impl Refusal {
 
     pub(crate) fn malformed() -> Refusal {
         Refusal::constant(ErrorCode::MalformedMessage, compat::UNDECODABLE)
+            .because(ErrorCause::Undecodable)
     }
 
     pub(crate) fn failed() -> Refusal {
@@ -239,7 +247,8 @@ impl From<ExpressionError> for Refusal {
         match error {
             // The expression is valid, but the item that it produces is not.
             ExpressionError::Item(error) => error.into(),
-            error => Refusal::new(ErrorCode::InvalidExpression, error.to_string()),
+            error => Refusal::new(ErrorCode::InvalidExpression, error.to_string())
+                .because((&error).into()),
         }
     }
 }

@@ -29,12 +29,13 @@ use forebay_core::expression::{Condition, ConditionExpression, SortKeyCondition}
 use forebay_core::item::{ItemRef, ItemWriter, ValueRef};
 use forebay_core::key::partition_hash;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedGetReply, ArchivedNotLeaderReply, DescribeNodeRequest, ErrorCode,
-    GetRequest, Kind, PutRequest, QueryRequest, ReturnValues, ScanRequest,
+    ArchivedErrorReply, ArchivedGetReply, ArchivedNotLeaderReply, Envelope, ErrorCode, GetRequest,
+    Kind, PutRequest, QueryRequest, ReturnValues, ScanRequest,
 };
 use forebay_core::routing::Refusal;
 use forebay_core::time::Nanos;
-use forebay_net::frame::{self, Frame, Inbox, PROTOCOL_VERSION};
+use forebay_net::client::guard;
+use forebay_net::frame::{self, Frame, Inbox};
 use forebay_net::machine::SendBuf;
 use forebay_net::tls::ClientTls;
 
@@ -163,6 +164,8 @@ impl Target for Forebay {
 pub(crate) struct ForebayCodec {
     route: Route,
     greeting: Handshake,
+    /// The first frame, with the offer, has been sent.
+    has_offered: bool,
     /// The item being sent.
     item: Vec<u8>,
     inbox: Inbox,
@@ -187,6 +190,7 @@ impl ForebayCodec {
         ForebayCodec {
             route,
             greeting,
+            has_offered: false,
             item: Vec::new(),
             inbox: Inbox::default(),
             exists: Some(exists.expect("a condition on one attribute")),
@@ -307,12 +311,14 @@ impl Codec for ForebayCodec {
         let mut damaged = None;
         let (greeting, is_replicated) = (&mut self.greeting, self.route.is_replicated);
         self.inbox
-            .receive(bytes, |frame| match outcome_of(&frame, is_replicated) {
-                // Whatever it says, it lives.
-                _ if frame.correlation == PROBE => *greeting = Handshake::Answered,
-                _ if frame.correlation == frame::SIGN_OF_LIFE => {}
-                Ok(outcome) => reply(frame.correlation, outcome),
-                Err(what) => damaged = Some(what),
+            .receive_opened(bytes, |frame, envelope| {
+                match outcome_of(frame, envelope, is_replicated) {
+                    // Whatever it says, it lives.
+                    _ if frame.correlation == PROBE => *greeting = Handshake::Answered,
+                    _ if frame.correlation == frame::SIGN_OF_LIFE => {}
+                    Ok(outcome) => reply(frame.correlation, outcome),
+                    Err(what) => damaged = Some(what),
+                }
             })
             .map_err(|error| ProtocolError::Damaged { what: error.name() })?;
         match damaged {
@@ -324,6 +330,8 @@ impl Codec for ForebayCodec {
     fn speak(&mut self, out: &mut SendBuf) {
         if self.greeting == Handshake::Due {
             self.greeting = Handshake::Asked;
+        }
+        if !std::mem::replace(&mut self.has_offered, true) {
             self.probe(out);
         }
     }
@@ -333,12 +341,15 @@ impl Codec for ForebayCodec {
     }
 
     fn probe(&mut self, out: &mut SendBuf) {
-        let request = DescribeNodeRequest { protocol_version: PROTOCOL_VERSION };
-        frame::append(out, PROBE, &request);
+        guard::append_offer(out, PROBE);
     }
 }
 
-fn outcome_of<'a>(frame: &Frame<'a>, is_replicated: bool) -> Result<Outcome<'a>, &'static str> {
+fn outcome_of<'a>(
+    frame: &Frame<'a>,
+    envelope: &Envelope<'_>,
+    is_replicated: bool,
+) -> Result<Outcome<'a>, &'static str> {
     match Kind::from_wire(frame.kind) {
         Some(Kind::WriteReply | Kind::PageReply) => Ok(Outcome::Done),
         Some(Kind::GetReply) => {
@@ -353,7 +364,7 @@ fn outcome_of<'a>(frame: &Frame<'a>, is_replicated: bool) -> Result<Outcome<'a>,
         Some(Kind::ErrorReply) => {
             let reply = frame.message::<ArchivedErrorReply<'_>>().ok_or("error reply")?;
             let wish = reply.retry_after_micros.to_native();
-            if let Some(name) = forebay_core::message::compat::throttle_name(reply.message.get()) {
+            if let Some(name) = envelope.error.and_then(|it| it.limit).map(|it| it.name()) {
                 let retry_after_nanos = wish.saturating_mul(Nanos::PER_MICRO);
                 return Ok(Outcome::Throttled { name, retry_after_nanos });
             }
@@ -508,7 +519,8 @@ mod tests {
         let mut alone = codec();
         let mut out = SendBuf::new();
         alone.speak(&mut out);
-        assert!(alone.is_ready() && out.is_empty());
+        assert!(alone.is_ready() && guard::has_offer(&frame::split(&out).unwrap().unwrap()));
+        out.clear();
         let mut codec = cluster().codec();
         assert!(!codec.is_ready());
         codec.speak(&mut out);

@@ -1,15 +1,16 @@
 //! Native requests and replies, as a router forwards them, and the exception for each native error.
 
-use forebay_core::admission::Units;
+use forebay_core::admission::{Cause, Units};
 use forebay_core::item::ItemRef;
 use forebay_core::message::transact::{self, TransactReply};
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedGetReply, ArchivedLagging, ArchivedPageReply,
-    BUDGET_VERSION_OFFSET, EVENTUAL_VERSION, ErrorCause, ErrorCode, GetReply, HasCause, IndexUnits,
-    Kind, Message, PageBudget, asking_version, compat, layout_of, split_consumed, versions_of,
+    ArchivedErrorReply, ArchivedGetReply, ArchivedLagging, ArchivedPageReply, EVENTUAL_VERSION,
+    ErrorCause, ErrorCode, ErrorDetail, ExceededLimit, GetReply, Kind, Message, OwnedEnvelope,
+    PageBudget, Report,
 };
 use forebay_core::retry::Invocation;
 use forebay_core::routing::BoundaryQuery;
+use forebay_core::table::from_json;
 use forebay_core::transaction::Response;
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -17,12 +18,13 @@ use rkyv::rancor::Failure;
 use rkyv::ser::allocator::ArenaHandle;
 use rkyv::util::AlignedVec;
 use rkyv::{Portable, Serialize};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::error::{Error, Exception, Result, capitalized};
 use crate::json::write_item;
 
-/// The kind, version and payload of a native frame.
+/// A native request, before the router adds its own fields to the envelope.
 #[derive(Clone, Debug)]
 pub struct NativeRequest {
     /// The kind.
@@ -31,6 +33,10 @@ pub struct NativeRequest {
     pub version: u16,
     /// The payload.
     pub payload: AlignedVec,
+    /// See [`Envelope::report`](forebay_core::message::Envelope::report).
+    pub report: Report,
+    /// See [`Envelope::budget`](forebay_core::message::Envelope::budget).
+    pub budget: Option<PageBudget>,
     /// The attempt of the call that sends it, if the call writes and its client has named it.
     pub invocation: Option<Invocation>,
 }
@@ -47,7 +53,7 @@ impl NativeRequest {
     pub(crate) fn boundaries(query: BoundaryQuery<'_>) -> NativeRequest {
         let mut payload = AlignedVec::new();
         payload.extend_from_slice(&query.to_bytes());
-        NativeRequest { kind: Kind::Lookup, version: 1, payload, invocation: None }
+        NativeRequest::of_payload(Kind::Lookup, 1, payload)
     }
 
     /// A Query or Scan whose reply [`NativeReply::read_page`] reads.
@@ -55,8 +61,7 @@ impl NativeRequest {
     where
         M: Message + for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
     {
-        let request = NativeRequest::with_preamble(&[&budget.preamble(), probe].concat(), message);
-        NativeRequest { version: request.version + BUDGET_VERSION_OFFSET, ..request }
+        NativeRequest { budget: Some(budget), ..NativeRequest::with_preamble(probe, message) }
     }
 
     fn with_preamble<M>(preamble: &[u8], message: &M) -> NativeRequest
@@ -67,19 +72,30 @@ impl NativeRequest {
         payload.extend_from_slice(preamble);
         let payload =
             rkyv::api::high::to_bytes_in(message, payload).expect("memory takes any archive");
-        NativeRequest { kind: M::KIND, version: M::VERSION, payload, invocation: None }
+        NativeRequest::of_payload(M::KIND, M::VERSION, payload)
+    }
+
+    fn of_payload(kind: Kind, version: u16, payload: AlignedVec) -> NativeRequest {
+        NativeRequest {
+            kind,
+            version,
+            payload,
+            report: Report::Nothing,
+            budget: None,
+            invocation: None,
+        }
     }
 
     /// Asks for the consumed capacity only if it is wanted: for that a write must read the old item.
     pub(crate) fn metered(mut self, is_wanted: bool) -> NativeRequest {
         if is_wanted {
-            self.version = asking_version(self.kind, self.version).expect("a request for items");
+            self.report = Report::Table;
         }
         self
     }
 }
 
-/// The kind, version and payload of the frame that answers a [`NativeRequest`].
+/// The frame that answers a [`NativeRequest`].
 #[derive(Clone, Debug)]
 pub struct NativeReply {
     /// The kind's number.
@@ -88,6 +104,8 @@ pub struct NativeReply {
     pub version: u16,
     /// The payload.
     pub payload: AlignedVec,
+    /// The envelope.
+    pub envelope: OwnedEnvelope,
 }
 
 impl NativeReply {
@@ -112,9 +130,7 @@ impl NativeReply {
         T: Portable + for<'c> CheckBytes<HighValidator<'c, Failure>>,
     {
         self.expect(kind, table_arn)?;
-        let (archive, consumed) =
-            split_consumed(self.version, &self.payload).ok_or_else(unreadable)?;
-        Ok((access(archive)?, consumed.unwrap_or_default()))
+        Ok((access(&self.payload)?, self.envelope.get().consumed.unwrap_or_default()))
     }
 
     /// Like [`NativeReply::read`], for a Get. The reply states its lag if the router has limited the read's staleness.
@@ -122,7 +138,7 @@ impl NativeReply {
         &self,
         table_arn: impl FnOnce() -> String,
     ) -> Result<(&ArchivedGetReply<'_>, Units)> {
-        if layout_of(self.version).0 != EVENTUAL_VERSION {
+        if self.version != EVENTUAL_VERSION {
             return self.read(Kind::GetReply, table_arn);
         }
         let (lagging, consumed) =
@@ -130,9 +146,9 @@ impl NativeReply {
         Ok((&lagging.reply, consumed))
     }
 
-    /// What the write that this reply acknowledges cost its table's indexes, if it asked.
-    pub(crate) fn index_units(&self) -> Result<Vec<IndexUnits>> {
-        IndexUnits::in_reply(self.version, &self.payload).ok_or_else(unreadable)
+    /// What the write or the step that this reply acknowledges cost its table's indexes, if it asked.
+    pub(crate) fn index_units<T: DeserializeOwned>(&self) -> Result<Vec<T>> {
+        self.envelope.get().index_units.map_or(Some(Vec::new()), from_json).ok_or_else(unreadable)
     }
 
     /// The page and the item bytes that were read for it, or the exception.
@@ -141,8 +157,7 @@ impl NativeReply {
         table_arn: impl FnOnce() -> String,
     ) -> Result<(&ArchivedPageReply<'_>, u64)> {
         self.expect(Kind::PageReply, table_arn)?;
-        let (archive, item_bytes) = self.payload.split_last_chunk().ok_or_else(unreadable)?;
-        Ok((access(archive)?, u64::from_le_bytes(*item_bytes)))
+        Ok((access(&self.payload)?, self.envelope.get().bytes_read.ok_or_else(unreadable)?))
     }
 
     pub(crate) fn expect(&self, kind: Kind, table_arn: impl FnOnce() -> String) -> Result<()> {
@@ -156,11 +171,19 @@ impl NativeReply {
 
     /// The response to a step of a transaction.
     pub(crate) fn read_step(&self) -> Response {
-        let is_step = self.kind == TransactReply::KIND as u16
-            && versions_of(TransactReply::KIND).contains(&self.version);
-        let archive = split_consumed(self.version, &self.payload).filter(|_| is_step);
-        let reply = archive.and_then(|(it, _)| rkyv::from_bytes::<TransactReply, Failure>(it).ok());
-        reply.ok_or_else(|| self.failure())
+        let is_step =
+            (self.kind, self.version) == (TransactReply::KIND as u16, TransactReply::VERSION);
+        match is_step.then(|| rkyv::from_bytes::<_, Failure>(&self.payload)) {
+            Some(Ok(TransactReply::Rejected(failure))) => {
+                Ok(TransactReply::Rejected(transact::Failure { detail: self.detail(), ..failure }))
+            }
+            Some(Ok(reply)) => Ok(reply),
+            _ => Err(self.failure()),
+        }
+    }
+
+    fn detail(&self) -> ErrorDetail {
+        self.envelope.get().error.unwrap_or_default().owned()
     }
 
     /// The error in a reply that is not the expected one.
@@ -170,6 +193,7 @@ impl NativeReply {
                 code: reply.code.to_native(),
                 message: reply.message.get().to_owned(),
                 retry_after_micros: reply.retry_after_micros.to_native(),
+                detail: self.detail(),
             },
             None => transact::Failure::new(ErrorCode::MalformedMessage, unreadable().message),
         }
@@ -183,7 +207,7 @@ pub(crate) fn exception(
     table_arn: impl FnOnce() -> String,
 ) -> Error {
     let Some(code) = ErrorCode::from_wire(failure.code) else { return unreadable() };
-    let (cause, message) = (failure.cause(), failure.message.as_str());
+    let (cause, message) = (failure.detail.cause, failure.message.as_str());
     let retry_after_millis = u32::try_from(failure.retry_after_micros.div_ceil(1_000)).unwrap_or(0);
     let exception = match code {
         ErrorCode::UnknownTable => return Error::not_found(),
@@ -192,8 +216,12 @@ pub(crate) fn exception(
             return Error::validation("Item size to update has exceeded the maximum allowed size");
         }
         ErrorCode::Overloaded if cause == ErrorCause::Conflict => return conflict(),
-        ErrorCode::Overloaded if let Some(reason) = compat::throttle_name(message) => {
-            return Error { cause, retry_after_millis, ..throttled(reason, failure, &table_arn()) };
+        ErrorCode::Overloaded if let Some(limit) = failure.detail.limit => {
+            return Error {
+                cause,
+                retry_after_millis,
+                ..throttled(limit, &failure.detail, &table_arn())
+            };
         }
         ErrorCode::InvalidRequest
         | ErrorCode::InvalidKey
@@ -248,21 +276,17 @@ pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
     error
 }
 
-fn throttled(reason: &str, failure: &transact::Failure, arn: &str) -> Error {
-    let is_partition = matches!(
-        reason,
-        "TableReadKeyRangeThroughputExceeded" | "TableWriteKeyRangeThroughputExceeded"
-    );
-    let index = compat::lagging_index(&failure.message);
+fn throttled(limit: ExceededLimit, detail: &ErrorDetail, arn: &str) -> Error {
+    let index = detail.index.as_deref();
     let arn = index.map_or_else(|| arn.to_owned(), |name| format!("{arn}/index/{name}"));
     let mut reason =
-        reason.replace("Table", if arn.contains("/index/") { "Index" } else { "Table" });
-    let (exception, member, message) = if compat::is_on_demand_max(&failure.message) {
+        limit.name().replace("Table", if arn.contains("/index/") { "Index" } else { "Table" });
+    let (exception, member, message) = if limit.is_on_demand_max {
         reason = reason.replace("Provisioned", "MaxOnDemand");
         let message =
             "Throughput exceeds the maximum OnDemandThroughput configured on table or index";
         (Exception::Throttling, "throttlingReasons", message)
-    } else if failure.cause() == ErrorCause::Shed {
+    } else if detail.cause == ErrorCause::Shed {
         let message = "Throughput exceeds the current capacity of your table or index. The shard that serves \
                        the key is overloaded; write more slowly, or add nodes.";
         (Exception::Throttling, "throttlingReasons", message)
@@ -271,7 +295,7 @@ fn throttled(reason: &str, failure: &transact::Failure, arn: &str) -> Error {
                        the table was exceeded. Consider increasing your provisioning level for the \
                        under-provisioned global secondary indexes with the UpdateTable API";
         (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)
-    } else if is_partition {
+    } else if limit.scope == Cause::KeyRange {
         let message = "Throughput exceeds the current capacity of one partition of your table or index. Check for \
                        a hot key.";
         (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::brake::Brake;
 use super::{Config, IndexTarget, Place};
+use crate::admission::{Cause, Operation};
 use crate::message::compat::INDEX_THROTTLE;
+use crate::message::{ErrorDetail, ExceededLimit};
 
 /// The message of a write that is throttled because its table's local indexes or stream lag. It starts with a cause
 /// that released clients know.
@@ -68,17 +70,21 @@ impl Consumer {
         }
     }
 
-    /// The error message of a write that it throttles.
+    /// The error message and the cause of a write that this consumer throttles.
     #[must_use]
-    pub fn throttle_message(self, config: &Config) -> String {
+    pub fn throttle(self, config: &Config) -> (String, ErrorDetail) {
         let mut indexes = config.base().into_iter().flat_map(|base| &base.indexes);
-        match indexes.find(|it| self == Consumer::Index(it.table)) {
-            Some(IndexTarget { index, .. }) => format!(
-                "{INDEX_THROTTLE}{} lags behind its table; check that the index has leaders and enough write capacity",
-                index.name
-            ),
-            None => LAG_THROTTLE.to_owned(),
-        }
+        let detail =
+            ErrorDetail::throttled(ExceededLimit::new(Cause::Provisioned, Operation::Write));
+        let Some(IndexTarget { index, .. }) = indexes.find(|it| self == Consumer::Index(it.table))
+        else {
+            return (LAG_THROTTLE.to_owned(), detail);
+        };
+        let message = format!(
+            "{INDEX_THROTTLE}{} lags behind its table; check that the index has leaders and enough write capacity",
+            index.name
+        );
+        (message, ErrorDetail { index: Some(index.name.as_str().into()), ..detail })
     }
 }
 

@@ -1,27 +1,14 @@
 //! Query and Scan with a byte budget, so that a router can join the pages of several partitions into one of 1 MB.
 //!
-//! ```text
-//!   request, version 5 or 6   preamble │ archive of version 1 or 2
-//!   reply, version 5          archive of a PageReply │ item bytes read, u64, little-endian
-//! ```
+//! The budget travels in the request's [`Envelope`](super::Envelope), and the item bytes that were read in the reply's.
 //!
-//! An archive's root is at its end, so code that does not need the preamble reads the request as version 1 or 2.
-//!
-//! | offset | bytes | field of the preamble |
+//! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | `item_bytes_max`, little-endian |
 //! | 4 | 1 | [`PageContent`] |
-//! | 5 | 11 | zero |
 
 use crate::changes::Consumer;
 use crate::limits::PAGE_ITEM_BYTES_MAX;
-
-/// What a budget adds to the version of a request's layout.
-pub const BUDGET_VERSION_OFFSET: u16 = 4;
-/// The version of the reply.
-pub const BUDGET_REPLY_VERSION: u16 = 5;
-
-const PREAMBLE_BYTES: usize = 16;
 
 /// What a page's reply carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +24,7 @@ pub enum PageContent {
     /// page begins has acknowledged. A Query waits for the local indexes.
     /// The read must be strongly consistent, and it charges no capacity.
     Delivered = 3,
-    /// The rows of a vector index that are nearest to the [probe](crate::vector::Probe) after the preamble. The page has
+    /// The rows of a vector index that are nearest to the [probe](crate::vector::Probe) before the archive. The page has
     /// [its own size](crate::vector::Search::is_full). Since cluster version 15.
     Nearest = 4,
 }
@@ -53,7 +40,7 @@ pub struct PageBudget {
 }
 
 impl Default for PageBudget {
-    /// The budget of a request without a preamble.
+    /// The budget of a request that names none.
     fn default() -> PageBudget {
         PageBudget { item_bytes_max: PAGE_ITEM_BYTES_MAX as u32, content: PageContent::Items }
     }
@@ -71,20 +58,17 @@ impl PageBudget {
         PageBudget { item_bytes_max: consumer.barrier_number(), content: PageContent::Delivered }
     }
 
-    /// The bytes that precede the request's archive.
-    #[must_use]
-    pub fn preamble(self) -> [u8; PREAMBLE_BYTES] {
-        let mut bytes = [0; PREAMBLE_BYTES];
-        bytes[..4].copy_from_slice(&self.item_bytes_max.to_le_bytes());
-        bytes[4] = self.content as u8;
-        bytes
+    /// The length of the encoding.
+    pub(super) const BYTES: usize = 5;
+
+    pub(super) fn to_bytes(self) -> [u8; PageBudget::BYTES] {
+        let [a, b, c, d] = self.item_bytes_max.to_le_bytes();
+        [a, b, c, d, self.content as u8]
     }
 
-    /// The budget at the start of a request; None if it is malformed or exceeds the default.
-    #[must_use]
-    pub fn from_payload(payload: &[u8]) -> Option<PageBudget> {
-        let bytes: &[u8; PREAMBLE_BYTES] = payload.first_chunk()?;
-        let item_bytes_max = u32::from_le_bytes(*bytes.first_chunk()?);
+    /// None if the budget is malformed or exceeds the default.
+    pub(super) fn from_bytes([a, b, c, d, content]: [u8; PageBudget::BYTES]) -> Option<PageBudget> {
+        let item_bytes_max = u32::from_le_bytes([a, b, c, d]);
         let contents = [
             PageContent::Items,
             PageContent::Count,
@@ -92,27 +76,8 @@ impl PageBudget {
             PageContent::Delivered,
             PageContent::Nearest,
         ];
-        let budget = PageBudget { item_bytes_max, content: *contents.get(usize::from(bytes[4]))? };
-        (budget.preamble() == *bytes && item_bytes_max as usize <= PAGE_ITEM_BYTES_MAX)
-            .then_some(budget)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_preamble_has_its_golden_bytes_and_rejects_others() {
-        let budget = PageBudget { item_bytes_max: 0x0102, content: PageContent::Count };
-        let golden = [2, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(budget.preamble(), golden);
-        assert_eq!(PageBudget::from_payload(&golden), Some(budget));
-        assert_eq!(PageBudget::from_payload(&golden[..15]), None);
-        for at in [3, 4, 15] {
-            let mut bad = golden;
-            bad[at] = 5;
-            assert_eq!(PageBudget::from_payload(&bad), None, "{at}");
-        }
+        let content = *contents.get(usize::from(content))?;
+        (item_bytes_max as usize <= PAGE_ITEM_BYTES_MAX)
+            .then_some(PageBudget { item_bytes_max, content })
     }
 }

@@ -5,6 +5,8 @@ use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 use rkyv::with::{InlineAsBox, Map};
 use rkyv::{Archive, Serialize};
 
+use crate::admission::{Cause, Operation};
+use crate::expression::ExpressionError;
 use crate::item::ItemError;
 
 macro_rules! error_codes {
@@ -106,12 +108,13 @@ impl From<&ItemError> for ErrorCode {
 
 /// What an error means beyond its [`ErrorCode`]. Code decides by this, and never by an error's message.
 ///
-/// Causes are neither sent nor stored, so the list can grow. A cause that a peer must recognise needs a phrase in
-/// [`compat::cause_of`](super::compat::cause_of).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A cause travels in the [`Envelope`](super::Envelope) as its position in this list, so add new ones at the end. Released
+/// binaries know only the causes that have a phrase in [`compat::cause_of`](super::compat::cause_of).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorCause {
     /// No caller needs more than the code.
+    #[default]
     Other,
     /// A transaction holds the item's lock.
     Conflict,
@@ -131,7 +134,7 @@ pub enum ErrorCause {
     ReplicaGone,
     /// An operand of an update does not fit the item's type.
     OperandType,
-    /// A key attribute is empty. This cause and the following ones are known only in the process where they arise.
+    /// A key attribute is empty.
     EmptyKey,
     /// The shard has no replica of the key's partition.
     NotHere,
@@ -144,10 +147,132 @@ pub enum ErrorCause {
 }
 
 impl ErrorCause {
+    /// The cause with this number; `Other` if this binary does not know it.
+    pub(super) fn from_wire(number: u8) -> ErrorCause {
+        use ErrorCause::*;
+        const ALL: [ErrorCause; 15] = [
+            Other,
+            Conflict,
+            Throttled,
+            Shed,
+            TablesLoading,
+            HomeDraining,
+            Undecodable,
+            TlsRequired,
+            ReplicaGone,
+            OperandType,
+            EmptyKey,
+            NotHere,
+            Leaderless,
+            Stalled,
+            Unresolved,
+        ];
+        ALL.get(usize::from(number)).copied().unwrap_or(Other)
+    }
+
     /// Whether clients see the error as one of DynamoDB's throttles.
     #[must_use]
     pub fn is_throttle(self) -> bool {
         matches!(self, ErrorCause::Throttled | ErrorCause::Shed)
+    }
+}
+
+impl From<&ExpressionError> for ErrorCause {
+    fn from(error: &ExpressionError) -> ErrorCause {
+        match error {
+            ExpressionError::OperandDataType => ErrorCause::OperandType,
+            _ => ErrorCause::Other,
+        }
+    }
+}
+
+/// The limit that a throttled request has exceeded.
+///
+/// Its byte in an envelope has bit 0 set, bit 1 for a table's limit, bit 2 for writes, and bit 3 for an on-demand maximum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ExceededLimit {
+    /// Whether the limit is the partition's or the table's.
+    pub scope: Cause,
+    /// Whether it limits reads or writes.
+    pub operation: Operation,
+    /// The limit is the maximum of an on-demand table.
+    pub is_on_demand_max: bool,
+}
+
+impl ExceededLimit {
+    /// A limit that is no on-demand maximum.
+    #[must_use]
+    pub const fn new(scope: Cause, operation: Operation) -> ExceededLimit {
+        ExceededLimit { scope, operation, is_on_demand_max: false }
+    }
+
+    /// DynamoDB's name for exceeding a provisioned limit of this scope.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.scope.name(self.operation)
+    }
+
+    pub(super) fn to_wire(self) -> u8 {
+        1 | u8::from(self.scope == Cause::Provisioned) << 1
+            | u8::from(self.operation == Operation::Write) << 2
+            | u8::from(self.is_on_demand_max) << 3
+    }
+
+    pub(super) fn from_wire(byte: u8) -> Option<ExceededLimit> {
+        let has = |bit: u8| byte & 1 << bit != 0;
+        has(0).then(|| ExceededLimit {
+            scope: if has(1) { Cause::Provisioned } else { Cause::KeyRange },
+            operation: if has(2) { Operation::Write } else { Operation::Read },
+            is_on_demand_max: has(3),
+        })
+    }
+}
+
+/// Everything that code needs to know about an error beyond its [`ErrorCode`]. `S` owns or borrows a name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct ErrorDetail<S = Box<str>> {
+    /// Why the request failed.
+    pub cause: ErrorCause,
+    /// The limit that a throttle blames.
+    pub limit: Option<ExceededLimit>,
+    /// The lagging global index that a throttle blames.
+    pub index: Option<S>,
+}
+
+impl<S> ErrorDetail<S> {
+    /// An overloaded shard's or router's refusal of a write, which clients see as a partition's throttle.
+    pub const SHED: ErrorDetail<S> = ErrorDetail {
+        cause: ErrorCause::Shed,
+        limit: Some(ExceededLimit::new(Cause::KeyRange, Operation::Write)),
+        index: None,
+    };
+
+    /// A throttle by this limit.
+    #[must_use]
+    pub fn throttled(limit: ExceededLimit) -> ErrorDetail<S> {
+        ErrorDetail { cause: ErrorCause::Throttled, limit: Some(limit), index: None }
+    }
+}
+
+impl<S> From<ErrorCause> for ErrorDetail<S> {
+    fn from(cause: ErrorCause) -> ErrorDetail<S> {
+        ErrorDetail { cause, limit: None, index: None }
+    }
+}
+
+impl ErrorDetail {
+    /// The detail for an envelope.
+    #[must_use]
+    pub fn borrowed(&self) -> ErrorDetail<&str> {
+        ErrorDetail { cause: self.cause, limit: self.limit, index: self.index.as_deref() }
+    }
+}
+
+impl ErrorDetail<&str> {
+    /// A copy that outlives its envelope.
+    #[must_use]
+    pub fn owned(self) -> ErrorDetail {
+        ErrorDetail { cause: self.cause, limit: self.limit, index: self.index.map(Box::from) }
     }
 }
 

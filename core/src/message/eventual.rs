@@ -15,8 +15,6 @@
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
 
-use super::layout_of;
-
 /// Of the messages here, beside version 1 of the ones that they wrap.
 pub const EVENTUAL_VERSION: u16 = 2;
 
@@ -29,18 +27,17 @@ pub struct Eventual<R> {
     pub staleness_max_millis: u32,
 }
 
-/// Appends the payload of a Get, Query, Scan or BatchGet of this version as an [`Eventual`] read with this limit, and
-/// returns its new version. An archive's root is at its end, so the limit can follow without serializing the read again.
+/// Appends the payload of a Get, Query, Scan or BatchGet of this version as an [`Eventual`] read with this limit. An
+/// archive's root is at its end, so the limit can follow without serializing the read again.
 pub fn append_with_staleness_max(
     out: &mut AlignedVec,
     (version, payload): (u16, &[u8]),
     staleness_max_millis: u32,
-) -> u16 {
+) {
     let limit = u64::from(staleness_max_millis).to_le_bytes();
-    let is_wrapped = layout_of(version).0 == EVENTUAL_VERSION;
-    out.extend_from_slice(&payload[..payload.len() - if is_wrapped { limit.len() } else { 0 }]);
+    let former_bytes = if version == EVENTUAL_VERSION { limit.len() } else { 0 };
+    out.extend_from_slice(&payload[..payload.len() - former_bytes]);
     out.extend_from_slice(&limit);
-    version + u16::from(!is_wrapped)
 }
 
 /// How far a replica's state may be behind the leader's.

@@ -8,9 +8,9 @@
 //! An unchanged route has the same bytes, so a router checks its cache with one comparison.
 //!
 //! # References
-//! If a request's correlation id has the bit [`LookupRequest::TAKES_REFERENCES`], the reply carries each record once.
+//! If a request's envelope has [`takes_references`](super::Envelope::takes_references), the reply carries each record once.
 //! A later result has two bytes in its place: the little-endian index of the first result with that record. No record
-//! is so short. An older server only echoes the bit, and an older router never sets it.
+//! is so short. An older server ignores the field, and an older router never sets it.
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
@@ -20,11 +20,6 @@ use rkyv::{Archive, Serialize};
 pub struct LookupRequest<'a> {
     /// Answered in this order.
     pub questions: Vec<Question<'a>>,
-}
-
-impl LookupRequest<'_> {
-    /// In the correlation id: the sender resolves references.
-    pub const TAKES_REFERENCES: u64 = 1 << 62;
 }
 
 /// Who has this key?

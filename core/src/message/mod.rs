@@ -2,7 +2,8 @@
 //!
 //! A message travels in a frame (`forebay-net`'s `frame` module defines that format), whose header
 //! gives the message's [`Kind`] and version. rkyv layouts cannot evolve, so never edit a struct
-//! here: add a new version of its kind beside the old one.
+//! here: add a new version of its kind beside the old one. What is not specific to one kind, such
+//! as a budget or an error's cause, belongs in the frame's [`Envelope`].
 //!
 //! ```text
 //!   client ── PutRequest ──►  shard port of the partition's leader
@@ -23,6 +24,7 @@ mod change;
 pub mod compat;
 mod consumed;
 mod delivery;
+mod envelope;
 mod error;
 mod eventual;
 mod feed;
@@ -38,20 +40,18 @@ mod settings;
 mod survey;
 pub mod transact;
 
-pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget, PageContent};
+pub use budget::{PageBudget, PageContent};
 pub use change::{
     ArchivedCatalogRequest, ArchivedChangeReply, ArchivedChangeRequest, ArchivedGlobalRequest,
     ArchivedPartitionRequest, CatalogRequest, ChangeReply, ChangeRequest, GlobalRequest,
     PartitionQueue, PartitionRequest,
 };
-pub use consumed::{
-    INDEX_UNITS_VERSION, IndexUnits, StepIndexUnits, asking_version, consumed_bytes, has_budget,
-    layout_of, split_consumed, versions_of,
-};
+pub use consumed::{IndexUnits, StepIndexUnits};
 pub use delivery::{JournalCursor, JournalPage, LogRead, ReadOutcome};
+pub use envelope::{Encoding, Envelope, OwnedEnvelope, Report, Tag};
 pub use error::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, ErrorReply, HasCause,
-    NotLeaderReply,
+    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, ErrorDetail, ErrorReply,
+    ExceededLimit, HasCause, NotLeaderReply,
 };
 pub use eventual::{
     ArchivedEventual, ArchivedLag, ArchivedLagging, EVENTUAL_VERSION, Eventual, Lag, Lagging,
@@ -199,7 +199,31 @@ impl Kind {
     /// Whether a client may send it to a shard.
     #[must_use]
     pub fn is_request(self) -> bool {
-        (self as u16) < 0x8000
+        Kind::is_request_number(self as u16)
+    }
+
+    #[inline]
+    fn is_request_number(number: u16) -> bool {
+        number < 0x8000
+    }
+
+    /// Whether it is a request whose reply can report the [consumed capacity](Report::Table).
+    #[inline]
+    #[must_use]
+    pub fn reports_consumed(self) -> bool {
+        matches!(self, Kind::Put | Kind::Delete | Kind::Update | Kind::BatchWrite) || self.is_read()
+    }
+
+    /// Whether this binary reads a request of this kind in the layout with this version.
+    #[inline]
+    #[must_use]
+    pub fn has_layout(self, version: u16) -> bool {
+        version == version_of(self) || version == EVENTUAL_VERSION && self.is_read()
+    }
+
+    #[inline]
+    fn is_read(self) -> bool {
+        matches!(self, Kind::Get | Kind::BatchGet | Kind::Query | Kind::Scan)
     }
 
     /// Whether it is a request about tables, which the system group's leader answers.

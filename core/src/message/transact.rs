@@ -5,7 +5,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::ErrorCode;
+use super::{ErrorCause, ErrorCode, ErrorDetail, HasCause};
 use crate::expression::{Condition, Projection, Update};
 
 /// One step, for the partition that holds `key` (**Rule (steps by key)**). The reply is a [`TransactReply`].
@@ -211,18 +211,34 @@ pub struct Failure {
     pub message: String,
     /// When trying again can help; otherwise 0.
     pub retry_after_micros: u64,
+    /// The cause. It is no part of the archive: a rejected step's travels in the reply's [`Envelope`](super::Envelope).
+    #[rkyv(with = rkyv::with::Skip)]
+    pub detail: ErrorDetail,
 }
 
 impl Failure {
     /// One without a retry delay.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Failure {
-        Failure { code: code as u16, message: message.into(), retry_after_micros: 0 }
+        let detail = ErrorDetail::default();
+        Failure { code: code as u16, message: message.into(), retry_after_micros: 0, detail }
+    }
+
+    /// The same failure with this cause.
+    #[must_use]
+    pub fn because(self, cause: ErrorCause) -> Failure {
+        Failure { detail: cause.into(), ..self }
     }
 
     /// Whether it has this code.
     #[must_use]
     pub fn is(&self, code: ErrorCode) -> bool {
         self.code == code as u16
+    }
+}
+
+impl HasCause for Failure {
+    fn cause(&self) -> ErrorCause {
+        self.detail.cause
     }
 }
 

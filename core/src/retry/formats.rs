@@ -13,9 +13,6 @@ use crate::admission::Units;
 use crate::digest::Digest;
 use crate::ids::Ballot;
 
-/// The bit in a frame's message version that marks a Put, Delete or Update with a [`Stamp`]. A `WriteReply` whose
-/// version is only this bit is an [`Absent`].
-pub const STAMPED: u16 = 1 << 14;
 /// The most bytes of returned attributes that an envelope holds.
 pub const RETURNED_BYTES_MAX: usize = 1024;
 
@@ -60,8 +57,7 @@ impl LeaderTerm {
     }
 }
 
-/// What a router puts before a write's archive. An archive's root is at its end, so other code reads the request as if
-/// it had no stamp.
+/// The id of a router's write, and the term in which it may be executed.
 ///
 /// | offset | bytes | field |
 /// |---|---|---|
@@ -77,7 +73,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Its length, which keeps the archive aligned.
+    /// The length of the encoding.
     pub const BYTES: usize = 48;
 
     /// Its encoding.
@@ -89,12 +85,11 @@ impl Stamp {
         bytes
     }
 
-    /// The stamp at the start of a request; None if the request is too short.
+    /// Decodes a stamp.
     #[inline]
     #[must_use]
-    pub fn from_payload(payload: &[u8]) -> Option<Stamp> {
-        let bytes: &[u8; Stamp::BYTES] = payload.first_chunk()?;
-        Some(Stamp { attempt: WriteAttempt::read(bytes), term: LeaderTerm::read(&bytes[32..]) })
+    pub fn from_bytes(bytes: &[u8; Stamp::BYTES]) -> Stamp {
+        Stamp { attempt: WriteAttempt::read(bytes), term: LeaderTerm::read(&bytes[32..]) }
     }
 }
 
@@ -109,24 +104,25 @@ pub struct Absent {
 }
 
 impl Absent {
+    /// The length of the encoding.
+    pub const BYTES: usize = 24;
     /// The response to an attempt that a later one has overtaken. It must never be executed.
     pub const SUPERSEDED: Absent = Absent { term: LeaderTerm::NONE, complete_nanos: 0 };
 
     /// Its encoding.
     #[must_use]
-    pub fn to_bytes(self) -> [u8; 24] {
-        let mut bytes = [0; 24];
+    pub fn to_bytes(self) -> [u8; Absent::BYTES] {
+        let mut bytes = [0; Absent::BYTES];
         self.term.write(&mut bytes);
         bytes[16..].copy_from_slice(&self.complete_nanos.to_le_bytes());
         bytes
     }
 
-    /// Decodes a response; None if it has another length.
+    /// Decodes a response.
     #[must_use]
-    pub fn from_payload(payload: &[u8]) -> Option<Absent> {
-        let bytes: &[u8; 24] = payload.try_into().ok()?;
+    pub fn from_bytes(bytes: &[u8; Absent::BYTES]) -> Absent {
         let complete_nanos = u64::from_le_bytes(field(bytes, 16));
-        Some(Absent { term: LeaderTerm::read(bytes), complete_nanos })
+        Absent { term: LeaderTerm::read(bytes), complete_nanos }
     }
 }
 

@@ -41,7 +41,7 @@ use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::ids::Ballot;
 
-pub use formats::{Absent, Envelope, RETURNED_BYTES_MAX, Returned, STAMPED, Stamp};
+pub use formats::{Absent, Envelope, RETURNED_BYTES_MAX, Returned, Stamp};
 pub use recent::{Found, RecentWrites};
 pub use routed::RoutedWrite;
 

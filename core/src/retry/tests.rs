@@ -32,10 +32,10 @@ fn stamps_responses_and_enveloped_entries_have_their_golden_bytes() {
     let numbers = [4_u64, 5, 6].map(u64::to_le_bytes).concat();
     let stamp = Stamp { attempt: attempt(1, 2, 3), term: term(4, 5) };
     assert_eq!(stamp.to_bytes()[..], [&start[..], &[0; 11], &numbers[..16]].concat());
-    assert_eq!(Stamp::from_payload(&stamp.to_bytes()), Some(stamp));
+    assert_eq!(Stamp::from_bytes(&stamp.to_bytes()), stamp);
     let absent = Absent { term: stamp.term, complete_nanos: 6 };
     assert_eq!(absent.to_bytes()[..], numbers);
-    assert_eq!(Absent::from_payload(&numbers), Some(absent));
+    assert_eq!(Absent::from_bytes(&absent.to_bytes()), absent);
 
     let (mut buffer, mut message) = (Vec::new(), Vec::new());
     let envelope =

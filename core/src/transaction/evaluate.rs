@@ -27,7 +27,8 @@ impl From<ExpressionError> for Failure {
     fn from(error: ExpressionError) -> Failure {
         match error {
             ExpressionError::Item(error) => error.into(),
-            error => Failure::new(ErrorCode::InvalidExpression, error.to_string()),
+            error => Failure::new(ErrorCode::InvalidExpression, error.to_string())
+                .because((&error).into()),
         }
     }
 }

@@ -57,7 +57,7 @@ impl Failure {
             Failure::Refused(Refusal { code: WrongPartition | TooStale, .. }) => {
                 return trace::note(shard, None);
             }
-            Failure::Refused(refusal) => Outcome::of_code(refusal.code, &refusal.message),
+            Failure::Refused(refusal) => Outcome::of_cause(refusal.code, refusal.cause),
         };
         trace::note(shard, outcome.is_failure().then_some(outcome));
     }

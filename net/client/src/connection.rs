@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_core::identity::{Affiliation, Mismatch};
-use forebay_core::message::{ArchivedDescribeNodeReply, ErrorCode, Kind};
+use forebay_core::message::{ArchivedDescribeNodeReply, Encoding, Envelope, ErrorCode, Kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -92,7 +92,7 @@ pub(super) enum Hello {
 
 impl Hello {
     fn read(frame: &Frame<'_>) -> io::Result<Hello> {
-        let received = Received::new(frame);
+        let received = Received::new(frame, &Envelope::EMPTY);
         if let Some((code, message)) = received.closing_error() {
             return Ok(Hello::Refused { code, message });
         }
@@ -186,12 +186,12 @@ impl Connection {
             io::Result::Ok((stream, transport, inbox, hello))
         });
         let opened = opened.await.unwrap_or_else(|late| Err(late.into()));
-        let (stream, transport, inbox, (hello, shown)) =
+        let (stream, transport, inbox, (hello, shown, encoding)) =
             opened.inspect_err(|_| guard.with(|it| it.unreachable(addr)))?;
         let pass = shown.map(|shown| guard.admit(addr, shown)).transpose().map_err(rejected)?;
         let is_refused = pass.is_none();
         let shared = Arc::new(Shared {
-            exchange: Mutex::new(Exchange::new()),
+            exchange: Mutex::new(Exchange::new(encoding)),
             room: Semaphore::new(config.in_flight_max),
             writable: Notify::new(),
             busy: Notify::new(),
@@ -310,7 +310,7 @@ async fn handshake(
     stream: &mut TcpStream,
     transport: &Transport,
     inbox: &mut Inbox,
-) -> io::Result<(Hello, Option<Affiliation>)> {
+) -> io::Result<(Hello, Option<Affiliation>, Encoding)> {
     let (mut out, mut sealed) = (SendBuf::new(), SendBuf::new());
     guard::append_request(&mut out);
     stream.write_all(transport.seal(&out, &mut sealed)?).await?;
@@ -323,10 +323,13 @@ async fn handshake(
         }
         let (mut hello, mut broken) = (None, None);
         transport.unseal(&piece[..bytes], |plain| {
-            let received = inbox.receive(plain, |frame| {
+            let received = inbox.receive_opened(plain, |frame, envelope| {
                 let shown = (frame.correlation == SIGN_OF_LIFE)
-                    .then(|| guard::affiliation_in(&frame).unwrap_or(Affiliation::Anonymous));
-                hello = Some(Hello::read(&frame).map(|hello| (hello, shown)));
+                    .then(|| guard::affiliation_in(frame).unwrap_or(Affiliation::Anonymous));
+                hello = Some(
+                    Hello::read(frame)
+                        .map(|hello| (hello, shown, guard::agreed_encoding(envelope))),
+                );
             });
             broken = broken.take().or(received.err());
         })?;
@@ -394,9 +397,10 @@ async fn read_loop(
         let mut refused = None;
         let unsealed = transport.unseal(bytes, |plain| {
             let mut lost = None;
-            let received = inbox.receive(plain, |frame| {
+            let received = inbox.receive_opened(plain, |frame, envelope| {
                 if refused.is_none() && lost.is_none() {
-                    lost = shared.readmit(&frame).and_then(|()| exchange.answer(&frame)).err();
+                    lost =
+                        shared.readmit(frame).and_then(|()| exchange.answer(frame, envelope)).err();
                 }
             });
             let lost = lost.or(received.err().map(Lost::Frame));

@@ -124,6 +124,7 @@ impl ClientError {
     #[must_use]
     pub fn refusal_cause(&self) -> Option<ErrorCause> {
         let ClientError::Refused { code, message, .. } = self else { return None };
+        // The released type has no field for the cause.
         Some(compat::cause_of(*code as u16, message))
     }
 

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use forebay_core::message::DescribeNodeRequest;
+use forebay_core::message::{DescribeNodeRequest, Encoding, Envelope};
 
 use tokio::time::Instant;
 
@@ -83,6 +83,7 @@ struct Slot {
 /// One connection's queued and sent requests.
 #[derive(Debug)]
 pub(super) struct Exchange {
+    encoding: Encoding,
     slots: Vec<Slot>,
     free: Vec<u32>,
     queue: VecDeque<u32>,
@@ -105,8 +106,9 @@ enum Probe {
 }
 
 impl Exchange {
-    pub(super) fn new() -> Exchange {
+    pub(super) fn new(encoding: Encoding) -> Exchange {
         Exchange {
+            encoding,
             slots: Vec::new(),
             free: Vec::new(),
             queue: VecDeque::new(),
@@ -159,7 +161,7 @@ impl Exchange {
         });
         let mut frame = self.spares.pop().unwrap_or_default();
         let generation = self.slots[slot as usize].generation;
-        call.encode(&mut frame, u64::from(generation) << 32 | u64::from(slot));
+        call.encode(&mut frame, self.encoding, u64::from(generation) << 32 | u64::from(slot));
         self.slots[slot as usize].state = State::Queued(frame);
         self.queue.push_back(slot);
         Ok((slot, self.queue.len() == 1))
@@ -211,10 +213,14 @@ impl Exchange {
     }
 
     /// A whole frame arrived. An error ends the connection.
-    pub(super) fn answer(&mut self, frame: &Frame<'_>) -> Result<(), Lost> {
+    pub(super) fn answer(
+        &mut self,
+        frame: &Frame<'_>,
+        envelope: &Envelope<'_>,
+    ) -> Result<(), Lost> {
         let correlation = frame.correlation;
         if correlation == 0
-            && let Some((code, message)) = Received::new(frame).closing_error()
+            && let Some((code, message)) = Received::new(frame, envelope).closing_error()
         {
             return Err(Lost::Refused { code, message });
         }
@@ -228,7 +234,7 @@ impl Exchange {
         };
         match slot.state {
             State::Sent if slot.generation == generation => {
-                slot.state = State::Answered(Received::new(frame));
+                slot.state = State::Answered(Received::new(frame, envelope));
                 if let Some(waker) = slot.waker.take() {
                     waker.wake();
                 }
@@ -326,7 +332,7 @@ mod tests {
     fn begin(exchange: &mut Exchange) -> u32 {
         let request =
             GetRequest { table: 1, epoch: 1, key: b"key", projection: None, consistent: true };
-        let encode = |out: &mut SendBuf, correlation: u64| append(out, correlation, &request);
+        let encode = |out: &mut SendBuf, _, correlation: u64| append(out, correlation, &request);
         exchange.begin(&Call::new(&encode, Kind::Get, true)).unwrap().0
     }
 
@@ -345,7 +351,7 @@ mod tests {
     fn answer(exchange: &mut Exchange, correlation: u64) -> Result<(), Lost> {
         let mut out = SendBuf::new();
         frame::append(&mut out, correlation, &GetReply { item: None });
-        exchange.answer(&frame::split(&out).unwrap().unwrap())
+        exchange.answer(&frame::split(&out).unwrap().unwrap(), &Envelope::EMPTY)
     }
 
     fn poll(exchange: &mut Exchange, slot: u32) -> Poll<Result<Received, NoReply>> {
@@ -354,7 +360,7 @@ mod tests {
 
     #[test]
     fn requests_that_are_queued_together_leave_together_in_order() {
-        let mut exchange = Exchange::new();
+        let mut exchange = Exchange::new(Encoding::Fields);
         (0..3).for_each(|slot| assert_eq!(begin(&mut exchange), slot));
         assert_eq!(leaving(&mut exchange), [1 << 32, 1 << 32 | 1, 1 << 32 | 2]);
         assert!(leaving(&mut exchange).is_empty());
@@ -362,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_request_that_was_not_sent_is_withdrawn_by_its_caller() {
-        let mut exchange = Exchange::new();
+        let mut exchange = Exchange::new(Encoding::Fields);
         let (first, second, third) =
             (begin(&mut exchange), begin(&mut exchange), begin(&mut exchange));
         assert!(matches!(exchange.give_up(first), GivenUp::Unsent));
@@ -374,7 +380,7 @@ mod tests {
 
     #[test]
     fn slots_are_used_again_under_another_correlation() {
-        let mut exchange = Exchange::new();
+        let mut exchange = Exchange::new(Encoding::Fields);
         for generation in 1..100 {
             let slot = begin(&mut exchange);
             let correlation = generation << 32;
@@ -387,7 +393,7 @@ mod tests {
 
     #[test]
     fn a_late_reply_falls_and_a_false_one_is_an_error() {
-        let mut exchange = Exchange::new();
+        let mut exchange = Exchange::new(Encoding::Fields);
         let slot = begin(&mut exchange);
         let correlation = leaving(&mut exchange)[0];
         assert!(matches!(exchange.give_up(slot), GivenUp::Sent));
@@ -404,7 +410,7 @@ mod tests {
 
     #[test]
     fn a_reply_at_the_last_moment_counts() {
-        let mut exchange = Exchange::new();
+        let mut exchange = Exchange::new(Encoding::Fields);
         let slot = begin(&mut exchange);
         let correlation = leaving(&mut exchange)[0];
         answer(&mut exchange, correlation).unwrap();
@@ -414,7 +420,7 @@ mod tests {
 
     #[test]
     fn only_requests_under_way_make_a_silence_and_anything_that_arrives_ends_it() {
-        let (mut exchange, began) = (Exchange::new(), Instant::now());
+        let (mut exchange, began) = (Exchange::new(Encoding::Fields), Instant::now());
         let after = |millis| began + Duration::from_millis(millis);
         let mut out = SendBuf::new();
         let silence = |exchange: &Exchange, at| exchange.silence(after(at)).as_millis();
@@ -446,7 +452,7 @@ mod tests {
 
     #[test]
     fn the_end_of_a_connection_tells_sent_from_unsent() {
-        let mut exchange = Exchange::new();
+        let mut exchange = Exchange::new(Encoding::Fields);
         let sent = begin(&mut exchange);
         leaving(&mut exchange);
         let unsent = begin(&mut exchange);

@@ -11,10 +11,15 @@
 //!     14     2 reserved         0
 //!     16     8 correlation      chosen by the requester, returned in the reply
 //!     24     4 payload_bytes    length of the payload, without padding
-//!     28     4 reserved         0
-//!     32       payload          an rkyv archive, behind it what was consumed if the version says so, then
-//!                               zeros up to frame_bytes
+//!     28     4 fields           one bit for each field of the envelope
+//!     32       payload          an rkyv archive
+//!              envelope         the values of its fields, then zeros up to frame_bytes
 //! ```
+//!
+//! The [`Envelope`] has what travels beside the message. Released binaries reject a frame with
+//! fields, so a sender writes them only after the connection's [handshake](crate::guard) has shown
+//! that the peer reads them. Until then, [`append_with`] converts them to the released forms.
+//! [`Arrival::open`] reads both, so no other code sees the difference.
 //!
 //! All integers are little-endian. The header and the frame are multiples of 16 bytes, so an
 //! archive in a 16-aligned buffer is itself aligned and can be used in place. An invalid header
@@ -25,7 +30,9 @@ use crc32fast::Hasher;
 use forebay_core::admission::Units;
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::peer::PeerMessage;
-use forebay_core::message::{ErrorCode, ErrorReply, Message, asking_version, consumed_bytes};
+use forebay_core::message::{
+    Encoding, Envelope, ErrorCode, ErrorDetail, ErrorReply, Message, Report, compat,
+};
 use rkyv::Portable;
 use rkyv::Serialize;
 use rkyv::api::high::{HighSerializer, HighValidator};
@@ -79,7 +86,7 @@ pub enum FrameError {
         /// In the header.
         version: u16,
     },
-    /// Reserved bytes are not zero, or the payload's length does not fit the frame's.
+    /// Reserved bytes are not zero, the payload's length does not fit the frame's, or a reply's envelope is malformed.
     #[error("frame header has nonzero reserved bytes or a payload length of {payload_bytes}")]
     Header {
         /// In the header.
@@ -109,7 +116,7 @@ pub struct Frame<'a> {
     pub message_version: u16,
     /// Returned in the reply.
     pub correlation: u64,
-    /// The archive.
+    /// The archive, and in a released form whatever surrounds it.
     pub payload: &'a [u8],
     /// Bytes of the whole frame.
     pub frame_bytes: usize,
@@ -123,6 +130,50 @@ impl<'a> Frame<'a> {
     {
         rkyv::access::<T, Failure>(self.payload).ok()
     }
+}
+
+/// A frame as it has arrived, with its envelope still encoded.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival<'a> {
+    /// The frame, which may have a released form.
+    pub frame: Frame<'a>,
+    fields: u32,
+    /// The bytes after the payload.
+    values: &'a [u8],
+}
+
+impl<'a> Arrival<'a> {
+    /// Whether the frame is a request to a shard that needs no [opening](Arrival::open), because its envelope is empty.
+    #[inline]
+    #[must_use]
+    pub fn is_plain_request(&self) -> bool {
+        self.fields == 0
+            && compat::is_plain_request(self.frame.message_version, self.frame.correlation)
+    }
+
+    /// The frame with only its layout's version and its message, and the envelope. None if the envelope is malformed.
+    #[inline]
+    #[must_use]
+    pub fn open(&self) -> Option<(Frame<'a>, Envelope<'a>)> {
+        if self.fields != 0 {
+            return Some((self.frame, Envelope::read(self.fields, self.values)?));
+        }
+        let Frame { kind, message_version, correlation, payload, .. } = self.frame;
+        let (message_version, payload, envelope) =
+            compat::read(kind, message_version, correlation, payload)?;
+        Some((Frame { message_version, payload, ..self.frame }, envelope))
+    }
+}
+
+/// The fields of a header that the sender chooses.
+#[derive(Clone, Copy, Debug)]
+pub struct Header {
+    /// Kind as on the wire.
+    pub kind: u16,
+    /// Version of the kind's layout.
+    pub version: u16,
+    /// Returned in the reply.
+    pub correlation: u64,
 }
 
 fn u16_at(bytes: &[u8], offset: usize) -> u16 {
@@ -146,6 +197,15 @@ fn checksum(frame: &[u8]) -> u32 {
 /// The stream is unusable from here on; close the connection.
 #[inline]
 pub fn split(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
+    Ok(split_arrival(bytes)?.map(|it| it.frame))
+}
+
+/// Like [`split`], but keeps the envelope.
+///
+/// # Errors
+/// As [`split`].
+#[inline]
+pub fn split_arrival(bytes: &[u8]) -> Result<Option<Arrival<'_>>, FrameError> {
     if bytes.len() < 4 {
         return Ok(None);
     }
@@ -166,22 +226,22 @@ pub fn split(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
     if expected != found {
         return Err(FrameError::Checksum { expected, found });
     }
-    let payload_bytes = u32_at(frame, 24);
-    let padded = (payload_bytes as usize).checked_next_multiple_of(FRAME_ALIGN);
-    if u16_at(frame, 14) != 0
-        || u32_at(frame, 28) != 0
-        || padded != Some(length - HEADER_BYTES)
-        || frame[HEADER_BYTES + payload_bytes as usize..].iter().any(|byte| *byte != 0)
-    {
+    let (payload_bytes, fields) = (u32_at(frame, 24), u32_at(frame, 28));
+    let is_padding = |it: &[u8]| it.len() < FRAME_ALIGN && it.iter().all(|byte| *byte == 0);
+    let parts = frame[HEADER_BYTES..].split_at_checked(payload_bytes as usize);
+    let Some((payload, values)) =
+        parts.filter(|it| u16_at(frame, 14) == 0 && (fields != 0 || is_padding(it.1)))
+    else {
         return Err(FrameError::Header { payload_bytes });
-    }
-    Ok(Some(Frame {
+    };
+    let frame = Frame {
         kind: u16_at(frame, 10),
         message_version: u16_at(frame, 12),
         correlation: u64::from_le_bytes(frame[16..24].try_into().expect("eight bytes")),
-        payload: &frame[HEADER_BYTES..HEADER_BYTES + payload_bytes as usize],
+        payload,
         frame_bytes: length,
-    }))
+    };
+    Ok(Some(Arrival { frame, fields, values }))
 }
 
 /// Serializer of messages into frames.
@@ -209,7 +269,7 @@ where
     append_as(out, M::KIND as u16, M::KIND.version(), 0, message);
 }
 
-/// The same, of a request whose answer shall say what was consumed, if its kind can.
+/// Appends a request that asks for the consumed capacity if its kind can report it, in the released form.
 ///
 /// # Panics
 /// As [`append`].
@@ -217,23 +277,100 @@ pub fn append_asking<M>(out: &mut SendBuf, correlation: u64, message: &M)
 where
     M: Message + for<'a> Serialize<FrameSerializer<'a>>,
 {
-    let version = asking_version(M::KIND, M::VERSION).unwrap_or(M::VERSION);
-    append_as(out, M::KIND as u16, version, correlation, message);
+    let report = if M::KIND.reports_consumed() { Report::Table } else { Report::Nothing };
+    append_with(
+        out,
+        Encoding::Released,
+        correlation,
+        &Envelope { report, ..Envelope::EMPTY },
+        message,
+    );
 }
 
-/// The same, of the answer to such a request.
+/// Appends the reply to such a request, in the released form.
 ///
 /// # Panics
-/// As [`append`], and if its kind says nothing of that.
+/// As [`append`].
 pub fn append_consumed<M>(out: &mut SendBuf, correlation: u64, message: &M, consumed: Units)
 where
     M: Message + for<'a> Serialize<FrameSerializer<'a>>,
 {
-    let version = asking_version(M::KIND, M::VERSION).expect("a reply about data");
+    let envelope = Envelope { consumed: Some(consumed), ..Envelope::EMPTY };
+    append_with(out, Encoding::Released, correlation, &envelope, message);
+}
+
+/// Appends `message` and its envelope as one frame, in the connection's encoding.
+///
+/// # Panics
+/// As [`append`].
+pub fn append_with<M>(
+    out: &mut SendBuf,
+    encoding: Encoding,
+    correlation: u64,
+    envelope: &Envelope<'_>,
+    message: &M,
+) where
+    M: Message + for<'a> Serialize<FrameSerializer<'a>>,
+{
+    let header = Header { kind: M::KIND as u16, version: M::VERSION, correlation };
+    append_payload(out, encoding, header, envelope, |out| archive(out, message));
+}
+
+/// Appends an error with its cause, in the connection's encoding.
+///
+/// # Panics
+/// As [`append`].
+pub fn append_error(
+    out: &mut SendBuf,
+    encoding: Encoding,
+    correlation: u64,
+    (error, detail): (&ErrorReply<'_>, ErrorDetail<&str>),
+) {
+    append_with(out, encoding, correlation, &Envelope::of_error(detail), error);
+}
+
+/// Like [`append_with`], for a message that `payload` appends.
+///
+/// # Panics
+/// As [`append`].
+#[inline]
+pub fn append_payload(
+    out: &mut SendBuf,
+    encoding: Encoding,
+    Header { kind, version, correlation }: Header,
+    envelope: &Envelope<'_>,
+    payload: impl FnOnce(&mut SendBuf),
+) {
     let start = begin(out);
-    archive(out, message);
-    out.extend_from_slice(&consumed_bytes(consumed));
-    seal(out, start, M::KIND as u16, version, correlation);
+    if encoding == Encoding::Released {
+        let version = compat::write(out, version, envelope, payload);
+        return seal(out, start, kind, version, correlation | compat::marks_of(envelope));
+    }
+    payload(out);
+    let payload_bytes = out.len() - start - HEADER_BYTES;
+    let fields = envelope.write(out);
+    out[start + 28..start + HEADER_BYTES].copy_from_slice(&fields.to_le_bytes());
+    seal_payload(out, start, Header { kind, version, correlation }, payload_bytes);
+}
+
+/// The same frames in the released forms, for a sender that has queued them before it knew its peer.
+///
+/// # Panics
+/// Unless this module has made the frames.
+#[must_use]
+pub fn to_released(mut frames: &[u8]) -> SendBuf {
+    let mut out = SendBuf::with_capacity(frames.len());
+    while let Some(arrival) = split_arrival(frames).expect("the sender has made these frames") {
+        frames = &frames[arrival.frame.frame_bytes..];
+        // No server would execute a request with an invalid value, such as an overlong tag.
+        let Some((frame, envelope)) = arrival.open() else { continue };
+        let Frame { kind, message_version: version, correlation, payload, .. } = frame;
+        let header = Header { kind, version, correlation };
+        append_payload(&mut out, Encoding::Released, header, &envelope, |out| {
+            out.extend_from_slice(payload)
+        });
+    }
+    out
 }
 
 fn append_as<M>(out: &mut SendBuf, kind: u16, version: u16, correlation: u64, message: &M)
@@ -278,10 +415,18 @@ pub fn begin(out: &mut SendBuf) -> usize {
 #[inline]
 pub fn seal(out: &mut SendBuf, start: usize, kind: u16, version: u16, correlation: u64) {
     let payload_bytes = out.len() - start - HEADER_BYTES;
-    if payload_bytes > PAYLOAD_BYTES_MAX {
+    seal_payload(out, start, Header { kind, version, correlation }, payload_bytes);
+}
+
+/// Like [`seal`], but an envelope's values may follow the payload.
+#[inline]
+fn seal_payload(out: &mut SendBuf, start: usize, header: Header, payload_bytes: usize) {
+    let Header { kind, version, correlation } = header;
+    let bytes = out.len() - start - HEADER_BYTES;
+    if bytes > PAYLOAD_BYTES_MAX {
         return replace_oversized(out, start, correlation);
     }
-    let padding = payload_bytes.next_multiple_of(FRAME_ALIGN) - payload_bytes;
+    let padding = bytes.next_multiple_of(FRAME_ALIGN) - bytes;
     out.extend_from_slice(&[0; FRAME_ALIGN][..padding]);
     let frame = &mut out[start..];
     let frame_bytes = frame.len() as u32;
@@ -405,23 +550,61 @@ impl Inbox {
     pub fn receive_while(
         &mut self,
         bytes: &[u8],
-        mut wanted: bool,
+        wanted: bool,
         mut on_frame: impl FnMut(Frame<'_>) -> bool,
+    ) -> Result<(), FrameError> {
+        self.receive_arrivals(bytes, wanted, |arrival| on_frame(arrival.frame))
+    }
+
+    /// Like [`Inbox::receive`], but [opens](Arrival::open) each frame. It suits replies, because a malformed envelope ends
+    /// the stream, whereas a request must get an error.
+    ///
+    /// # Errors
+    /// The stream is unusable from here on; frames before the bad one were handed out.
+    pub fn receive_opened(
+        &mut self,
+        bytes: &[u8],
+        mut on_frame: impl FnMut(&Frame<'_>, &Envelope<'_>),
+    ) -> Result<(), FrameError> {
+        let mut result = Ok(());
+        self.receive_arrivals(bytes, true, |arrival| {
+            match &arrival.open() {
+                Some((frame, envelope)) => on_frame(frame, envelope),
+                None => {
+                    result = Err(FrameError::Header {
+                        payload_bytes: arrival.frame.payload.len() as u32,
+                    })
+                }
+            }
+            result.is_ok()
+        })?;
+        result
+    }
+
+    /// Like [`Inbox::receive_while`], but keeps the envelopes.
+    ///
+    /// # Errors
+    /// The stream is unusable from here on; frames before the bad one were handed out.
+    pub fn receive_arrivals(
+        &mut self,
+        bytes: &[u8],
+        mut wanted: bool,
+        mut on_frame: impl FnMut(&Arrival<'_>) -> bool,
     ) -> Result<(), FrameError> {
         let mut rest = bytes;
         if self.pending.is_empty() && bytes.as_ptr().addr().is_multiple_of(FRAME_ALIGN) {
-            while wanted && let Some(frame) = split(rest)? {
-                rest = &rest[frame.frame_bytes..];
-                wanted = on_frame(frame);
+            while wanted && let Some(arrival) = split_arrival(rest)? {
+                rest = &rest[arrival.frame.frame_bytes..];
+                wanted = on_frame(&arrival);
             }
             self.keep(rest);
             return Ok(());
         }
         self.keep(rest);
         let mut taken = 0;
-        while wanted && let Some(frame) = split(&self.pending[taken..])? {
-            taken += frame.frame_bytes;
-            wanted = on_frame(frame);
+        while wanted && let Some(arrival) = split_arrival(&self.pending[taken..])? {
+            taken += arrival.frame.frame_bytes;
+            wanted = on_frame(&arrival);
         }
         if taken > 0 {
             let left = self.pending.len() - taken;

@@ -1,4 +1,18 @@
-//! The [identity check](forebay_core::identity) of connections: its frames, and a [`Guard`] that threads share.
+//! A connection's handshake, and the [`Guard`] for its [identity check](forebay_core::identity) that threads share.
+//!
+//! ```text
+//!   client ── DescribeNode, with an offer ──► server     sends envelopes as fields from now on
+//!          ◄─ its description, accepts_offer ──          the client does so from now on
+//! ```
+//!
+//! The *offer* says that the client reads [`Encoding::Fields`]. It precedes the request's archive, where released
+//! servers ignore it, because an archive is read from its end.
+//!
+//! | offset | bytes | field of the offer |
+//! |---|---|---|
+//! | 0 | 8 | the ASCII text `envelope` |
+//! | 8 | 1 | 1 if the client is a router, otherwise 0 |
+//! | 9 | 7 or more | zeros, which a reader ignores |
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,18 +20,70 @@ use std::sync::{Arc, Mutex};
 
 use forebay_core::identity::{Affiliation, Guard, Mismatch};
 use forebay_core::message::{
-    ArchivedDescribeNodeRequest, ArchivedIdentityReply, DescribeNodeRequest, IdentityReply, Kind,
-    Message as _,
+    ArchivedDescribeNodeRequest, ArchivedIdentityReply, DescribeNodeRequest, Encoding, Envelope,
+    IdentityReply, Kind, Message as _, compat,
 };
 use rkyv::rancor::Failure;
 
 use crate::frame::{self, Frame, SIGN_OF_LIFE, SendBuf};
 use crate::transport::lock;
 
+const OFFER: [u8; 8] = *b"envelope";
+const OFFER_BYTES: usize = 16;
+
+const _: () = assert!(OFFER_BYTES.is_multiple_of(frame::FRAME_ALIGN));
+
 /// Appends a connection's first frame. Older servers ignore the version in it, and send their usual response.
 pub fn append_request(out: &mut SendBuf) {
-    let request = DescribeNodeRequest { protocol_version: IdentityReply::VERSION };
-    frame::append(out, SIGN_OF_LIFE, &request);
+    append_with_offer(out, SIGN_OF_LIFE, IdentityReply::VERSION, (false, 0));
+}
+
+/// Like [`append_request`], for a router. `padding_bytes`, a multiple of 16, enlarge the frame to test a network path.
+pub fn append_router_request(out: &mut SendBuf, padding_bytes: usize) {
+    append_with_offer(out, SIGN_OF_LIFE, compat::ROUTER_PROTOCOL_VERSION, (true, padding_bytes));
+}
+
+/// Appends the first frame of a client that does not check the server's identity.
+pub fn append_offer(out: &mut SendBuf, correlation: u64) {
+    append_with_offer(out, correlation, frame::PROTOCOL_VERSION, (false, 0));
+}
+
+fn append_with_offer(
+    out: &mut SendBuf,
+    correlation: u64,
+    protocol_version: u16,
+    (is_router, padding_bytes): (bool, usize),
+) {
+    let start = frame::begin(out);
+    let end = out.len() + OFFER_BYTES + padding_bytes;
+    out.extend_from_slice(&OFFER);
+    out.push(is_router.into());
+    out.resize(end, 0);
+    frame::archive(out, &DescribeNodeRequest { protocol_version });
+    frame::seal(out, start, Kind::DescribeNode as u16, DescribeNodeRequest::VERSION, correlation);
+}
+
+/// Whether the frame has an offer.
+#[inline]
+#[must_use]
+pub fn has_offer(frame: &Frame<'_>) -> bool {
+    frame.kind == Kind::DescribeNode as u16 && frame.payload.starts_with(&OFFER)
+}
+
+/// Whether a frame of [`is_request`] comes from a router.
+#[must_use]
+pub fn is_from_router(frame: &Frame<'_>) -> bool {
+    if has_offer(frame) {
+        return frame.payload.get(OFFER.len()) == Some(&1);
+    }
+    let request = frame.message::<ArchivedDescribeNodeRequest>();
+    request.is_some_and(|it| it.protocol_version == compat::ROUTER_PROTOCOL_VERSION)
+}
+
+/// The encoding of a client's requests, given the envelope of the response to its offer.
+#[must_use]
+pub fn agreed_encoding(response: &Envelope<'_>) -> Encoding {
+    if response.accepts_offer { Encoding::Fields } else { Encoding::Released }
 }
 
 /// Whether the frame is that of [`append_request`].

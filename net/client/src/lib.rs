@@ -96,7 +96,7 @@ use forebay_core::identity::Guard;
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::message::{
     ArchivedListTablesReply, ArchivedTableReply, CreateTableRequest, DeleteTableRequest,
-    DescribeTableRequest, Kind, ListTablesRequest, asking_version,
+    DescribeTableRequest, Envelope, Kind, ListTablesRequest, PageBudget, Report,
 };
 use forebay_core::table::{NODES_ATTRIBUTE, validate_table_name};
 use tokio::task::JoinSet;
@@ -143,14 +143,13 @@ pub use wire::Received;
 pub use write::{Delete, Put, Update, UpdateReturn};
 
 use crate::frame::SendBuf;
-use crate::frame::append_asking;
 use attempts::Attempts;
 use cluster::{Cluster, Place};
 use consumed::Tally;
 use deadline::{Deadline, back_off};
 use guard::SharedGuard;
 use table::Known;
-use wire::{Call, Request, append, append_barrier, check_size, not_understood};
+use wire::{Call, Request, check_size, not_understood};
 
 /// Descriptions kept for tables that nobody has a [`Table`] of at the moment.
 const TABLES_CACHED_MAX: usize = 1024;
@@ -424,13 +423,12 @@ impl Client {
         deadline: Deadline,
     ) -> Result<Received, ClientError> {
         let Inner { cluster, config, .. } = &*self.inner;
-        let encode =
-            |out: &mut SendBuf, correlation| append_barrier(out, correlation, consumer, request);
+        let envelope = Envelope { budget: Some(PageBudget::barrier(consumer)), ..Envelope::EMPTY };
+        let encode = |out: &mut SendBuf, encoding, correlation| {
+            frame::append_with(out, encoding, correlation, &envelope, request)
+        };
         let call = Call::new(&encode, M::KIND, true);
-        Attempts::new(cluster, config, call, place, deadline)
-            .run()
-            .await
-            .map(Received::without_budget)
+        Attempts::new(cluster, config, call, place, deadline).run().await
     }
 
     async fn attempt<M: Request>(
@@ -442,13 +440,18 @@ impl Client {
     ) -> Result<Received, ClientError> {
         check_size(request)?;
         let Inner { cluster, config, turn, .. } = &*self.inner;
-        let is_about_data = asking_version(M::KIND, M::VERSION).is_some();
-        let tally = self.tally.as_deref().filter(|_| is_about_data);
+        let tally = self.tally.as_deref().filter(|_| M::KIND.reports_consumed());
         let mut asks = tally.is_some_and(Tally::asks);
         loop {
-            let encode = |out: &mut SendBuf, correlation: u64| match asks {
-                true => append_asking(out, correlation, request),
-                false => append(out, correlation, request),
+            let report = if asks { Report::Table } else { Report::Nothing };
+            let encode = |out: &mut SendBuf, encoding, correlation| {
+                frame::append_with(
+                    out,
+                    encoding,
+                    correlation,
+                    &Envelope { report, ..Envelope::EMPTY },
+                    request,
+                )
             };
             let call = Call::new(&encode, M::KIND, leads);
             let attempts =
@@ -457,10 +460,10 @@ impl Client {
                 true => attempts,
                 false => attempts.begin_at(turn.fetch_add(1, Ordering::Relaxed)),
             };
-            let mut answer = attempts.run().await;
+            let answer = attempts.run().await;
             let Some(tally) = tally else { return answer };
-            match &mut answer {
-                Ok(received) => tally.add(M::KIND, received.take_consumed()),
+            match &answer {
+                Ok(received) => tally.add(M::KIND, received.consumed()),
                 Err(error) if asks && error.code() == Some(ErrorCode::UnsupportedVersion) => {
                     tally.was_not_understood();
                     asks = false;

@@ -4,12 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use forebay_core::admission::Units;
-use forebay_core::changes::Consumer;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET,
-    EVENTUAL_VERSION, ErrorCode, Kind, Message, PageBudget, layout_of, split_consumed, version_of,
+    ArchivedErrorReply, ArchivedNotLeaderReply, EVENTUAL_VERSION, Encoding, Envelope, ErrorCause,
+    ErrorCode, Kind, Message, version_of,
 };
 use forebay_core::routing;
 use rkyv::api::high::{HighSerializer, HighValidator, to_bytes_in};
@@ -59,26 +58,25 @@ impl<E> Writer<E> for Measure {
     }
 }
 
+/// Appends a request's frame, in a connection's encoding and with a correlation id.
+type Encode<'a> = dyn Fn(&mut SendBuf, Encoding, u64) + Sync + 'a;
+
 /// A request that may be encoded several times, once for each connection that it is tried on.
 #[derive(Clone, Copy)]
 pub(super) struct Call<'a> {
-    encode: &'a (dyn Fn(&mut SendBuf, u64) + Sync),
+    encode: &'a Encode<'a>,
     /// What decides where it may go.
     pub(super) request: routing::Request,
 }
 
 impl<'a> Call<'a> {
     /// Of a request that needs the group's leader, or that any member may answer.
-    pub(super) fn new(
-        encode: &'a (dyn Fn(&mut SendBuf, u64) + Sync),
-        kind: Kind,
-        needs_leader: bool,
-    ) -> Call<'a> {
+    pub(super) fn new(encode: &'a Encode<'a>, kind: Kind, needs_leader: bool) -> Call<'a> {
         Call { encode, request: routing::Request::new(kind, needs_leader) }
     }
 
-    pub(super) fn encode(&self, out: &mut SendBuf, correlation: u64) {
-        (self.encode)(out, correlation);
+    pub(super) fn encode(&self, out: &mut SendBuf, encoding: Encoding, correlation: u64) {
+        (self.encode)(out, encoding, correlation);
     }
 }
 
@@ -97,33 +95,22 @@ pub(super) fn append(out: &mut SendBuf, correlation: u64, message: &impl Request
     frame::append(out, correlation, message);
 }
 
-/// Appends a Query or Scan with a [`PageBudget::barrier`].
-pub(super) fn append_barrier<M: Request>(
-    out: &mut SendBuf,
-    correlation: u64,
-    consumer: Consumer,
-    message: &M,
-) {
-    let start = frame::begin(out);
-    let budget = PageBudget::barrier(consumer);
-    out.extend_from_slice(&budget.preamble());
-    frame::archive(out, message);
-    frame::seal(out, start, M::KIND as u16, M::VERSION + BUDGET_VERSION_OFFSET, correlation);
-}
-
 /// A reply, out of its frame.
 #[derive(Debug)]
 pub struct Received {
     kind: u16,
     version: u16,
     payload: SendBuf,
+    consumed: Option<Units>,
+    cause: ErrorCause,
 }
 
 impl Received {
-    pub(super) fn new(frame: &Frame<'_>) -> Received {
+    pub(super) fn new(frame: &Frame<'_>, envelope: &Envelope<'_>) -> Received {
         let mut payload = SendBuf::with_capacity(frame.payload.len());
         payload.extend_from_slice(frame.payload);
-        Received { kind: frame.kind, version: frame.message_version, payload }
+        let (consumed, cause) = (envelope.consumed, envelope.cause());
+        Received { kind: frame.kind, version: frame.message_version, payload, consumed, cause }
     }
 
     /// Whether it is the reply asked for, as far as its kind shows, or says why there is none.
@@ -144,6 +131,7 @@ impl Received {
         let leader = reply.leader(reached);
         Ok(Refusal {
             code: ErrorCode::NotLeader,
+            cause: ErrorCause::Other,
             message: match leader {
                 Some(leader) => {
                     format!("the member asked does not lead; the leader is said to be {leader}")
@@ -156,24 +144,15 @@ impl Received {
         })
     }
 
-    /// Takes off what was consumed, if that stands behind the message.
-    pub(super) fn take_consumed(&mut self) -> Option<Units> {
-        let (archive, consumed) = split_consumed(self.version, &self.payload)?;
-        let archive_bytes = archive.len();
-        if consumed.is_some() {
-            self.payload.resize(archive_bytes, 0);
-            self.version = layout_of(self.version).0;
-        }
-        consumed
+    /// The capacity that the request has consumed, if it has asked for that.
+    pub(super) fn consumed(&self) -> Option<Units> {
+        self.consumed
     }
 
-    /// Turns the reply to a request with a budget into a plain page.
-    pub(super) fn without_budget(mut self) -> Received {
-        if self.version == BUDGET_REPLY_VERSION {
-            self.payload.resize(self.payload.len().saturating_sub(size_of::<u64>()), 0);
-            self.version = version_of(Kind::PageReply);
-        }
-        self
+    /// The cause, if the reply is an error.
+    #[must_use]
+    pub fn cause(&self) -> ErrorCause {
+        self.cause
     }
 
     /// Its kind and its payload.
@@ -218,6 +197,7 @@ impl Received {
         let code = reply.code.to_native();
         Ok(Refusal {
             code: ErrorCode::from_wire(code).ok_or(ProtocolError::ErrorCode { code })?,
+            cause: self.cause,
             message: reply.message.get().to_owned(),
             retry_after: retry_after(reply.retry_after_micros.to_native()),
             item: item(reply.item.as_ref().map(|item| item.get()), Kind::ErrorReply)?,
@@ -249,6 +229,7 @@ pub(super) enum Answer {
 #[derive(Debug)]
 pub(super) struct Refusal {
     pub(super) code: ErrorCode,
+    pub(super) cause: ErrorCause,
     pub(super) message: String,
     pub(super) retry_after: Option<Duration>,
     item: Option<Item>,

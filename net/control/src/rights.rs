@@ -6,13 +6,7 @@
 //! ```
 //!
 //! A router has a node's certificate. So it *tags* a request with its client's identity, if the request is audited or
-//! the client may be restricted. The frame's message version then has the bit [`TAGGED`], and its payload is:
-//!
-//! | bytes | field |
-//! |---|---|
-//! | any | the request's own payload |
-//! | n | the identity, a space, and the source address if it is known |
-//! | 2 | n, little-endian |
+//! the client may be restricted. The [`Tag`](forebay_core::message::Tag) travels in the request's envelope.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::Sender;
 
-/// The bit in a frame's version that marks a request with a router's tag. A node from before cluster version 13 responds with `UnsupportedVersion`.
-pub const TAGGED: u16 = 1 << 15;
 /// The error for a revoked certificate.
 pub const REVOKED: &str = "the certificate is revoked; ask an operator for one with another name";
 /// That of a DNS name.
@@ -148,27 +140,11 @@ pub enum RightsCommand {
     Poll(u64),
 }
 
-/// What follows the payload of this sender's requests.
+/// The text of the tag for this sender's requests.
 #[must_use]
-pub fn tag(sender: &Sender) -> Vec<u8> {
+pub fn tag(sender: &Sender) -> String {
     let source = sender.source.map(|it| it.to_string()).unwrap_or_default();
-    let text = format!("{} {source}", sender.identity);
-    [text.as_bytes(), &(text.len() as u16).to_le_bytes()].concat()
-}
-
-/// A tag, read in place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tag<'a> {
-    pub identity: &'a str,
-    pub source: &'a str,
-}
-
-/// Splits a tagged payload.
-pub fn untag(payload: &[u8]) -> Option<(&[u8], Tag<'_>)> {
-    let (rest, length) = payload.split_last_chunk()?;
-    let (own, text) = rest.split_at(rest.len().checked_sub(u16::from_le_bytes(*length).into())?);
-    let (identity, source) = str::from_utf8(text).ok()?.split_once(' ')?;
-    (identity.len() <= NAME_BYTES_MAX).then_some((own, Tag { identity, source }))
+    format!("{} {source}", sender.identity)
 }
 
 #[cfg(test)]
@@ -176,14 +152,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_bytes_of_a_tag() {
-        let tagged = [b"own", &tag(&Sender::new("key.a", "1.2.3.4:5".parse().ok()))[..]].concat();
-        assert_eq!(tagged, b"ownkey.a 1.2.3.4:5\x0f\0");
-        assert_eq!(
-            untag(&tagged),
-            Some((&b"own"[..], Tag { identity: "key.a", source: "1.2.3.4:5" }))
-        );
-        assert!((4..tagged.len()).all(|from| untag(&tagged[from..]).is_none()));
+    fn a_tag_has_the_identity_and_the_source() {
+        assert_eq!(tag(&Sender::new("key.a", "1.2.3.4:5".parse().ok())), "key.a 1.2.3.4:5");
+        assert_eq!(tag(&Sender::new("key.a", None)), "key.a ");
     }
 
     #[test]

@@ -6,5 +6,5 @@ pub mod memds;
 pub mod role;
 pub mod router;
 
-use forebay_net::{admin, audit, clients, frame, metrics, operator, rights, shedding};
+use forebay_net::{admin, audit, clients, frame, metrics, operator, rights};
 use forebay_ring::{lane, large_buffers, machine, ring, tls};

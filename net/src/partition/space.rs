@@ -37,11 +37,11 @@ impl Partition {
             && let Some(index) = queue.index_behind(INDEX_BACKLOG_BYTES_MAX)
             && replica.lacks_space(0)
         {
+            let (words, detail) = index.throttle(queue.config());
             let words = format!(
-                "{}; the disk is full, so if this lasts, add disk space, disable the stream, or delete an index or a table",
-                index.throttle_message(queue.config())
+                "{words}; the disk is full, so if this lasts, add disk space, disable the stream, or delete an index or a table"
             );
-            return Err(Refusal::throttled(words).retry_after(50 * Nanos::PER_MILLI));
+            return Err(Refusal::throttled(words, detail).retry_after(50 * Nanos::PER_MILLI));
         }
         Ok(())
     }

@@ -164,8 +164,8 @@ impl Partition {
             ),
             QueuePhase::Running(queue) if self.changes.needs_old_values() => {
                 let Some(consumer) = queue.throttled_by(now_micros) else { return Ok(()) };
-                let refusal = Refusal::throttled(consumer.throttle_message(queue.config()));
-                return Err(refusal.retry_after(50 * Nanos::PER_MILLI));
+                let (words, detail) = consumer.throttle(queue.config());
+                return Err(Refusal::throttled(words, detail).retry_after(50 * Nanos::PER_MILLI));
             }
             _ => return Ok(()),
         };

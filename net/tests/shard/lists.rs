@@ -8,8 +8,8 @@ use forebay_core::changes::{BaseConfig, Config, Limits};
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::transact::Failure;
 use forebay_core::message::{
-    AdminReply, AdminRequest, ChangeReply, ChangeRequest, ErrorCode, FeedRequest, JournalCursor,
-    JournalPage, PartitionRequest, list_feeds, list_queues,
+    AdminReply, AdminRequest, ChangeReply, ChangeRequest, Envelope, ErrorCode, FeedRequest,
+    JournalCursor, JournalPage, PartitionRequest, compat, list_feeds, list_queues,
 };
 use forebay_core::table::{Stream, StreamView, from_json, to_json};
 use forebay_net::admin::{AdminAnswer, AdminCommand};
@@ -21,7 +21,8 @@ use crate::shell::{Client, Reply, Sim, SimConfig};
 
 /// What 9d1ece1 responds to a request for a page.
 fn released_error() -> Failure {
-    Failure::new(ErrorCode::MalformedMessage, "the payload is not a valid message")
+    let (code, message) = (ErrorCode::MalformedMessage, "the payload is not a valid message");
+    Failure::new(code, message).because(compat::cause_of(code as u16, message))
 }
 
 fn finished<T>(future: impl Future<Output = Result<T, Failure>>) -> T {
@@ -151,7 +152,7 @@ fn an_oversized_message_becomes_an_error_for_its_request() {
     frame::append(&mut out, 7, &AdminReply { answer: &vec![0; FRAME_BYTES_MAX] });
     let frame = frame::split(&out).unwrap().unwrap();
     assert_eq!((frame.correlation, frame.frame_bytes), (7, out.len()));
-    assert_eq!(decode(frame).code(), Some(ErrorCode::InvalidRequest));
+    assert_eq!(decode(frame, &Envelope::EMPTY).code(), Some(ErrorCode::InvalidRequest));
 }
 
 forebay_core::catches! {

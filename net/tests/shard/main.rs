@@ -33,6 +33,7 @@
 mod audit;
 mod checks;
 mod cluster;
+mod envelopes;
 mod fair;
 mod feeds;
 mod full_disks;

@@ -613,12 +613,12 @@ fn searches_use_no_read_units_wait_at_their_own_limit_and_split_their_partition(
         rank_bound: 0.0,
     };
     let budget = PageBudget { content: PageContent::Nearest, ..PageBudget::default() };
-    let preamble = [&budget.preamble()[..], &probe.to_bytes()].concat();
+    let search = (budget, &probe.to_bytes()[..]);
     let served = [(); 10].map(|()| {
         sim.now = sim.now + Nanos::PER_SECOND;
         sim.steps(4);
         let is_served = |_: &u32| {
-            let asked = sim.ask_within(client, &preamble, &scan(table));
+            let asked = sim.ask_within(client, search, &scan(table));
             matches!(sim.wait(client, asked), Reply::Counted(..))
         };
         (0..14).filter(is_served).count()

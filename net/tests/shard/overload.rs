@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 
 use forebay_core::admission::OVERLOAD_THROTTLE;
+use forebay_core::message::compat::{ROUTER_PROTOCOL_VERSION, SHEDDABLE};
 use forebay_core::message::transact::{
     Action, Address, Attempt, Decide, Identity, Step, TransactReply, Verb,
 };
-use forebay_core::message::{PutRequest, ReturnValues};
+use forebay_core::message::{DescribeNodeRequest, PutRequest, ReturnValues};
 use forebay_core::time::Nanos;
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
-use forebay_net::shedding::{SHEDDABLE, append_greeting};
 
 use crate::fair::two_tables_on;
 use crate::requests::{bytes, get, item, key, put};
@@ -27,9 +27,14 @@ fn routed() -> (Sim, Client, [u64; 2]) {
     (sim, router, [busy, quiet])
 }
 
+/// Sends the handshake of a released router.
 fn greet_as_router(sim: &mut Sim, client: Client) {
     let mut greeting = SendBuf::new();
-    append_greeting(&mut greeting);
+    frame::append(
+        &mut greeting,
+        frame::SIGN_OF_LIFE,
+        &DescribeNodeRequest { protocol_version: ROUTER_PROTOCOL_VERSION },
+    );
     sim.send_bytes(client, &greeting);
 }
 

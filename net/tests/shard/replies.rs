@@ -8,8 +8,8 @@ use forebay_core::message::{
     ArchivedAdminReply, ArchivedBatchGetReply, ArchivedBatchWriteReply, ArchivedChangeReply,
     ArchivedDescribeNodeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedGetReply,
     ArchivedGrantsReply, ArchivedListTablesReply, ArchivedNotLeaderReply, ArchivedPageReply,
-    ArchivedRoutesReply, ArchivedTableReply, ArchivedWriteReply, BUDGET_REPLY_VERSION, ChangeReply,
-    ErrorCode, FeedReply, Kind,
+    ArchivedRoutesReply, ArchivedTableReply, ArchivedWriteReply, ChangeReply, Envelope, ErrorCode,
+    FeedReply, Kind,
 };
 use forebay_core::table::TableDescription;
 use forebay_net::frame::Frame;
@@ -128,7 +128,7 @@ pub(crate) fn lengths(bytes: &[u8]) -> Vec<Got> {
     items
 }
 
-pub(crate) fn decode(frame: Frame<'_>) -> Reply {
+pub(crate) fn decode(frame: Frame<'_>, envelope: &Envelope<'_>) -> Reply {
     let kind = Kind::from_wire(frame.kind).expect("a known kind");
     macro_rules! read {
         ($type:ty) => {
@@ -144,11 +144,9 @@ pub(crate) fn decode(frame: Frame<'_>) -> Reply {
             let reply = read!(ArchivedGetReply<'_>);
             Reply::Item(reply.item.as_ref().map(|bytes| item_of(bytes.get())))
         }
-        Kind::PageReply if frame.message_version == BUDGET_REPLY_VERSION => {
-            let (payload, bytes) = frame.payload.split_last_chunk().expect("the bytes read");
-            let frame = Frame { payload, ..frame };
+        Kind::PageReply if let Some(bytes) = envelope.bytes_read => {
             let page = frame.message::<ArchivedPageReply<'_>>().expect("a page");
-            Reply::Counted(page.count.to_native(), u64::from_le_bytes(*bytes))
+            Reply::Counted(page.count.to_native(), bytes)
         }
         Kind::PageReply => {
             let reply = read!(ArchivedPageReply<'_>);

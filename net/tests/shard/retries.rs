@@ -2,8 +2,9 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::item::Item;
+use forebay_core::message::compat::STAMPED;
 use forebay_core::message::{ArchivedWriteReply, ErrorCode, Kind, ReturnValues, UpdateRequest};
-use forebay_core::retry::{Absent, LeaderTerm, STAMPED, Stamp, WriteAttempt};
+use forebay_core::retry::{Absent, LeaderTerm, Stamp, WriteAttempt};
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -75,13 +76,15 @@ impl Counter {
         if kind != Kind::WriteReply {
             return Response::Error(code_of(&payload));
         }
-        Absent::from_payload(&payload).map(Response::Absent).unwrap_or_else(|| {
-            let mut aligned = SendBuf::new();
-            aligned.extend_from_slice(&payload);
-            let reply =
-                rkyv::access::<ArchivedWriteReply<'_>, rkyv::rancor::Failure>(&aligned).unwrap();
-            Response::Written(reply.attributes.as_ref().unwrap().to_vec())
-        })
+        payload[..].try_into().ok().map(Absent::from_bytes).map(Response::Absent).unwrap_or_else(
+            || {
+                let mut aligned = SendBuf::new();
+                aligned.extend_from_slice(&payload);
+                let reply = rkyv::access::<ArchivedWriteReply<'_>, rkyv::rancor::Failure>(&aligned)
+                    .unwrap();
+                Response::Written(reply.attributes.as_ref().unwrap().to_vec())
+            },
+        )
     }
 
     /// The response to the lookup of a write that was never sent.

@@ -7,6 +7,7 @@ use forebay_core::message::transact::{
     TransactReply, Verb,
 };
 use forebay_core::message::*;
+use forebay_core::message::{Encoding, Envelope, Tag};
 use forebay_core::table::{Features, StreamView, TableSettings};
 use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::auth::Rights;
@@ -15,7 +16,7 @@ use forebay_net::admin::{
 };
 use forebay_net::audit::{AuditCommand, Log, Sender};
 use forebay_net::frame::{self, FrameSerializer, SendBuf};
-use forebay_net::rights::{self, Limit, RightsCommand, TAGGED};
+use forebay_net::rights::{self, Limit, RightsCommand};
 
 use crate::requests::{absent, add, batch, bytes, delete, get, key, put, query, scan, update};
 use crate::shell::{Client, Reply, Sim, SimConfig, create_table};
@@ -78,14 +79,17 @@ impl Row {
     /// Sends it on a new connection, which is a router's if there is a tag.
     pub(crate) fn is_denied(&self, sim: &mut Sim, name: &str, tag: Option<&str>) -> bool {
         let (client, mut out) = (sim.connect_as(0, name), SendBuf::new());
-        let (start, mut version) = (frame::begin(&mut out), self.version);
-        out.extend_from_slice(&self.payload);
-        if let Some(identity) = tag {
-            let (identity, source) = (identity.to_owned(), "10.0.0.7:7".parse().ok());
-            out.extend_from_slice(&rights::tag(&Sender { identity, source, router: None }));
-            version |= TAGGED;
-        }
-        frame::seal(&mut out, start, self.kind as u16, version, 1);
+        let source = "10.0.0.7:7".parse().ok();
+        let tag =
+            tag.map(|it| rights::tag(&Sender { identity: it.to_owned(), source, router: None }));
+        let envelope = Envelope { tag: tag.as_deref().map(Tag), ..Envelope::EMPTY };
+        let header =
+            frame::Header { kind: self.kind as u16, version: self.version, correlation: 1 };
+        // Both encodings, each for some of the rows.
+        let encoding = [Encoding::Released, Encoding::Fields][usize::from(header.kind % 2)];
+        frame::append_payload(&mut out, encoding, header, &envelope, |out| {
+            out.extend_from_slice(&self.payload)
+        });
         sim.send_bytes(client, &out);
         let is_revoked = name == "client.revoked";
         let reply = sim.wait(client, if is_revoked { 0 } else { 1 });

@@ -8,12 +8,12 @@ use forebay_client::guard;
 use forebay_core::admission::Units;
 use forebay_core::ids::ShardId;
 use forebay_core::message::{
-    BUDGET_VERSION_OFFSET, CreateTableRequest, ErrorCode, Message, PageBudget, split_consumed,
+    CreateTableRequest, Encoding, Envelope, ErrorCode, Message, OwnedEnvelope, PageBudget,
 };
 use forebay_core::paxos::Az;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
-use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
+use forebay_net::frame::{self, FrameSerializer, Inbox};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::ReplicationIdentity;
@@ -38,7 +38,7 @@ pub(crate) struct Peer {
     /// Correlation ids in the order of the replies.
     pub(crate) order: Vec<u64>,
     /// What was consumed, of the replies that say it.
-    consumed: HashMap<u64, Units>,
+    envelopes: HashMap<u64, OwnedEnvelope>,
     pub(crate) signs_of_life: usize,
     pub(crate) taken_bytes: usize,
     pub(crate) takes_replies: bool,
@@ -246,23 +246,20 @@ impl Host {
                 && let Some(buf) = peer.on_its_way.take()
             {
                 peer.taken_bytes += buf.len();
-                let Peer { replies, order, consumed, signs_of_life, .. } = peer;
+                let Peer { replies, order, envelopes, signs_of_life, .. } = peer;
                 peer.incoming
-                    .receive(&buf, |frame| {
+                    .receive_opened(&buf, |&frame, envelope| {
                         if guard::affiliation_in(&frame).is_some() {
                             return;
                         }
                         if frame.correlation == frame::SIGN_OF_LIFE {
-                            assert_eq!(decode(frame).code(), Some(ErrorCode::Overloaded));
+                            assert_eq!(decode(frame, envelope).code(), Some(ErrorCode::Overloaded));
                             *signs_of_life += 1;
                             return;
                         }
                         order.push(frame.correlation);
-                        let (payload, units) = split_consumed(frame.message_version, frame.payload)
-                            .expect("what was consumed is all there");
-                        consumed.extend(units.map(|units| (frame.correlation, units)));
-                        let frame = Frame { payload, ..frame };
-                        let old = replies.insert(frame.correlation, decode(frame));
+                        envelopes.insert(frame.correlation, envelope.into());
+                        let old = replies.insert(frame.correlation, decode(frame, envelope));
                         assert!(old.is_none(), "one reply to request {}", frame.correlation);
                     })
                     .expect("a shard sends whole frames");
@@ -523,7 +520,12 @@ impl Sim {
         frame::append_asking(&mut frame, correlation, message);
         self.send_bytes(client, &frame);
         let reply = self.wait(client, correlation);
-        (reply, self.peer(client).consumed.remove(&correlation).expect("it says it"))
+        (reply, self.envelope(client, correlation).get().consumed.expect("it says it"))
+    }
+
+    /// The envelope of a reply that has arrived.
+    pub(crate) fn envelope(&mut self, client: Client, correlation: u64) -> OwnedEnvelope {
+        self.peer(client).envelopes.remove(&correlation).expect("the reply has arrived")
     }
 
     /// Sends a Query or Scan with a budget, and waits.
@@ -531,23 +533,29 @@ impl Sim {
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
-        let correlation = self.ask_within(client, &budget.preamble(), read);
+        let correlation = self.ask_within(client, (budget, &[]), read);
         self.wait(client, correlation)
     }
 
-    /// Sends a Query or Scan after a budget's preamble, and returns its correlation.
-    pub(crate) fn ask_within<M>(&mut self, client: Client, preamble: &[u8], read: &M) -> u64
+    /// Sends a Query or Scan with a budget and a vector search's probe, and returns its correlation.
+    pub(crate) fn ask_within<M>(
+        &mut self,
+        client: Client,
+        (budget, probe): (PageBudget, &[u8]),
+        read: &M,
+    ) -> u64
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
         let correlation = self.next_correlation;
         self.next_correlation += 1;
         let mut out = SendBuf::new();
-        let start = frame::begin(&mut out);
-        out.extend_from_slice(preamble);
-        frame::archive(&mut out, read);
-        let version = M::VERSION + BUDGET_VERSION_OFFSET;
-        frame::seal(&mut out, start, M::KIND as u16, version, correlation);
+        let header = frame::Header { kind: M::KIND as u16, version: M::VERSION, correlation };
+        let envelope = Envelope { budget: Some(budget), ..Envelope::EMPTY };
+        frame::append_payload(&mut out, Encoding::Released, header, &envelope, |out| {
+            out.extend_from_slice(probe);
+            frame::archive(out, read);
+        });
         self.send_bytes(client, &out);
         correlation
     }

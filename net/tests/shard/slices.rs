@@ -160,9 +160,9 @@ fn many_vector_searches_neither_lengthen_a_turn_nor_hold_up_another_tables_scan(
         rank_bound: 0.0,
     };
     let budget = PageBudget { content: PageContent::Nearest, ..PageBudget::default() };
-    let preamble = [&budget.preamble()[..], &probe.to_bytes()].concat();
+    let search = (budget, &probe.to_bytes()[..]);
     let before = sim.hosts[0].shard.work_steps();
-    let asked = Vec::from_iter((0..32).map(|_| sim.ask_within(client, &preamble, &scan(table))));
+    let asked = Vec::from_iter((0..32).map(|_| sim.ask_within(client, search, &scan(table))));
     let (replies, steps) = longest_turn(&mut sim, client, &asked);
     assert!(
         replies.iter().all(|it| matches!(it, Reply::Counted(0, bytes) if *bytes > 200 * 8_192)),
@@ -173,7 +173,7 @@ fn many_vector_searches_neither_lengthen_a_turn_nor_hold_up_another_tables_scan(
 
     let (quiet, one) = add_table(&mut sim, "quiet");
     let [alone, beside] = [0, 256].map(|searches| {
-        (0..searches).for_each(|_| _ = sim.ask_within(client, &preamble, &scan(table)));
+        (0..searches).for_each(|_| _ = sim.ask_within(client, search, &scan(table)));
         let before = sim.hosts[0].shard.work_steps();
         sim.call(quiet, &one);
         sim.hosts[0].shard.work_steps() - before

@@ -39,7 +39,7 @@ fn an_on_demand_maximum_limits_one_operation_until_it_is_removed() {
     let served = writes(&mut sim);
     assert!((10..16).contains(&served), "{served} writes with a maximum of 10 a second");
     let Reply::Error(error) = sim.call(client, &put(table, &ann)) else { panic!("it was served") };
-    assert!(compat::throttle_name(&error.message).is_some(), "{error:?}");
+    assert!(compat::detail_of(error.code as u16, &error.message).limit.is_some(), "{error:?}");
     assert!(error.message.contains("10 write units a second by its on-demand maximum;"));
     assert!((0..100).all(|_| sim.call(client, &get(table, &key("ann"))).code().is_none()));
     configure(&mut sim, table, 2, Throughput::default());

@@ -30,6 +30,7 @@ use forebay_core::message::{ErrorCode, Message};
 use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Reason, State, Step};
 use forebay_core::table::{PartitionDescription, TableDescription};
 use forebay_core::time::Nanos;
+use forebay_net::client::guard;
 use forebay_net::frame::{self, FrameSerializer, Inbox};
 use forebay_net::machine::SendBuf;
 use forebay_storage::sim_disk::SimRandom;
@@ -325,6 +326,7 @@ impl Client {
         debug_assert_eq!(link.line, Line::Dialing);
         link.line = Line::Open(wire);
         link.inbox = Inbox::default();
+        guard::append_offer(&mut link.out, frame::SIGN_OF_LIFE);
     }
 
     /// It could not be made, or is gone: it is tried again after a pause.

@@ -17,11 +17,12 @@ use forebay_archive::{LocalBoxFuture, Runtime, Scratch, timeout};
 use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedGetReply, ArchivedPageReply, ArchivedSettingsReply,
-    ArchivedTableReply, BUDGET_VERSION_OFFSET, ChangeReply, ChangeRequest, DescribeNodeRequest,
-    ErrorCode, Kind, Message, PageBudget, PageContent, QueryRequest,
+    ArchivedTableReply, ChangeReply, ChangeRequest, DescribeNodeRequest, Encoding, Envelope,
+    ErrorCause, ErrorCode, Kind, Message, PageBudget, PageContent, QueryRequest,
 };
 use forebay_core::time::Nanos;
-use forebay_net::frame::{self, Frame, FrameSerializer, Inbox, PROTOCOL_VERSION};
+use forebay_net::client::guard;
+use forebay_net::frame::{self, Frame, FrameSerializer, Inbox, PROTOCOL_VERSION, SIGN_OF_LIFE};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_services::{self as services, CallError, ClusterError};
 use forebay_storage::sim_disk::SimRandom;
@@ -66,7 +67,7 @@ pub(super) type Refusal = (Option<ErrorCode>, String);
 pub(super) type Reply = Result<Response, Refusal>;
 
 /// A response's kind and payload, or why none will arrive.
-type Received = Result<(u16, SendBuf), String>;
+type Received = Result<(u16, SendBuf, ErrorCause), String>;
 
 /// A connection to a shard.
 #[derive(Default)]
@@ -75,6 +76,7 @@ struct Link {
     conn: Option<ConnId>,
     is_dialed: bool,
     is_sending: bool,
+    has_offered: bool,
     unsent: SendBuf,
     inbox: Inbox,
 }
@@ -180,11 +182,11 @@ impl<S> Host<S> {
         shard: SocketAddr,
         request: services::Request<'_>,
     ) -> Result<services::Reply, CallError> {
-        let (kind, payload) = self
+        let (kind, payload, cause) = self
             .exchange(shard, |out, number| request.append_to(out, number))
             .await
             .map_err(CallError::silent)?;
-        services::Reply::decode(shard, kind, &payload)
+        services::Reply::decode(shard, (kind, &payload), cause)
     }
 
     pub(super) async fn change(
@@ -238,12 +240,10 @@ impl<S> Host<S> {
     /// Like [`Host::send`], for [`PageContent::Delivered`].
     pub(super) async fn send_barrier(&self, shard: SocketAddr, query: &QueryRequest<'_>) -> Reply {
         let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
-        let version = QueryRequest::VERSION + BUDGET_VERSION_OFFSET;
+        let envelope = Envelope { budget: Some(budget), ..Envelope::EMPTY };
+        // This host does not wait for the response to its offer.
         let append = |out: &mut SendBuf, number| {
-            let start = frame::begin(out);
-            out.extend_from_slice(&budget.preamble());
-            frame::archive(out, query);
-            frame::seal(out, start, QueryRequest::KIND as u16, version, number);
+            frame::append_with(out, Encoding::Released, number, &envelope, query)
         };
         decode(self.exchange(shard, append).await)
     }
@@ -257,7 +257,11 @@ impl<S> Host<S> {
         let number = {
             let mut state = self.state.borrow_mut();
             let number = state.next_number();
-            append(&mut state.links.entry(shard).or_default().unsent, number);
+            let link = state.links.entry(shard).or_default();
+            if !std::mem::replace(&mut link.has_offered, true) {
+                guard::append_offer(&mut link.unsent, SIGN_OF_LIFE);
+            }
+            append(&mut link.unsent, number);
             state.calls.insert(number, Call { shard, reply: None, waker: None });
             number
         };
@@ -342,15 +346,15 @@ impl<S> Runtime for Host<S> {
     }
 }
 
-fn copy(frame: Frame<'_>) -> (u16, SendBuf) {
+fn copy(frame: &Frame<'_>, envelope: &Envelope<'_>) -> (u16, SendBuf, ErrorCause) {
     let mut payload = SendBuf::new();
     payload.extend_from_slice(frame.payload);
-    (frame.kind, payload)
+    (frame.kind, payload, envelope.cause())
 }
 
 fn decode(received: Received) -> Reply {
     const INTACT: &str = "the frame's checksum is right";
-    let (kind, payload) = received.map_err(|message| (None, message))?;
+    let (kind, payload, _) = received.map_err(|message| (None, message))?;
     match Kind::from_wire(kind) {
         Some(Kind::TransactReply) => {
             let reply = rkyv::access::<ArchivedTransactReply, Failure>(&payload).expect(INTACT);
@@ -430,8 +434,9 @@ impl<S> Machine for Process<S> {
     fn received(&mut self, conn: ConnId, bytes: &[u8], _: Nanos, fx: &mut Effects) {
         let (mut state, mut replies) = (self.host.state.borrow_mut(), Vec::new());
         let Some((shard, link)) = state.link_of(conn) else { return };
-        let taken =
-            link.inbox.receive(bytes, |frame| replies.push((frame.correlation, Ok(copy(frame)))));
+        let taken = link.inbox.receive_opened(bytes, |frame, envelope| {
+            replies.push((frame.correlation, Ok(copy(frame, envelope))))
+        });
         for (number, reply) in replies {
             state
                 .calls

@@ -1,7 +1,7 @@
 //! What happens to one call. Its errors are made by the code that makes the real ones.
 
 use forebay_core::admission::{self, Cause};
-use forebay_core::message::{ErrorCode, ErrorReply};
+use forebay_core::message::{Envelope, ErrorCode, ErrorDetail, ErrorReply, ExceededLimit};
 use forebay_core::random;
 
 use super::{Fault, Subject, TRANSACTIONS};
@@ -80,18 +80,27 @@ fn shuffled_places(members: &[&String], tables: &[String], mut seed: u64) -> Vec
 }
 
 fn shards_throttle(call: &Subject<'_>) -> NativeReply {
-    let message = Cause::Provisioned.name(match call.right {
-        Some(Right::Write) => admission::Operation::Write,
-        _ => admission::Operation::Read,
-    });
+    let limit = ExceededLimit::new(
+        Cause::Provisioned,
+        match call.right {
+            Some(Right::Write) => admission::Operation::Write,
+            _ => admission::Operation::Read,
+        },
+    );
     let reply = ErrorReply {
         code: ErrorCode::Overloaded as u16,
         retry_after_micros: 0,
-        message,
+        message: limit.name(),
         item: None,
     };
     let frame = NativeRequest::new(&reply);
-    NativeReply { kind: frame.kind as u16, version: frame.version, payload: frame.payload }
+    let envelope = (&Envelope::of_error(ErrorDetail::throttled(limit))).into();
+    NativeReply {
+        kind: frame.kind as u16,
+        version: frame.version,
+        payload: frame.payload,
+        envelope,
+    }
 }
 
 fn throttle(call: &Subject<'_>, table: Option<&String>) -> Error {

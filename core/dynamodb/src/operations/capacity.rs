@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::admission::Units;
-use forebay_core::message::{INDEX_UNITS_VERSION, IndexUnits, Kind};
+use forebay_core::message::{self, IndexUnits, Kind};
 use forebay_core::table::{Index, IndexKey};
 use serde_json::{Value, json};
 
@@ -74,7 +74,7 @@ impl Report {
     /// Makes a request for one item of a table with these indexes ask for what the response needs.
     pub(super) fn meter(self, request: NativeRequest, indexes: &[IndexKey]) -> NativeRequest {
         match self.is_wanted() && request.kind != Kind::Get && !indexes.is_empty() {
-            true => NativeRequest { version: INDEX_UNITS_VERSION, ..request },
+            true => NativeRequest { report: message::Report::Indexes, ..request },
             false => request.metered(self.is_wanted()),
         }
     }

@@ -53,10 +53,15 @@ impl Model {
         let (mut result, mut payload) = (Vec::new(), AlignedVec::new());
         assert!(BoundaryQuery::parse(query).unwrap().answer(range_of, &mut result));
         payload.extend_from_slice(&result);
-        NativeReply { kind: Kind::LookupReply as u16, version: 1, payload }
+        NativeReply {
+            kind: Kind::LookupReply as u16,
+            version: 1,
+            payload,
+            envelope: Default::default(),
+        }
     }
 
-    fn serve(&self, NativeRequest { kind, payload, .. }: &NativeRequest) -> NativeReply {
+    fn serve(&self, NativeRequest { kind, payload, budget, .. }: &NativeRequest) -> NativeReply {
         let mut page =
             PageReply { items: &[], count: 0, scanned_count: 0, resume: None, next_hash: None };
         let at;
@@ -81,7 +86,7 @@ impl Model {
                 page.resume = self.boundaries.get(at).map(|it| it.key_before().unwrap().as_bytes());
             }
         }
-        let is_probe = PageBudget::from_payload(payload) == Some(PageBudget::PROBE);
+        let is_probe = *budget == Some(PageBudget::PROBE);
         if is_probe && self.failing == Some(at) {
             return error(ErrorCode::NotLeader, "");
         }
@@ -94,9 +99,7 @@ impl Model {
                 ..page
             };
         }
-        let mut reply = reply(&page);
-        reply.payload.extend_from_slice(&(4096 * u64::from(page.count)).to_le_bytes());
-        reply
+        super::with_bytes_read(reply(&page), 4096 * u64::from(page.count))
     }
 
     /// Checks the items, their order and their charge, and returns the number of sequential round trips.

@@ -2,7 +2,7 @@
 
 use forebay_core::admission::Units;
 use forebay_core::message::{
-    ArchivedQueryRequest, INDEX_UNITS_VERSION, IndexUnits, PageBudget, PageContent, WriteReply,
+    ArchivedQueryRequest, Envelope, IndexUnits, PageContent, Report, WriteReply,
 };
 use forebay_core::table::IndexKey;
 
@@ -32,10 +32,15 @@ fn batch(items: &[Value], more: &Value) -> Value {
 
 /// One unit of the table, and two of the index.
 fn written(is_local: bool) -> NativeReply {
-    let mut written = reply(&WriteReply { attributes: None });
+    let written = reply(&WriteReply { attributes: None });
     let index = IndexUnits { name: "by-age".to_owned(), is_local, halves: 4, vector_bytes: None };
-    written.payload.extend_from_slice(&IndexUnits::trailer(&[index], Units { halves: 2 }));
-    NativeReply { version: INDEX_UNITS_VERSION, ..written }
+    let json = serde_json::to_vec(&[index]).unwrap();
+    let envelope = Envelope {
+        consumed: Some(Units { halves: 2 }),
+        index_units: Some(&json),
+        ..Envelope::EMPTY
+    };
+    NativeReply { envelope: (&envelope).into(), ..written }
 }
 
 #[test]
@@ -53,10 +58,10 @@ fn a_batch_with_an_invalid_index_key_sends_nothing_unless_the_index_is_gone() {
 fn consumed_capacity_includes_the_indexes() {
     let put =
         |report| json!({ "TableName": "things", "Item": key(1), "ReturnConsumedCapacity": report });
-    assert_eq!(Script::new("PutItem", &put("TOTAL")).sent().version, 3);
-    assert_eq!(script("PutItem", &put("NONE"), false).sent().version, 1);
+    assert_eq!(Script::new("PutItem", &put("TOTAL")).sent().report, Report::Table);
+    assert_eq!(script("PutItem", &put("NONE"), false).sent().report, Report::Nothing);
     let mut total = script("PutItem", &put("TOTAL"), false);
-    assert_eq!(total.sent().version, INDEX_UNITS_VERSION);
+    assert_eq!(total.sent().report, Report::Indexes);
     assert_eq!(
         total.reply(0, written(false)).response().1["ConsumedCapacity"],
         json!({ "TableName": "things", "CapacityUnits": 3.0 })
@@ -86,7 +91,7 @@ fn a_collection_is_bounded_by_all_its_partitions_and_its_local_indexes() {
     let mut local = script("DeleteItem", &body, true);
     let request =
         local.reply(0, written(true)).reply(0, totals(1, 1 << 30, Some(b"cut"), None)).sent();
-    assert_eq!(PageBudget::from_payload(&request.payload).unwrap().content, PageContent::Totals);
+    assert_eq!(request.budget.unwrap().content, PageContent::Totals);
     let query = access::<ArchivedQueryRequest<'_>>(&request.payload).unwrap();
     assert_eq!(
         (query.partition_key.get(), query.resume.as_ref().unwrap().get()),

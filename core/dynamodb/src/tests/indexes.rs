@@ -7,8 +7,8 @@ use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::{Item, ItemRef, Number};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
-    ArchivedConfigureTableRequest, ArchivedQueryRequest, ArchivedScanRequest, Kind, PageBudget,
-    PageContent, PageReply, TableReply,
+    ArchivedConfigureTableRequest, ArchivedQueryRequest, ArchivedScanRequest, Kind, PageContent,
+    PageReply, TableReply,
 };
 use forebay_core::table::{Features, Index, Projected, StreamView, TableSettings};
 use rkyv::deserialize;
@@ -318,7 +318,7 @@ fn a_page_of_an_index_ends_with_the_last_row_read_and_resumes_after_it() {
         resume: Some(&resume),
         next_hash: None,
     });
-    page.payload.extend_from_slice(&60_u64.to_le_bytes());
+    page = super::with_bytes_read(page, 60);
     let (_, body) = script.reply(0, page).response();
     assert_eq!(body["Items"], json!([merged(row_key(20), &json!({ "name": { "S": "n" } }))]));
     assert_eq!(body["LastEvaluatedKey"], row_key(30));
@@ -350,8 +350,7 @@ fn a_read_of_an_index_obeys_its_keys_and_projection() {
 
 #[test]
 fn a_consistent_read_waits_for_the_tables_deliveries() {
-    let content =
-        |script: &Script| PageBudget::from_payload(&script.sent().payload).unwrap().content;
+    let content = |script: &Script| script.sent().budget.unwrap().content;
     let mut local = query(true, &json!({ "ConsistentRead": true }));
     assert_eq!(
         (sent_query(&local).table.to_native(), content(&local)),

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use forebay_core::derived::{self, kind_of};
 use forebay_core::ids::TableId;
-use forebay_core::message::{ErrorCode, ErrorReply, Message};
+use forebay_core::message::{Envelope, ErrorCode, ErrorReply, Message, compat};
 use forebay_core::table::{Derived, KeySchema, KeyType, TableRecord, TableStatus};
 use rkyv::api::high::HighSerializer;
 use rkyv::rancor::Failure;
@@ -57,7 +57,16 @@ where
     M: Message + for<'a> rkyv::Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
 {
     let NativeRequest { kind, version, payload, .. } = NativeRequest::new(message);
-    NativeReply { kind: kind as u16, version, payload }
+    // The scripts word their errors as released nodes do.
+    let (.., envelope) = compat::read(kind as u16, version, 0, &payload).unwrap();
+    NativeReply { kind: kind as u16, version, envelope: (&envelope).into(), payload }
+}
+
+fn with_bytes_read(page: NativeReply, bytes: u64) -> NativeReply {
+    NativeReply {
+        envelope: (&Envelope { bytes_read: Some(bytes), ..Envelope::EMPTY }).into(),
+        ..page
+    }
 }
 
 fn error(code: ErrorCode, message: &str) -> NativeReply {

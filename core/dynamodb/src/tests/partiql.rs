@@ -2,7 +2,7 @@
 
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::Item;
-use forebay_core::message::{ArchivedQueryRequest, GetReply, Kind, PageBudget, WriteReply};
+use forebay_core::message::{ArchivedQueryRequest, GetReply, Kind, WriteReply};
 
 use super::replies::totals;
 use super::*;
@@ -27,7 +27,7 @@ fn queries(clauses: &str) -> Vec<(String, Option<SortKeyCondition>)> {
     let mut found = Vec::new();
     while !matches!(&script.step, Step::Respond(response) if response.status == 200) {
         assert_eq!(script.sent().kind, Kind::Query, "{clauses}");
-        let archive = &script.sent().payload[PageBudget::default().preamble().len()..];
+        let archive = &script.sent().payload;
         let query = access::<ArchivedQueryRequest<'_>>(archive).unwrap();
         let sort_key = rkyv::deserialize::<_, Failure>(&query.sort_key).unwrap();
         found.push((String::from_utf8(query.partition_key.to_vec()).unwrap(), sort_key));

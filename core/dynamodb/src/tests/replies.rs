@@ -6,8 +6,7 @@ use forebay_core::item::{Item, ItemRef, Number};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedEventual, ArchivedPutRequest, ArchivedScanRequest,
-    GetReply, Kind, PageBudget, PageContent, PageReply, ScanRequest, SettingsReply, TableReply,
-    WriteReply,
+    GetReply, Kind, PageContent, PageReply, ScanRequest, SettingsReply, TableReply, WriteReply,
 };
 use forebay_core::table::TableSettings;
 
@@ -34,9 +33,10 @@ pub(super) fn totals(
     resume: Option<&[u8]>,
     next_hash: Option<u64>,
 ) -> NativeReply {
-    let mut page = reply(&PageReply { items: &[], count, scanned_count: 0, resume, next_hash });
-    page.payload.extend_from_slice(&bytes.to_le_bytes());
-    page
+    super::with_bytes_read(
+        reply(&PageReply { items: &[], count, scanned_count: 0, resume, next_hash }),
+        bytes,
+    )
 }
 
 #[test]
@@ -113,13 +113,13 @@ fn a_page_reads_on_over_borders_with_what_is_left_of_limit_and_budget() {
         let count = sort.is_some().into();
         let mut page =
             reply(&PageReply { items: &items, count, scanned_count: count, resume, next_hash });
-        page.payload.extend_from_slice(&item_bytes.to_le_bytes());
+        page = super::with_bytes_read(page, item_bytes);
         page
     };
     let asked = |script: &Script| {
         let payload = &script.sent().payload;
         let scan = access::<ArchivedScanRequest<'_>>(payload).unwrap();
-        let used_bytes = (1 << 20) - PageBudget::from_payload(payload).unwrap().item_bytes_max;
+        let used_bytes = (1 << 20) - script.sent().budget.unwrap().item_bytes_max;
         (scan.hash_first.to_native(), scan.resume.is_some(), scan.limit.to_native(), used_bytes)
     };
     let scan = json!({ "TableName": "things", "Limit": 2, "ConsistentRead": true, "ReturnConsumedCapacity": "TOTAL" });
@@ -214,7 +214,7 @@ fn a_description_adds_up_the_partitions_within_one_budget() {
     let asked = |script: &Script| {
         let payload = &script.sent().payload;
         let scan = &access::<ArchivedEventual<ScanRequest<'_>>>(payload).unwrap().read;
-        let budget = PageBudget::from_payload(payload).unwrap();
+        let budget = script.sent().budget.unwrap();
         assert_eq!(budget.content, PageContent::Totals);
         (scan.hash_first.to_native(), scan.resume.is_some(), budget.item_bytes_max)
     };
@@ -268,7 +268,7 @@ fn a_throttle_at_a_border_ends_the_page_after_its_last_item() {
         resume: None,
         next_hash: Some(9),
     });
-    page.payload.extend_from_slice(&20_u64.to_le_bytes());
+    page = super::with_bytes_read(page, 20);
     for (operation, body) in [
         ("Scan", json!({ "TableName": "things" })),
         ("ExecuteStatement", json!({ "Statement": "SELECT * FROM things" })),
@@ -282,8 +282,7 @@ fn a_throttle_at_a_border_ends_the_page_after_its_last_item() {
 
 #[test]
 fn the_rest_of_a_page_has_a_smaller_budget_even_after_an_empty_partition() {
-    let budget =
-        |script: &Script| PageBudget::from_payload(&script.sent().payload).unwrap().item_bytes_max;
+    let budget = |script: &Script| script.sent().budget.unwrap().item_bytes_max;
     let mut script = Script::new("Scan", &json!({ "TableName": "things" }));
     assert_eq!(budget(&script), 1 << 20);
     assert_eq!(budget(script.reply(0, totals(0, 0, None, Some(9)))), (1 << 20) - 1);

@@ -11,8 +11,7 @@ use forebay_core::item::{Item, ItemRef};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
     ArchivedDescribeSettingsRequest, ArchivedListTablesRequest, ArchivedQueryRequest,
-    ArchivedScanRequest, ErrorCode, Kind, ListTablesReply, PageBudget, PageContent, PageReply,
-    SettingsReply,
+    ArchivedScanRequest, ErrorCode, Kind, ListTablesReply, PageReply, SettingsReply,
 };
 use forebay_core::routing::Separator;
 use forebay_core::table::{Stream, StreamView, TableRecord, TableSettings, to_json};
@@ -100,8 +99,7 @@ impl World {
     }
 
     fn query(&self, request: &NativeRequest) -> NativeReply {
-        let preamble = PageBudget { item_bytes_max: 0, content: PageContent::Items }.preamble();
-        let query = access::<ArchivedQueryRequest<'_>>(&request.payload[preamble.len()..]).unwrap();
+        let query = access::<ArchivedQueryRequest<'_>>(&request.payload).unwrap();
         assert!(query.consistent && query.table == self.table_id + 1);
         let mut rows: Vec<_> = self.rows.iter().collect();
         rows.retain(|((partition, sort), _)| {
@@ -121,15 +119,16 @@ impl World {
         let items: Vec<u8> = rows.iter().flat_map(|(_, row)| framed(row)).collect();
         let resume = rows.get(limit - 1).map(|((_, sort), _)| &sort[..]);
         let count = rows.len() as u32;
-        let mut page = reply(&PageReply {
-            items: &items,
-            count,
-            scanned_count: count,
-            resume,
-            next_hash: None,
-        });
-        page.payload.extend_from_slice(&[0; 8]);
-        page
+        super::with_bytes_read(
+            reply(&PageReply {
+                items: &items,
+                count,
+                scanned_count: count,
+                resume,
+                next_hash: None,
+            }),
+            0,
+        )
     }
 
     fn serve(&self, request: &NativeRequest) -> NativeReply {
@@ -624,7 +623,7 @@ fn in_dev_a_read_waits_only_for_its_shards_partition_if_that_route_is_cached() {
             resume: None,
             next_hash: Some(1 << 63),
         });
-        page.payload.extend_from_slice(&[0; 8]);
+        page = super::with_bytes_read(page, 0);
         let step = &script.reply(0, page).step;
         let waits_again = matches!(step, Step::Submit(it) if matches!(&it[..], [Task::Send(it)] if it.kind == Kind::Scan));
         assert_eq!(waits_again, next);

@@ -4,7 +4,7 @@ use forebay_core::item::Item;
 use forebay_core::message::transact::{
     self, Address, Commitment, Cost, Reason, Step as Native, TransactReply, TransactRequest,
 };
-use forebay_core::message::{Kind, WriteReply};
+use forebay_core::message::{Kind, Report, WriteReply};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{CONFLICT, HOME_TABLE};
 
@@ -365,7 +365,10 @@ fn a_step_is_sent_again_without_index_units_if_its_leader_lacks_them() {
     let mut script = Script { call: Some(call), step, tables: [None, None], derived: None };
     let first = script.locate(&[3]).sent().clone();
     let second = script.reply(0, error(ErrorCode::UnsupportedVersion, "")).sent();
-    assert_eq!((first.version, second.version, &first.payload[..]), (7, 1, &second.payload[..]));
+    assert_eq!(
+        (first.report, second.report, &first.payload[..]),
+        (Report::Indexes, Report::Nothing, &second.payload[..])
+    );
     assert_eq!(script.commit(false, vec![cost(0, 4)]).response().0, 200);
 }
 

@@ -34,9 +34,10 @@ fn page(ranks: &[f64], next_hash: Option<u64>) -> NativeReply {
     let entry =
         |rank: &f64| [&rank.to_le_bytes()[..], &(item.len() as u32).to_le_bytes(), &item].concat();
     let items = &Vec::from_iter(ranks.iter().flat_map(entry));
-    let mut page = reply(&PageReply { items, count: 0, scanned_count: 0, resume: None, next_hash });
-    page.payload.extend_from_slice(&100_u64.to_le_bytes());
-    page
+    super::with_bytes_read(
+        reply(&PageReply { items, count: 0, scanned_count: 0, resume: None, next_hash }),
+        100,
+    )
 }
 
 fn throttle() -> NativeReply {
@@ -53,7 +54,7 @@ fn a_throttled_search_continues_at_the_leader_with_the_rank_to_beat() {
         let payload = &script.sent().payload;
         let scan = access::<ArchivedScanRequest<'_>>(payload).unwrap();
         assert_eq!((scan.hash_first.to_native(), scan.hash_last.to_native()), (first, u64::MAX));
-        assert_eq!(Probe::parse(&payload[16..]).unwrap().rank_bound, bound);
+        assert_eq!(Probe::parse(payload).unwrap().rank_bound, bound);
         script.reply(0, page);
     }
     let results = [1.0, 2.0].map(|score| json!({ "Item": {}, "Score": score }));

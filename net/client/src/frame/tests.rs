@@ -1,7 +1,10 @@
 //! Tests that frames survive any fragmentation of the stream, and that every changed byte is
 //! detected.
 
-use forebay_core::message::{ArchivedGetReply, GetReply, Kind};
+use forebay_core::message::{
+    ArchivedDescribeNodeRequest, ArchivedGetReply, ErrorCause, GetReply, Kind, PageBudget,
+    ScanRequest,
+};
 use proptest::prelude::*;
 
 use super::*;
@@ -29,7 +32,7 @@ fn golden_bytes_of_a_frame() {
             "0000",             // reserved
             "0807060504030201", // correlation
             "10000000",         // payload_bytes
-            "00000000",         // reserved
+            "00000000",         // fields
             "6974656d",         // the item, archived before the struct that points to it
             "01000000",         // Some
             "f8ffffff",         // relative pointer: 8 back
@@ -110,4 +113,68 @@ fn a_template_gives_the_bytes_of_its_message_under_any_correlation() {
         append(&mut made, correlation, &message);
     }
     assert!(alike[..] == made[..]);
+}
+
+#[test]
+fn golden_bytes_of_a_frame_with_an_envelope() {
+    let (mut out, envelope) =
+        (SendBuf::new(), Envelope { consumed: Some(Units { halves: 3 }), ..Envelope::EMPTY });
+    append_with(&mut out, Encoding::Fields, 9, &envelope, &GetReply { item: None });
+    let hex: String = out[8..].iter().map(|byte| format!("{byte:02x}")).collect();
+    let golden = concat!(
+        "0100028001000000",         // protocol_version, kind, message_version, reserved
+        "0900000000000000",         // correlation
+        "0c000000",                 // payload_bytes
+        "00010000",                 // fields
+        "000000000000000000000000", // the archive
+        "0300000000000000",         // consumed
+        "000000000000000000000000", // padding
+    );
+    assert_eq!(hex, golden);
+    assert_eq!(split_arrival(&out).unwrap().unwrap().open().unwrap().1, envelope);
+}
+
+#[test]
+fn an_errors_cause_comes_from_its_message_only_in_the_released_form() {
+    let cause_after = |encoding, message, cause: ErrorCause| {
+        let error = ErrorReply {
+            code: ErrorCode::Overloaded as u16,
+            retry_after_micros: 0,
+            message,
+            item: None,
+        };
+        let mut out = SendBuf::new();
+        append_error(&mut out, encoding, 1, (&error, cause.into()));
+        split_arrival(&out).unwrap().unwrap().open().unwrap().1.cause()
+    };
+    let (phrase, loading) = (compat::TABLES_LOADING, ErrorCause::TablesLoading);
+    assert_eq!(cause_after(Encoding::Fields, "reworded", loading), loading);
+    assert_eq!(cause_after(Encoding::Fields, phrase, ErrorCause::Other), ErrorCause::Other);
+    assert_eq!(cause_after(Encoding::Released, phrase, loading), loading);
+}
+
+#[test]
+fn queued_frames_become_what_a_released_peer_would_have_got() {
+    let envelope =
+        Envelope { is_sheddable: true, budget: Some(PageBudget::PROBE), ..Envelope::EMPTY };
+    let [fields, released] = [Encoding::Fields, Encoding::Released].map(|encoding| {
+        let mut out = sample();
+        let header = Header { kind: ScanRequest::KIND as u16, version: 2, correlation: 1 << 32 };
+        append_payload(&mut out, encoding, header, &envelope, |out| {
+            out.extend_from_slice(b"archive")
+        });
+        out
+    });
+    assert_ne!(fields[..], released[..]);
+    assert_eq!(to_released(&fields)[..], released[..]);
+}
+
+#[test]
+fn an_offer_has_its_golden_bytes_and_a_released_server_reads_past_it() {
+    let mut out = SendBuf::new();
+    crate::guard::append_router_request(&mut out, 0);
+    let frame = split(&out).unwrap().unwrap();
+    assert_eq!(frame.payload, b"envelope\x01\0\0\0\0\0\0\0\x03\0");
+    assert_eq!((u32_at(&out, 28), frame.message_version), (0, 1));
+    assert_eq!(frame.message::<ArchivedDescribeNodeRequest>().unwrap().protocol_version, 3);
 }

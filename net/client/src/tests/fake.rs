@@ -13,7 +13,7 @@ use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::Value;
 use forebay_core::message::{
     ArchivedDescribeTableRequest, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind,
-    Message, NotLeaderReply, ShardAddress, TableReply, WriteReply, layout_of,
+    Message, NotLeaderReply, ShardAddress, TableReply, WriteReply,
 };
 use forebay_core::table::{
     KeySchema, KeyType, NODES_ATTRIBUTE, PartitionDescription, TableDescription, TableStatus,
@@ -323,7 +323,7 @@ async fn serve(shared: Arc<Shared>, shard: u16, connection: usize, mut stream: T
                     shard,
                     kind,
                     correlation: frame.correlation,
-                    asks: layout_of(frame.message_version).1,
+                    asks: matches!(frame.message_version, 3 | 4),
                     payload,
                 }));
             })

@@ -161,7 +161,7 @@ impl Driver {
 
     /// The error for a transaction that has written nothing.
     pub(super) fn error(&self, failure: Failure) -> ClientError {
-        let Failure { code, message, retry_after_micros } = failure;
+        let Failure { code, message, retry_after_micros, .. } = failure;
         match ErrorCode::from_wire(code) {
             _ if self.deadline.remaining().is_zero() => self.deadline.timeout(),
             None => ClientError::Protocol(ProtocolError::ErrorCode { code }),

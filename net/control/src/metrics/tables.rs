@@ -12,7 +12,7 @@ use forebay_client::availability::{Operation, Outcome, RequestCounts, TableCount
 use forebay_core::message::transact::TransactRequest;
 use forebay_core::message::{
     BatchGetRequest, BatchWriteRequest, DeleteRequest, EVENTUAL_VERSION, Eventual, GetRequest,
-    Kind, PutRequest, QueryRequest, ScanRequest, UpdateRequest, layout_of,
+    Kind, PutRequest, QueryRequest, ScanRequest, UpdateRequest,
 };
 use rkyv::Archived;
 
@@ -30,7 +30,7 @@ pub fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
             size_of::<Archived<$request>>() - offset_of!(Archived<$request>, $($field).+)
         };
     }
-    let from_end = match (kind, layout_of(version).0 == EVENTUAL_VERSION) {
+    let from_end = match (kind, version == EVENTUAL_VERSION) {
         (Kind::Put, _) => from_end!(PutRequest<'_>, table),
         (Kind::Delete, _) => from_end!(DeleteRequest<'_>, table),
         (Kind::Update, _) => from_end!(UpdateRequest<'_>, table),

@@ -52,8 +52,8 @@ use forebay_client::tls::Role;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
     AdminReply, ArchivedAdminRequest, ArchivedErrorReply, ArchivedLookupRequest,
-    ArchivedRoutesReply, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind,
-    LookupRequest, compat, version_of,
+    ArchivedRoutesReply, DescribeNodeReply, Envelope, ErrorCode, ErrorReply, IdentityReply, Kind,
+    compat, version_of,
 };
 use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
@@ -260,14 +260,16 @@ impl Memds {
     }
 
     fn receive_from_client(&mut self, conn: ConnId, bytes: &[u8]) {
-        let handle = |memds: &mut Memds, frame: &Frame<'_>| memds.answer(conn, frame);
+        let handle = |memds: &mut Memds, frame: &Frame<'_>, envelope: &Envelope<'_>| {
+            memds.answer(conn, frame, envelope)
+        };
         if clients::receive(self, |memds| &mut memds.clients, conn, bytes, handle).is_some() {
             self.metrics.requests_refused.add_shared(1);
         }
     }
 
     /// Responds to a complete frame from a client.
-    fn answer(&mut self, conn: ConnId, frame: &Frame<'_>) {
+    fn answer(&mut self, conn: ConnId, frame: &Frame<'_>, envelope: &Envelope<'_>) {
         self.clients.asked(conn);
         if guard::is_request(frame) {
             return self.clients.identify(conn, &self.identity());
@@ -283,12 +285,15 @@ impl Memds {
                     "this MemDS server supports only message version 1",
                 ))
             }
-            Some(Kind::Lookup) => self.look_up(conn, frame),
+            Some(Kind::Lookup) => self.look_up(conn, frame, envelope.takes_references),
             Some(Kind::Admin) => self.command(conn, frame),
             _ => Err((ErrorCode::UnknownKind, WHAT_IT_IS)),
         };
         if let Err((code, words)) = answered {
             self.metrics.requests_refused.add_shared(1);
+            if (code, words) == MALFORMED {
+                return self.clients.reply_undecodable(conn, frame.correlation);
+            }
             let refusal =
                 ErrorReply { code: code as u16, retry_after_micros: 0, message: words, item: None };
             self.clients.reply(conn, frame.correlation, &refusal);
@@ -299,6 +304,7 @@ impl Memds {
         &mut self,
         conn: ConnId,
         frame: &Frame<'_>,
+        takes_references: bool,
     ) -> Result<(), (ErrorCode, &'static str)> {
         let request = frame.message::<ArchivedLookupRequest<'_>>().ok_or(MALFORMED)?;
         if request.questions.len() > QUESTIONS_MAX {
@@ -307,7 +313,7 @@ impl Memds {
         self.metrics.lookup_frames.add_shared(1);
         self.metrics.lookups.add_shared(request.questions.len() as u64);
         let Known { directory, is_complete, .. } = &*self.shared.read();
-        let takes_references = frame.correlation & LookupRequest::TAKES_REFERENCES != 0;
+
         directory.answer(request, *is_complete, takes_references, |reply| {
             self.clients.reply(conn, frame.correlation, reply)
         });

@@ -19,11 +19,12 @@ use forebay_core::message::{
     ArchivedBatchGetReply, ArchivedBatchGetRequest, ArchivedBatchWriteReply,
     ArchivedBatchWriteRequest, ArchivedEventual, ArchivedLagging, BatchGetReply, BatchGetRequest,
     BatchOperation, BatchWriteReply, BatchWriteRequest, EVENTUAL_VERSION, ErrorCode, Eventual,
-    Kind, Lag, Lagging, consumed_bytes, layout_of, split_consumed,
+    Kind, Lag, Lagging,
 };
 use rkyv::Serialize;
 use rkyv::rancor::Failure;
 
+use super::forward::Reply;
 use super::keys::message;
 use super::refusal::Refusal;
 use super::requests::Search;
@@ -31,7 +32,7 @@ use super::routes::Route;
 use crate::frame::{FrameSerializer, archive};
 use crate::machine::SendBuf;
 
-/// The limit on item bytes in a reply, which leaves space in the frame for the envelope.
+/// The limit on item bytes in a reply, which leaves space in the frame for the rest of the reply.
 const ITEMS_BYTES_MAX: usize = FRAME_BYTES_MAX - 64 * 1024;
 /// The length that marks an item as not read, so that the client retries it.
 const NOT_READ: u32 = u32::MAX;
@@ -62,7 +63,7 @@ pub(super) struct Batch {
     outcomes: Vec<Outcome>,
     /// Parts without an answer.
     pub(super) left: usize,
-    consumed: Units,
+    pub(super) consumed: Units,
     lag: Lag,
     refusal: Option<Refusal>,
 }
@@ -113,11 +114,11 @@ impl Batch {
     }
 
     /// Merges a part's response.
-    pub(super) fn answered(&mut self, numbers: &[u16], kind: u16, version: u16, payload: &[u8]) {
+    pub(super) fn answered(&mut self, numbers: &[u16], reply: &Reply<'_>) {
+        let Reply { kind, version, payload, envelope } = *reply;
         self.left -= 1;
-        let is_eventual = layout_of(version).0 == EVENTUAL_VERSION;
-        let (payload, consumed) = split_consumed(version, payload).unwrap_or_default();
-        self.consumed += consumed.unwrap_or_default();
+        let is_eventual = version == EVENTUAL_VERSION;
+        self.consumed += envelope.consumed.unwrap_or_default();
         let read = match kind {
             kind if kind == Kind::BatchWriteReply as u16 => self.written(numbers, payload),
             kind if kind == Kind::BatchGetReply as u16 && is_eventual => {
@@ -182,16 +183,11 @@ impl Batch {
     }
 
     /// The kind and payload of the merged response, once every part has completed.
-    pub(super) fn answer(&mut self, reads: bool, version: u16) -> Result<(Kind, SendBuf), Refusal> {
-        let (layout, says_consumed) = layout_of(version);
-        let (kind, mut payload) = self.archive(reads, layout == EVENTUAL_VERSION)?;
-        if says_consumed {
-            payload.extend_from_slice(&consumed_bytes(self.consumed));
-        }
-        Ok((kind, payload))
-    }
-
-    fn archive(&mut self, reads: bool, is_eventual: bool) -> Result<(Kind, SendBuf), Refusal> {
+    pub(super) fn answer(
+        &mut self,
+        reads: bool,
+        is_eventual: bool,
+    ) -> Result<(Kind, SendBuf), Refusal> {
         if !reads {
             let code = |outcome: &Outcome| match outcome {
                 Outcome::Written(code) => *code,

@@ -4,13 +4,11 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use forebay_client::availability::Outcome;
-use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCause, ErrorCode, HasCause, Kind,
-    append_with_staleness_max, version_of,
+    ArchivedErrorReply, ArchivedNotLeaderReply, EVENTUAL_VERSION, Envelope, ErrorCause, ErrorCode,
+    Kind, Report, Tag, append_with_staleness_max, version_of,
 };
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::STAMPED;
 use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Reason, State, Step};
 use forebay_core::time::Nanos;
 
@@ -23,9 +21,7 @@ use super::retry;
 use super::routes::Route;
 use super::throttles;
 use super::upstreams::{At, Ended, Upstreams};
-use crate::frame::{self, Frame};
-use crate::machine::SendBuf;
-use crate::rights::TAGGED;
+use crate::frame::{self, Frame, Header};
 
 /// The router passes a busy shard's rejection on, because the client knows its own deadline. It searches for a
 /// leader until the request's deadline.
@@ -82,6 +78,39 @@ impl Candidates for Known<'_> {
 
     fn wake(&mut self, at: &At) {
         self.upstreams.wake(*at, self.now);
+    }
+}
+
+/// A response on its way to a client.
+#[derive(Clone, Copy)]
+pub(super) struct Reply<'a> {
+    pub(super) kind: u16,
+    pub(super) version: u16,
+    pub(super) payload: &'a [u8],
+    pub(super) envelope: &'a Envelope<'a>,
+}
+
+impl<'a> Reply<'a> {
+    /// A reply in the kind's plain layout, with an empty envelope.
+    pub(super) fn plain(kind: Kind, payload: &'a [u8]) -> Reply<'a> {
+        Reply { kind: kind as u16, version: version_of(kind), payload, envelope: &Envelope::EMPTY }
+    }
+
+    fn error(&self) -> Option<&'a ArchivedErrorReply<'a>> {
+        (self.kind == Kind::ErrorReply as u16).then(|| super::keys::message(self.payload).ok())?
+    }
+
+    /// The error that the reply is, unless this binary cannot decode it.
+    fn refusal(&self) -> Option<Refusal> {
+        let error = self.error()?;
+        let (code, micros) =
+            (ErrorCode::from_wire(error.code.to_native())?, error.retry_after_micros.to_native());
+        Some(Refusal::told(
+            code,
+            error.message.get(),
+            micros,
+            self.envelope.error.unwrap_or_default(),
+        ))
     }
 }
 
@@ -154,28 +183,20 @@ impl Router {
             return self.admit_lookup(slot, is_crowded);
         }
         match throttles::key_of(request) {
-            Some((_, true)) if is_crowded => {
-                Err(Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE)
-                    .retry_after(FULL_NANOS))
-            }
+            Some((_, true)) if is_crowded => Err(Refusal::shed().retry_after(FULL_NANOS)),
             key => key.map_or(Ok(()), |key| self.throttles.admit(key, self.now)),
         }
     }
 
     /// Tells the request's token bucket of a shard's final response.
-    fn update_bucket(&mut self, slot: u32, frame: &Frame<'_>) {
-        let is_error = frame.kind == Kind::ErrorReply as u16;
-        if !is_error && self.throttles.is_empty() {
+    fn update_bucket(&mut self, slot: u32, reply: &Reply<'_>) {
+        let is_throttle = reply.envelope.cause().is_throttle();
+        if !is_throttle && self.throttles.is_empty() {
             return;
         }
         let Some(key) = throttles::key_of(self.requests.at(slot)) else { return };
-        let error = is_error.then(|| frame.message::<ArchivedErrorReply<'_>>()).flatten();
-        match error.filter(|it| it.cause().is_throttle()) {
-            Some(error) => {
-                let micros = error.retry_after_micros.to_native();
-                let refusal = Refusal::told(ErrorCode::Overloaded, &error.message, micros);
-                self.throttles.throttled(key, refusal, self.now);
-            }
+        match is_throttle.then(|| reply.refusal()).flatten() {
+            Some(refusal) => self.throttles.throttled(key, refusal, self.now),
             None => self.throttles.accepted(key),
         }
     }
@@ -254,23 +275,26 @@ impl Router {
                 let lookup = stamp.and_then(|it| retry::short_lookup(request, it, &self.routes));
                 let (caller, payload) =
                     (request.caller, lookup.as_ref().unwrap_or(&request.payload));
+                let envelope = Envelope {
+                    is_sheddable: caller.is_sheddable,
+                    report: caller.report,
+                    stamp,
+                    budget: caller.budget,
+                    tag: request.sender.as_deref().map(Tag),
+                    ..Envelope::EMPTY
+                };
+                let version = staleness_max.map_or(caller.version, |_| EVENTUAL_VERSION);
+                let header = Header { kind: caller.kind as u16, version, correlation };
+                let encoding = self.upstreams.encoding(to);
                 let number = self.upstreams.append(to, now, |out| {
-                    let (start, mut version) = (frame::begin(out), caller.version);
-                    if let Some(stamp) = stamp {
-                        out.extend_from_slice(&stamp.to_bytes());
-                        version |= STAMPED;
-                    }
-                    match staleness_max {
-                        Some(millis) => {
-                            version = append_with_staleness_max(out, (version, payload), millis)
+                    frame::append_payload(out, encoding, header, &envelope, |out| {
+                        match staleness_max {
+                            Some(millis) => {
+                                append_with_staleness_max(out, (caller.version, payload), millis)
+                            }
+                            None => out.extend_from_slice(payload),
                         }
-                        None => out.extend_from_slice(payload),
-                    }
-                    if let Some(tag) = &request.sender {
-                        out.extend_from_slice(tag);
-                        version |= TAGGED;
-                    }
-                    frame::seal(out, start, caller.kind as u16, version, correlation);
+                    })
                 });
                 self.senders.shard = Some(to);
                 match number {
@@ -348,7 +372,7 @@ impl Router {
     }
 
     /// Handles a complete frame from a shard.
-    pub(super) fn shard_frame(&mut self, at: At, frame: &Frame<'_>) {
+    pub(super) fn shard_frame(&mut self, at: At, frame: &Frame<'_>, envelope: &Envelope<'_>) {
         // Correlation id 0 marks the error that precedes a close. It belongs to no request.
         if frame.correlation == 0 {
             return;
@@ -361,9 +385,15 @@ impl Router {
             return self.unreachable_reported(frame);
         }
         let Some(slot) = self.requests.answered(at, frame.correlation) else { return };
-        if frame.message_version == STAMPED {
-            return self.write_is_absent(slot, at, frame.payload);
+        if let Some(absent) = envelope.absent {
+            return self.write_is_absent(slot, at, absent);
         }
+        let reply = &Reply {
+            kind: frame.kind,
+            version: frame.message_version,
+            payload: frame.payload,
+            envelope,
+        };
         let refusal = match answer(frame, self.upstreams.address(at).ip()) {
             // An error that this binary cannot decode is passed on, because the client may understand it.
             None | Some(Answer::Reply) => {
@@ -378,8 +408,8 @@ impl Router {
                 if request.needs_leader && !request.caller.is_eventual() {
                     self.http.health.leader_responded(self.now);
                 }
-                self.update_bucket(slot, frame);
-                return self.reply(slot, frame.kind, frame.message_version, frame.payload);
+                self.update_bucket(slot, reply);
+                return self.reply(slot, reply);
             }
             Some(Answer::Refused(refusal)) => refusal,
         };
@@ -434,9 +464,9 @@ impl Router {
                 if let Some(route) = &self.requests.at(slot).route {
                     self.routes.forget(route);
                 }
-                self.pass_error(slot, code, frame);
+                self.pass_error(slot, code, reply);
             }
-            ErrorCode::Overloaded if let Some(nanos) = self.hold_nanos(slot, frame) => {
+            ErrorCode::Overloaded if let Some(nanos) = self.hold_nanos(slot, envelope.cause()) => {
                 self.begin_attempt(slot);
                 self.carry_out(slot, Step::Wait { nanos });
             }
@@ -449,24 +479,24 @@ impl Router {
                 self.give_up(slot, &Reason::Refused);
             }
             _ => {
-                self.update_bucket(slot, frame);
-                self.pass_error(slot, code, frame);
+                self.update_bucket(slot, reply);
+                self.pass_error(slot, code, reply);
             }
         }
     }
 
     /// Completes a request with a shard's error.
-    fn pass_error(&mut self, slot: u32, code: ErrorCode, frame: &Frame<'_>) {
+    fn pass_error(&mut self, slot: u32, code: ErrorCode, reply: &Reply<'_>) {
         match self.is_undecided(slot, code) {
             true => self.refuse_undecided(slot),
-            false => self.reply(slot, frame.kind, frame.message_version, frame.payload),
+            false => self.reply(slot, reply),
         }
     }
 
     /// After how long the router repeats a request whose `Overloaded` error its client should not see.
-    fn hold_nanos(&mut self, slot: u32, frame: &Frame<'_>) -> Option<u64> {
+    fn hold_nanos(&mut self, slot: u32, cause: ErrorCause) -> Option<u64> {
         let caller = self.requests.at(slot).caller;
-        let nanos = match frame.message::<ArchivedErrorReply<'_>>()?.cause() {
+        let nanos = match cause {
             // That is the end of an election, which clients do not see either.
             ErrorCause::TablesLoading => NO_LEADER_NANOS,
             // A shard would slow this client by pausing its connection, which it must not do to a router's.
@@ -531,14 +561,8 @@ impl Router {
         self.part_over(part.slot);
     }
 
-    fn part_answered(&mut self, part: &Part, kind: u16, version: u16, payload: &[u8]) {
-        if kind == Kind::ErrorReply as u16 {
-            let reply = super::keys::message::<ArchivedErrorReply<'_>>(payload);
-            let refusal = reply.ok().and_then(|reply| {
-                let code = ErrorCode::from_wire(reply.code.to_native())?;
-                let retry_after_micros = reply.retry_after_micros.to_native();
-                Some(Refusal::told(code, reply.message.get(), retry_after_micros))
-            });
+    fn part_answered(&mut self, part: &Part, reply: &Reply<'_>) {
+        if reply.kind == Kind::ErrorReply as u16 {
             // `ShardFailed` tells the client that a write's outcome is unknown.
             let unread = || {
                 Refusal::constant(
@@ -547,23 +571,28 @@ impl Router {
                     know",
                 )
             };
-            return self.part_refused(part, &refusal.unwrap_or_else(unread));
+            return self.part_refused(part, &reply.refusal().unwrap_or_else(unread));
         }
         let Some(request) = self.requests.get(part.slot, part.ticket) else { return };
         let batch = request.batch.as_mut().expect("it has parts");
-        batch.answered(&part.numbers, kind, version, payload);
+        batch.answered(&part.numbers, reply);
         self.part_over(part.slot);
     }
 
     fn part_over(&mut self, slot: u32) {
         let request = self.requests.at(slot);
-        let Caller { kind, version, .. } = request.caller;
+        let caller = request.caller;
         let batch = request.batch.as_mut().expect("it has parts");
         if batch.left > 0 {
             return;
         }
-        match batch.answer(kind == Kind::BatchGet, version) {
-            Ok((kind, payload)) => self.reply(slot, kind as u16, version, &payload),
+        let consumed = (caller.report != Report::Nothing).then_some(batch.consumed);
+        let envelope = &Envelope { consumed, ..Envelope::EMPTY };
+        match batch.answer(caller.kind == Kind::BatchGet, caller.is_eventual()) {
+            Ok((kind, payload)) => self.reply(
+                slot,
+                &Reply { kind: kind as u16, version: caller.version, payload: &payload, envelope },
+            ),
             Err(refusal) => self.refuse(slot, &refusal),
         }
     }
@@ -571,17 +600,18 @@ impl Router {
     /// Delivers a table's description, once the table is routable or the wait has timed out.
     pub(super) fn present(&mut self, slot: u32) {
         let payload = std::mem::take(&mut self.requests.at(slot).payload);
-        self.answered(slot, Kind::TableReply as u16, version_of(Kind::TableReply), &payload);
+        self.answered(slot, &Reply::plain(Kind::TableReply, &payload));
         self.requests.at(slot).payload = payload;
         self.requests.end(slot);
     }
 
     /// Completes a request with a shard's response.
-    fn reply(&mut self, slot: u32, kind: u16, version: u16, payload: &[u8]) {
+    fn reply(&mut self, slot: u32, reply: &Reply<'_>) {
+        let Reply { kind, payload, .. } = *reply;
         let request = self.requests.at(slot);
         if let Some(part) = request.part.take() {
             self.requests.end(slot);
-            return self.part_answered(&part, kind, version, payload);
+            return self.part_answered(&part, reply);
         }
         if kind == Kind::TableReply as u16 {
             return self.described(slot, payload);
@@ -597,28 +627,35 @@ impl Router {
             let refusal = Refusal::constant(ErrorCode::Overloaded, words);
             return self.refuse(slot, &refusal.retry_after(100 * Nanos::PER_MILLI));
         }
-        self.answered(slot, kind, version, payload);
+        self.answered(slot, reply);
         self.requests.end(slot);
     }
 
-    fn answered(&mut self, slot: u32, kind: u16, version: u16, payload: &[u8]) {
+    fn answered(&mut self, slot: u32, reply: &Reply<'_>) {
         let caller = self.requests.at(slot).caller;
         self.context.metrics.answer_nanoseconds.add(self.now.since(caller.asked_at));
-        if caller.kind == Kind::ConfigureTable && kind == Kind::SettingsReply as u16 {
-            self.names.forget_configured(payload);
+        if caller.kind == Kind::ConfigureTable && reply.kind == Kind::SettingsReply as u16 {
+            self.names.forget_configured(reply.payload);
         }
-        self.deliver(&caller, kind, version, payload);
+        self.deliver(&caller, reply);
     }
 
     /// The one place where replies leave the router.
-    fn deliver(&mut self, caller: &Caller, kind: u16, version: u16, payload: &[u8]) {
+    fn deliver(&mut self, caller: &Caller, reply: &Reply<'_>) {
+        let Reply { kind, version, payload, envelope } = *reply;
         let Caller { conn, correlation, .. } = *caller;
         match caller.origin {
             Origin::Native => {
                 self.clients.expect_reply(conn, payload.len());
-                self.clients.reply_by(conn, |out| append(out, kind, version, correlation, payload))
+                let (encoding, header) =
+                    (self.clients.encoding(conn), Header { kind, version, correlation });
+                self.clients.reply_by(conn, |out| {
+                    frame::append_payload(out, encoding, header, envelope, |out| {
+                        out.extend_from_slice(payload)
+                    })
+                })
             }
-            Origin::Http => self.http.complete_with(caller, kind, version, payload),
+            Origin::Http => self.http.complete_with(caller, reply),
             Origin::Detached => {}
             Origin::Probe => return,
         }
@@ -627,12 +664,14 @@ impl Router {
             self.http.note_success(caller);
             return self.context.metrics.answered();
         }
-        let Ok(reply) = super::keys::message::<ArchivedErrorReply<'_>>(payload) else { return };
-        let Some(code) = ErrorCode::from_wire(reply.code.to_native()) else { return };
+        let Some(code) = reply.error().and_then(|it| ErrorCode::from_wire(it.code.to_native()))
+        else {
+            return;
+        };
         self.context.metrics.refused(code);
         // After these two, the client sends the request again.
         if !matches!(code, ErrorCode::WrongPartition | ErrorCode::ShuttingDown) {
-            let outcome = Outcome::of_cause(code, reply.cause());
+            let outcome = Outcome::of_cause(code, envelope.cause());
             self.by_table.count(caller.table, caller.kind, outcome);
             if outcome == Outcome::Throttled && caller.origin == Origin::Http {
                 self.http.note_throttle(caller);
@@ -655,14 +694,8 @@ impl Router {
     }
 
     pub(super) fn deliver_refusal(&mut self, caller: &Caller, refusal: &Refusal) {
-        let (kind, payload) = (Kind::ErrorReply, batch::payload_of(&refusal.reply()));
-        self.deliver(caller, kind as u16, version_of(kind), &payload);
+        let (payload, envelope) =
+            (batch::payload_of(&refusal.reply()), &Envelope::of_error(refusal.detail.borrowed()));
+        self.deliver(caller, &Reply { envelope, ..Reply::plain(Kind::ErrorReply, &payload) });
     }
-}
-
-/// Appends a frame with this payload.
-fn append(out: &mut SendBuf, kind: u16, version: u16, correlation: u64, payload: &[u8]) {
-    let start = frame::begin(out);
-    out.extend_from_slice(payload);
-    frame::seal(out, start, kind, version, correlation);
 }

@@ -2,7 +2,7 @@
 
 use forebay_client::guard::{self, SharedGuard};
 use forebay_core::identity::{Affiliation, Mismatch};
-use forebay_core::message::{ErrorCode, IdentityReply};
+use forebay_core::message::{Envelope, ErrorCode, IdentityReply};
 
 use super::Router;
 use super::names::Names;
@@ -31,7 +31,12 @@ impl Router {
     }
 
     /// Handles an upstream's response to the handshake or to a probe. Returns false if the connection must close.
-    pub(super) fn upstream_identified(&mut self, at: At, frame: &Frame<'_>) -> bool {
+    pub(super) fn upstream_identified(
+        &mut self,
+        at: At,
+        frame: &Frame<'_>,
+        envelope: &Envelope<'_>,
+    ) -> bool {
         let is_memds = self.upstreams.is_server(at);
         let shown = match guard::affiliation_in(frame) {
             None if self.upstreams.is_open(at) => return true,
@@ -45,7 +50,7 @@ impl Router {
         let logged = guard.with(|it| it.mismatch_at(address));
         match guard.admit(address, shown) {
             Ok(pass) => {
-                self.upstreams.open(at, pass);
+                self.upstreams.open(at, pass, guard::agreed_encoding(envelope));
                 return true;
             }
             Err(Mismatch::Unjoined) => return false,

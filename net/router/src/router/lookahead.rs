@@ -1,21 +1,22 @@
 //! Serves a Query or a Scan that looks ahead over empty partitions: finds their boundaries, and recognizes its probes.
 
-use forebay_core::message::{AnswerState, Kind, PageBudget, Question, RouteAnswer, has_budget};
+use forebay_core::message::{AnswerState, Kind, PageBudget, Question, RouteAnswer};
 use forebay_core::routing::BoundaryQuery;
 use forebay_core::time::Nanos;
 
 use super::Router;
+use super::forward::Reply;
 use super::lookups::{Asked, What};
 use super::requests::{Caller, Stage};
 
 /// The deadline of a probe or a lookup of boundaries. The read may not need that partition, and can do without both.
 pub(super) const PATIENCE_NANOS: u64 = 250 * Nanos::PER_MILLI;
 
-/// Whether the request has the budget [`PageBudget::PROBE`].
-pub(super) fn is_probe(kind: Kind, version: u16, payload: &[u8]) -> bool {
-    matches!(kind, Kind::Query | Kind::Scan)
-        && has_budget(version)
-        && PageBudget::from_payload(payload) == Some(PageBudget::PROBE)
+impl Caller {
+    /// Whether the request has the budget [`PageBudget::PROBE`].
+    pub(super) fn is_probe(&self) -> bool {
+        self.budget == Some(PageBudget::PROBE)
+    }
 }
 
 impl Router {
@@ -28,7 +29,7 @@ impl Router {
         let (table, what, mut cached) = (Question::BOUNDARIES, What::CachedBoundaries, Vec::new());
         let mut asked = Asked { slot: u32::MAX, ticket: 0, table, what, known: None };
         if query.answer(range_of, &mut cached) {
-            self.http.complete_with(&caller, Kind::LookupReply as u16, 1, &cached);
+            self.http.complete_with(&caller, &Reply::plain(Kind::LookupReply, &cached));
         } else {
             let Some(slot) = self.begin(caller, &[]) else { return };
             let request = self.requests.at(slot);
@@ -44,7 +45,7 @@ impl Router {
         if is_known && let Some(request) = self.requests.get(asked.slot, asked.ticket) {
             let caller = request.caller;
             self.requests.end(asked.slot);
-            self.http.complete_with(&caller, Kind::LookupReply as u16, 1, answer.partition);
+            self.http.complete_with(&caller, &Reply::plain(Kind::LookupReply, answer.partition));
         }
         is_known
     }

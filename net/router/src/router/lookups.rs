@@ -18,7 +18,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use forebay_core::message::{LookupRequest, Question};
+use forebay_core::message::{Envelope, LookupRequest, Question};
 use forebay_core::time::Nanos;
 
 use super::routes::Route;
@@ -218,10 +218,13 @@ impl Lookups {
             questions.push(Question { table: self.asked[index].table, key });
         }
         self.correlation += 1;
-        let correlation = self.correlation | LookupRequest::TAKES_REFERENCES;
+        let correlation = self.correlation;
         let request = LookupRequest { questions };
-        let sent = upstreams.append(self.servers[server], now, |out| {
-            frame::append(out, correlation, &request);
+        let (at, envelope) =
+            (self.servers[server], Envelope { takes_references: true, ..Envelope::EMPTY });
+        let encoding = upstreams.encoding(at);
+        let sent = upstreams.append(at, now, |out| {
+            frame::append_with(out, encoding, correlation, &envelope, &request);
         });
         let mut questions = request.questions;
         questions.clear();

@@ -74,7 +74,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use forebay_client::availability::OTHER_TABLES;
-use forebay_core::message::{DescribeNodeReply, ShardAddress};
+use forebay_core::message::{DescribeNodeReply, Envelope, ShardAddress, compat};
 use forebay_core::random;
 use forebay_core::time::Nanos;
 
@@ -265,7 +265,9 @@ impl Router {
 
     /// Handles a client's bytes, until the client is paused.
     fn receive_from_client(&mut self, conn: ConnId, bytes: &[u8]) {
-        let handle = |router: &mut Router, frame: &Frame<'_>| router.request(conn, frame);
+        let handle = |router: &mut Router, frame: &Frame<'_>, envelope: &Envelope<'_>| {
+            router.request(conn, frame, envelope)
+        };
         if let Some(code) =
             clients::receive(self, |router| &mut router.clients, conn, bytes, handle)
         {
@@ -278,16 +280,22 @@ impl Router {
         let mut inbox = self.upstreams.take_inbox(at, self.now);
         let is_server = self.upstreams.is_server(at);
         let (mut is_sound, mut is_admitted, mut has_stopped) = (true, true, false);
-        let received = inbox.receive_while(bytes, true, |frame| {
-            match is_server {
-                _ if frame.correlation == SIGN_OF_LIFE => {
-                    is_admitted = self.upstream_identified(at, &frame)
-                }
-                true => is_sound = self.server_frame(at, &frame),
-                false if forward::is_stop_notice(&frame) => has_stopped = true,
-                false => self.shard_frame(at, &frame),
+        let received = inbox.receive_arrivals(bytes, true, |arrival| {
+            let Some((frame, envelope)) = &mut arrival.open() else {
+                is_sound = false;
+                return false;
+            };
+            if frame.correlation == SIGN_OF_LIFE {
+                is_admitted = self.upstream_identified(at, frame, envelope);
+                return is_admitted;
             }
-            is_sound && is_admitted
+            frame.correlation = compat::unmarked(frame.kind, frame.correlation, is_server);
+            match is_server {
+                true => is_sound = self.server_frame(at, frame),
+                false if forward::is_stop_notice(frame) => has_stopped = true,
+                false => self.shard_frame(at, frame, envelope),
+            }
+            is_sound
         });
         self.upstreams.restore_inbox(conn, inbox);
         if received.is_err() || !is_sound || !is_admitted || has_stopped {

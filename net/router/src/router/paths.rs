@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use forebay_client::guard::append_router_request;
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::message::{ArchivedIdentityReply, IdentityReply, Message as _};
 use forebay_core::routing::PartitionRecord;
@@ -25,7 +26,6 @@ use forebay_core::time::Nanos;
 
 use crate::frame::{Inbox, SIGN_OF_LIFE};
 use crate::machine::{ConnId, Effects, SendBuf};
-use crate::shedding::{append_greeting, append_padded_greeting};
 
 const NODES_MAX: usize = 7;
 const ROUND_NANOS: u64 = Nanos::PER_SECOND;
@@ -96,8 +96,8 @@ impl Line {
 
     fn send(&mut self, greetings: u32, padding_bytes: usize, now: Nanos, fx: &mut Effects) {
         let mut out = SendBuf::new();
-        append_padded_greeting(&mut out, padding_bytes);
-        (1..greetings).for_each(|_| append_greeting(&mut out));
+        append_router_request(&mut out, padding_bytes);
+        (1..greetings).for_each(|_| append_router_request(&mut out, 0));
         fx.send.push((self.conn.expect("it is idle"), out));
         (self.awaited, self.is_sending, self.asked_at) = (greetings, true, now);
     }

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use forebay_core::admission::OVERLOAD_THROTTLE;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::ItemError;
 use forebay_core::key::KeyError;
-use forebay_core::message::{ErrorCode, ErrorReply, compat};
+use forebay_core::message::{ErrorCause, ErrorCode, ErrorDetail, ErrorReply, compat};
 use forebay_core::time::Nanos;
 
 /// Longest message of an error reply.
@@ -15,19 +16,30 @@ const MESSAGE_BYTES_MAX: usize = 512;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) code: ErrorCode,
+    pub(super) detail: ErrorDetail,
     message: Cow<'static, str>,
     retry_after_micros: u64,
 }
 
 impl Refusal {
     pub(super) fn constant(code: ErrorCode, message: &'static str) -> Refusal {
-        Refusal { code, message: Cow::Borrowed(message), retry_after_micros: 0 }
+        Refusal {
+            code,
+            detail: ErrorDetail::default(),
+            message: Cow::Borrowed(message),
+            retry_after_micros: 0,
+        }
     }
 
     pub(super) fn new(code: ErrorCode, mut message: String) -> Refusal {
         // Words may quote the request; a reply is never larger for that.
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Refusal { code, message: Cow::Owned(message), retry_after_micros: 0 }
+        Refusal {
+            code,
+            detail: ErrorDetail::default(),
+            message: Cow::Owned(message),
+            retry_after_micros: 0,
+        }
     }
 
     /// Worth trying again after `nanos`.
@@ -37,12 +49,31 @@ impl Refusal {
     }
 
     /// What a shard has said.
-    pub(super) fn told(code: ErrorCode, message: &str, retry_after_micros: u64) -> Refusal {
-        Refusal { retry_after_micros, ..Refusal::new(code, message.to_owned()) }
+    pub(super) fn told(
+        code: ErrorCode,
+        message: &str,
+        retry_after_micros: u64,
+        detail: ErrorDetail<&str>,
+    ) -> Refusal {
+        Refusal {
+            retry_after_micros,
+            detail: detail.owned(),
+            ..Refusal::new(code, message.to_owned())
+        }
     }
 
     pub(super) fn malformed() -> Refusal {
-        Refusal::constant(ErrorCode::MalformedMessage, compat::UNDECODABLE)
+        Refusal {
+            detail: ErrorCause::Undecodable.into(),
+            ..Refusal::constant(ErrorCode::MalformedMessage, compat::UNDECODABLE)
+        }
+    }
+
+    pub(super) fn shed() -> Refusal {
+        Refusal {
+            detail: ErrorDetail::SHED,
+            ..Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE)
+        }
     }
 
     pub(super) fn reply(&self) -> ErrorReply<'_> {
@@ -69,6 +100,9 @@ impl From<KeyError> for Refusal {
 
 impl From<ExpressionError> for Refusal {
     fn from(error: ExpressionError) -> Refusal {
-        Refusal::new(ErrorCode::InvalidExpression, error.to_string())
+        Refusal {
+            detail: ErrorCause::from(&error).into(),
+            ..Refusal::new(ErrorCode::InvalidExpression, error.to_string())
+        }
     }
 }

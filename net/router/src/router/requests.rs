@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use forebay_core::key::KeyBuf;
-use forebay_core::message::{EVENTUAL_VERSION, Kind, layout_of};
+use forebay_core::message::{EVENTUAL_VERSION, Kind, PageBudget, Report};
 use forebay_core::retry::{RoutedWrite, Stamp};
 use forebay_core::routing::Attempt;
 use forebay_core::time::Nanos;
@@ -18,7 +18,6 @@ use super::lookups::{Asked, What};
 use super::routes::Route;
 use super::upstreams::At;
 use crate::machine::{ConnId, SendBuf};
-use crate::shedding::SHEDDABLE;
 
 /// The limit on one thread's requests in flight.
 pub(super) const REQUESTS_MAX: usize = 16 * 1024;
@@ -54,7 +53,9 @@ pub(super) struct Caller {
     /// The table under which the response is counted; 0 for none.
     pub(super) table: u64,
     pub(super) asked_at: Nanos,
-    /// See [`SHEDDABLE`].
+    pub(super) report: Report,
+    pub(super) budget: Option<PageBudget>,
+    /// See [`Envelope::is_sheddable`](forebay_core::message::Envelope::is_sheddable).
     pub(super) is_sheddable: bool,
 }
 
@@ -65,7 +66,7 @@ impl Caller {
 
     /// Whether it is an eventually consistent read, which any replica may serve and whose response states its lag.
     pub(super) fn is_eventual(&self) -> bool {
-        layout_of(self.version).0 == EVENTUAL_VERSION
+        self.version == EVENTUAL_VERSION
     }
 }
 
@@ -124,7 +125,7 @@ pub(super) struct Request {
     pub(super) stage: Stage,
     pub(super) payload: SendBuf,
     /// The [tag](crate::rights) with its client's identity.
-    pub(super) sender: Option<Arc<[u8]>>,
+    pub(super) sender: Option<Arc<str>>,
     pub(super) table: u64,
     pub(super) needs_leader: bool,
     /// When a replica first refused it as [too stale](super::staleness).
@@ -173,8 +174,7 @@ impl Request {
     }
 
     fn correlation(&self, slot: u32) -> u64 {
-        let mark = if self.caller.is_sheddable { SHEDDABLE } else { 0 };
-        u64::from(self.tag) << 32 | mark | u64::from(slot)
+        u64::from(self.tag) << 32 | u64::from(slot)
     }
 }
 
@@ -270,7 +270,7 @@ impl Requests {
     /// The slot of the request that this response belongs to, if its latest send went to `at`.
     #[inline]
     pub(super) fn answered(&self, at: At, correlation: u64) -> Option<u32> {
-        let slot = (correlation & !SHEDDABLE) as u32;
+        let slot = correlation as u32;
         let request = self.slots.get(slot as usize)?;
         let is_asked = matches!(request.stage, Stage::Sent { at: asked, .. } if asked == at);
         (is_asked && request.correlation(slot) == correlation).then_some(slot)

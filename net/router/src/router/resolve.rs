@@ -7,7 +7,8 @@ use std::sync::Arc;
 use forebay_client::guard;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{
-    AnswerState, ArchivedLookupReply, ErrorCode, Kind, RouteAnswer, version_of, versions_of,
+    AnswerState, ArchivedLookupReply, Envelope, ErrorCode, Kind, RouteAnswer, Tag, compat,
+    version_of,
 };
 use forebay_core::table::{TableDescription, TableRecord, TableStatus};
 use forebay_core::time::Nanos;
@@ -22,7 +23,7 @@ use super::requests::{Caller, Origin, Search, Stage};
 use super::routes::Route;
 use super::unrouted::{NO_ROUTE_NANOS, no_route_yet};
 use super::{Router, describe, lookahead};
-use crate::frame::{Frame, PAYLOAD_BYTES_MAX};
+use crate::frame::{FRAME_ALIGN, Frame, PAYLOAD_BYTES_MAX};
 use crate::machine::ConnId;
 use crate::metrics::table_of;
 
@@ -37,7 +38,7 @@ const PRESENCE_PAUSE_NANOS: u64 = 5 * Nanos::PER_MILLI;
 
 impl Router {
     /// Handles a complete frame from a client.
-    pub(super) fn request(&mut self, conn: ConnId, frame: &Frame<'_>) {
+    pub(super) fn request(&mut self, conn: ConnId, frame: &Frame<'_>, envelope: &Envelope<'_>) {
         self.clients.asked(conn);
         let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
         let caller = Caller {
@@ -48,6 +49,8 @@ impl Router {
             version: frame.message_version,
             table: kind.map_or(0, |kind| table_of(kind, frame.message_version, frame.payload)),
             asked_at: self.now,
+            report: envelope.report,
+            budget: envelope.budget,
             is_sheddable: false,
         };
         self.context.metrics.asked(caller.kind);
@@ -55,12 +58,17 @@ impl Router {
             self.context.metrics.answered();
             return self.clients.identify(conn, &self.identity());
         }
-        if let Err(refusal) = self.take_in(caller, frame) {
+        if let Err(refusal) = self.take_in(caller, frame, envelope) {
             self.deliver_refusal(&caller, &refusal);
         }
     }
 
-    fn take_in(&mut self, caller: Caller, frame: &Frame<'_>) -> Result<(), Refusal> {
+    fn take_in(
+        &mut self,
+        caller: Caller,
+        frame: &Frame<'_>,
+        envelope: &Envelope<'_>,
+    ) -> Result<(), Refusal> {
         let kind = match caller.kind {
             // A router's own certificate would lend the last four an operator's rights.
             Kind::ErrorReply
@@ -79,12 +87,9 @@ impl Router {
             }
             kind => kind,
         };
-        if !versions_of(kind).contains(&caller.version) {
-            let words = format!(
-                "{kind:?} version {} is not supported; this router supports {:?}",
-                caller.version,
-                versions_of(kind)
-            );
+        let has_routers_fields = envelope.stamp.is_some() || envelope.tag.is_some();
+        if !kind.has_layout(caller.version) || !envelope.suits(kind) || has_routers_fields {
+            let words = compat::unsupported(kind, caller.version, "router");
             return Err(Refusal::new(ErrorCode::UnsupportedVersion, words));
         }
         if self.stop_by.is_some() {
@@ -103,7 +108,9 @@ impl Router {
     /// Routes a request of either origin. Exactly one reply is delivered for it.
     pub(super) fn submit(&mut self, caller: Caller, payload: &[u8]) {
         let sender = self.senders.tag(&caller, self.now);
-        if payload.len() + sender.as_ref().map_or(0, |tag| tag.len()) > PAYLOAD_BYTES_MAX {
+        let envelope_bytes = sender.as_deref().map_or(0, |it| Tag(it).encoded_bytes())
+            + caller.budget.map_or(0, |_| FRAME_ALIGN);
+        if payload.len() + envelope_bytes > PAYLOAD_BYTES_MAX {
             let words =
                 "the request exceeds 16 MB in the item encoding; send fewer items at a time";
             return self
@@ -120,9 +127,7 @@ impl Router {
         let patience = match caller.origin {
             Origin::Probe => health::PROBE_NANOS,
             _ if caller.kind.is_about_tables() => TABLE_NANOS,
-            Origin::Http if lookahead::is_probe(caller.kind, caller.version, payload) => {
-                lookahead::PATIENCE_NANOS
-            }
+            Origin::Http if caller.is_probe() => lookahead::PATIENCE_NANOS,
             _ => REQUEST_NANOS,
         };
         let slot = self.requests.begin(caller, payload, self.now + patience);

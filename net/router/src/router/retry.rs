@@ -102,11 +102,11 @@ impl Router {
     }
 
     /// Handles the response of a leader that has neither executed nor recognised a write.
-    pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, payload: &[u8]) {
+    pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, absent: Absent) {
         self.awaits_upgrade = false;
         self.requests.end_bypass(slot);
         let (now, request) = (self.now, self.requests.at(slot));
-        let absent = Absent::from_payload(payload).unwrap_or(Absent::SUPERSEDED);
+
         // An SDK's retry has bypassed the throttles for its lookup.
         let needs_admission = request.write.is_some_and(|it| it.is_in_doubt() && !it.is_lost());
         if !request.write.as_mut().is_some_and(|it| it.on_absent(absent, now)) {

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
-use forebay_core::message::{AdminRequest, ArchivedAdminReply, ErrorCode, ErrorReply, Kind};
+use forebay_core::message::{
+    AdminRequest, ArchivedAdminReply, ErrorCode, ErrorReply, Kind, Report,
+};
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::Denial;
 
@@ -30,7 +32,7 @@ const REPORT_NANOS: u64 = Nanos::PER_SECOND;
 struct Client {
     conn: ConnId,
     sender: Sender,
-    tag: Option<Arc<[u8]>>,
+    tag: Option<Arc<str>>,
     is_revocable: bool,
     is_limited: bool,
 }
@@ -66,7 +68,7 @@ impl Senders {
     }
 
     #[inline]
-    pub(super) fn tag(&mut self, caller: &Caller, now: Nanos) -> Option<Arc<[u8]>> {
+    pub(super) fn tag(&mut self, caller: &Caller, now: Nanos) -> Option<Arc<str>> {
         let is_fresh = now < self.fresh_until;
         let is_known = self.policy.revision > 0 || now >= self.untagged_until;
         let client = self.client(caller.conn).filter(|_| is_known)?;
@@ -178,6 +180,8 @@ impl Router {
             version: 1,
             table: 0,
             asked_at: self.now,
+            report: Report::Nothing,
+            budget: None,
             is_sheddable: false,
         };
         self.context.metrics.asked(caller.kind);

@@ -5,10 +5,10 @@
 //! The router answers the other requests with the shard's last throttling error.
 //!
 //! This is the adaptive throttling of Beyer et al., "Site Reliability Engineering", chapter 21. It applies only to
-//! [sheddable](crate::shedding::SHEDDABLE) requests, because native clients obey the shard's retry delays.
+//! [sheddable](forebay_core::message::Envelope::is_sheddable) requests, because native clients obey the shard's retry delays.
 
 use forebay_core::ids::{GroupId, IdMap};
-use forebay_core::message::{Kind, PageBudget, has_budget};
+use forebay_core::message::{Kind, PageBudget};
 use forebay_core::time::Nanos;
 
 use super::refusal::Refusal;
@@ -32,10 +32,7 @@ pub(super) fn key_of(request: &Request) -> Option<Key> {
     let is_write = match caller.kind {
         Kind::Put | Kind::Delete | Kind::Update => true,
         Kind::Get => false,
-        Kind::Query | Kind::Scan
-            if !has_budget(caller.version)
-                || PageBudget::from_payload(&request.payload) == Some(PageBudget::default()) =>
-        {
+        Kind::Query | Kind::Scan if caller.budget.is_none_or(|it| it == PageBudget::default()) => {
             false
         }
         _ => return None,

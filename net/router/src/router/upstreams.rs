@@ -18,8 +18,8 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use forebay_client::guard::{Pass, SharedGuard};
-use forebay_core::message::DescribeNodeRequest;
+use forebay_client::guard::{self, Pass, SharedGuard};
+use forebay_core::message::{DescribeNodeRequest, Encoding};
 use forebay_core::routing::{State, pause_nanos};
 use forebay_core::time::Nanos;
 
@@ -63,6 +63,8 @@ struct Upstream {
     conn: Option<ConnId>,
     /// While the connection is open.
     pass: Option<Pass>,
+    /// The encoding of `out`. Until the server has responded to the handshake, the router assumes `Fields`.
+    encoding: Encoding,
     /// Numbers the connection attempts, so that a stale result is ignored.
     attempt: u32,
     inbox: Inbox,
@@ -143,6 +145,7 @@ impl Upstreams {
             phase: Phase::Idle,
             conn: None,
             pass: None,
+            encoding: Encoding::Fields,
             attempt: 0,
             inbox: Inbox::default(),
             out: SendBuf::new(),
@@ -163,6 +166,12 @@ impl Upstreams {
 
     pub(super) fn address(&self, at: At) -> SocketAddr {
         self.all[at as usize].address
+    }
+
+    /// The encoding for a frame that is appended now.
+    #[inline]
+    pub(super) fn encoding(&self, at: At) -> Encoding {
+        self.all[at as usize].encoding
     }
 
     pub(super) fn is_open(&self, at: At) -> bool {
@@ -326,7 +335,7 @@ impl Upstreams {
             self.closing.push(conn);
         }
         (dial.inbox, dial.sending, dial.under_way) = (Inbox::default(), false, 0);
-        dial.pass = None;
+        (dial.pass, dial.encoding) = (None, Encoding::Fields);
         dial.out.clear();
         let flushed = std::mem::replace(&mut dial.flushed, dial.appended);
         if !dial.is_shard {
@@ -373,11 +382,14 @@ impl Upstreams {
     }
 
     /// Lets a connection carry requests, because its server was admitted.
-    pub(super) fn open(&mut self, at: At, pass: Pass) {
+    pub(super) fn open(&mut self, at: At, pass: Pass, agreed: Encoding) {
         let dial = &mut self.all[at as usize];
         dial.pass = Some(pass);
         if let Phase::Greeting { .. } = dial.phase {
-            (dial.phase, dial.failures) = (Phase::Open, 0);
+            (dial.phase, dial.failures, dial.encoding) = (Phase::Open, 0, agreed);
+            if agreed == Encoding::Released {
+                dial.out = frame::to_released(&dial.out);
+            }
             self.queue(at);
         }
     }
@@ -461,7 +473,7 @@ impl Upstreams {
                 }
                 Phase::Greeting { .. } if !std::mem::replace(&mut dial.probed, true) => {
                     let mut question = SendBuf::new();
-                    crate::shedding::append_greeting(&mut question);
+                    guard::append_router_request(&mut question, 0);
                     fx.send.push((dial.conn.expect("it is connected"), question));
                     dial.sending = true;
                 }

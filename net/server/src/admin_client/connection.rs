@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use forebay_core::identity::{Affiliation, Mismatch};
-use forebay_core::message::ErrorCause;
+use forebay_core::message::{Envelope, ErrorCause};
 use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState};
 use forebay_net::client::guard::{self, SharedGuard};
 use forebay_net::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
@@ -90,10 +90,10 @@ impl Connection {
         self.identify()?;
         let (address, mut bytes) = (self.address, SendBuf::new());
         request.append_to(&mut bytes, 1);
-        self.exchange(&bytes, |frame| {
+        self.exchange(&bytes, |frame, envelope| {
             guard::affiliation_in(frame)
                 .is_none()
-                .then(|| decode(address, frame.kind, frame.payload))
+                .then(|| decode(address, (frame.kind, frame.payload), envelope.cause()))
         })?
     }
 
@@ -123,11 +123,11 @@ impl Connection {
         }
         let (address, mut request) = (self.address, SendBuf::new());
         guard::append_request(&mut request);
-        let shown = self.exchange(&request, |frame| {
+        let shown = self.exchange(&request, |frame, envelope| {
             Some(match frame.correlation {
                 SIGN_OF_LIFE => Ok(guard::affiliation_in(frame).unwrap_or(Affiliation::Anonymous)),
                 // The server refuses the connection.
-                _ => decode(address, frame.kind, frame.payload)
+                _ => decode(address, (frame.kind, frame.payload), envelope.cause())
                     .and(Err(Rejection::permanent(unexpected(address)))),
             })
         })??;
@@ -149,7 +149,7 @@ impl Connection {
     fn exchange<T>(
         &mut self,
         request: &[u8],
-        decode: impl Fn(&Frame<'_>) -> Option<T>,
+        decode: impl Fn(&Frame<'_>, &Envelope<'_>) -> Option<T>,
     ) -> Result<T, Failure> {
         let Connection { address, stream, inbox, bytes, is_closed, .. } = self;
         stream.write_all(request).map_err(|error| unreachable(*address, &error))?;
@@ -166,8 +166,8 @@ impl Connection {
                 return Err(Failure::new(Exit::Unreachable, closed));
             }
             let mut response = None;
-            let received = inbox.receive(&bytes[..read], |frame| {
-                response = response.take().or_else(|| decode(&frame));
+            let received = inbox.receive_opened(&bytes[..read], |frame, envelope| {
+                response = response.take().or_else(|| decode(frame, envelope));
             });
             received
                 .map_err(|error| Failure::new(Exit::Unreachable, format!("{address}: {error}")))?;

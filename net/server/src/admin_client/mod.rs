@@ -179,22 +179,28 @@ fn exchange_on(
 
 /// Decodes a response, and judges an error by its code. `NotLeader` in an error reply means that there will be no
 /// leader, as on a node in no cluster; a change of leader has a reply of its own.
-pub(crate) fn decode(address: SocketAddr, kind: u16, payload: &[u8]) -> Result<Reply, Rejection> {
+pub(crate) fn decode(
+    address: SocketAddr,
+    (kind, payload): (u16, &[u8]),
+    cause: ErrorCause,
+) -> Result<Reply, Rejection> {
     use ErrorCode::{LeadershipLost, Overloaded, ShardFailed, ShuttingDown, TableNotActive};
-    Reply::decode(address, kind, payload).map_err(|CallError { code, cause, message, .. }| {
-        let passing = [Overloaded, TableNotActive, LeadershipLost, ShuttingDown, ShardFailed];
-        let is_temporary =
-            kind == Kind::NotLeaderReply as u16 || code.is_some_and(|it| passing.contains(&it));
-        let message = if cause == ErrorCause::TlsRequired && !has_certificate() {
-            format!(
-                "{address} requires TLS with an operator certificate: use `forebay admin \
+    Reply::decode(address, (kind, payload), cause).map_err(
+        |CallError { code, cause, message, .. }| {
+            let passing = [Overloaded, TableNotActive, LeadershipLost, ShuttingDown, ShardFailed];
+            let is_temporary =
+                kind == Kind::NotLeaderReply as u16 || code.is_some_and(|it| passing.contains(&it));
+            let message = if cause == ErrorCause::TlsRequired && !has_certificate() {
+                format!(
+                    "{address} requires TLS with an operator certificate: use `forebay admin \
                  --certificates DIR …`, where DIR has the operator.pem from `forebay certs`"
-            )
-        } else {
-            message.replacen("rejected the request", "rejected the command", 1)
-        };
-        Rejection { failure: Failure { exit: Exit::Other, cause, message }, code, is_temporary }
-    })
+                )
+            } else {
+                message.replacen("rejected the request", "rejected the command", 1)
+            };
+            Rejection { failure: Failure { exit: Exit::Other, cause, message }, code, is_temporary }
+        },
+    )
 }
 
 /// Decodes the response to an admin command.
@@ -298,13 +304,16 @@ mod tests {
             let reply =
                 ErrorReply { code: code as u16, retry_after_micros: 0, message, item: None };
             let payload = rkyv::to_bytes::<rkyv::rancor::Failure>(&reply).unwrap();
-            decode(address, Kind::ErrorReply as u16, &payload).unwrap_err().is_temporary
+            decode(address, (Kind::ErrorReply as u16, &payload), ErrorCause::Other)
+                .unwrap_err()
+                .is_temporary
         };
         assert!(is_temporary(ErrorCode::Overloaded, "too many writes in flight"));
         assert!(is_temporary(ErrorCode::ShuttingDown, "the node is stopping"));
         assert!(!is_temporary(ErrorCode::UnknownTable, "there is no table try again"));
         assert!(!is_temporary(ErrorCode::NotLeader, "this node is in no cluster yet"));
-        assert!(decode(address, Kind::NotLeaderReply as u16, &[]).unwrap_err().is_temporary);
+        let redirect = decode(address, (Kind::NotLeaderReply as u16, &[]), ErrorCause::Other);
+        assert!(redirect.unwrap_err().is_temporary);
         let refused = |words| compat::of_refusal(address, words);
         assert!(refused("the table is changing at this moment; try again").is_temporary);
         assert_eq!(refused("there is no such table").failure.exit, Exit::Usage);

@@ -77,9 +77,8 @@ async fn notify_one(successor: &ClusterIdentity, address: SocketAddr) {
     } else if successor.supersedes(old)
         && let Ok(response) =
             link.admin(&AdminCommand::Supersede(successor.clone()).to_json()).await
-        && let (kind, payload) = response.parts()
-        && let Ok(AdminAnswer::Accepted) =
-            decode(address, kind, payload).and_then(|it| answer_in(address, it))
+        && let Ok(AdminAnswer::Accepted) = decode(address, response.parts(), response.cause())
+            .and_then(|it| answer_in(address, it))
     {
         tracing::warn!(
             "the node at {address} was running in the replaced cluster {old}, and stops now; writes that it has \

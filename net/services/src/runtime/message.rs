@@ -9,7 +9,7 @@ use forebay_core::message::{
     AdminRequest, ArchivedAdminReply, ArchivedBatchWriteReply, ArchivedErrorReply,
     ArchivedNotLeaderReply, ArchivedPageReply, ArchivedSettingsReply, ArchivedTableReply,
     ChangeReply, ChangeRequest, DescribeSettingsRequest, ErrorCause, ErrorCode, FeedReply,
-    FeedRequest, HasCause, Kind, RestoreRequest,
+    FeedRequest, Kind, RestoreRequest,
 };
 use rkyv::rancor::Failure;
 use rkyv::{access, from_bytes};
@@ -93,11 +93,15 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Reads the payload of a frame from `shard`.
-    pub fn decode(shard: SocketAddr, kind: u16, payload: &[u8]) -> Result<Reply, CallError> {
+    /// Reads the payload of a frame from `shard`. `cause` is that of its envelope.
+    pub fn decode(
+        shard: SocketAddr,
+        (kind, payload): (u16, &[u8]),
+        cause: ErrorCause,
+    ) -> Result<Reply, CallError> {
         let kind = Kind::from_wire(kind);
         kind.and_then(|kind| reply(kind, payload)).ok_or_else(|| {
-            kind.and_then(|kind| error(shard, kind, payload))
+            kind.and_then(|kind| error(shard, kind, payload, cause))
                 .unwrap_or_else(|| CallError::unexpected(shard))
         })
     }
@@ -134,7 +138,7 @@ fn reply(kind: Kind, payload: &[u8]) -> Option<Reply> {
     })
 }
 
-fn error(shard: SocketAddr, kind: Kind, payload: &[u8]) -> Option<CallError> {
+fn error(shard: SocketAddr, kind: Kind, payload: &[u8], cause: ErrorCause) -> Option<CallError> {
     let delay = |micros: u64| (micros > 0).then(|| Duration::from_micros(micros));
     match kind {
         Kind::ErrorReply => {
@@ -142,7 +146,7 @@ fn error(shard: SocketAddr, kind: Kind, payload: &[u8]) -> Option<CallError> {
             Some(CallError {
                 code: ErrorCode::from_wire(reply.code.to_native())
                     .or(Some(ErrorCode::MalformedMessage)),
-                cause: reply.cause(),
+                cause,
                 message: format!("{shard} rejected the request: {}", reply.message.get()),
                 retry_after: delay(reply.retry_after_micros.to_native()),
                 leader: None,

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use forebay_archive::{LocalBoxFuture, Runtime, Scratch};
 use forebay_core::message::{
-    ChangeReply, ChangeRequest, ErrorCode, ErrorReply, Kind, PartitionQueue, PartitionRequest,
+    ChangeReply, ChangeRequest, ErrorCause, ErrorCode, ErrorReply, Kind, PartitionQueue,
+    PartitionRequest, compat,
 };
 use futures_util::FutureExt;
 
@@ -108,7 +109,8 @@ fn ports(world: &World) -> Vec<u16> {
 fn decoded(code: ErrorCode, retry_after_micros: u64, message: &str) -> CallError {
     let reply = ErrorReply { code: code as u16, retry_after_micros, message, item: None };
     let payload = rkyv::to_bytes::<rkyv::rancor::Failure>(&reply).unwrap();
-    Reply::decode(shard(1), Kind::ErrorReply as u16, &payload).unwrap_err()
+    let cause = compat::cause_of(reply.code, message);
+    Reply::decode(shard(1), (Kind::ErrorReply as u16, &payload), cause).unwrap_err()
 }
 
 fn redirect(port: u16) -> CallError {
@@ -165,6 +167,7 @@ fn an_error_is_classified_by_its_code_whatever_its_message() {
     );
     assert_eq!(decoded(ErrorCode::ShuttingDown, 0, "invalid").class(), Class::Outdated);
     assert!(decoded(ErrorCode::LeadershipLost, 0, "").is_outcome_unknown());
-    let unreadable = Reply::decode(shard(1), Kind::ChangeReply as u16, &[]).unwrap_err();
+    let unreadable =
+        Reply::decode(shard(1), (Kind::ChangeReply as u16, &[]), ErrorCause::Other).unwrap_err();
     assert_eq!(unreadable, CallError::unexpected(shard(1)));
 }

@@ -17,7 +17,6 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::groups::tables::Position;
 use crate::shard::items::Items;
-use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::message;
 
 /// The table and partition that an item request is for.
@@ -82,25 +81,21 @@ impl RequestCost {
 }
 
 /// A probe, or a request for a partition's totals or deliveries, is neither throttled nor uses up capacity.
-fn is_free(caller: Caller, payload: &[u8]) -> bool {
-    caller.trailer == Trailer::BytesRead
-        && PageBudget::from_payload(payload).is_some_and(|it| {
-            it == PageBudget::PROBE
-                || matches!(it.content, PageContent::Totals | PageContent::Delivered)
-        })
+fn is_free(caller: Caller) -> bool {
+    caller.budget.is_some_and(|it| {
+        it == PageBudget::PROBE
+            || matches!(it.content, PageContent::Totals | PageContent::Delivered)
+    })
 }
 
 /// Whether the request is a page of a vector search.
-pub(super) fn is_search(caller: Caller, payload: &[u8]) -> bool {
-    caller.trailer == Trailer::BytesRead
-        && PageBudget::from_payload(payload).is_some_and(|it| it.content == PageContent::Nearest)
+pub(super) fn is_search(caller: Caller) -> bool {
+    caller.budget.is_some_and(|it| it.content == PageContent::Nearest)
 }
 
 /// Whether a router asks for the rest of a page whose first part was admitted.
-pub(super) fn continues_page(caller: Caller, payload: &[u8]) -> bool {
-    caller.trailer == Trailer::BytesRead
-        && PageBudget::from_payload(payload)
-            .is_some_and(|it| it.item_bytes_max < PageBudget::default().item_bytes_max)
+pub(super) fn continues_page(caller: Caller) -> bool {
+    caller.budget.is_some_and(|it| it.item_bytes_max < PageBudget::default().item_bytes_max)
 }
 
 impl Items {
@@ -149,7 +144,7 @@ impl Items {
                 };
                 target.map(|target| RequestCost::writes(target, batch.operations.len()))
             }
-            Kind::Query | Kind::Scan if is_free(caller, payload) => None,
+            Kind::Query | Kind::Scan if is_free(caller) => None,
             _ if caller.is_eventual() => self.eventual_cost(groups, caller.kind, payload),
             Kind::Get => {
                 let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;

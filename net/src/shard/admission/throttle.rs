@@ -14,6 +14,7 @@
 use forebay_core::admission::{Arrival, Capacity, Cause, Operation, Throttle, Units};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
+use forebay_core::message::{ErrorDetail, ExceededLimit};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
@@ -27,8 +28,9 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::Items;
 
-/// The inputs of a throttling message: partition, epoch, cause, operation and limit.
-pub(in crate::shard) type ReasonKey = (GroupId, Option<u64>, u8, u8, u64);
+/// The inputs of a throttling message: partition, epoch, cause and operation, whether the limit is an on-demand
+/// maximum, and the limit.
+pub(in crate::shard) type ReasonKey = (GroupId, Option<u64>, [u8; 2], bool, u64);
 
 impl Items {
     /// Finds the request's partition, and throttles the request if it exceeds a capacity limit.
@@ -40,12 +42,12 @@ impl Items {
         payload: &[u8],
     ) -> Result<Option<Target>, Refusal> {
         // A search is admitted by its handler, which knows the partition in which the page begins.
-        if !self.metering.inspects_requests() || is_search(caller, payload) {
+        if !self.metering.inspects_requests() || is_search(caller) {
             return Ok(None);
         }
         // The handler rejects a request that is invalid or belongs to another shard.
         let Some(mut cost) = self.request_cost(groups, caller, payload) else { return Ok(None) };
-        cost.continues_page = continues_page(caller, payload);
+        cost.continues_page = continues_page(caller);
         self.throttle_located(groups, caller, &cost)?;
         Ok(Some(cost.target))
     }
@@ -145,7 +147,8 @@ impl Metering {
             let name = cause.name(operation);
             let message =
                 format!("{name}: a partition's searches are limited to {limit} bytes a second");
-            Refusal::throttled(message).retry_after(retry_after_nanos)
+            let detail = ErrorDetail::throttled(ExceededLimit::new(cause, operation));
+            Refusal::throttled(message, detail).retry_after(retry_after_nanos)
         })
     }
 
@@ -174,18 +177,33 @@ impl Metering {
     ) -> Refusal {
         let Throttle { cause, operation, limit, retry_after_nanos } = *throttle;
         let epoch = groups.store.groups.lineage(group).map(Lineage::epoch);
-        let key = (groups.store.groups.id(group), epoch, cause as u8, operation as u8, limit);
+        let capacity = groups.tables.table_of(group).and_then(|id| self.admission.capacity(id));
+        let is_on_demand_max = cause == Cause::Provisioned && capacity == Some(Capacity::OnDemand);
+        let key = (
+            groups.store.groups.id(group),
+            epoch,
+            [cause as u8, operation as u8],
+            is_on_demand_max,
+            limit,
+        );
         if !self.reasons.contains_key(&key) {
-            self.reasons.insert(key, self.reason(groups, group, throttle));
+            self.reasons.insert(key, self.reason(groups, group, throttle, is_on_demand_max));
         }
         let millis = retry_after_nanos.div_ceil(Nanos::PER_MILLI).to_string();
         let end = if throttle.may_last_longer() { " ms at the earliest" } else { " ms" };
         let message = [&self.reasons[&key], "; retry in ", &millis, end].concat();
-        Refusal::throttled(message).retry_after(retry_after_nanos)
+        let exceeded = ExceededLimit { scope: cause, operation, is_on_demand_max };
+        Refusal::throttled(message, ErrorDetail::throttled(exceeded)).retry_after(retry_after_nanos)
     }
 
     /// Describes a throttle: its cause, table, key range and hottest key.
-    fn reason(&self, groups: &Groups, group: GroupOrdinal, throttle: &Throttle) -> String {
+    fn reason(
+        &self,
+        groups: &Groups,
+        group: GroupOrdinal,
+        throttle: &Throttle,
+        is_on_demand_max: bool,
+    ) -> String {
         let Throttle { cause, operation, limit, .. } = *throttle;
         let table = groups.tables.name_of(group).unwrap_or_default();
         let units = match operation {
@@ -200,8 +218,7 @@ impl Metering {
         };
         let (first, end) =
             (border(Some(range.first()), "the first key"), border(range.end(), "the last key"));
-        let capacity = groups.tables.table_of(group).and_then(|id| self.admission.capacity(id));
-        let why = if capacity == Some(Capacity::OnDemand) { Cause::ON_DEMAND_MAX } else { "" };
+        let why = if is_on_demand_max { Cause::ON_DEMAND_MAX } else { "" };
         let limit = match cause {
             Cause::Provisioned => format!(
                 "table {table} is limited to {limit} {units} a second{why}; the request was for the \

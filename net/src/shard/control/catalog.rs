@@ -4,7 +4,9 @@ use forebay_core::admission::Caps;
 use forebay_core::global::{Greeting, Members, OTHER_TABLE, ReplicaChange, Replicas};
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
-use forebay_core::message::{CatalogRequest, ChangeReply, ErrorCode, JournalCursor, JournalPage};
+use forebay_core::message::{
+    CatalogRequest, ChangeReply, ErrorCause, ErrorCode, JournalCursor, JournalPage,
+};
 use forebay_core::table::{
     SETTINGS_BYTES_MAX, TableRecord, TableSettings, TableStatus, from_json, to_json,
 };
@@ -158,7 +160,7 @@ fn greet(
     };
     if replicas(lead).is_none() {
         let words = format!("{region} {OTHER_TABLE} {}; delete it there", source.name);
-        return Err(Refusal::new(ErrorCode::TableExists, words));
+        return Err(Refusal::new(ErrorCode::TableExists, words).because(ErrorCause::ReplicaGone));
     }
     lead.change_replicas(table, &ReplicaChange::Merge(greeting.clone()), now_micros)?;
     lead.follow_definition(table, (&source, &settings), &greeting, now_micros)?;

@@ -20,8 +20,8 @@ use std::ops::Bound;
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
-use forebay_core::message::ErrorCode;
 use forebay_core::message::compat::TABLES_LOADING;
+use forebay_core::message::{ErrorCause, ErrorCode};
 use forebay_core::routing::KeyRange;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
@@ -216,6 +216,7 @@ impl System {
         let behind = self.last_write.filter(|last| groups.is_ahead(*last));
         let Some(lead) = self.leader_mut() else {
             return Err(Refusal::constant(ErrorCode::Overloaded, TABLES_LOADING)
+                .because(ErrorCause::TablesLoading)
                 .retry_after(50 * Nanos::PER_MILLI));
         };
         if lead.context.has_writes() {

@@ -5,7 +5,7 @@ use forebay_core::ids::TableId;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedDescribeSettingsRequest,
-    ErrorCode, SettingsReply,
+    ErrorCause, ErrorCode, SettingsReply,
 };
 use forebay_core::table::{SETTINGS_BYTES_MAX, TableSettings};
 use forebay_core::time::Nanos;
@@ -157,6 +157,9 @@ impl From<NotStored> for Refusal {
             )
             .retry_after(100 * Nanos::PER_MILLI),
             NotStored::Invalid(reason) => Refusal::new(ErrorCode::InvalidRequest, reason),
+            NotStored::ReplicaGone(reason) => {
+                Refusal::new(ErrorCode::InvalidRequest, reason).because(ErrorCause::ReplicaGone)
+            }
             NotStored::Conflict => Refusal::constant(
                 ErrorCode::ConditionFailed,
                 "the table's settings have changed; read them again",

@@ -27,8 +27,8 @@ use forebay_core::global::item_of;
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::message::{
-    ArchivedQueryRequest, ArchivedScanRequest, BUDGET_REPLY_VERSION, ErrorCode, Lag, Lagging,
-    PageBudget, PageContent, PageReply,
+    ArchivedQueryRequest, ArchivedScanRequest, Envelope, ErrorCode, Lag, Lagging, PageBudget,
+    PageContent, PageReply,
 };
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
@@ -46,7 +46,6 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::groups::tables::Position;
 use crate::shard::request::Requests;
-use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::waiting::Wait;
 
@@ -307,16 +306,15 @@ fn option<T>(archived: &ArchivedOption<T>) -> Option<&T> {
 }
 
 impl Items {
-    /// An empty page with the budget that the request begins with.
+    /// An empty page with the request's budget.
     pub(in crate::shard) fn budgeted_page(
         &mut self,
+        budget: PageBudget,
         payload: &[u8],
     ) -> Result<Box<Progress>, Refusal> {
-        let budget = PageBudget::from_payload(payload).ok_or_else(Refusal::malformed)?;
         let mut page = PageBuilder { budget, ..self.pages.pop().unwrap_or_default() };
         if budget.content == PageContent::Nearest {
-            let probe =
-                Probe::parse(&payload[budget.preamble().len()..]).ok_or_else(Refusal::malformed)?;
+            let probe = Probe::parse(payload).ok_or_else(Refusal::malformed)?;
             page.search = Some(Box::new(Search::new(probe)));
         }
         Ok(Box::new(Progress::Page(page)))
@@ -531,8 +529,7 @@ impl Items {
                     .retry_after(50 * Nanos::PER_MILLI));
             }
         }
-        let ends_with_row =
-            caller.trailer == Trailer::BytesRead && totals.is_none() && !is_search && !is_probe;
+        let ends_with_row = caller.budget.is_some() && totals.is_none() && !is_search && !is_probe;
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,
@@ -641,14 +638,9 @@ impl Items {
             resume,
             next_hash,
         };
-        if caller.trailer == Trailer::BytesRead {
-            let trailer = (page.item_bytes as u64).to_le_bytes();
-            requests.connections.answer_with_trailer(
-                caller,
-                &reply,
-                BUDGET_REPLY_VERSION,
-                &trailer,
-            );
+        if caller.budget.is_some() {
+            let envelope = Envelope { bytes_read: Some(page.item_bytes as u64), ..Envelope::EMPTY };
+            requests.connections.reply_with(caller.conn, caller.correlation, &envelope, &reply);
         } else if caller.is_eventual() {
             requests.connections.answer(caller, &Lagging { reply, lag: page.lag });
         } else {

@@ -5,14 +5,14 @@
 use forebay_core::admission::Units;
 use forebay_core::digest::Digest;
 use forebay_core::item::ItemRef;
-use forebay_core::message::{ErrorCode, Kind, WriteReply};
+use forebay_core::message::{self, ErrorCode, Kind, Message as _, WriteReply};
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::{Absent, Envelope, LeaderTerm, RecentWrites, Returned, STAMPED, Stamp};
+use forebay_core::retry::{Absent, Envelope, LeaderTerm, RecentWrites, Returned, Stamp};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal};
 
 use super::Items;
-use crate::frame;
+use crate::frame::{self, Header};
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -156,10 +156,15 @@ impl Items {
 }
 
 fn respond_absent(requests: &mut Requests, caller: Caller, absent: Absent) -> Outcome {
+    let encoding = requests.connections.encoding(caller.conn);
+    let header = Header {
+        kind: Kind::WriteReply as u16,
+        version: WriteReply::VERSION,
+        correlation: caller.correlation,
+    };
+    let envelope = message::Envelope { absent: Some(absent), ..message::Envelope::EMPTY };
     requests.connections.reply_by(caller.conn, |out| {
-        let start = frame::begin(out);
-        out.extend_from_slice(&absent.to_bytes());
-        frame::seal(out, start, Kind::WriteReply as u16, STAMPED, caller.correlation);
+        frame::append_payload(out, encoding, header, &envelope, |_| {})
     });
     // The router sends the write again, so this counts as a redirect.
     requests.count_refusal(caller, ErrorCode::NotLeader);

@@ -12,10 +12,10 @@ use forebay_core::ids::TableId;
 use forebay_core::message::transact::{
     Address, ArchivedStep, ArchivedTransactRequest, Failure, Reason, TransactReply,
 };
-use forebay_core::message::{ErrorCode, INDEX_UNITS_VERSION, IndexUnits, StepIndexUnits};
+use forebay_core::message::{Envelope, ErrorCause, ErrorCode, IndexUnits, Report, StepIndexUnits};
 use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
-use forebay_core::table::KeySchema;
+use forebay_core::table::{KeySchema, to_json};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{self, Demand, Leader, Locks, Slices};
 use forebay_core::version::ClusterVersion;
@@ -32,7 +32,6 @@ use crate::shard::groups::Groups;
 use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::groups::tables::Position;
 use crate::shard::request::Requests;
-use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::waiting::{Request, Then, Wait};
 
@@ -228,8 +227,8 @@ impl Items {
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Failure {
-        let Refusal { code, message, retry_after_micros, .. } = refusal;
-        Failure { retry_after_micros, ..Failure::new(code, message) }
+        let Refusal { code, message, retry_after_micros, detail, .. } = refusal;
+        Failure { retry_after_micros, detail, ..Failure::new(code, message) }
     }
 }
 
@@ -240,11 +239,14 @@ impl Requests {
         reply: &TransactReply,
         units: &StepIndexUnits,
     ) {
-        if units.is_empty() {
-            return self.connections.reply(caller.conn, caller.correlation, reply);
-        }
-        let trailer = IndexUnits::trailer(units, Units::ZERO);
-        self.connections.answer_with_trailer(caller, reply, INDEX_UNITS_VERSION, &trailer);
+        let json = (!units.is_empty()).then(|| to_json(units));
+        let error = match reply {
+            TransactReply::Rejected(failure) => Some(failure.detail.borrowed()),
+            _ => None,
+        };
+        let envelope =
+            Envelope { index_units: json.as_deref().map(str::as_bytes), error, ..Envelope::EMPTY };
+        self.connections.reply_with(caller.conn, caller.correlation, &envelope, reply);
     }
 }
 
@@ -417,7 +419,8 @@ impl Leader for Leading<'_> {
 
     fn check_decides(&self) -> Result<(), Failure> {
         match self.groups.is_draining_home(self.target.group) {
-            true => Err(Failure::new(ErrorCode::Overloaded, transaction::HOME_IS_DRAINING)),
+            true => Err(Failure::new(ErrorCode::Overloaded, transaction::HOME_IS_DRAINING)
+                .because(ErrorCause::HomeDraining)),
             false => Ok(()),
         }
     }
@@ -433,7 +436,7 @@ impl Leader for Leading<'_> {
     }
 
     fn note_write(&mut self, position: u8, old: Option<&[u8]>, new: Option<&[u8]>) {
-        if matches!(self.caller.trailer, Trailer::IndexUnits)
+        if self.caller.report == Report::Indexes
             && let Some(base) =
                 self.groups.partition(self.target.group).and_then(|it| it.changes.base())
         {

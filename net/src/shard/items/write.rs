@@ -14,10 +14,11 @@ use forebay_core::item::{ItemError, ItemRef};
 use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
 use forebay_core::message::{
     ArchivedBatchOperation, ArchivedBatchWriteRequest, ArchivedDeleteRequest, ArchivedPutRequest,
-    ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode, IndexUnits, Kind,
+    ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode, IndexUnits, Kind, Report,
 };
 use forebay_core::planted::{self, Bug};
 use forebay_core::retry::{Envelope, Returned};
+use forebay_core::table::to_json;
 use forebay_storage::store::{Current, GroupOrdinal, Ticket};
 use rkyv::option::ArchivedOption;
 
@@ -29,7 +30,6 @@ use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
-use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress, message};
 use crate::shard::request::waiting::{Derived, Request, Then, Wait};
 
@@ -91,7 +91,7 @@ fn with_index_units(then: Then, indexes: &[IndexUnits], table: Units) -> Then {
         return then;
     }
     let attributes = if let Then::Attributes(bytes) = then { Some(bytes) } else { None };
-    Then::Indexed(Box::new((attributes, IndexUnits::trailer(indexes, table))))
+    Then::Indexed(Box::new((attributes, to_json(&indexes), table)))
 }
 
 /// The progress of a BatchWrite.
@@ -667,7 +667,7 @@ impl Items {
         }
         let old_bytes = self.old_bytes(groups, caller, group);
         let mut write = ItemWrite::new(self.key.as_bytes(), item, Cause::Client);
-        write.wants_index_units = matches!(caller.trailer, Trailer::IndexUnits);
+        write.wants_index_units = caller.report == Report::Indexes;
         let new_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
         if caller.is_stamped() {
             let consumed = Units::write(old_bytes, new_bytes);

@@ -7,7 +7,7 @@ use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest, Arc
 use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedCreateTableRequest,
     ArchivedDeleteTableRequest, ArchivedDescribeSettingsRequest, ArchivedDescribeTableRequest,
-    ErrorCode, Kind,
+    ErrorCode, Kind, Tag,
 };
 use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::auth::{Right, Rights};
@@ -17,7 +17,7 @@ use super::regions;
 use crate::audit::{Record, Verdict};
 use crate::cluster::NotStored;
 use crate::refusal::Refusal;
-use crate::rights::{Limit, REVOKED, Tag};
+use crate::rights::{Limit, REVOKED};
 use crate::shard::{Caller, Shard};
 
 /// A refusal, and the table that it is about, or an empty name.
@@ -113,7 +113,7 @@ impl Shard {
             return Ok(regions::authorize(&self.groups, region, caller.kind, payload)?);
         }
         let policy = self.requests.policy.clone();
-        match policy.limit(tag.map_or(connections.identity(caller.conn), |it| it.identity)) {
+        match policy.limit(tag.map_or(connections.identity(caller.conn), Tag::identity)) {
             None => Ok(()),
             Some(Limit::Revoked) => denied(REVOKED),
             Some(Limit::Restricted(rights)) => self.check_rights(rights, caller, payload),

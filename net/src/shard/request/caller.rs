@@ -1,8 +1,8 @@
-//! [`Caller`]: the connection and request that a response belongs to, and the extra fields that the
-//! response carries.
+//! [`Caller`]: the connection and request that a response belongs to, and what the shard keeps of the
+//! request's envelope.
 
 use forebay_core::admission::Units;
-use forebay_core::message::Kind;
+use forebay_core::message::{Kind, PageBudget, Report};
 use forebay_core::time::Nanos;
 
 use crate::machine::ConnId;
@@ -17,7 +17,12 @@ pub(in crate::shard) struct Caller {
     /// The table under which the response is counted; 0 for none.
     pub(in crate::shard) table: u64,
     pub(in crate::shard) mode: Mode,
-    pub(in crate::shard) trailer: Trailer,
+    pub(in crate::shard) report: Report,
+    pub(in crate::shard) budget: Option<PageBudget>,
+    /// A router has sent it as [sheddable](forebay_core::message::Envelope::is_sheddable), whatever its `mode` is.
+    pub(in crate::shard) may_be_shed: bool,
+    /// The request has waited, and the copy of its payload begins with its stamp. A stamp is too large for this struct.
+    pub(super) has_saved_stamp: bool,
     /// The capacity consumed so far, in half units.
     pub(super) consumed_halves: u32,
     pub(in crate::shard) arrived_at: Nanos,
@@ -55,24 +60,12 @@ pub(in crate::shard) enum Mode {
     Eventual,
     /// A write that is [refused under overload](crate::shard::scheduler::overload), and counts there until its response.
     Sheddable,
-    /// A write whose payload begins with a [`Stamp`](forebay_core::retry::Stamp).
+    /// A write with a [`Stamp`](forebay_core::retry::Stamp).
     Stamped,
     /// Both of these.
     StampedSheddable,
     /// A write whose stamp names no term. It is only looked up, so it passes no throttle and no queue.
     Lookup,
-}
-
-/// What follows the archive in a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::shard) enum Trailer {
-    None,
-    /// The capacity that was consumed.
-    Consumed,
-    /// The same, and a write's [`IndexUnits`](forebay_core::message::IndexUnits).
-    IndexUnits,
-    /// The item bytes that were read for a request with a [`PageBudget`](forebay_core::message::PageBudget).
-    BytesRead,
 }
 
 impl Caller {
@@ -93,7 +86,7 @@ impl Caller {
 
     #[inline]
     pub(in crate::shard) fn reports_consumed(self) -> bool {
-        matches!(self.trailer, Trailer::Consumed | Trailer::IndexUnits)
+        self.report != Report::Nothing
     }
 
     /// A placeholder for control-plane steps, which have no client.
@@ -104,7 +97,10 @@ impl Caller {
             kind: Kind::ErrorReply,
             table: 0,
             mode: Mode::Plain,
-            trailer: Trailer::None,
+            report: Report::Nothing,
+            budget: None,
+            may_be_shed: false,
+            has_saved_stamp: false,
             consumed_halves: 0,
             arrived_at: Nanos(0),
             waited: Default::default(),

@@ -15,14 +15,13 @@ use std::ops::{Deref, DerefMut};
 
 use forebay_client::tls::{REGION_PREFIX, Role};
 use forebay_core::admission::Units;
-use forebay_core::message::{ErrorCode, ErrorReply, Message};
+use forebay_core::message::{Envelope, ErrorCode, ErrorDetail, ErrorReply, Message, Tag};
 use forebay_core::time::Nanos;
 
 use crate::audit::{ANONYMOUS, Sender};
 use crate::clients::{Clients, Kept};
 use crate::frame::{self, FrameSerializer, Inbox, SIGN_OF_LIFE, Template};
 use crate::machine::ConnId;
-use crate::rights::Tag;
 use crate::shard::Caller;
 use crate::shard::admission::error_pacing::Pacing;
 use crate::shard::admission::large_frames::{FrameMemory, KEEPALIVE_NANOS, SMALL_BYTES};
@@ -160,7 +159,10 @@ impl Connections {
         let own = self.clients.kept(conn).and_then(|it| it.sender.as_deref().cloned());
         let own = own.unwrap_or_else(|| Sender::new(ANONYMOUS, None));
         let Some(tag) = tag.filter(|_| self.is_node(conn)) else { return own };
-        Sender { router: Some(own.identity), ..Sender::new(tag.identity, tag.source.parse().ok()) }
+        Sender {
+            router: Some(own.identity),
+            ..Sender::new(tag.identity(), tag.source().parse().ok())
+        }
     }
 
     /// The region that the connection's certificate is for.
@@ -304,42 +306,25 @@ impl Connections {
         if !caller.reports_consumed() {
             return self.reply(conn, correlation, message);
         }
-        let consumed = Units { halves: caller.consumed_halves.into() };
-        self.reply_by(conn, |outbox| {
-            frame::append_consumed(outbox, correlation, message, consumed)
-        });
-    }
-
-    /// Responds with a message of this version, which has `trailer` after its archive.
-    pub(in crate::shard) fn answer_with_trailer<M>(
-        &mut self,
-        caller: Caller,
-        message: &M,
-        version: u16,
-        trailer: &[u8],
-    ) where
-        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
-    {
-        self.reply_by(caller.conn, |out| {
-            let start = frame::begin(out);
-            frame::archive(out, message);
-            out.extend_from_slice(trailer);
-            frame::seal(out, start, M::KIND as u16, version, caller.correlation);
-        });
+        let consumed = Some(Units { halves: caller.consumed_halves.into() });
+        self.reply_with(conn, correlation, &Envelope { consumed, ..Envelope::EMPTY }, message);
     }
 
     /// Queues a throttling error. [`Pacing`] decides when it is sent.
     pub(in crate::shard) fn throttle(
         &mut self,
         caller: Caller,
-        reply: &ErrorReply<'_>,
+        error: (&ErrorReply<'_>, ErrorDetail<&str>),
         now: Nanos,
     ) {
         let Some(kept) = self.clients.kept_mut(caller.conn) else { return };
         if !std::mem::replace(&mut kept.is_paced, true) {
             self.pacing.hold(caller.conn, now);
         }
-        self.reply_later(caller.conn, |outbox| frame::append(outbox, caller.correlation, reply));
+        let encoding = self.encoding(caller.conn);
+        self.reply_later(caller.conn, |outbox| {
+            frame::append_error(outbox, encoding, caller.correlation, error)
+        });
     }
 
     /// Sends the throttling errors that are due. Returns when the next one is due.

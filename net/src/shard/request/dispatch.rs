@@ -2,7 +2,7 @@
 //! request's handler.
 //!
 //! ```text
-//!   frame ─► kind, version ─► rights ─► admit ─► overload ─► throttle ─► brake, fair queue ─► handler ─► Outcome
+//!   frame ─► envelope, kind ─► rights ─► admit ─► overload ─► throttle ─► brake, fair queue ─► handler ─► Outcome
 //! ```
 //!
 //! Responses on one connection can be sent in any order. Writes start in the order in which they
@@ -16,10 +16,10 @@ use forebay_core::message::{
     ArchivedBatchGetRequest, ArchivedChangeRequest, ArchivedDescribeNodeRequest, ArchivedEventual,
     ArchivedFeedRequest, ArchivedGetRequest, ArchivedGrantsRequest, ArchivedQueryRequest,
     ArchivedRestoreRequest, ArchivedRoutesRequest, ArchivedScanRequest, BatchGetRequest,
-    ChangeRequest, EVENTUAL_VERSION, ErrorCode, GetRequest, INDEX_UNITS_VERSION, Kind,
-    QueryRequest, ScanRequest, has_budget, layout_of, versions_of,
+    ChangeRequest, EVENTUAL_VERSION, Envelope, ErrorCode, GetRequest, Kind, QueryRequest,
+    ScanRequest, compat,
 };
-use forebay_core::retry::{LeaderTerm, STAMPED, Stamp};
+use forebay_core::retry::{LeaderTerm, Stamp};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Slices;
 use forebay_storage::tree::PageRef;
@@ -28,16 +28,15 @@ use rkyv::api::high::HighValidator;
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 
-use super::caller::{Mode, Trailer};
+use super::caller::Mode;
 use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
 use super::waiting::{Request, Wait};
 use crate::audit::Sender;
-use crate::frame::Frame;
+use crate::frame::{Arrival, Frame};
 use crate::machine::{ConnId, SendBuf};
 use crate::metrics::table_of;
 use crate::partition::{Blocked, Hold, Mark};
 use crate::refusal::Refusal;
-use crate::rights::{TAGGED, untag};
 use crate::shard::control::identity;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
@@ -49,7 +48,6 @@ use crate::shard::items::write::BatchProgress;
 use crate::shard::scheduler::Class;
 use crate::shard::scheduler::stalls::must_queue;
 use crate::shard::{Caller, Shard};
-use crate::shedding::{self, SHEDDABLE};
 
 /// The result of a handler: what the shard does next with the request.
 pub(in crate::shard) enum Outcome {
@@ -189,9 +187,12 @@ impl Shard {
             wanted = self.requests.connections.wants_requests(conn);
         }
         let mut handled = false;
-        let result = inbox.receive_while(bytes, wanted, |frame| {
+        let result = inbox.receive_arrivals(bytes, wanted, |arrival| {
             handled = true;
-            self.handle_frame(conn, frame, now);
+            match arrival.is_plain_request() {
+                true => self.handle_frame(conn, &arrival.frame, &Envelope::EMPTY, now),
+                false => self.open_frame(conn, arrival, now),
+            }
             self.requests.connections.wants_requests(conn)
         });
         let has_room = self.requests.connections.restore_inbox(conn, inbox, handled, now);
@@ -202,59 +203,74 @@ impl Shard {
         }
     }
 
-    /// Handles one complete frame.
-    pub(super) fn handle_frame(&mut self, conn: ConnId, mut frame: Frame<'_>, now: Nanos) {
-        self.requests.connections.asked(conn);
-        let mut tag = None;
-        if frame.message_version >= TAGGED
-            && let Some((payload, found)) = untag(frame.payload)
-        {
-            (frame.message_version, frame.payload) = (frame.message_version - TAGGED, payload);
-            tag = Some(found);
+    /// Handles a frame that may have an envelope.
+    #[inline(never)]
+    fn open_frame(&mut self, conn: ConnId, arrival: &Arrival<'_>, now: Nanos) {
+        if let Some((frame, envelope)) = &arrival.open() {
+            return self.handle_frame(conn, frame, envelope, now);
         }
-        let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
-        let stamped = self.take_stamp(conn, kind, &mut frame);
-        let (layout, reports_consumed) = layout_of(frame.message_version);
+        let caller = Caller {
+            conn,
+            correlation: arrival.frame.correlation,
+            arrived_at: now,
+            ..Caller::internal()
+        };
+        self.requests.connections.asked(conn);
+        self.requests.count_request(caller.kind);
+        self.requests.refuse(caller, &Refusal::malformed());
+    }
+
+    /// Handles one complete frame.
+    fn handle_frame(
+        &mut self,
+        conn: ConnId,
+        frame: &Frame<'_>,
+        envelope: &Envelope<'_>,
+        now: Nanos,
+    ) {
+        self.requests.connections.asked(conn);
+        let (kind, tag) =
+            (Kind::from_wire(frame.kind).filter(|kind| kind.is_request()), envelope.tag);
         let table = kind.map_or(0, |kind| table_of(kind, frame.message_version, frame.payload));
         let mut caller = Caller {
             conn,
             correlation: frame.correlation,
             kind: kind.unwrap_or(Kind::ErrorReply),
             table,
-            mode: if layout == EVENTUAL_VERSION { Mode::Eventual } else { stamped },
-            trailer: match reports_consumed {
-                true if frame.message_version == INDEX_UNITS_VERSION => Trailer::IndexUnits,
-                true => Trailer::Consumed,
-                false if has_budget(frame.message_version) => Trailer::BytesRead,
-                false => Trailer::None,
+            mode: match &envelope.stamp {
+                None if frame.message_version == EVENTUAL_VERSION => Mode::Eventual,
+                None => Mode::Plain,
+                Some(stamp) => {
+                    self.items.stamp = *stamp;
+                    if stamp.term == LeaderTerm::NONE { Mode::Lookup } else { Mode::Stamped }
+                }
             },
+            report: envelope.report,
+            budget: envelope.budget,
+            may_be_shed: envelope.is_sheddable && self.requests.connections.is_router(conn),
+            has_saved_stamp: false,
             consumed_halves: 0,
             arrived_at: now,
             waited: Default::default(),
         };
-        let is_greeting = guard::is_request(&frame);
-        // A router probes its path with many greetings, which are no clients' requests.
-        if is_greeting && self.requests.connections.is_router(conn) {
-            return self.requests.connections.identify(conn, &identity::reply(&self.groups));
+        if caller.kind == Kind::DescribeNode {
+            self.requests.connections.note_offer(conn, frame);
+            // Before admission, because a refusal would make the shard look like an older release's.
+            if guard::is_request(frame) {
+                return self.handshake(caller, frame);
+            }
         }
         self.requests.count_request(caller.kind);
         self.requests.connections.note_table(conn, table);
-        // Before admission, because a refusal would make the shard look like an older release's.
-        if is_greeting {
-            self.requests.connections.set_router(conn, shedding::is_greeting(&frame));
-            self.requests.connections.identify(conn, &identity::reply(&self.groups));
-            return self.requests.answered(caller);
-        }
         let Some(kind) = kind else {
             let words = format!("unknown request kind {}", frame.kind);
             return self.requests.refuse(caller, &Refusal::new(ErrorCode::UnknownKind, words));
         };
-        if !versions_of(kind).contains(&frame.message_version) {
-            let words = format!(
-                "{kind:?} version {} is not supported; this server supports {:?}",
-                frame.message_version,
-                versions_of(kind)
-            );
+        if !kind.has_layout(frame.message_version)
+            || !envelope.suits(kind)
+            || caller.is_stamped() && !self.requests.connections.is_node(conn)
+        {
+            let words = compat::unsupported(kind, frame.message_version, "server");
             // After `UnsupportedVersion`, a router repeats the request without its tag.
             let code = tag.map_or(ErrorCode::UnsupportedVersion, |_| ErrorCode::InvalidRequest);
             return self.requests.refuse(caller, &Refusal::new(code, words));
@@ -270,10 +286,7 @@ impl Shard {
         if caller.mode == Mode::Lookup {
             return self.run(caller, Payload::Arrived(frame.payload), None);
         }
-        if frame.correlation & SHEDDABLE != 0
-            && self.requests.connections.is_router(conn)
-            && Class::of(kind, frame.payload) == Class::Client
-        {
+        if caller.may_be_shed && Class::of(kind, frame.payload) == Class::Client {
             if !self.requests.overload.admit(table, now) {
                 return self.shed(caller, Payload::Arrived(frame.payload));
             }
@@ -316,20 +329,16 @@ impl Shard {
         }
     }
 
-    /// Reads the stamp of a router's write, and returns the request's mode. Any other frame keeps the stamp's bit in its
-    /// version, and is rejected for that.
-    #[inline]
-    fn take_stamp(&mut self, conn: ConnId, kind: Option<Kind>, frame: &mut Frame<'_>) -> Mode {
-        if frame.message_version & STAMPED != 0
-            && matches!(kind, Some(Kind::Put | Kind::Delete | Kind::Update))
-            && self.requests.connections.is_node(conn)
-            && let Some(stamp) = Stamp::from_payload(frame.payload)
-        {
-            frame.message_version -= STAMPED;
-            self.items.stamp = stamp;
-            return if stamp.term == LeaderTerm::NONE { Mode::Lookup } else { Mode::Stamped };
+    /// Responds to a connection's first frame.
+    fn handshake(&mut self, caller: Caller, frame: &Frame<'_>) {
+        let Shard { requests, groups, .. } = self;
+        requests.connections.identify(caller.conn, &identity::reply(groups));
+        // A router probes its path with further handshakes, which are no clients' requests.
+        if !requests.connections.is_router(caller.conn) {
+            requests.connections.set_router(caller.conn, guard::is_from_router(frame));
+            requests.count_request(caller.kind);
+            requests.answered(caller);
         }
-        Mode::Plain
     }
 
     /// The general path: throttles the request, queues it if its partition is braked or the shard is saturated, and otherwise
@@ -439,12 +448,13 @@ impl Shard {
         // A batch pays for each of its items when it validates that item.
         let is_batch = matches!(caller.kind, Kind::BatchWrite | Kind::Restore);
         self.items.begin_request(if is_batch { 0 } else { payload.len() }, progress.as_deref());
-        if caller.is_stamped() {
-            self.items.stamp = Stamp::from_payload(payload).expect("it was read on arrival");
+        if caller.has_saved_stamp {
+            self.items.stamp =
+                Stamp::from_bytes(payload.first_chunk().expect("`keep` has saved it"));
         }
         let progress = match progress {
-            None if caller.trailer == Trailer::BytesRead => {
-                Some(self.items.budgeted_page(payload)?)
+            None if let Some(budget) = caller.budget => {
+                Some(self.items.budgeted_page(budget, payload)?)
             }
             progress => progress,
         };

@@ -70,6 +70,7 @@ impl Requests {
         );
         self.leased.sort_unstable_by_key(|it| (it.conn.slot, it.conn.generation, it.correlation));
         for requests in self.leased.chunk_by(|a, b| a.conn == b.conn) {
+            let encoding = self.connections.encoding(requests[0].conn);
             self.connections.replace_unsent(requests[0].conn, |response, out| {
                 let found =
                     requests.binary_search_by_key(&response.correlation, |it| it.correlation);
@@ -78,7 +79,12 @@ impl Requests {
                 // Other requests may have had an effect in an earlier turn, or before their response was made.
                 match writes_one_item(kind) || !routing::Request::new(kind, true).writes {
                     true => frame::append(out, correlation, &redirect),
-                    false => frame::append(out, correlation, &unknown.reply()),
+                    false => frame::append_error(
+                        out,
+                        encoding,
+                        correlation,
+                        (&unknown.reply(), unknown.detail.borrowed()),
+                    ),
                 }
             });
         }

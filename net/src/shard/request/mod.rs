@@ -26,8 +26,9 @@ use std::sync::Arc;
 use forebay_client::availability::Outcome;
 use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest, TransactReply};
 use forebay_core::message::{
-    BatchWriteReply, ErrorCode, ErrorReply, Kind, NotLeaderReply, WriteReply,
+    BatchWriteReply, Envelope, ErrorCode, ErrorReply, Kind, NotLeaderReply, WriteReply,
 };
+use forebay_core::retry::Stamp;
 use forebay_core::time::Nanos;
 
 use crate::audit::{Record, Verdict};
@@ -132,10 +133,16 @@ impl Requests {
             );
             return self.connections.reply(caller.conn, caller.correlation, &reply);
         }
-        if refusal.cause.is_throttle() {
-            return self.connections.throttle(caller, &refusal.reply(), self.now);
+        let (reply, detail) = (refusal.reply(), refusal.detail.borrowed());
+        if detail.cause.is_throttle() {
+            return self.connections.throttle(caller, (&reply, detail), self.now);
         }
-        self.connections.reply(caller.conn, caller.correlation, &refusal.reply());
+        self.connections.reply_with(
+            caller.conn,
+            caller.correlation,
+            &Envelope::of_error(detail),
+            &reply,
+        );
     }
 
     /// Like [`Requests::send_refusal`], for a request that has had no effect. A transaction's vote gets a rejection,
@@ -148,8 +155,7 @@ impl Requests {
             return self.send_refusal(caller, &refusal);
         }
         self.count_failure(caller, &refusal);
-        let reply = TransactReply::Rejected(refusal.into());
-        self.connections.reply(caller.conn, caller.correlation, &reply);
+        self.reply_to_step(caller, &TransactReply::Rejected(refusal.into()), &Vec::new());
     }
 
     pub(super) fn refuse_stream(&mut self, conn: ConnId, error: FrameError) {
@@ -234,9 +240,13 @@ impl Requests {
         self.connections.closed(conn);
     }
 
-    pub(super) fn keep(&mut self, payload: Payload<'_>) -> SendBuf {
+    /// The payload's copy for a wait. A `stamp` precedes the archive, which is read from its end.
+    fn keep(&mut self, stamp: Option<Stamp>, payload: Payload<'_>) -> SendBuf {
         match payload {
-            Payload::Arrived(bytes) => self.waiting.copy(bytes),
+            Payload::Arrived(bytes) if let Some(stamp) = stamp => {
+                self.waiting.copy(&stamp.to_bytes(), bytes)
+            }
+            Payload::Arrived(bytes) => self.waiting.copy(&[], bytes),
             Payload::Copied(copy) => copy,
         }
     }

@@ -14,9 +14,10 @@
 
 use forebay_core::ids::{Slot, TableId};
 use forebay_core::message::{
-    AdminReply, BatchWriteReply, ErrorCause, ErrorCode, INDEX_UNITS_VERSION, Kind, WriteReply,
+    AdminReply, BatchWriteReply, Envelope, ErrorCause, ErrorCode, Kind, WriteReply,
 };
 use forebay_core::planted::{self, Bug};
+use forebay_core::retry::Stamp;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, LongReads};
 
@@ -91,7 +92,7 @@ impl Shard {
                     &overloaded("too many reads are waiting for the disk", 10),
                 );
             }
-            Err(refusal) if refusal.cause == ErrorCause::Conflict => {
+            Err(refusal) if refusal.detail.cause == ErrorCause::Conflict => {
                 if self.groups.now.since(caller.arrived_at) < LOCK_WAIT_NANOS {
                     return self.suspend(Wait::Locks, caller, payload, None);
                 }
@@ -107,14 +108,17 @@ impl Shard {
     pub(super) fn suspend(
         &mut self,
         mut wait: Wait,
-        caller: Caller,
+        mut caller: Caller,
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
         if wait == Wait::Space {
             wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
         }
-        let bytes = payload.len() + progress.as_deref().map_or(0, Progress::bytes);
+        let stamp = (caller.is_stamped() && !caller.has_saved_stamp).then_some(self.items.stamp);
+        let bytes = stamp.map_or(0, |_| Stamp::BYTES)
+            + payload.len()
+            + progress.as_deref().map_or(0, Progress::bytes);
         let waiting = &self.requests.waiting;
         if wait.is_client_stall()
             && progress.is_none()
@@ -147,7 +151,8 @@ impl Shard {
         if wait.is_client_stall() {
             self.begin_stall(caller);
         }
-        let then = Then::Run(self.requests.keep(payload), progress);
+        caller.has_saved_stamp = caller.is_stamped();
+        let then = Then::Run(self.requests.keep(stamp, payload), progress);
         self.wait(wait, Request { caller, then });
     }
 
@@ -202,12 +207,18 @@ impl Shard {
                 self.requests.connections.answer(caller, &WriteReply { attributes: Some(&bytes) });
             }
             Then::Indexed(reply) => {
-                let (message, trailer) = (WriteReply { attributes: reply.0.as_deref() }, &reply.1);
-                self.requests.connections.answer_with_trailer(
-                    caller,
+                let (attributes, json, units) = &*reply;
+                let envelope = Envelope {
+                    consumed: Some(*units),
+                    index_units: Some(json.as_bytes()),
+                    ..Envelope::EMPTY
+                };
+                let message = WriteReply { attributes: attributes.as_deref() };
+                self.requests.connections.reply_with(
+                    caller.conn,
+                    caller.correlation,
+                    &envelope,
                     &message,
-                    INDEX_UNITS_VERSION,
-                    trailer,
                 );
             }
             Then::Batch(outcomes, mut marks) => {

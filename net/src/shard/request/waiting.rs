@@ -18,6 +18,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use forebay_core::admission::Units;
 use forebay_core::ids::{IdMap, TableId};
 use forebay_core::message::StepIndexUnits;
 use forebay_core::message::transact::TransactReply;
@@ -124,7 +125,7 @@ pub(in crate::shard) enum Then {
     /// A write is acknowledged with these attributes.
     Attributes(Vec<u8>),
     /// A write is acknowledged with its attributes, if any, and the trailer with its indexes' units.
-    Indexed(Box<(Option<Vec<u8>>, Vec<u8>)>),
+    Indexed(Box<(Option<Vec<u8>>, String, Units)>),
     /// A batch gets these outcomes, once these marks are reached too.
     Batch(Vec<u16>, Vec<Mark>),
     /// A response that depends on entries in flight is sent.
@@ -507,15 +508,17 @@ impl Waiting {
     }
 
     /// Copies a payload so that it outlives its frame.
-    pub(in crate::shard) fn copy(&mut self, payload: &[u8]) -> SendBuf {
+    pub(in crate::shard) fn copy(&mut self, prefix: &[u8], payload: &[u8]) -> SendBuf {
+        let bytes = prefix.len() + payload.len();
         let mut copy = match self.pool.pop() {
-            Some(pooled) if payload.len() <= POOLED_BYTES_MAX => pooled,
+            Some(pooled) if bytes <= POOLED_BYTES_MAX => pooled,
             other => {
                 self.pool.extend(other);
-                let room = payload.len().next_power_of_two().clamp(256, POOLED_BYTES_MAX);
-                SendBuf::with_capacity(room.max(payload.len()))
+                let room = bytes.next_power_of_two().clamp(256, POOLED_BYTES_MAX);
+                SendBuf::with_capacity(room.max(bytes))
             }
         };
+        copy.extend_from_slice(prefix);
         copy.extend_from_slice(payload);
         copy
     }
@@ -542,7 +545,7 @@ mod tests {
 
     #[inline(always)]
     fn push(waiting: &mut Waiting, wait: Wait, correlation: u64) {
-        let then = Then::Run(waiting.copy(&[7; 100]), None);
+        let then = Then::Run(waiting.copy(&[], &[7; 100]), None);
         waiting.push(wait, Request { caller: Caller { correlation, ..Caller::internal() }, then });
     }
 

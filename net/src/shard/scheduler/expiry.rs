@@ -7,7 +7,6 @@ use crate::refusal::Refusal;
 use crate::shard::request::dispatch::{Payload, Progress};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Shard};
-use crate::shedding::SHEDDABLE;
 
 /// The queues are checked so many times in each target time.
 const CHECKS_PER_TARGET: u64 = 20;
@@ -74,10 +73,10 @@ impl Shard {
         let refusal = Refusal::shed();
         self.groups.context.metrics.writes_shed.add(1);
         let refusal = refusal.retry_after(self.requests.overload.target_nanos / 4);
-        match caller.correlation & SHEDDABLE {
+        match caller.may_be_shed {
             // A router holds a native client's write after this error, also a transaction's step.
-            0 => self.requests.send_refusal(caller, &refusal),
-            _ => self.requests.refuse_unstarted(caller, payload.bytes(), refusal),
+            false => self.requests.send_refusal(caller, &refusal),
+            true => self.requests.refuse_unstarted(caller, payload.bytes(), refusal),
         }
         self.requests.done_with(payload);
     }

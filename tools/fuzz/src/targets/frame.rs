@@ -1,6 +1,9 @@
 //! The cutting of a byte stream into frames. Input: how it arrives (1 byte), then the stream.
 
-use forebay_core::message::{DescribeNodeRequest, ErrorReply, GetReply};
+use forebay_core::message::{
+    DescribeNodeRequest, Encoding, Envelope, ErrorDetail, ErrorReply, GetReply, Kind, PageBudget,
+    Tag,
+};
 use forebay_net::frame::{self, FRAME_ALIGN, FrameError, HEADER_BYTES, Inbox, PROTOCOL_VERSION};
 use forebay_net::machine::SendBuf;
 use forebay_storage::sim_disk::SimRandom;
@@ -33,10 +36,14 @@ pub(super) fn seal(stream: &mut [u8]) {
     }
 }
 
-/// A frame's bytes, by the table in the format's docs.
-fn encode(frame: &frame::Frame<'_>) -> Vec<u8> {
+/// A frame's bytes, by the table in the format's docs. An envelope is taken from the `original`.
+fn encode(frame: &frame::Frame<'_>, original: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes.extend_from_slice(frame.payload);
+    if u32_at(original, 28) != 0 {
+        put(&mut bytes, 28, &original[28..HEADER_BYTES]);
+        bytes.extend_from_slice(&original[bytes.len()..frame.frame_bytes]);
+    }
     bytes.resize(bytes.len().next_multiple_of(FRAME_ALIGN), 0);
     let length = bytes.len() as u32;
     put(&mut bytes, 0, &length.to_le_bytes());
@@ -49,6 +56,20 @@ fn encode(frame: &frame::Frame<'_>) -> Vec<u8> {
     bytes
 }
 
+/// An envelope that opens, from either encoding, survives being passed on as fields.
+fn check_envelope(arrival: &frame::Arrival<'_>) {
+    let Some((frame, mut envelope)) = arrival.open() else { return };
+    // An empty name is no name.
+    envelope.error.iter_mut().for_each(|it| it.index = it.index.filter(|name| !name.is_empty()));
+    let mut values = SendBuf::new();
+    let fields = envelope.write(&mut values);
+    assert_eq!(Envelope::read(fields, &values), Some(envelope));
+    assert!(
+        frame.payload.as_ptr().addr().is_multiple_of(FRAME_ALIGN),
+        "archives are used in place"
+    );
+}
+
 fn check(stream: &[u8], cuts: u8) {
     let mut aligned = SendBuf::new();
     aligned.extend_from_slice(stream);
@@ -56,10 +77,12 @@ fn check(stream: &[u8], cuts: u8) {
     let mut whole = Vec::new();
     let mut rest = &aligned[..];
     let end: Result<usize, FrameError> = loop {
-        match frame::split(rest) {
-            Ok(Some(frame)) => {
+        match frame::split_arrival(rest) {
+            Ok(Some(arrival)) => {
+                let frame = arrival.frame;
+                check_envelope(&arrival);
                 let (bytes, after) = rest.split_at(frame.frame_bytes);
-                assert_eq!(encode(&frame), bytes, "a frame is its fields and nothing else");
+                assert_eq!(encode(&frame, bytes), bytes, "a frame is its fields and nothing else");
                 whole.push(bytes.to_vec());
                 rest = after;
             }
@@ -88,7 +111,7 @@ fn check(stream: &[u8], cuts: u8) {
         cut_end = inbox.receive(piece, |frame| {
             let address = frame.payload.as_ptr().addr();
             assert!(address.is_multiple_of(FRAME_ALIGN), "archives are used in place");
-            found.push(encode(&frame));
+            found.push(encode(&frame, &whole[found.len()]));
         });
     }
     assert_eq!(found, whole, "the same frames however they arrive");
@@ -104,6 +127,26 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let message = "no";
     let error = ErrorReply { code: 4, retry_after_micros: 5, message, item: None };
     frame::append(&mut stream, 7, &error);
+    let request = Envelope {
+        stamp: Some(Default::default()),
+        budget: Some(PageBudget::PROBE),
+        tag: Some(Tag("a b")),
+        ..Envelope::EMPTY
+    };
+    let detail = ErrorDetail { index: Some("i"), ..ErrorDetail::SHED };
+    let reply = Envelope {
+        consumed: Some(Default::default()),
+        index_units: Some(b"[]"),
+        ..Envelope::of_error(detail)
+    };
+    for encoding in [Encoding::Released, Encoding::Fields] {
+        for (kind, envelope) in [(Kind::Scan, &request), (Kind::WriteReply, &reply)] {
+            let header = frame::Header { kind: kind as u16, version: 1, correlation: 8 };
+            frame::append_payload(&mut stream, encoding, header, envelope, |out| {
+                out.extend_from_slice(b"archive")
+            });
+        }
+    }
     let cut = [&[3], &stream[..stream.len() - 9]].concat();
     vec![[&[0], &stream[..one]].concat(), [&[1], &stream[..]].concat(), cut]
 }

@@ -14,6 +14,7 @@ use forebay_core::ids::TableId;
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::liveness::Peer;
+use forebay_core::message::compat;
 use forebay_core::message::transact::{ArchivedTransactReply, ArchivedTransactRequest};
 use forebay_core::message::*;
 use forebay_core::routing::{PartitionRecord, RouteMap};
@@ -27,8 +28,6 @@ use super::{item, key};
 
 /// In an input's first byte: the message is wrapped in [`Eventual`] or [`Lagging`].
 const EVENTUAL: u8 = 0x80;
-/// The same: the answer says what was consumed.
-const CONSUMED: u8 = 0x40;
 
 /// The request or reply of a frame, wrapped or not; ends the function if its bytes are no such message.
 macro_rules! message {
@@ -50,16 +49,12 @@ macro_rules! message {
 /// items, and whatever an update or projection makes is a valid item.
 pub fn run(data: &[u8]) {
     let Some((place, payload)) = data.split_first() else { return };
-    let kind = Kind::ALL[usize::from(place & !EVENTUAL & !CONSUMED) % Kind::ALL.len()];
-    let wrapped = place & EVENTUAL != 0 && versions_of(kind).contains(&EVENTUAL_VERSION);
+    let kind = Kind::ALL[usize::from(place & !EVENTUAL) % Kind::ALL.len()];
+    let wrapped = place & EVENTUAL != 0;
     assert_eq!(Kind::from_wire(kind as u16), Some(kind));
     let layout = if wrapped { EVENTUAL_VERSION } else { version_of(kind) };
-    let asking = asking_version(kind, layout).filter(|_| place & CONSUMED != 0);
-    let version = asking.filter(|_| !kind.is_request()).unwrap_or(layout);
-    let Some((archive, consumed)) = split_consumed(version, payload) else { return };
-    assert_eq!(consumed.is_some(), version != layout);
     let mut aligned = SendBuf::new();
-    aligned.extend_from_slice(archive);
+    aligned.extend_from_slice(payload);
     let frame = Frame {
         kind: kind as u16,
         message_version: layout,
@@ -683,9 +678,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
             let frame = frame::split(bytes).ok().flatten().expect("a good frame");
             let place = Kind::ALL.iter().position(|kind| *kind as u16 == frame.kind);
             let place = place.expect("a known kind") as u8;
-            let (layout, consumed) = layout_of(frame.message_version);
+            let (layout, payload, _) =
+                compat::read(frame.kind, frame.message_version, 0, frame.payload)
+                    .expect("a good form");
             let wrapped = if layout == EVENTUAL_VERSION { EVENTUAL } else { 0 };
-            [&[place | wrapped | if consumed { CONSUMED } else { 0 }], frame.payload].concat()
+            [&[place | wrapped], payload].concat()
         })
         .collect()
 }

@@ -269,7 +269,8 @@ impl Operator {
             let shard = shards[self.host.random() as usize % shards.len()];
             let sent = self.host.exchange(shard, |out, number| frame::append(out, number, &scan));
             let received = timeout(&*self.host, PAUSE, sent).await.and_then(|it| it.ok());
-            let reply = received.map(|(kind, payload)| Reply::decode(shard, kind, &payload));
+            let reply = received
+                .map(|(kind, payload, cause)| Reply::decode(shard, (kind, &payload), cause));
             let Some(Ok(Reply::Page { bytes, resume, next_hash, .. })) = reply else {
                 self.host.sleep(PAUSE / 50).await;
                 continue;

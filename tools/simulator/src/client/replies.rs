@@ -7,8 +7,8 @@ use forebay_core::item::ItemRef;
 use forebay_core::message::{
     ArchivedAdminReply, ArchivedBatchGetReply, ArchivedBatchWriteReply, ArchivedErrorReply,
     ArchivedGetReply, ArchivedLagging, ArchivedNotLeaderReply, ArchivedPageReply,
-    ArchivedTableReply, ArchivedWriteReply, EVENTUAL_VERSION, ErrorCode, GetReply, HasCause, Kind,
-    Lag,
+    ArchivedTableReply, ArchivedWriteReply, EVENTUAL_VERSION, ErrorCause, ErrorCode, GetReply,
+    Kind, Lag,
 };
 use forebay_core::routing::{Event, Refusal};
 use forebay_core::table::{TableDescription, TableStatus};
@@ -37,7 +37,9 @@ impl Client {
         work: &mut Workload,
     ) {
         let mut inbox = std::mem::take(&mut self.links[node].inbox);
-        let result = inbox.receive(bytes, |frame| self.reply(node, frame, now, work));
+        let result = inbox.receive_opened(bytes, |frame, envelope| {
+            self.reply(node, (*frame, envelope.cause()), now, work)
+        });
         let link = &mut self.links[node];
         link.inbox = inbox;
         link.silent_since = (!link.asked.is_empty()).then_some(now);
@@ -46,7 +48,13 @@ impl Client {
         }
     }
 
-    fn reply(&mut self, node: usize, frame: Frame<'_>, now: u64, work: &mut Workload) {
+    fn reply(
+        &mut self,
+        node: usize,
+        (frame, cause): (Frame<'_>, ErrorCause),
+        now: u64,
+        work: &mut Workload,
+    ) {
         let link = &mut self.links[node];
         if link.wire().is_none() {
             return; // Given up while these bytes were looked at.
@@ -69,7 +77,7 @@ impl Client {
         let Some(kind) = Kind::from_wire(frame.kind) else {
             return work.broken(Err(format!("a reply of the unknown kind {}", frame.kind)));
         };
-        if let Err(error) = self.understand(node, kind, frame, asked, now, work) {
+        if let Err(error) = self.understand(node, kind, (frame, cause), asked, now, work) {
             work.broken(Err(error));
         }
     }
@@ -78,7 +86,7 @@ impl Client {
         &mut self,
         node: usize,
         kind: Kind,
-        frame: Frame<'_>,
+        (frame, cause): (Frame<'_>, ErrorCause),
         mut asked: Operation,
         now: u64,
         work: &mut Workload,
@@ -99,7 +107,7 @@ impl Client {
                     return Err(format!("a refusal without words: {code:?}"));
                 }
                 if let Request::Spend(_) = asked.request {
-                    work.spending.refused(error.cause());
+                    work.spending.refused(cause);
                 }
                 let refusal = refusal(code, error.retry_after_micros.to_native(), None);
                 self.refused(node, refusal, asked, now, work);

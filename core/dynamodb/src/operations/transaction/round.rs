@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::message::transact::{Step, TransactReply, TransactRequest};
-use forebay_core::message::{ErrorCode, HasCause, INDEX_UNITS_VERSION, IndexUnits};
+use forebay_core::message::{ErrorCode, HasCause, IndexUnits, Report};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Response;
 
@@ -37,7 +37,7 @@ impl Round {
             let evaluates = matches!(request.step, Step::Prepare(..) | Step::Decide(_));
             if evaluates && self.metered_tables.contains(&request.table) {
                 self.plain.insert(step, native.clone());
-                native.version = INDEX_UNITS_VERSION;
+                native.report = Report::Indexes;
             }
             native
         };
@@ -60,7 +60,7 @@ impl Round {
         if reply.error_code() != Some(ErrorCode::UnsupportedVersion) {
             self.plain.remove(&step);
         }
-        let units = IndexUnits::in_reply::<(u8, Vec<IndexUnits>)>(reply.version, &reply.payload);
+        let units = reply.index_units::<(u8, Vec<IndexUnits>)>();
         self.index_units.extend(units.unwrap_or_default());
         let ((table, slot), response) = (&mut self.steps[step], reply.read_step());
         if let Err(failure) | Ok(TransactReply::Rejected(failure)) = &response

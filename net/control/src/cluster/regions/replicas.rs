@@ -62,7 +62,7 @@ impl Creations {
         // However slow the clock here is, no write may be older than the other regions' floors.
         let revision = now_micros.max(settings.feature_state.revision);
         let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
-            NotStored::Invalid(format!(
+            NotStored::ReplicaGone(format!(
                 "{region} {LOST_TABLE} {}; remove the replica, and add it again",
                 source.name
             ))

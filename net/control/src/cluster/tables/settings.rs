@@ -24,6 +24,8 @@ pub enum NotStored {
     Conflict,
     /// For this reason, for people.
     Invalid(String),
+    /// Like `Invalid`, because this region has lost its replica of a global table.
+    ReplicaGone(String),
 }
 
 impl NotStored {

@@ -22,8 +22,8 @@ pub(super) mod worker;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-use forebay_core::message::Kind;
 use forebay_core::message::transact::Address;
+use forebay_core::message::{Kind, Report};
 use forebay_core::time::Nanos;
 use forebay_dynamodb::http::{self, Framing, Method, Request, Response, Stamp, cors_headers};
 use forebay_dynamodb::{
@@ -32,6 +32,7 @@ use forebay_dynamodb::{
 
 use super::Router;
 use super::drain::Drain;
+use super::forward::Reply;
 use super::requests::{Caller, Origin};
 use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
@@ -231,11 +232,15 @@ impl Http {
         self.completions.push_back((caller.conn, caller.correlation as usize, completion));
     }
 
-    pub(super) fn complete_with(&mut self, caller: &Caller, kind: u16, version: u16, bytes: &[u8]) {
+    pub(super) fn complete_with(&mut self, caller: &Caller, reply: &Reply<'_>) {
+        let Reply { kind, version, payload: bytes, envelope } = *reply;
         let mut payload = SendBuf::with_capacity(bytes.len());
         payload.extend_from_slice(bytes);
         self.update(caller.conn, |connection| connection.work_bytes += bytes.len());
-        self.complete(caller, Completion::Reply(NativeReply { kind, version, payload }));
+        self.complete(
+            caller,
+            Completion::Reply(NativeReply { kind, version, payload, envelope: envelope.into() }),
+        );
     }
 
     /// When there is work without an event. Deadlines need no timer: a router thread wakes every second.
@@ -460,18 +465,20 @@ impl Router {
             version: 1,
             table: 0,
             asked_at,
+            report: Report::Nothing,
+            budget: None,
             is_sheddable: false,
         }
     }
 
     fn send(&mut self, caller: Caller, request: &NativeRequest) {
-        let NativeRequest { kind, version, ref payload, invocation } = *request;
+        let NativeRequest { kind, version, ref payload, report, budget, invocation } = *request;
         self.http.turn_bytes += payload.len();
         self.context.metrics.asked(kind);
+        let caller = Caller { kind, version, report, budget, ..caller };
         // A failed probe fails no call, so it does not count against the table's availability.
-        let is_probe = super::lookahead::is_probe(kind, version, payload);
-        let table = if is_probe { 0 } else { table_of(kind, version, payload) };
-        let caller = Caller { kind, version, table, ..caller };
+        let table = if caller.is_probe() { 0 } else { table_of(kind, version, payload) };
+        let caller = Caller { table, ..caller };
         match self.http.stale_calls.contains(&caller.conn) {
             true => self.deliver_refusal(&caller, &super::identity::replaced()),
             false => self.submit_for_call(caller, payload, invocation),

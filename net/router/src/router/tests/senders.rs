@@ -1,13 +1,13 @@
 //! Which requests carry their client's identity.
 
-use forebay_core::message::compat::TABLES_LOADING;
+use forebay_core::message::compat::{STAMPED, TABLES_LOADING, TAGGED};
 use forebay_core::message::{AdminReply, ArchivedAdminRequest, GrantsRequest};
-use forebay_core::retry::{Absent, LeaderTerm, STAMPED, Stamp};
+use forebay_core::retry::{Absent, LeaderTerm, Stamp};
 
 use super::*;
 use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame;
-use crate::rights::{Limit, Policy, TAGGED, untag};
+use crate::rights::{Limit, Policy};
 use crate::router::refusal::Refusal;
 
 /// What the world's nodes know of identities.
@@ -75,7 +75,7 @@ impl Guard {
             return None;
         }
         if frame.message_version & STAMPED != 0
-            && Stamp::from_payload(frame.payload).unwrap().term == LeaderTerm::NONE
+            && Stamp::from_bytes(frame.payload.first_chunk().unwrap()).term == LeaderTerm::NONE
         {
             self.lookups.push(frame.payload.len());
             let (start, term) = (frame::begin(out), LeaderTerm { epoch: 1, ..LeaderTerm::NONE });
@@ -97,8 +97,9 @@ impl Guard {
             }
             _ => {
                 self.tagged.push(is_tagged);
-                let payload =
-                    if is_tagged { untag(frame.payload).unwrap().0 } else { frame.payload };
+                let length = frame.payload.last_chunk().filter(|_| is_tagged);
+                let tag_bytes = length.map_or(0, |it| 2 + usize::from(u16::from_le_bytes(*it)));
+                let payload = &frame.payload[..frame.payload.len() - tag_bytes];
                 return Some(Frame {
                     payload,
                     message_version: frame.message_version & !TAGGED,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use forebay_core::admission::Units;
 use forebay_core::message::{
-    ArchivedEventual, BUDGET_REPLY_VERSION, EVENTUAL_VERSION, ErrorCode, GetReply, GetRequest,
-    Kind, Lag, Lagging, PageReply, QueryRequest, ScanRequest, layout_of,
+    ArchivedEventual, EVENTUAL_VERSION, Encoding, Envelope, ErrorCode, GetReply, GetRequest, Kind,
+    Lag, Lagging, PageReply, QueryRequest, Report, ScanRequest, compat,
 };
 
 use super::http::post;
@@ -40,7 +40,8 @@ impl Replicas {
     /// Responds to a read with a limit, or to a Put for the deleted table. Returns false for any other request.
     pub(super) fn serve(&mut self, node: usize, frame: &Frame<'_>, out: &mut SendBuf) -> bool {
         let (kind, correlation) = (Kind::from_wire(frame.kind), frame.correlation);
-        let (layout, is_metered) = layout_of(frame.message_version);
+        let (layout, _, envelope) =
+            compat::read(frame.kind, frame.message_version, correlation, frame.payload).unwrap();
         if self.is_table_deleted && kind == Some(Kind::Put) {
             let has_table = self.stale.contains(&node);
             let code = if has_table { ErrorCode::NotLeader } else { ErrorCode::UnknownTable };
@@ -65,24 +66,20 @@ impl Replicas {
         match kind {
             _ if self.stale.contains(&node) => say(out, correlation, ErrorCode::TooStale),
             _ if self.is_table_deleted => say(out, correlation, ErrorCode::UnknownTable),
-            Some(Kind::Get) if is_metered => {
+            Some(Kind::Get) if envelope.report == Report::Table => {
                 frame::append_consumed(out, correlation, &absent, Units::ZERO)
             }
             Some(Kind::Get) => frame::append(out, correlation, &absent),
             _ => {
-                let start = frame::begin(out);
-                frame::archive(
-                    out,
-                    &PageReply {
-                        items: &[],
-                        count: 0,
-                        scanned_count: 0,
-                        resume: None,
-                        next_hash: None,
-                    },
-                );
-                out.extend_from_slice(&0_u64.to_le_bytes());
-                frame::seal(out, start, Kind::PageReply as u16, BUDGET_REPLY_VERSION, correlation);
+                let page = PageReply {
+                    items: &[],
+                    count: 0,
+                    scanned_count: 0,
+                    resume: None,
+                    next_hash: None,
+                };
+                let envelope = Envelope { bytes_read: Some(0), ..Envelope::EMPTY };
+                frame::append_with(out, Encoding::Released, correlation, &envelope, &page);
             }
         }
         true

@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 
-use forebay_core::admission::{OVERLOAD_THROTTLE, Units};
+use forebay_core::admission::Units;
 use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::{Item, ItemRef, Value, ValueRef};
@@ -21,7 +21,7 @@ use forebay_core::message::{
     ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest, BatchGetReply, BatchWriteReply,
     ErrorCode, ErrorReply, GetReply, IdentityReply, Kind, ListTablesReply, LookupReply, Message,
     NotLeaderReply, PutRequest, Question, ReturnValues, RouteAnswer, TableReply, WriteReply,
-    layout_of,
+    compat,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -111,6 +111,7 @@ pub(super) struct World {
     pub(super) is_system_down: bool,
     pub(super) overload: Option<Overload>,
     pub(super) replicas: super::staleness::Replicas,
+    pub(super) release: super::envelopes::Release,
     pub(super) guard: super::senders::Guard,
     /// The most requests that one turn has begun.
     pub(super) turn_requests_max: usize,
@@ -196,6 +197,7 @@ impl World {
             is_system_down: false,
             overload: None,
             replicas: Default::default(),
+            release: Default::default(),
             guard: Default::default(),
             turn_requests_max: 0,
             mute: HashSet::new(),
@@ -435,12 +437,12 @@ impl World {
     fn hear(&mut self, conn: ConnId, bytes: &[u8]) {
         let Some((end, inbox)) = self.conns.get_mut(&conn) else { return };
         let (end, mut inbox, mut out) = (*end, std::mem::take(inbox), SendBuf::new());
+
         let mut frames = Vec::new();
         inbox
-            .receive(bytes, |frame| {
-                let mut payload = SendBuf::new();
-                payload.extend_from_slice(frame.payload);
-                frames.push((frame.kind, frame.message_version, frame.correlation, payload));
+            .receive_arrivals(bytes, true, |arrival| {
+                frames.push(self.release.receive(arrival));
+                true
             })
             .expect("the router speaks the protocol");
         self.conns.get_mut(&conn).unwrap().1 = inbox;
@@ -576,9 +578,7 @@ impl World {
         let node = super::paths::description(at);
         let identity = self.strangers.get(&at).cloned().unwrap_or(Some(cluster(1)));
         match identity.map(Affiliation::Cluster) {
-            Some(affiliation) => {
-                frame::append(out, SIGN_OF_LIFE, &IdentityReply { node, affiliation })
-            }
+            Some(affiliation) => self.release.identify(out, &IdentityReply { node, affiliation }),
             None => frame::append(out, SIGN_OF_LIFE, &node),
         }
     }
@@ -593,12 +593,10 @@ impl World {
             _ if self.replicas.serve(node, frame, out) => {}
             Kind::Put
                 if self.overload.is_some_and(|it| {
-                    it == Overload::IsFull || correlation & crate::shedding::SHEDDABLE != 0
+                    it == Overload::IsFull || correlation & compat::SHEDDABLE != 0
                 }) =>
             {
-                let (code, message) = (ErrorCode::Overloaded as u16, OVERLOAD_THROTTLE);
-                let reply = ErrorReply { code, retry_after_micros: 1_000, message, item: None };
-                frame::append(out, correlation, &reply);
+                self.release.shed(out, correlation)
             }
             Kind::Put => {
                 let put = frame.message::<ArchivedPutRequest<'_>>().unwrap();
@@ -745,7 +743,7 @@ fn say_consumed<M>(out: &mut SendBuf, asked: &Frame<'_>, reply: &M, items: usize
 where
     M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
 {
-    match layout_of(asked.message_version).1 {
+    match matches!(asked.message_version, 3 | 4) {
         true => {
             let consumed = Units { halves: items as u64 };
             frame::append_consumed(out, asked.correlation, reply, consumed);

@@ -88,10 +88,8 @@ impl Links {
         let link = Rc::clone(self.open.borrow_mut().entry(shard).or_insert_with(new));
         let received =
             link.send(request.kind(), &|out, number| request.append_to(out, number)).await;
-        let result = received.map(|received| {
-            let (kind, payload) = received.parts();
-            Reply::decode(shard, kind, payload)
-        });
+        let result =
+            received.map(|received| Reply::decode(shard, received.parts(), received.cause()));
         // A link that is kept would reconnect for ever, with its first certificate.
         if matches!(result, Err(_) | Ok(Err(CallError { code: Some(ErrorCode::AccessDenied), .. })))
         {

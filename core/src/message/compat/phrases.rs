@@ -1,10 +1,9 @@
-//! Finds the cause of a peer's error. The released replies have no field for it, so a phrase in the message carries
-//! it. Released binaries match the same phrases, which therefore never change.
+//! Finds the cause of a released binary's error. Its replies have no field for the cause, so a phrase in the message
+//! carries it. Released binaries match the same phrases, which therefore never change.
 
-use super::transact::Failure;
-use super::{ArchivedErrorReply, ErrorCause, ErrorCode, HasCause};
-use crate::admission::{Cause, OVERLOAD_THROTTLE};
+use crate::admission::{Cause, OVERLOAD_THROTTLE, Operation};
 use crate::global::{LOST_TABLE, OTHER_TABLE};
+use crate::message::{ErrorCause, ErrorCode, ErrorDetail, ExceededLimit};
 use crate::transaction::{CONFLICT, HOME_IS_DRAINING};
 
 /// The message of [`ErrorCause::Undecodable`].
@@ -24,7 +23,7 @@ pub fn cause_of(code: u16, message: &str) -> ErrorCause {
         TABLES_LOADING => ErrorCause::TablesLoading,
         HOME_IS_DRAINING => ErrorCause::HomeDraining,
         UNDECODABLE => ErrorCause::Undecodable,
-        _ if throttle_name(message).is_some() => ErrorCause::Throttled,
+        _ if exceeded_limit(message).is_some() => ErrorCause::Throttled,
         _ if has(ErrorCode::InvalidRequest, "speaks TLS") => ErrorCause::TlsRequired,
         _ if has(ErrorCode::InvalidRequest, LOST_TABLE) => ErrorCause::ReplicaGone,
         _ if has(ErrorCode::TableExists, OTHER_TABLE) => ErrorCause::ReplicaGone,
@@ -33,32 +32,19 @@ pub fn cause_of(code: u16, message: &str) -> ErrorCause {
     }
 }
 
-impl HasCause for ArchivedErrorReply<'_> {
-    fn cause(&self) -> ErrorCause {
-        cause_of(self.code.to_native(), &self.message)
-    }
-}
-
-impl HasCause for Failure {
-    fn cause(&self) -> ErrorCause {
-        cause_of(self.code, &self.message)
-    }
-}
-
-/// DynamoDB's name for a throttle, with which its message starts.
+/// The cause of such an error, and what a throttle blames.
 #[must_use]
-pub fn throttle_name(message: &str) -> Option<&'static str> {
-    Cause::NAMES.as_flattened().iter().copied().find(|name| message.starts_with(name))
+pub fn detail_of(code: u16, message: &str) -> ErrorDetail<&str> {
+    let index = message.strip_prefix(INDEX_THROTTLE).and_then(|rest| rest.split(' ').next());
+    ErrorDetail { cause: cause_of(code, message), limit: exceeded_limit(message), index }
 }
 
-/// The global index that a throttle blames.
-#[must_use]
-pub fn lagging_index(message: &str) -> Option<&str> {
-    message.strip_prefix(INDEX_THROTTLE)?.split(' ').next()
-}
-
-/// Whether a throttle blames the maximum of an on-demand table.
-#[must_use]
-pub fn is_on_demand_max(message: &str) -> bool {
-    message.split(';').next().is_some_and(|limit| limit.ends_with(Cause::ON_DEMAND_MAX))
+/// A throttle's message starts with DynamoDB's name for the limit.
+fn exceeded_limit(message: &str) -> Option<ExceededLimit> {
+    let limits = [Cause::KeyRange, Cause::Provisioned]
+        .map(|scope| [Operation::Read, Operation::Write].map(|it| ExceededLimit::new(scope, it)));
+    let limit = limits.as_flattened().iter().find(|it| message.starts_with(it.name()))?;
+    let is_on_demand_max =
+        message.split(';').next().is_some_and(|it| it.ends_with(Cause::ON_DEMAND_MAX));
+    Some(ExceededLimit { is_on_demand_max, ..*limit })
 }

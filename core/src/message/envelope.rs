@@ -1,0 +1,321 @@
+//! [`Envelope`]: everything that travels beside a request or a reply.
+//!
+//! A frame's header has one bit for each field that is present. The fields' values follow the frame's payload, in the
+//! order of their bits and without padding. Integers are little-endian. A *string* is a `u32` length and so many bytes.
+//!
+//! | bit | bytes | field | in |
+//! |---|---|---|---|
+//! | 0 | 0 | `is_sheddable` | a request |
+//! | 1 | 0 | `report`: [`Report::Table`] | a request |
+//! | 2 | 0 | `report`: [`Report::Indexes`] | a request |
+//! | 3 | 0 | `takes_references` | a lookup |
+//! | 4 | 0 | `accepts_offer` | a node's description |
+//! | 5 | 48 | `stamp`: see [`Stamp`] | a request |
+//! | 6 | 5 | `budget`: see [`PageBudget`] | a request |
+//! | 7 | string | `tag`: see [`Tag`] | a request |
+//! | 8 | 8 | `consumed`, in half units | a reply |
+//! | 9 | 8 | `bytes_read` | a reply |
+//! | 10 | string | `index_units` | a reply |
+//! | 11 | 24 | `absent`: see [`Absent`] | a reply |
+//! | 12 | 2 + string | `error`: the [`ErrorCause`], the [`ExceededLimit`] or 0, and the index's name or nothing | a reply |
+//!
+//! **Adding a field.** Take the lowest unused bit. A reader ignores the bits that it does not know, and their values
+//! come after all that it knows. So a hint such as a deadline or a rate needs no new agreement. A field that the
+//! receiver must not ignore needs a cluster version.
+//!
+//! A peer whose [`Encoding`] is `Released` gets the same information in [older forms](super::compat).
+
+use rkyv::util::AlignedVec;
+
+use super::{ErrorCause, ErrorDetail, ExceededLimit, Kind, PageBudget};
+use crate::admission::Units;
+use crate::retry::{Absent, Stamp};
+
+const SHEDDABLE: u32 = 1 << 0;
+const REPORT_TABLE: u32 = 1 << 1;
+const REPORT_INDEXES: u32 = 1 << 2;
+const TAKES_REFERENCES: u32 = 1 << 3;
+const ACCEPTS_OFFER: u32 = 1 << 4;
+const STAMP: u32 = 1 << 5;
+const BUDGET: u32 = 1 << 6;
+const TAG: u32 = 1 << 7;
+const CONSUMED: u32 = 1 << 8;
+const BYTES_READ: u32 = 1 << 9;
+const INDEX_UNITS: u32 = 1 << 10;
+const ABSENT: u32 = 1 << 11;
+const ERROR: u32 = 1 << 12;
+
+const _: () = assert!(Stamp::BYTES == 48 && PageBudget::BYTES == 5 && Absent::BYTES == 24);
+
+/// How a sender writes envelopes on one connection. Receivers read both encodings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Encoding {
+    /// The [forms of the released binaries](super::compat). Every connection begins with them.
+    #[default]
+    Released,
+    /// The fields of this module, once the handshake has shown that the peer reads them.
+    Fields,
+}
+
+/// The consumed capacity that a request wants in its reply, like DynamoDB's ReturnConsumedCapacity. Errors report none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Report {
+    /// No capacity.
+    #[default]
+    Nothing,
+    /// The table's units.
+    Table,
+    /// The table's units, and a write's [`IndexUnits`](super::IndexUnits). A transaction's step reports only the latter.
+    Indexes,
+}
+
+/// The client on whose behalf a router sends a request: its identity, a space, and its address if that is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tag<'a>(pub &'a str);
+
+impl<'a> Tag<'a> {
+    /// The length limit of a DNS name.
+    const IDENTITY_BYTES_MAX: usize = 253;
+
+    /// Validates a tag from a peer.
+    pub(super) fn parse(bytes: &'a [u8]) -> Option<Tag<'a>> {
+        let text = str::from_utf8(bytes).ok()?;
+        (text.find(' ')? <= Tag::IDENTITY_BYTES_MAX).then_some(Tag(text))
+    }
+
+    /// The name of the client's certificate or access key.
+    #[must_use]
+    pub fn identity(self) -> &'a str {
+        self.0.split_once(' ').map_or(self.0, |(identity, _)| identity)
+    }
+
+    /// The client's address, or an empty string.
+    #[must_use]
+    pub fn source(self) -> &'a str {
+        self.0.split_once(' ').map_or("", |(_, source)| source)
+    }
+
+    /// The most bytes that the tag adds to a frame.
+    #[must_use]
+    pub fn encoded_bytes(self) -> usize {
+        size_of::<u32>() + self.0.len()
+    }
+}
+
+/// The fields that travel beside a request or a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Envelope<'a> {
+    /// A shard may refuse the request under overload. A router sets this for the DynamoDB API, whose SDKs retry a
+    /// throttle, except on a batch's first request, so that every batch makes progress.
+    pub is_sheddable: bool,
+    /// The consumed capacity that the reply must report.
+    pub report: Report,
+    /// The sender of a [`LookupRequest`](super::LookupRequest) resolves references between its results.
+    pub takes_references: bool,
+    /// The server has seen the client's offer of [`Encoding::Fields`].
+    pub accepts_offer: bool,
+    /// The id and the term of a router's Put, Delete or Update.
+    pub stamp: Option<Stamp>,
+    /// How much a Query or Scan may read. Its reply then has `bytes_read`, and never a lag.
+    pub budget: Option<PageBudget>,
+    /// The router's client, if the request is audited or the client may be restricted.
+    pub tag: Option<Tag<'a>>,
+    /// The capacity that the request has consumed of its table.
+    pub consumed: Option<Units>,
+    /// The item bytes that were read for a page with a budget.
+    pub bytes_read: Option<u64>,
+    /// The JSON of a write's [`IndexUnits`](super::IndexUnits) or of a step's [`StepIndexUnits`](super::StepIndexUnits),
+    /// unless no index has changed.
+    pub index_units: Option<&'a [u8]>,
+    /// The leader has not executed the stamped write. Such a reply has no payload.
+    pub absent: Option<Absent>,
+    /// The meaning of an [`ErrorReply`](super::ErrorReply), or of a transaction's rejected step.
+    pub error: Option<ErrorDetail<&'a str>>,
+}
+
+impl<'a> Envelope<'a> {
+    /// The envelope without fields. Its frame is the same in both encodings.
+    pub const EMPTY: Envelope<'a> = Envelope {
+        is_sheddable: false,
+        report: Report::Nothing,
+        takes_references: false,
+        accepts_offer: false,
+        stamp: None,
+        budget: None,
+        tag: None,
+        consumed: None,
+        bytes_read: None,
+        index_units: None,
+        absent: None,
+        error: None,
+    };
+
+    /// The envelope of an error.
+    #[must_use]
+    pub fn of_error(detail: ErrorDetail<&'a str>) -> Envelope<'a> {
+        Envelope { error: Some(detail), ..Envelope::EMPTY }
+    }
+
+    /// The cause of the reply's error; `Other` if the reply is no error.
+    #[must_use]
+    pub fn cause(&self) -> ErrorCause {
+        self.error.map_or(ErrorCause::Other, |it| it.cause)
+    }
+
+    /// Whether a request of this kind may have these fields.
+    #[inline]
+    #[must_use]
+    pub fn suits(&self, kind: Kind) -> bool {
+        let writes_item = matches!(kind, Kind::Put | Kind::Delete | Kind::Update);
+        let can_report = match self.report {
+            Report::Nothing => true,
+            Report::Table => kind.reports_consumed() && self.budget.is_none(),
+            Report::Indexes => writes_item || kind == Kind::Transact,
+        };
+        can_report
+            && (self.stamp.is_none() || writes_item)
+            && (self.budget.is_none() || matches!(kind, Kind::Query | Kind::Scan))
+    }
+
+    /// Appends the fields' values, and returns their bits.
+    #[inline]
+    pub fn write(&self, out: &mut AlignedVec) -> u32 {
+        let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
+        let mut fields = flag(self.is_sheddable, SHEDDABLE)
+            | flag(self.report == Report::Table, REPORT_TABLE)
+            | flag(self.report == Report::Indexes, REPORT_INDEXES)
+            | flag(self.takes_references, TAKES_REFERENCES)
+            | flag(self.accepts_offer, ACCEPTS_OFFER);
+        if let Some(stamp) = self.stamp {
+            fields |= STAMP;
+            out.extend_from_slice(&stamp.to_bytes());
+        }
+        if let Some(budget) = self.budget {
+            fields |= BUDGET;
+            out.extend_from_slice(&budget.to_bytes());
+        }
+        if let Some(Tag(text)) = self.tag {
+            fields |= TAG;
+            write_string(out, text.as_bytes());
+        }
+        if let Some(units) = self.consumed {
+            fields |= CONSUMED;
+            out.extend_from_slice(&units.halves.to_le_bytes());
+        }
+        if let Some(bytes) = self.bytes_read {
+            fields |= BYTES_READ;
+            out.extend_from_slice(&bytes.to_le_bytes());
+        }
+        if let Some(json) = self.index_units {
+            fields |= INDEX_UNITS;
+            write_string(out, json);
+        }
+        if let Some(absent) = self.absent {
+            fields |= ABSENT;
+            out.extend_from_slice(&absent.to_bytes());
+        }
+        if let Some(ErrorDetail { cause, limit, index }) = self.error {
+            fields |= ERROR;
+            out.extend_from_slice(&[cause as u8, limit.map_or(0, ExceededLimit::to_wire)]);
+            write_string(out, index.unwrap_or_default().as_bytes());
+        }
+        fields
+    }
+
+    /// Decodes the fields with these bits from `values`. None if a value is missing or invalid.
+    #[inline]
+    #[must_use]
+    pub fn read(fields: u32, mut values: &'a [u8]) -> Option<Envelope<'a>> {
+        let (has, rest) = (|bit: u32| fields & bit != 0, &mut values);
+        let mut envelope = Envelope {
+            is_sheddable: has(SHEDDABLE),
+            report: match (has(REPORT_TABLE), has(REPORT_INDEXES)) {
+                (_, true) => Report::Indexes,
+                (true, false) => Report::Table,
+                (false, false) => Report::Nothing,
+            },
+            takes_references: has(TAKES_REFERENCES),
+            accepts_offer: has(ACCEPTS_OFFER),
+            ..Envelope::EMPTY
+        };
+        if has(STAMP) {
+            envelope.stamp = Some(Stamp::from_bytes(take(rest)?));
+        }
+        // Most requests end here.
+        if fields < BUDGET {
+            return Some(envelope);
+        }
+        if has(BUDGET) {
+            envelope.budget = Some(PageBudget::from_bytes(*take(rest)?)?);
+        }
+        if has(TAG) {
+            envelope.tag = Some(Tag::parse(take_string(rest)?)?);
+        }
+        if has(CONSUMED) {
+            envelope.consumed = Some(Units { halves: u64::from_le_bytes(*take(rest)?) });
+        }
+        if has(BYTES_READ) {
+            envelope.bytes_read = Some(u64::from_le_bytes(*take(rest)?));
+        }
+        if has(INDEX_UNITS) {
+            envelope.index_units = Some(take_string(rest)?);
+        }
+        if has(ABSENT) {
+            envelope.absent = Some(Absent::from_bytes(take(rest)?));
+        }
+        if has(ERROR) {
+            let [cause, limit] = *take(rest)?;
+            let index = str::from_utf8(take_string(rest)?).ok()?;
+            envelope.error = Some(ErrorDetail {
+                cause: ErrorCause::from_wire(cause),
+                limit: ExceededLimit::from_wire(limit),
+                index: Some(index).filter(|it| !it.is_empty()),
+            });
+        }
+        Some(envelope)
+    }
+}
+
+fn write_string(out: &mut AlignedVec, bytes: &[u8]) {
+    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+#[inline]
+fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Option<&'a [u8; N]> {
+    let (taken, after) = rest.split_first_chunk()?;
+    *rest = after;
+    Some(taken)
+}
+
+fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = u32::from_le_bytes(*take(rest)?);
+    rest.split_off(..length as usize)
+}
+
+/// A copy of an [`Envelope`] that outlives its frame. It allocates only if a field has a value.
+#[derive(Clone, Debug, Default)]
+pub struct OwnedEnvelope {
+    fields: u32,
+    values: AlignedVec,
+}
+
+impl OwnedEnvelope {
+    /// The envelope.
+    #[inline]
+    #[must_use]
+    pub fn get(&self) -> Envelope<'_> {
+        Envelope::read(self.fields, &self.values).expect("`From` has encoded a valid envelope")
+    }
+}
+
+impl From<&Envelope<'_>> for OwnedEnvelope {
+    #[inline]
+    fn from(envelope: &Envelope<'_>) -> OwnedEnvelope {
+        let mut values = AlignedVec::new();
+        OwnedEnvelope { fields: envelope.write(&mut values), values }
+    }
+}
+
+#[cfg(test)]
+mod tests;

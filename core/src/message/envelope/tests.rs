@@ -1,0 +1,239 @@
+//! Tests both encodings of an envelope against their golden bytes.
+
+use rkyv::rancor::Failure;
+
+use super::*;
+use crate::admission::{Cause, OVERLOAD_THROTTLE, Operation};
+use crate::ids::Ballot;
+use crate::message::transact::{self, TransactReply};
+use crate::message::{ErrorCode, ErrorReply, PageContent, compat};
+use crate::retry::{LeaderTerm, WriteAttempt};
+
+const EMPTY: Envelope<'static> = Envelope::EMPTY;
+const TERM: LeaderTerm = LeaderTerm { epoch: 4, ballot: Ballot(5) };
+const THE_STAMP: Stamp = Stamp { attempt: WriteAttempt { id: 1, nonce: 2, number: 3 }, term: TERM };
+const THE_ABSENT: Absent = Absent { term: TERM, complete_nanos: 6 };
+const THE_BUDGET: PageBudget = PageBudget { item_bytes_max: 0x0102, content: PageContent::Count };
+const THROTTLE: ErrorDetail<&str> = ErrorDetail {
+    cause: ErrorCause::Throttled,
+    limit: Some(ExceededLimit::new(Cause::Provisioned, Operation::Write)),
+    index: Some("i"),
+};
+const FULL: Envelope<'static> = Envelope {
+    is_sheddable: true,
+    report: Report::Table,
+    takes_references: true,
+    accepts_offer: true,
+    stamp: Some(THE_STAMP),
+    budget: Some(THE_BUDGET),
+    tag: Some(Tag("a b")),
+    consumed: Some(Units { halves: 7 }),
+    bytes_read: Some(8),
+    index_units: Some(b"[]"),
+    absent: Some(THE_ABSENT),
+    error: Some(THROTTLE),
+};
+
+fn encoded(envelope: &Envelope<'_>) -> (u32, Vec<u8>) {
+    let mut values = AlignedVec::new();
+    (envelope.write(&mut values), values.to_vec())
+}
+
+#[test]
+fn every_field_has_its_golden_bytes() {
+    let golden = [
+        &THE_STAMP.to_bytes()[..],
+        &[2, 1, 0, 0, 1],
+        b"\x03\0\0\0a b",
+        &[7, 0, 0, 0, 0, 0, 0, 0],
+        &[8, 0, 0, 0, 0, 0, 0, 0],
+        b"\x02\0\0\0[]",
+        &THE_ABSENT.to_bytes(),
+        b"\x02\x07\x01\0\0\0i",
+    ]
+    .concat();
+    assert_eq!(encoded(&FULL), (0x1ffb, golden.clone()));
+    assert_eq!(Envelope::read(0x1ffb, &golden), Some(FULL));
+    assert_eq!(OwnedEnvelope::from(&FULL).get(), FULL);
+    assert_eq!(encoded(&Envelope { report: Report::Indexes, ..EMPTY }), (4, Vec::new()));
+    assert_eq!(encoded(&EMPTY), (0, Vec::new()));
+    assert!((0..golden.len()).all(|end| Envelope::read(0x1ffb, &golden[..end]).is_none()));
+}
+
+#[test]
+fn every_subset_of_the_fields_has_its_own_bits() {
+    let pairs: [(u32, fn(&mut Envelope<'static>)); 12] = [
+        (0, |it| it.is_sheddable = true),
+        (1, |it| it.report = FULL.report),
+        (3, |it| it.takes_references = true),
+        (4, |it| it.accepts_offer = true),
+        (5, |it| it.stamp = FULL.stamp),
+        (6, |it| it.budget = FULL.budget),
+        (7, |it| it.tag = FULL.tag),
+        (8, |it| it.consumed = FULL.consumed),
+        (9, |it| it.bytes_read = FULL.bytes_read),
+        (10, |it| it.index_units = FULL.index_units),
+        (11, |it| it.absent = FULL.absent),
+        (12, |it| it.error = FULL.error),
+    ];
+    for bits in (0..1 << 13).filter(|bits| bits & 4 == 0) {
+        let mut envelope = EMPTY;
+        pairs
+            .iter()
+            .filter(|(bit, _)| bits & 1 << bit != 0)
+            .for_each(|(_, set)| set(&mut envelope));
+        let (fields, values) = encoded(&envelope);
+        assert_eq!((fields, Envelope::read(fields, &values)), (bits, Some(envelope)));
+    }
+}
+
+#[test]
+fn fields_and_causes_of_a_later_release_are_skipped() {
+    let (fields, values) = encoded(&FULL);
+    let values = [&values[..], b"a deadline and a rate"].concat();
+    assert_eq!(Envelope::read(fields | 1 << 13 | 1 << 31, &values), Some(FULL));
+    assert_eq!(Envelope::read(1 << 13, b"a deadline"), Some(EMPTY));
+    assert_eq!(Envelope::read(ERROR, &[200, 0, 0, 0, 0, 0]).unwrap().cause(), ErrorCause::Other);
+}
+
+#[test]
+fn causes_and_limits_keep_their_numbers() {
+    let names = Vec::from_iter((0..15).map(|it| format!("{:?}", ErrorCause::from_wire(it))));
+    let golden = "Other Conflict Throttled Shed TablesLoading HomeDraining Undecodable TlsRequired ReplicaGone \
+                  OperandType EmptyKey NotHere Leaderless Stalled Unresolved";
+    assert_eq!(names.join(" "), golden);
+    assert!((0..15).all(|number| ErrorCause::from_wire(number) as u8 == number));
+    assert!((1..16).step_by(2).all(|it| ExceededLimit::from_wire(it).unwrap().to_wire() == it));
+}
+
+#[test]
+fn invalid_values_are_rejected() {
+    assert_eq!(Envelope::read(BUDGET, &[0, 0, 0, 0, 5]), None);
+    assert_eq!(Envelope::read(BUDGET, &[0, 0, 0, 5, 0]), None);
+    for tag in ["no-space", &format!("{} ", "x".repeat(254))] {
+        let (fields, values) = encoded(&Envelope { tag: Some(Tag(tag)), ..EMPTY });
+        assert_eq!(Envelope::read(fields, &values), None);
+    }
+    let padded_with_ones = [&[2, 1, 0, 0, 1][..], &[1; 11]].concat();
+    assert_eq!(compat::read(Kind::Scan as u16, 5, 0, &padded_with_ones), None);
+    assert_eq!(compat::read(Kind::GetReply as u16, 3, 0, &[0; 7]), None);
+    assert_eq!(compat::read(Kind::WriteReply as u16, 7, 0, &[0xff; 12]), None);
+    assert_eq!(compat::read(Kind::Put as u16, 5, 0, b"ar"), Some((5, &b"ar"[..], EMPTY)));
+}
+
+#[test]
+fn a_field_suits_only_the_kinds_that_have_a_released_form_for_it() {
+    use Kind::*;
+    let kinds = |envelope: Envelope<'_>| {
+        Vec::from_iter(Kind::ALL.into_iter().filter(|it| envelope.suits(*it)))
+    };
+    assert_eq!(kinds(Envelope { stamp: FULL.stamp, ..EMPTY }), [Put, Delete, Update]);
+    assert_eq!(kinds(Envelope { budget: FULL.budget, ..EMPTY }), [Query, Scan]);
+    assert_eq!(
+        kinds(Envelope { report: Report::Indexes, ..EMPTY }),
+        [Put, Delete, Update, Transact]
+    );
+    let metered = Envelope { report: Report::Table, ..EMPTY };
+    assert_eq!(kinds(metered), [Put, Get, Delete, Update, Query, Scan, BatchGet, BatchWrite]);
+    assert_eq!(kinds(Envelope { budget: FULL.budget, ..metered }), []);
+}
+
+/// Released binaries send and expect these bytes, so they never change. `ar` stands for the archive.
+#[test]
+fn every_released_form_has_its_golden_bytes() {
+    let check = |kind: Kind, layout, envelope: Envelope<'_>, golden: (u16, u64, &[&[u8]])| {
+        let (golden_version, marks, payload) = (golden.0, golden.1, golden.2.concat());
+        let message = if envelope.absent.is_some() { &b""[..] } else { b"ar" };
+        let mut out = AlignedVec::new();
+        let version =
+            compat::write(&mut out, layout, &envelope, |out| out.extend_from_slice(message));
+        assert_eq!(
+            (version, compat::marks_of(&envelope), &out[..]),
+            (golden_version, marks, &payload[..])
+        );
+        assert_eq!(
+            compat::read(kind as u16, version, marks, &payload),
+            Some((layout, message, envelope))
+        );
+    };
+    let (stamp, seven) = (&THE_STAMP.to_bytes()[..], &[7, 0, 0, 0, 0, 0, 0, 0][..]);
+    let budget = &[2, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0][..];
+    for layout in [1, 2] {
+        check(Kind::Get, layout, EMPTY, (layout, 0, &[b"ar"]));
+        check(
+            Kind::Get,
+            layout,
+            Envelope { report: Report::Table, ..EMPTY },
+            (layout + 2, 0, &[b"ar"]),
+        );
+        check(
+            Kind::Scan,
+            layout,
+            Envelope { budget: FULL.budget, ..EMPTY },
+            (layout + 4, 0, &[budget, b"ar"]),
+        );
+        let metered = Envelope { consumed: FULL.consumed, ..EMPTY };
+        check(Kind::GetReply, layout, metered, (layout + 2, 0, &[b"ar", seven]));
+    }
+    let write = Envelope {
+        is_sheddable: true,
+        report: Report::Indexes,
+        stamp: FULL.stamp,
+        tag: FULL.tag,
+        ..EMPTY
+    };
+    check(Kind::Put, 1, write, (0xc007, 1 << 31, &[stamp, b"ar", b"a b\x03\0"]));
+    check(Kind::Lookup, 1, Envelope { takes_references: true, ..EMPTY }, (1, 1 << 62, &[b"ar"]));
+    check(Kind::PageReply, 1, Envelope { bytes_read: Some(7), ..EMPTY }, (5, 0, &[b"ar", seven]));
+    let indexed = Envelope { consumed: FULL.consumed, index_units: FULL.index_units, ..EMPTY };
+    check(Kind::WriteReply, 1, indexed, (7, 0, &[b"ar", b"[]\x02\0\0\0", seven]));
+    check(
+        Kind::WriteReply,
+        1,
+        Envelope { absent: FULL.absent, ..EMPTY },
+        (0x4000, 0, &[&THE_ABSENT.to_bytes()]),
+    );
+}
+
+#[test]
+fn a_released_error_or_rejection_has_its_cause_in_a_phrase() {
+    let on_demand = ExceededLimit {
+        is_on_demand_max: true,
+        ..ExceededLimit::new(Cause::Provisioned, Operation::Read)
+    };
+    for (message, detail) in [
+        (OVERLOAD_THROTTLE, ErrorDetail::SHED),
+        ("TableWriteProvisionedThroughputExceeded: the global index i lags", THROTTLE),
+        (
+            "TableReadProvisionedThroughputExceeded: 5 by its on-demand maximum; retry",
+            ErrorDetail::throttled(on_demand),
+        ),
+        ("too many writes in flight", ErrorDetail::default()),
+    ] {
+        let error = ErrorReply {
+            code: ErrorCode::Overloaded as u16,
+            retry_after_micros: 0,
+            message,
+            item: None,
+        };
+        let rejection =
+            TransactReply::Rejected(transact::Failure::new(ErrorCode::Overloaded, message));
+        for (kind, payload) in [
+            (Kind::ErrorReply, rkyv::to_bytes::<Failure>(&error).unwrap()),
+            (Kind::TransactReply, rkyv::to_bytes::<Failure>(&rejection).unwrap()),
+        ] {
+            assert_eq!(
+                compat::read(kind as u16, 1, 0, &payload).unwrap().2.error,
+                Some(detail),
+                "{message}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_failures_detail_is_no_part_of_its_archive() {
+    let failure = transact::Failure::new(ErrorCode::Overloaded, "words").because(ErrorCause::Shed);
+    let golden = b"\x32\0\0\0words\xff\xff\xff\0\0\0\0\0\0\0\0\0\0\0\0";
+    assert_eq!(rkyv::to_bytes::<Failure>(&failure).unwrap()[..], golden[..]);
+}
