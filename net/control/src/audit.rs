@@ -12,12 +12,12 @@ pub use crate::machine::{ANONYMOUS, Sender};
 const OMITTED: &str = "omitted";
 /// The longest text in a record. A table's name fits.
 const TEXT_BYTES_MAX: usize = 512;
-/// Different denials and failures that wait in one queue.
+/// The most distinct denials and failures in one queue.
 pub(crate) const REFUSALS_MAX: usize = 16;
-/// The same for changes.
+/// The most distinct changes in one queue.
 const CHANGES_MAX: usize = 128;
 
-/// There are two logs, so that denials cannot displace changes.
+/// One of the two audit logs. They are separate so that denials cannot displace changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Log {
@@ -28,10 +28,10 @@ pub enum Log {
 }
 
 impl Log {
-    /// Both.
+    /// Both logs.
     pub const ALL: [Log; 2] = [Log::Changes, Log::Refusals];
 
-    /// Its name in keys and paths.
+    /// The log's name in keys and paths.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -57,28 +57,29 @@ pub enum Verdict {
 /// One event. The system group and the archive store this JSON, from cluster version 13 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Its position in its log, from 1, without gaps.
+    /// The record's position in its log. Positions start at 1, and have no gaps.
     pub sequence: u64,
-    /// By the clock of the server that handled the request.
+    /// The time of the request, by the clock of the server that handled it.
     pub unix_millis: u64,
-    /// Who sent the request.
+    /// The sender of the request.
     #[serde(flatten)]
     pub sender: Sender,
-    /// Such as `DeleteTable`.
+    /// The operation's name, such as `DeleteTable`.
     pub action: String,
     /// The table's name, or empty.
     pub table: String,
     /// Other names and settings; never an item, an item's key or a secret.
     pub detail: String,
-    /// What became of it.
+    /// Whether the request was accepted, was denied or has failed.
     pub outcome: Verdict,
-    /// Why it was denied, or has failed.
+    /// Why the request was denied, or has failed.
     pub reason: String,
-    /// The number of requests that it stands for.
+    /// The number of requests that the record stands for.
     pub count: u64,
 }
 
-/// Requests choose some of the text, and operators read it in terminals.
+/// Truncates text and replaces its control characters. Requests choose some of the text, and operators read it in
+/// terminals.
 fn bounded(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].replace(char::is_control, "?")
 }
@@ -101,7 +102,7 @@ impl Record {
         Record { action, table, detail, count: 1, ..Record::default() }
     }
 
-    /// The same record, of a request that was not carried out.
+    /// Marks the record as that of a denied or failed request.
     pub fn refused(self, outcome: Verdict, reason: &str) -> Record {
         Record { outcome, reason: bounded(reason), ..self }
     }
@@ -114,7 +115,7 @@ impl Record {
         }
     }
 
-    /// The log that it belongs in.
+    /// The log that the record belongs in.
     #[must_use]
     pub fn log(&self) -> Log {
         if self.outcome == Verdict::Accepted { Log::Changes } else { Log::Refusals }
@@ -129,7 +130,7 @@ impl Record {
     }
 }
 
-/// Records of one log. Repetitions, and records beyond the limit, are only counted.
+/// The unsent records of one log. Repetitions, and records beyond the limit, are only counted.
 #[derive(Debug, Default)]
 pub struct Queue(Vec<Record>);
 
@@ -159,18 +160,18 @@ impl Queue {
     }
 }
 
-/// A command about the audit log. None changes or removes a record.
+/// A command about the audit log. No command changes or removes a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuditCommand {
     /// Reads a page, oldest first; the last page is empty. Only for the shard that leads the system group.
     Read {
-        /// Which log.
+        /// The log to read.
         log: Log,
         /// The sequence number after which the page starts.
         after: u64,
     },
-    /// A router's denials. Only for a node's certificate.
+    /// Reports a router's denials. Requires a node's certificate.
     Report(Vec<Record>),
 }
 

@@ -1,18 +1,18 @@
-//! Remembers the order in which things last changed, so that a reader's cost follows the changes, not the things.
+//! Orders keys by their last change, so that a reader's cost depends on the number of changes, not of keys.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use forebay_core::message::JournalCursor;
 
-/// Removals that are remembered at least. When they are forgotten, all readers start again.
+/// The minimum number of removals that are remembered. When removals are forgotten, all readers start over.
 const REMOVED_MIN: usize = 16_384;
 
 /// A set whose entries are ordered by their last change.
 #[derive(Debug)]
 pub struct ChangeOrder<K> {
     head: JournalCursor,
-    /// The number of each key's last change, and whether that removed it.
+    /// The sequence number of each key's last change, and whether that change removed the key.
     numbers: BTreeMap<K, (u64, bool)>,
     order: BTreeMap<u64, K>,
     removed: usize,
@@ -25,17 +25,18 @@ impl<K: Copy + Ord> Default for ChangeOrder<K> {
 }
 
 impl<K: Copy + Ord> ChangeOrder<K> {
+    /// An empty set. The seed identifies this journal, so that it recognises the cursors of other journals.
     pub fn new(random_seed: u64) -> ChangeOrder<K> {
         let head = JournalCursor { journal: random_seed | 1, after: 0 };
         ChangeOrder { head, numbers: BTreeMap::new(), order: BTreeMap::new(), removed: 0 }
     }
 
-    /// The key is new, or has changed.
+    /// Records that the key is new, or has changed.
     pub fn note(&mut self, key: K) {
         self.append(key, false);
     }
 
-    /// The key is gone, which is its last change.
+    /// Records that the key was removed. Readers see the removal as the key's last change.
     pub fn remove(&mut self, key: K) {
         self.append(key, true);
         if self.removed > REMOVED_MIN.max(self.numbers.len() / 2) {

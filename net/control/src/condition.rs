@@ -1,4 +1,5 @@
-//! The verdicts on shards and replicas, and their words for operators. A node's replication decides them.
+//! The health conditions of shards and replicas, and their descriptions for operators. A node's replication code
+//! determines them.
 
 use forebay_core::message::peer::DiskFault;
 
@@ -13,16 +14,16 @@ pub enum Stall {
     Unexplained,
 }
 
-/// The verdict on a shard, from the best to the worst.
+/// A shard's health, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// It follows its leaders.
+    /// The shard keeps up with its leaders.
     Current,
-    /// It follows them far more slowly than the other shards.
+    /// The shard follows its leaders far more slowly than the other shards.
     Slow,
-    /// It runs, but does not follow them.
+    /// The shard runs, but does not follow its leaders.
     Stalled(Stall),
-    /// It does not respond.
+    /// The shard does not respond.
     Unreachable,
 }
 
@@ -60,31 +61,31 @@ forebay_core::listed_enum! {
     /// What is wrong with a member.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Cause {
-        /// Its heartbeats fail in at least one direction.
+        /// The member's heartbeats fail in at least one direction.
         Away,
-        /// Its log takes nothing.
+        /// The member's WAL accepts no writes.
         Stuck,
-        /// Its log is far slower than the others.
+        /// The member's WAL is far slower than the others.
         Slow,
-        /// What it needs has left the logs: it gets a copy of the state.
+        /// The entries that the member needs were trimmed, so it receives a snapshot.
         Copying,
-        /// It has much to catch up with.
+        /// The member is far behind, and is catching up.
         Behind,
         /// The group has too few members.
         Few,
-        /// Its shard responds, but does not have it.
+        /// The member's shard responds, but does not have the member.
         Missing,
-        /// Its disk has no space for the entries.
+        /// The member's disk has no space for the entries.
         FullDisk,
-        /// Its disk does not complete an operation.
+        /// The member's disk does not complete an operation.
         HungDisk,
-        /// Its link loses large packets.
+        /// The link to the member loses large packets.
         LargePackets,
     }
 }
 
 impl Cause {
-    /// Its number in messages.
+    /// The cause's number in peer messages.
     #[must_use]
     pub fn number(self) -> u8 {
         1 + Cause::ALL.iter().position(|cause| *cause == self).expect("all of them") as u8

@@ -15,14 +15,14 @@ use crate::admin::ClusterArchive;
 /// The content of the file `definitions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definitions {
-    /// None if the cluster never had one.
+    /// The archive's settings. None if the cluster never had an archive.
     pub archive: Option<ClusterArchive>,
     /// Each table's record and settings.
     pub tables: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Definitions {
-    /// Empty if the file is missing or unreadable.
+    /// Reads the file. The result is empty if the file is missing or unreadable.
     #[must_use]
     pub fn read(directory: &Path) -> Definitions {
         let bytes = std::fs::read(directory.join(DEFINITIONS)).unwrap_or_default();

@@ -59,7 +59,7 @@ impl Counter {
         self.0.fetch_add(n, Relaxed);
     }
 
-    /// Takes over a total that the shard's own parts keep.
+    /// Sets the counter to a total that another part of the shard keeps.
     #[inline]
     pub fn set_total(&self, total: u64) {
         self.0.store(total, Relaxed);
@@ -102,7 +102,7 @@ impl Gauge {
         }
     }
 
-    /// The value now.
+    /// The current value.
     #[inline]
     #[must_use]
     pub fn get(&self) -> u64 {
@@ -122,19 +122,19 @@ pub struct MetricNames {
     pub refusals: &'static [&'static str],
 }
 
-/// What a shard is doing, in the order in which it normally happens.
+/// A shard's lifecycle phase, in the usual order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ShardPhase {
-    /// Opening files, building the ring.
+    /// The shard is opening its files and building its ring.
     Starting = 0,
-    /// Reading superblock and log.
+    /// The shard is reading its superblock and replaying its WAL.
     Recovering = 1,
-    /// Answering requests.
+    /// The shard is serving requests.
     Serving = 2,
-    /// Writing what remains before it ends.
+    /// The shard is finishing its writes before it exits.
     Stopping = 3,
-    /// A write or flush of the log failed; nothing is served until recovery.
+    /// A write or flush of the WAL has failed. The shard serves nothing until it has recovered.
     Failed = 4,
 }
 
@@ -162,16 +162,16 @@ impl ShardPhase {
     }
 }
 
-/// One plain value for the exposition.
+/// One unlabelled value for `/metrics`.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
-    /// Exposition name without prefix; it ends in its unit.
+    /// The metric's name without its prefix. The name ends in the unit.
     pub name: &'static str,
-    /// One sentence.
+    /// The help text, one sentence.
     pub help: &'static str,
-    /// Counters get `_total` in the exposition.
+    /// Whether the metric is a counter, whose name gets the suffix `_total`.
     pub is_counter: bool,
-    /// The value now.
+    /// The current value.
     pub value: u64,
 }
 
@@ -191,14 +191,14 @@ macro_rules! shard_metrics {
             pub refusals: Box<[Counter]>,
             /// Time from the frame's arrival to the reply's hand-over, by request kind index.
             pub latency: Box<[LatencyHistogram]>,
-            /// The same for requests for items, by stage.
+            /// The latencies of item requests, by stage.
             pub timings: Timings,
             /// The oldest disk operation in flight.
             pub disk_io: DiskIo,
-            /// What peers and strangers sent and was refused, by the index of
+            /// Rejected messages on the peer port, by the index of
             /// [`link_refusal_names`](crate::link::link_refusal_names).
             pub link_refusals: Box<[Counter]>,
-            /// Greetings of this shard that peers refused, by the index of
+            /// This shard's handshakes that peers rejected, by the index of
             /// [`hello_refusal_names`](crate::link::hello_refusal_names).
             pub refused_by_peers: Box<[Counter]>,
             /// Responses to requests for items, without redirects. The shard adds to them with `try_lock`.
@@ -220,7 +220,7 @@ macro_rules! shard_metrics {
         }
 
         impl ShardMetrics {
-            /// All zero, in phase [`ShardPhase::Starting`].
+            /// New metrics with all values zero, in phase [`ShardPhase::Starting`].
             #[must_use]
             pub fn new(shard: ShardId, names: MetricNames) -> ShardMetrics {
                 ShardMetrics {
@@ -252,7 +252,7 @@ macro_rules! shard_metrics {
                 }
             }
 
-            /// Every plain value, always in the same order.
+            /// Every unlabelled value, always in the same order.
             #[must_use]
             pub fn samples(&self) -> Vec<Sample> {
                 vec![$( Sample {
@@ -596,13 +596,13 @@ shard_metrics! {
 }
 
 impl ShardMetrics {
-    /// Which shard this is.
+    /// The shard's number on its node.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The names behind the indices.
+    /// The label names for the indices of `requests`, `replies` and `refusals`.
     #[must_use]
     pub fn names(&self) -> MetricNames {
         self.names
@@ -615,21 +615,20 @@ impl ShardMetrics {
         self.latency[request].record(latency_nanos);
     }
 
-    /// Says what the shard is doing.
+    /// Publishes the shard's lifecycle phase.
     pub fn set_phase(&self, phase: ShardPhase) {
         self.phase.set(phase as u64);
     }
 
-    /// What the shard is doing.
+    /// The shard's lifecycle phase.
     #[must_use]
     pub fn phase(&self) -> ShardPhase {
         ShardPhase::from_index(self.phase.get())
     }
 
-    /// Publishes the shard's partitions for status, and returns the previous list so that its
-    /// memory can be used again. Never blocks: when a reader holds the list at this moment, the
-    /// argument comes back as it is, and the shard publishes again another time. Meant for once
-    /// a checkpoint or a second, not for a request.
+    /// Publishes the shard's partitions for `/status`, and returns the previous list so that its memory can be reused.
+    /// Never blocks: while a reader holds the list, the argument is returned as the error, and the shard publishes
+    /// later. The shard calls this once a checkpoint or a second, not for each request.
     pub fn publish_partitions(
         &self,
         partitions: Vec<PartitionStatus>,
@@ -643,8 +642,8 @@ impl ShardMetrics {
         }
     }
 
-    /// Everything that this shard refuses of peers, by name, and how often; and what they refuse of it,
-    /// but for what is ordinary.
+    /// The counts of peer messages that this shard has rejected, by reason, and of its own handshakes that peers have
+    /// rejected for other than routine reasons.
     pub fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let links = link_refusal_names().zip(self.link_refusals.iter().map(Counter::get));
         let by_peers = self.refused_by_peers_for().map(|(_, count)| count).sum();
@@ -659,15 +658,15 @@ impl ShardMetrics {
         ])
     }
 
-    /// Greetings of this shard that peers refused, but for what is ordinary, by reason.
+    /// The counts of this shard's handshakes that peers have rejected, by reason. Routine reasons are left out.
     pub fn refused_by_peers_for(&self) -> impl Iterator<Item = (HelloRefusal, u64)> + '_ {
         let all = HelloRefusal::ALL.iter().zip(&self.refused_by_peers);
         let all = all.filter(|(reason, _)| !reason.is_ordinary());
         all.map(|(reason, counter)| (*reason, counter.get()))
     }
 
-    /// Leaves the newest words about what was refused. Never blocks: while a reader holds them, they
-    /// stay where they are.
+    /// Publishes the newest details of rejected messages. Never blocks: while a reader holds the lock, they stay in
+    /// `words`.
     pub fn publish_refusals(&self, words: &mut RefusalDetails) {
         if !words.is_empty()
             && let Ok(mut held) = self.refusal_details.try_lock()
@@ -680,61 +679,62 @@ impl ShardMetrics {
         self.refusal_details.lock().unwrap_or_else(PoisonError::into_inner).take(name)
     }
 
-    /// Gives the shard the node's background jobs, in JSON. It blocks, so no shard calls it.
+    /// Stores the node's background jobs, in JSON, for the shard to serve. The call can block, so no shard makes it.
     pub fn publish_jobs(&self, json: String) {
         *self.jobs_json.lock().unwrap_or_else(PoisonError::into_inner) = json;
     }
 
-    /// None while they are being published.
+    /// The node's background jobs, in JSON. None while they are being published.
     pub fn published_jobs(&self) -> Option<String> {
         self.jobs_json.try_lock().ok().map(|json| json.clone())
     }
 
-    /// Gives the shard the node's copy of the tables' definitions. It blocks, so no shard calls it.
+    /// Stores the node's copy of the table definitions, for the shard to serve. The call can block, so no shard makes
+    /// it.
     pub fn publish_definitions(&self, definitions: Definitions) {
         *self.definitions.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(definitions);
     }
 
-    /// None while they are being published.
+    /// The node's copy of the table definitions. None while it is being published.
     pub fn published_definitions(&self) -> Option<Arc<Definitions>> {
         self.definitions.try_lock().ok().map(|it| Arc::clone(&it))
     }
 
-    /// Publishes what was used of tables in the last second. Never blocks, like the others.
+    /// Publishes the tables' traffic in the last second. Never blocks: skips the update while a reader holds the lock.
     pub fn publish_heat(&self, heat: Vec<TableHeat>) {
         if let Ok(mut held) = self.heat.try_lock() {
             *held = heat;
         }
     }
 
-    /// The heat as last published.
+    /// The tables' traffic, as last published.
     #[must_use]
     pub fn heat(&self) -> Vec<TableHeat> {
         self.heat.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Publishes which members move, where this shard decides that. Never blocks: if a reader holds it, the next
-    /// call says it.
+    /// Publishes the status of moves, if this shard leads the system group. Never blocks: skips the update while a
+    /// reader holds the lock.
     pub fn publish_moves(&self, moves: Option<MovesStatus>) {
         if let Ok(mut held) = self.moves.try_lock() {
             *held = moves;
         }
     }
 
-    /// Which members move, as last published.
+    /// The status of moves, as last published.
     #[must_use]
     pub fn moves(&self) -> Option<MovesStatus> {
         self.moves.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Publishes the copies that this shard receives or waits for. Never blocks, like the others.
+    /// Publishes the snapshot transfers that this shard receives or waits for. Never blocks.
     pub fn publish_copies(&self, copies: Vec<CopyStatus>) {
         if let Ok(mut held) = self.copies.try_lock() {
             *held = copies;
         }
     }
 
-    /// The copies as last published.
+    /// The snapshot transfers, as last published.
     #[must_use]
     pub fn copies(&self) -> Vec<CopyStatus> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner).clone()

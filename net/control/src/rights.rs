@@ -18,16 +18,16 @@ use crate::audit::Sender;
 
 /// The error for a revoked certificate.
 pub const REVOKED: &str = "the certificate is revoked; ask an operator for one with another name";
-/// That of a DNS name.
+/// The maximum length of a certificate name, which is that of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
 /// What an operator has decided about the certificates of one name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
-    /// They have only these rights.
+    /// The certificates have only these rights.
     Restricted(Rights),
-    /// They cannot connect.
+    /// The certificates cannot connect.
     Revoked,
 }
 
@@ -41,12 +41,14 @@ impl std::fmt::Display for Limit {
     }
 }
 
-/// The system group, the archive and every node store this JSON, from cluster version 13 on.
+/// The restrictions and revocations of certificates. The system group, the archive and every node store this JSON, from
+/// cluster version 13 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Grows with every change. It follows the wall clock, so that routers accept a recreated cluster's.
+    /// A number that grows with every change. It follows the wall clock, so that routers accept a recreated cluster's
+    /// policy.
     pub revision: u64,
-    /// By name, such as `client.shop`. Any other certificate has all rights of its role.
+    /// The limits by certificate name, such as `client.shop`. Any other certificate has all rights of its role.
     pub certificates: BTreeMap<String, Limit>,
 }
 
@@ -123,18 +125,18 @@ pub fn check_name(name: &str) -> Result<(), &'static str> {
     }
 }
 
-/// A command about the policy. Each can be repeated.
+/// A command about the policy. Each is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RightsCommand {
-    /// Replaces a name's limit. Only for the shard that leads the system group, like the next.
+    /// Replaces a name's limit. Only for the shard that leads the system group.
     Set {
         /// The name in the certificates.
         name: String,
-        /// None gives them all rights of their role.
+        /// The new limit. None gives the certificates all rights of their role.
         limit: Option<Limit>,
     },
-    /// Reads the policy.
+    /// Reads the policy. Only for the shard that leads the system group.
     List,
     /// Reads any shard's copy, if it is newer than this revision. Otherwise the response is `Accepted`.
     Poll(u64),

@@ -36,7 +36,7 @@ pub use operations::Operation;
 pub use operations::{Recorded, Right};
 pub use replica_status::{ComparisonStatus, CopyStatus};
 
-/// Bytes of a command, at most. A recovery's can have the largest item, in Base64.
+/// The maximum size of a command. A recovery command can hold the largest item, in Base64.
 pub const ADMIN_BYTES_MAX: usize = 6 << 20;
 
 /// A request of the admin protocol, which operators' commands send to a node.
@@ -45,27 +45,27 @@ pub const ADMIN_BYTES_MAX: usize = 6 << 20;
 pub enum AdminCommand {
     /// Describes the node.
     Describe,
-    /// Makes the node a founder of this new cluster. Only for a node that is in none.
+    /// Makes the node a founder of this new cluster. The node must not belong to a cluster yet.
     Init(Topology),
-    /// Adds a node to the cluster. Only for the shard that leads its system group; it is in the
-    /// cluster when a description says so.
+    /// Adds a node to the cluster. Only for the system group's leader. The join is complete when a [`NodeDescription`]
+    /// lists the node.
     Join {
-        /// The node, in no cluster yet.
+        /// The new node, which belongs to no cluster yet.
         node: TopologyNode,
-        /// The node that it was before it lost its data.
+        /// The node's previous id, if it has lost its data.
         replaces: Option<[u8; 16]>,
     },
-    /// Notifies the node that this cluster has added it. Only for a node that is in none, and that this list names.
+    /// Notifies a node that this cluster has added it. The node must be in the list, and in no other cluster.
     Joined(Topology),
-    /// This cluster has replaced the node's own, so the node must stop. Only from a node.
+    /// Notifies a node that this cluster has replaced its own, so the node must stop. Only nodes may send it.
     Supersede(ClusterIdentity),
     /// Lists the groups that have a member on the shard. It fails if they do not fit in a frame.
     Groups,
-    /// One page of them, from this position on. The first page is at 0.
+    /// Lists one page of the shard's groups, starting at this position. The first page is at 0.
     GroupsFrom(u32),
-    /// Lists the partitions that the shard leads, or, from a MemDS server, all of them.
+    /// Lists the partitions that the shard leads. A MemDS server lists all partitions.
     Routes {
-        /// Only this table's.
+        /// Restricts the list to this table.
         table: Option<String>,
         /// Where the previous page ended.
         behind: Option<String>,
@@ -76,101 +76,102 @@ pub enum AdminCommand {
     EndPlainText,
     /// Removes a node that is permanently lost. Only for the shard that leads the system group.
     Forget {
-        /// The node.
+        /// The id of the lost node.
         node_id: [u8; 16],
     },
     /// Drains a node. Only for the shard that leads the system group.
     Drain {
-        /// The node.
+        /// The id of the node to drain.
         node_id: [u8; 16],
         /// Cancels the drain instead.
         cancel: bool,
     },
-    /// Drain some of a node's shards. Only for the shard that leads the system group; it is recorded when a
-    /// description says so.
+    /// Drains some of a node's shards. Only for the system group's leader. The drain is stored when a
+    /// [`NodeDescription`] shows it.
     DrainShards {
-        /// Which node.
+        /// The id of the node whose shards are drained.
         node_id: [u8; 16],
         /// How many shards stay. None cancels the drain.
         keeps: Option<u16>,
     },
-    /// This node may be absent for maintenance. Only for the shard that leads the system group.
+    /// Announces that a node may be down for maintenance. Only for the shard that leads the system group.
     Maintenance {
-        /// The node.
+        /// The id of the node in maintenance.
         node_id: [u8; 16],
-        /// For how long from now; 0 ends the maintenance.
+        /// The duration of the maintenance, from now. 0 ends it.
         seconds: u32,
     },
     /// Lists the replicas that are moving. Only for the shard that leads the system group.
     Moves,
-    /// These shards' data are gone: another node answers at their addresses. Replaces what was said before.
+    /// Reports the shards that have lost their data: another node responds at their addresses. Replaces the previous
+    /// report.
     Gone(Vec<u32>),
-    /// From a router, to any shard: it cannot connect to these shards.
+    /// A router's report of the shards that it cannot connect to. Any shard accepts it.
     Unreachable {
-        /// Its random id.
+        /// The router's random id.
         router: u64,
-        /// Their client addresses.
+        /// The client addresses of the unreachable shards.
         shards: Vec<SocketAddr>,
     },
-    /// Replace the table of transactions, even if it looks healthy. Only for the shard that leads the system group.
+    /// Replaces the table of transactions, even if it looks healthy. Only for the shard that leads the system group.
     ReplaceTransactions,
     /// Reads or sets a table's capacity. Only for the shard that leads the system group.
     Table {
-        /// Its name.
+        /// The table's name.
         name: String,
-        /// The new capacity. None only reads it.
+        /// The new capacity. With None, the command only reads the capacity.
         capacity: Option<Capacity>,
     },
     /// Reports the shard's load.
     Load,
-    /// To shard 0: lists the node's background jobs.
+    /// Lists the node's background jobs. Only for shard 0.
     Jobs,
     /// Reports the use of a table's partitions on the shard.
     Heat {
-        /// Its name.
+        /// The table's name.
         table: String,
     },
-    /// Let another shard lead this group.
+    /// Transfers a group's leadership to another shard.
     MoveLeader {
-        /// The group.
+        /// The group's id.
         group: u64,
         /// The shard that is to lead.
         to: u32,
     },
     /// Splits a partition. Only for the shard that leads its group.
     Split {
-        /// Its group.
+        /// The id of the partition's group.
         group: u64,
         /// The partition's epoch as the sender knows it. A partition that has split since is not split again.
         epoch: u64,
-        /// Where the upper half begins, in hexadecimal digits; None: in the middle.
+        /// The first key of the upper half, in hexadecimal digits. None splits in the middle.
         cut: Option<String>,
     },
-    /// About a table that is being restored.
+    /// Creates, reads or updates the job of a table that is being restored.
     Restore(Box<RestoreCommand>),
     /// A backup operation of the DynamoDB API, from a router. Only for the shard that leads the system group.
     Backup(Box<BackupCall>),
-    /// About access keys. Only for the shard that leads the system group.
+    /// Manages access keys. Only for the shard that leads the system group.
     Keys(KeyCommand),
-    /// About the cluster's archive. Only for the shard that leads the system group.
+    /// Manages the cluster's archive. Only for the shard that leads the system group.
     Archive(Box<ArchiveCommand>),
-    /// About the cluster's name and the regions that it is paired with. Only for the shard that leads the system group.
+    /// Manages the cluster's region name and its pairings with other regions. Only for the system group's leader.
     Regions(Box<RegionCommand>),
-    /// About the rights of certificates.
+    /// Lists or changes the rights of certificates.
     Rights(RightsCommand),
-    /// About the audit log.
+    /// Reads the audit log, or reports denials to it.
     Audit(AuditCommand),
     /// A part of `forebay admin recover`.
     Recover(Box<RecoverCommand>),
 }
 
 impl AdminCommand {
-    /// Appends the frame of this command.
+    /// Appends this command to `out` as a frame.
     pub fn append_to(&self, out: &mut SendBuf, correlation: u64) {
         frame::append(out, correlation, &AdminRequest { command: &self.to_json() });
     }
 
-    /// The payload of a request.
+    /// Encodes the command as the payload of a request.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain data serializes")
@@ -186,7 +187,7 @@ impl AdminCommand {
 }
 
 impl AdminAnswer {
-    /// The payload of a response.
+    /// Encodes the response as the payload of a frame.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain data serializes")
@@ -201,50 +202,50 @@ impl AdminAnswer {
     }
 }
 
-/// A command about the access keys of the DynamoDB API. Each can be repeated.
+/// A command about the access keys of the DynamoDB API. All of these commands are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyCommand {
-    /// Store this key.
+    /// Stores a new key.
     Create(Box<AccessKey>),
-    /// Remove a key.
+    /// Removes a key.
     Revoke {
-        /// Its id.
+        /// The key's id.
         id: String,
     },
-    /// Change whether a key's invocation ids are used. Since cluster version 17.
+    /// Changes whether a key's invocation ids are used. Since cluster version 17.
     SetRetryIds {
         /// The key's id.
         id: String,
         /// The new setting.
         retry_ids: forebay_dynamodb::auth::RetryIds,
     },
-    /// List the keys without their secrets.
+    /// Lists the keys without their secrets.
     List,
-    /// Send the keys with their secrets. Only for a node's certificate; MemDS servers answer it too.
+    /// Returns the keys with their secrets. Requires a node's certificate. MemDS servers also serve this command.
     Fetch {
         /// The revision that the caller has.
         revision: Option<u64>,
     },
 }
 
-/// The error of a [`KeyCommand::Fetch`] with any other certificate.
+/// The error message for a [`KeyCommand::Fetch`] without a node's certificate.
 pub const SECRETS_DENIED: &str = "secret keys are sent only to a node's certificate";
 
 /// The response to [`KeyCommand::Fetch`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyList {
-    /// Identifies the list.
+    /// The revision of the list of keys.
     pub revision: u64,
-    /// How long ago the system group's leader confirmed it.
+    /// How long ago the system group's leader confirmed this revision.
     pub age_millis: u64,
-    /// None if the caller has this revision, or the leader cannot unwrap the secrets.
+    /// The keys. None if the caller has this revision, or if the leader cannot unwrap the secrets.
     pub keys: Option<Vec<AccessKey>>,
-    /// What such a leader can still tell: a revision, and the ids of its keys. The keys of earlier revisions that are
-    /// not among them were revoked.
+    /// A revision and the ids of its keys, from a leader that cannot unwrap the secrets. A key of an earlier revision
+    /// that is missing here was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining: Option<(u64, BTreeSet<String>)>,
-    /// All nodes' drives are encrypted. It changes only with the revision.
+    /// Whether the drives of all nodes are encrypted. The flag changes only with the revision.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drives_encrypted: bool,
 }
@@ -268,7 +269,7 @@ impl KeyList {
         KeyList { remaining, ..KeyList::since(Some(revision), revision, keys) }
     }
 
-    /// None if the frame is anything else, such as an error.
+    /// Decodes the list from a response. None if the frame is anything else, such as an error.
     pub fn in_frame(frame: &Frame<'_>) -> Option<KeyList> {
         let is_answer = frame.kind == Kind::AdminReply as u16;
         let reply = frame.message::<ArchivedAdminReply<'_>>().filter(|_| is_answer)?;
@@ -279,47 +280,46 @@ impl KeyList {
     }
 }
 
-/// A node as it describes itself.
+/// A node's description of itself: the response to [`AdminCommand::Describe`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDescription {
-    /// Random, kept with its data.
+    /// The node's random id, which is stored with its data.
     pub node_id: [u8; 16],
-    /// Whether it was configured to be one of a cluster.
+    /// Whether the node is configured as a cluster node, not as a standalone one.
     pub clustered: bool,
-    /// Where it stands.
+    /// The node's availability zone.
     pub az: u16,
-    /// Its name in its certificate, without `node.`; none where no certificates are in use.
+    /// The name in the node's certificate, without the prefix `node.`. None if certificates are not in use.
     #[serde(default)]
     pub certified: Option<String>,
-    /// Its shards' ports for clients.
+    /// The client port of each shard.
     pub native_ports: Vec<u16>,
-    /// Its shards' addresses for peers; an unspecified one stands for the one at which the node was
-    /// reached.
+    /// The peer address of each shard. An unspecified IP address stands for the one at which the node was reached.
     pub peer: Vec<SocketAddr>,
-    /// The cluster that it is in.
+    /// The node list of the node's cluster, if it has joined one.
     pub topology: Option<Topology>,
-    /// The shard that leads the system group, as far as it knows.
+    /// The shard that leads the system group, as far as this node knows.
     pub system_leader: Option<u32>,
-    /// Shards that it has not heard for longer than a heartbeat is good for.
+    /// The shards whose heartbeats are overdue at this node.
     #[serde(default)]
     pub missed: Vec<u32>,
-    /// The newest version that its program knows.
+    /// The newest cluster version that the node's binary supports.
     #[serde(default)]
     pub knows: ClusterVersion,
-    /// What it knows of the cluster's nodes, by place.
+    /// This node's view of each node, in the order of the node list.
     #[serde(default)]
     pub seen: Vec<NodeSeen>,
-    /// What distinguishes it from another process with the same id or address.
+    /// What distinguishes this process from another one with the same node id or address.
     #[serde(default)]
     pub instance: Instance,
-    /// It holds data that it began to keep while it stood alone: a cluster may begin with them, and only with one
-    /// node's.
+    /// Whether the node holds data from its time as a standalone node. At most one founder of a cluster may hold such
+    /// data.
     #[serde(default)]
     pub began_alone: bool,
-    /// The cluster id in its configuration.
+    /// The cluster id in the node's configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expects: Option<ClusterId>,
-    /// The ids of the keys in its key file.
+    /// The ids of the keys in the node's key file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster_keys: Vec<KeyId>,
 }
@@ -328,17 +328,17 @@ pub struct NodeDescription {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Instance {
-    /// Random, drawn when the process started.
+    /// A random id, drawn when the process started.
     pub process: u64,
-    /// The host names and IP addresses in its certificate.
+    /// The host names and IP addresses in the node's certificate.
     pub hosts: Vec<String>,
     /// The responding shard has detected that its files are copies.
     pub is_copy: bool,
-    /// Its directory belonged to a cluster at its start, even if it has lost the node list.
+    /// Whether the data directory belonged to a cluster when the process started, even if the node list is lost.
     pub has_joined: bool,
-    /// It has begun a graceful shutdown.
+    /// Whether the node has begun a graceful shutdown.
     pub is_stopping: bool,
-    /// Where its HTTP port listens, if it has one.
+    /// The address of the node's HTTP port, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<SocketAddr>,
 }
@@ -346,94 +346,100 @@ pub struct Instance {
 /// What one node knows of another, or of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSeen {
-    /// The newest version that the other's program knew when it greeted last; None if it has not since this
-    /// one started.
+    /// The newest cluster version that the other node supported at its last handshake. None if there was no handshake
+    /// since this node started.
     #[serde(default)]
     pub shown: Option<ClusterVersion>,
-    /// How long one of its shards has not been heard; 0 while all are.
+    /// How long one of the other node's shards has been silent. 0 while all of them send heartbeats.
     #[serde(default)]
     pub missed_millis: u64,
 }
 
-/// A member of a group.
+/// The state of one member of a replication group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDescription {
-    /// The group; 0 is the system group.
+    /// The group's id; 0 is the system group.
     pub group: u64,
-    /// The table that it holds a partition of.
+    /// The name of the table that the group's partition belongs to.
     pub table: Option<String>,
-    /// The member's own identity.
+    /// The member's id.
     pub member: u64,
-    /// What it keeps: `storage` or `log`.
+    /// The kind of replica: `storage` or `log`.
     pub keeps: String,
-    /// What it does: `leading`, `following`, …; `joining` before its group has it as a member,
-    /// `filling` while it gets what a storage replica needs, `removed` when it is a member no more
-    /// and kept until its group is whole; `stopped` when its log contradicts its leader's.
+    /// The member's role: `leading`, `following`, and so on. The special roles are:
+    ///
+    /// - `joining`: the group has not added the member yet.
+    ///
+    /// - `filling`: the member is receiving the data of a storage replica.
+    ///
+    /// - `removed`: the member has left, and is kept until its group is fully replicated.
+    ///
+    /// - `stopped`: the member's log contradicts its leader's.
     pub role: String,
-    /// A change of the group's members is on its way.
+    /// Whether a membership change is in progress.
     #[serde(default)]
     pub changing: bool,
-    /// Who is to become a member next, by the leader of the system group: its shard.
+    /// The shard on which the system group's leader has placed the group's next member.
     #[serde(default)]
     pub spare: Option<u32>,
-    /// Whether it leads, serves, and holds the lease at this moment.
+    /// Whether the member is the serving leader, and holds the lease at this moment.
     pub lease: bool,
-    /// The shard that leads, as far as it knows.
+    /// The shard that leads the group, as far as this member knows.
     pub leader: Option<u32>,
-    /// Of its newest configuration that is chosen: shard, AZ, and what the member keeps.
+    /// The shard, AZ and kind of each member in the newest chosen configuration.
     pub members: Vec<(u32, u16, String)>,
-    /// By the group's leader: the shards of the members without a vote. None from releases up to 0.2.0.
+    /// The shards of the non-voting members. Only the group's leader reports them, and only in releases after 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub learners: Option<Vec<u32>>,
-    /// By the group's leader: the shards of the members that it does not reach, or whose WAL accepts nothing.
+    /// The shards of the members that are unreachable, or whose WAL accepts no writes. Only the leader reports them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreached: Vec<u32>,
-    /// The highest ballot promised.
+    /// The highest ballot that the member has promised.
     pub ballot: u64,
-    /// The last slot that it holds.
+    /// The last slot in the member's log.
     pub last_slot: u64,
-    /// Known to be chosen.
+    /// The last slot that the member knows to be chosen.
     pub chosen_slot: u64,
-    /// In its state.
+    /// The last slot that the member has applied to its state.
     pub applied_slot: u64,
-    /// Left its log.
+    /// The last slot that the member has trimmed from its log.
     pub trimmed_slot: u64,
-    /// What it needs next has left the logs of the others.
+    /// Whether the other members have already trimmed the entries that this one needs next.
     pub needs_snapshot: bool,
-    /// Its state is damaged, and waits for another member's.
+    /// Whether the member's state is corrupt, and awaits a snapshot from another member.
     #[serde(default)]
     pub damaged: bool,
-    /// Too many members are gone with their data: the group stops for good.
+    /// Whether the group has permanently lost its quorum, because too many members have lost their data.
     #[serde(default)]
     pub forsaken: bool,
-    /// How much of a snapshot has arrived: bytes, and of how many.
+    /// The received bytes and the total bytes of an incoming snapshot.
     #[serde(default)]
     pub snapshot_bytes: Option<(u64, u64)>,
-    /// The copy that it receives, or waits for.
+    /// The snapshot transfer that the member is receiving, or waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyStatus>,
-    /// By the group's leader: when its replicas were compared last, and what that came to.
+    /// The time and result of the last comparison of the replicas. Only the group's leader reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<ComparisonStatus>,
 }
 
-/// Moves that an answer names: the oldest ones.
+/// The most moves that a response lists. It lists the oldest ones.
 pub const MOVES_MAX: usize = 32;
 
-/// Members and leads that move, by the shard that decides it.
+/// The status of rebalancing, drains and maintenance, as the system group's leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovesStatus {
     /// Members that have moved since this shard began to lead the system group.
     pub members_moved: u64,
-    /// Bytes of their states.
+    /// The total size of the moved members' states.
     pub bytes_moved: u64,
-    /// Leads that have.
+    /// Leader transfers in the same period.
     pub leads_moved: u64,
-    /// Members on their way.
+    /// The number of members that are moving now.
     pub moving: u64,
-    /// Some of them.
+    /// The oldest moves in progress, up to [`MOVES_MAX`].
     pub moves: Vec<MoveStatus>,
-    /// Nodes that are to be emptied.
+    /// Nodes that are being drained.
     pub drains: Vec<DrainStatus>,
     /// Nodes in maintenance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -444,7 +450,7 @@ pub struct MovesStatus {
     /// Groups with two replicas in one zone, in a cluster that has had three zones.
     #[serde(default)]
     pub groups_sharing_zone: u64,
-    /// How many more running nodes three replicas of each group need.
+    /// How many more running nodes are needed for three replicas of each group.
     #[serde(default)]
     pub nodes_to_add: u64,
     /// Why lost replicas are not being rebuilt, and what to do.
@@ -453,7 +459,7 @@ pub struct MovesStatus {
 }
 
 impl MovesStatus {
-    /// What reduces the cluster's redundancy, as sentences for operators.
+    /// Describes what reduces the cluster's redundancy, in sentences for operators.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let zones = self.lost_zones.iter().map(|zone| format!("Zone {zone} has no usable node."));
@@ -471,103 +477,103 @@ impl MovesStatus {
     }
 }
 
-/// A node whose absence is announced.
+/// A node in maintenance: an operator has announced its downtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MaintenanceStatus {
-    /// Its place in the list of nodes.
+    /// The node's index in the node list.
     pub place: usize,
-    /// Where it listens.
+    /// The node's address.
     pub node: String,
-    /// Until its replicas are rebuilt elsewhere, if it is still absent then.
+    /// The time until the node's replicas are rebuilt elsewhere, if it is still down then.
     pub seconds_left: u64,
 }
 
-/// A member on its way.
+/// A member that is moving to another shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveStatus {
-    /// Of this group.
+    /// The id of the member's group.
     pub group: u64,
-    /// Of this table; None for the system group.
+    /// The name of the group's table; None for the system group.
     pub table: Option<String>,
-    /// The shard that it leaves, as far as was planned.
+    /// The shard that the member leaves, if that was planned.
     pub from: Option<String>,
-    /// The shard that gets a copy.
+    /// The shard that receives the new replica.
     pub to: String,
-    /// Of the group's state.
+    /// The size of the group's state.
     pub bytes: u64,
-    /// For so long.
+    /// How long ago the move began.
     pub seconds: u64,
-    /// How far the copy is. The shard `to` knows that, and `forebay admin moves` asks it.
+    /// The progress of the snapshot transfer. `forebay admin moves` fetches it from the shard `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyStatus>,
 }
 
-/// A node that is to be emptied.
+/// A node that is being drained.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainStatus {
-    /// Its place in the list of nodes.
+    /// The node's index in the node list.
     pub place: usize,
-    /// Where it listens.
+    /// The node's address.
     pub node: String,
     /// Only the shards from this number on are drained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeps_shards: Option<u16>,
-    /// Members that it still has.
+    /// The number of members that have yet to leave.
     pub members: u64,
-    /// Bytes of their states.
+    /// The total size of those members' states.
     pub bytes: u64,
-    /// Why some of them cannot go at the moment.
+    /// Why some members cannot leave at the moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
 }
 
-/// Partitions that one page of an answer has, at most.
+/// The most partitions in one [`RoutesPage`].
 pub const ROUTES_PAGE: usize = 256;
 
-/// A part of what is known of partitions.
+/// One page of the response to [`AdminCommand::Routes`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesPage {
-    /// From a MemDS server: whether it knows everything.
+    /// Whether the MemDS server knows all routes. None from a shard.
     #[serde(default)]
     pub complete: Option<bool>,
-    /// In any order.
+    /// The partitions of this page, in any order.
     pub routes: Vec<RouteDescription>,
-    /// Where to go on, if there is more.
+    /// The cursor of the next page, if there is one.
     #[serde(default)]
     pub next: Option<String>,
 }
 
-/// A partition and who leads it.
+/// A partition's key range and its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteDescription {
-    /// Its table's name; None for the system group.
+    /// The table's name; None for the system group.
     pub table: Option<String>,
-    /// Its group.
+    /// The id of the partition's group.
     pub group: u64,
-    /// Where its keys begin, in hexadecimal digits; empty for the first key.
+    /// The start of the key range, in hexadecimal digits. Empty for the table's first partition.
     pub first: String,
-    /// Where they end, exclusive; None for the last key.
+    /// The exclusive end of the key range. None for the table's last partition.
     pub end: Option<String>,
-    /// Raised whenever the range changes.
+    /// A counter that rises whenever the key range changes.
     pub epoch: u64,
-    /// Of the leader.
+    /// The leader's ballot.
     pub ballot: u64,
-    /// Where the shard that leads serves clients.
+    /// The client address of the leader's shard.
     pub leader: Option<SocketAddr>,
-    /// In the leader's tree, where it was asked itself.
+    /// The number of items in the leader's tree. Only the leader itself reports it.
     #[serde(default)]
     pub items: Option<u64>,
-    /// Bytes of these items.
+    /// The total size of those items.
     #[serde(default)]
     pub bytes: Option<u64>,
-    /// How far a split is, where one is not at its end: `proposed`, `cutting` (until the halves have trees of
-    /// their own) or `recording` (until the system group has written the halves down).
+    /// The stage of an unfinished split: `proposed`, `cutting` (until the halves have trees of their own) or
+    /// `recording` (until the system group has stored the halves).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
 }
 
 impl RouteDescription {
-    /// What a partition's record says.
+    /// Describes a partition from its record.
     #[must_use]
     pub fn of(
         record: &PartitionRecord,
@@ -590,68 +596,68 @@ impl RouteDescription {
     }
 }
 
-/// How much of a table may be used.
+/// A table's capacity: the response to [`AdminCommand::Table`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableCapacity {
-    /// Its mode.
+    /// The table's capacity mode and limits.
     pub capacity: Capacity,
-    /// Its partitions, each of which gives so much at most.
+    /// The number of partitions. Each has a throughput limit of its own.
     pub partitions: usize,
-    /// It was to have another capacity, which needs so many partitions: nothing has changed.
+    /// The partitions that the requested capacity needs, if the table has too few. The capacity is then unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed: Option<u64>,
 }
 
-/// What became of a partition that used more than its part.
+/// The decision whether to split a partition that exceeded its share of the throughput.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SplitNote {
-    /// When that was decided.
+    /// How long ago the decision was made.
     pub seconds_ago: u64,
-    /// Its table's name.
+    /// The name of the partition's table.
     pub table: String,
-    /// Its group.
+    /// The id of the partition's group.
     pub group: u64,
-    /// Whether it was divided.
+    /// Whether the partition was split.
     pub divided: bool,
-    /// Where, or why not.
+    /// Where the partition was split, or why it was not.
     pub words: String,
 }
 
-/// Partitions in one answer about a table's heat: the most used ones.
+/// The most partitions in a [`TableHeat`]. It lists the busiest ones.
 pub const HEAT_MAX: usize = 256;
 
-/// What is used of a table at one shard.
+/// A table's traffic at one shard, by partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableHeat {
-    /// Its name.
+    /// The table's name.
     #[serde(default)]
     pub table: String,
-    /// Its limit, as far as the shard was told.
+    /// The table's capacity, as far as the shard knows it.
     pub capacity: Capacity,
-    /// Of its partitions here the most used ones.
+    /// The table's busiest partitions on this shard.
     pub partitions: Vec<PartitionHeat>,
-    /// The same for its indexes, under their own names.
+    /// The traffic of the table's indexes, under their own names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<TableHeat>,
-    /// What became of those that used more than their part, the newest first.
+    /// Recent decisions about splitting busy partitions, newest first.
     #[serde(default)]
     pub splits: Vec<SplitNote>,
 }
 
-/// What was used of a partition during the last whole second.
+/// A partition's traffic during the last full second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionHeat {
-    /// Its group.
+    /// The id of the partition's group.
     pub group: u64,
-    /// Where its keys begin, in hexadecimal digits; empty for the first key.
+    /// The start of the key range, in hexadecimal digits. Empty for the table's first partition.
     pub first: String,
-    /// Where they end, exclusive; None for the last key.
+    /// The exclusive end of the key range. None for the table's last partition.
     pub end: Option<String>,
-    /// The shard leads it; others answer eventual reads only.
+    /// Whether the shard leads the partition. Followers serve only eventually consistent reads.
     pub leads: bool,
-    /// Halves of read units.
+    /// Consumed read capacity, in half units.
     pub read_half_units: u64,
-    /// Write units.
+    /// Consumed write capacity, in units.
     pub write_units: u64,
     /// Bytes that vector searches have read.
     #[serde(default)]
@@ -659,65 +665,65 @@ pub struct PartitionHeat {
     /// Requests that had to wait for capacity.
     #[serde(default)]
     pub waited: u64,
-    /// Reads that were refused because of the table's capacity.
+    /// Reads that were throttled because of the table's capacity.
     pub reads_throttled: u64,
-    /// Writes that were.
+    /// Writes that were throttled because of the table's capacity.
     pub writes_throttled: u64,
-    /// Both by the names of DynamoDB's `ThrottlingReasons`.
+    /// Throttled reads and writes, by the names of DynamoDB's `ThrottlingReasons`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub causes: BTreeMap<String, u64>,
-    /// The partition keys that most requests are for, and how many of a hundred each has. Looked for where a table has
-    /// a limit.
+    /// The most requested partition keys, each with its percentage of the requests. Tracked only for tables with a
+    /// limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub top_keys: Vec<(String, u8)>,
-    /// How often a request found its key locked by a transaction. One that waits counts each time that it looks.
+    /// How often a request found its key locked by a transaction. A waiting request counts at each retry.
     #[serde(default)]
     pub lock_conflicts: u64,
-    /// The key with the most of these.
+    /// The key with the most lock conflicts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contended_key: Option<String>,
 }
 
-/// What a shard does.
+/// A shard's current load: the response to [`AdminCommand::Load`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLoad {
-    /// By global table and region, over the partitions that it leads: those with the longest lag.
+    /// The longest replication lags among the partitions that the shard leads, by global table and region.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerLoad>,
-    /// One word.
+    /// The shard's lifecycle phase, as one word.
     pub phase: String,
-    /// Groups that it leads.
+    /// The number of groups that the shard leads.
     pub leads: u64,
-    /// Clients' connections.
+    /// The number of client connections.
     pub connections: u64,
-    /// Reads, writes and replies that wait for something.
+    /// The number of reads, writes and replies that are waiting.
     pub waiting: u64,
-    /// Requests for items answered since its start, by their latency: the first ones took less than 1.024 µs, the next ones
-    /// less than twice as long, and so on.
+    /// A latency histogram of the item requests since the shard started. The first bucket ends at 1.024 µs, and each
+    /// further bucket at twice the previous bound.
     pub answered: Vec<u64>,
-    /// The same for each [stage](crate::metrics::Timings::labelled). Older releases send none.
+    /// Such a histogram for each [stage](crate::metrics::Timings::labelled). Older releases send none.
     #[serde(default)]
     pub stages: std::collections::BTreeMap<String, Vec<u64>>,
-    /// From shard 0: the same for each operation of the DynamoDB API at the node's router.
+    /// Such a histogram for each DynamoDB operation at the node's router. Only shard 0 reports them.
     #[serde(default)]
     pub api: std::collections::BTreeMap<String, Vec<u64>>,
     /// Tables that were used here during the last second, and those with a limit.
     pub tables: Vec<TableLoad>,
-    /// What became of partitions that used more than their part, the newest first.
+    /// Recent decisions about splitting busy partitions, newest first.
     #[serde(default)]
     pub splits: Vec<SplitNote>,
 }
 
-/// What was used of a table at one shard during the last whole second.
+/// A table's traffic at one shard during the last full second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableLoad {
-    /// Its name.
+    /// The table's name.
     pub name: String,
-    /// Its limit.
+    /// The table's capacity mode and limits.
     pub capacity: Capacity,
-    /// Halves of read units.
+    /// Consumed read capacity, in half units.
     pub read_half_units: u64,
-    /// Write units.
+    /// Consumed write capacity, in units.
     pub write_units: u64,
     /// Bytes that vector searches have read.
     #[serde(default)]
@@ -725,9 +731,9 @@ pub struct TableLoad {
     /// Requests that had to wait for capacity.
     #[serde(default)]
     pub waited: u64,
-    /// Requests that the table's limit refused, and those that a partition's did.
+    /// Requests throttled by the table's limit, and requests throttled by a partition's limit.
     pub throttled: (u64, u64),
-    /// The partition key that most requests of a partition were for, if one stands out, and how many of a hundred.
+    /// The hottest partition key, if one stands out, and its percentage of its partition's requests.
     pub hottest: Option<(String, u8)>,
 }
 
@@ -735,45 +741,45 @@ pub struct TableLoad {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminAnswer {
-    /// To [`AdminCommand::Describe`].
+    /// The response to [`AdminCommand::Describe`].
     Node(Box<NodeDescription>),
-    /// To [`AdminCommand::Groups`].
+    /// The response to [`AdminCommand::Groups`].
     Groups(Vec<GroupDescription>),
-    /// To [`AdminCommand::GroupsFrom`], with the position of the next page.
+    /// The response to [`AdminCommand::GroupsFrom`], with the position of the next page.
     GroupsPage(Vec<GroupDescription>, Option<u32>),
-    /// To [`AdminCommand::Routes`].
+    /// The response to [`AdminCommand::Routes`].
     Routes(RoutesPage),
-    /// To [`AdminCommand::Table`].
+    /// The response to [`AdminCommand::Table`].
     Table(TableCapacity),
-    /// To [`AdminCommand::Heat`].
+    /// The response to [`AdminCommand::Heat`].
     Heat(TableHeat),
-    /// To [`AdminCommand::Load`].
+    /// The response to [`AdminCommand::Load`].
     Load(ShardLoad),
-    /// To [`AdminCommand::Jobs`]: JSON, as the node's services have published it.
+    /// The response to [`AdminCommand::Jobs`]: JSON, as the node's services have published it.
     Jobs(String),
-    /// To [`AdminCommand::Moves`].
+    /// The response to [`AdminCommand::Moves`].
     Moves(MovesStatus),
-    /// To [`AdminCommand::Unreachable`]: those of the shards that their peers reach.
+    /// The response to [`AdminCommand::Unreachable`]: the reported shards that their peers can still reach.
     Running(BTreeSet<SocketAddr>),
-    /// To [`KeyCommand::List`].
+    /// The response to [`KeyCommand::List`].
     KeyInfos(Vec<KeyInfo>),
-    /// To [`KeyCommand::Fetch`].
+    /// The response to [`KeyCommand::Fetch`].
     Keys(KeyList),
-    /// To [`AdminCommand::Archive`].
+    /// The response to [`AdminCommand::Archive`].
     Archive(Box<ArchiveState>),
-    /// To [`AdminCommand::Regions`].
+    /// The response to [`AdminCommand::Regions`].
     Regions(Box<Pairings>),
-    /// To [`AdminCommand::Rights`].
+    /// The response to [`AdminCommand::Rights`].
     Rights(Policy),
-    /// To [`AuditCommand::Read`].
+    /// The response to [`AuditCommand::Read`].
     Audit(Vec<Record>),
-    /// It is being done; ask again to see when it has happened.
+    /// The command is being executed. The sender repeats its request to learn when it has taken effect.
     Accepted,
-    /// To [`AdminCommand::Restore`].
+    /// The response to [`AdminCommand::Restore`].
     Restore(Box<RestoreState>),
-    /// To [`AdminCommand::Backup`].
+    /// The response to [`AdminCommand::Backup`].
     Backup(BackupResult),
-    /// To [`AdminCommand::Recover`].
+    /// The response to [`AdminCommand::Recover`].
     Recover(Box<RecoverAnswer>),
     /// The command was [`Rejected`], with this message.
     Refused(String),

@@ -14,12 +14,14 @@ use Right::{Operator, Region};
 /// What the protocol declares about one kind of admin command.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
+    /// The certificates that may send the command.
     pub right: Right,
     /// The cluster version from which the command can change anything. Its handler or the system group's state
     /// machine checks this, because each released command has its own error for it.
     pub since: ClusterVersion,
     /// Whether the command can have this response.
     pub responds_with: fn(&AdminAnswer) -> bool,
+    /// When the audit log records the command.
     pub recorded: Recorded,
     /// The command's name in the audit log.
     pub action: &'static str,
@@ -28,11 +30,11 @@ pub struct Operation {
 /// Which certificates may send a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
-    /// Those of other regions, operators and nodes.
+    /// The certificates of other regions, of operators and of nodes.
     Region,
-    /// Those of operators and nodes.
+    /// The certificates of operators and of nodes.
     Operator,
-    /// Only those of nodes. An operator gets this error.
+    /// Only the certificates of nodes. An operator gets this error message.
     Node(&'static str),
 }
 
@@ -40,17 +42,18 @@ const SECRETS: Right = Right::Node(SECRETS_DENIED);
 const DENIALS: Right = Right::Node("only routers report denials");
 const RECOVERY: Right = Right::Node("only a node's certificate may report a recovery");
 
-/// When the audit log records a request. It records denials in every class.
+/// When the audit log records a request. Denied requests are recorded in every class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recorded {
+    /// Not recorded.
     Never,
-    /// Only if it writes an item of the system group. Nodes repeat such a request all the time.
+    /// Recorded only if the request writes an item of the system group. Nodes repeat such requests all the time.
     Routine,
-    /// If it writes an item of the system group, or fails.
+    /// Recorded if the request writes an item of the system group, or fails.
     Change,
-    /// Whenever it ends, because it changes something other than such an item.
+    /// Always recorded, because the request changes something other than an item of the system group.
     Always,
-    /// Like `Always`, unless a node has sent it.
+    /// Recorded like `Always`, unless a node has sent the request.
     Manual,
 }
 
@@ -84,7 +87,7 @@ impl AdminCommand {
             DrainShards { keeps: Some(_), .. }       => row!(Operator, SHARD_MOVES,      [Accepted], Change "DrainNode"),
             DrainShards { keeps: None, .. }          => row!(Operator, SHARD_MOVES,      [Accepted], Change "CancelDrain"),
             Maintenance { .. }                       => row!(Operator, MAINTENANCE,      [Accepted], Change "SetMaintenance"),
-            // Its entry may precede the version that has the audit log.
+            // The upgrade's log entry may precede the cluster version that has the audit log.
             FinishUpgrade                            => row!(Operator, FIRST,            [Accepted], Always "FinishUpgrade"),
             EndPlainText                             => row!(Operator, FIRST,            [Accepted], Change "EndPlainText"),
             Groups                                   => row!(Operator, FIRST,            [Groups],   Never),
@@ -131,7 +134,7 @@ impl AdminCommand {
                 Arch::Adopt { .. }                   => row!(Operator, FIRST,            [Archive],  Change "AdoptFolder"),
                 Arch::Fork { .. }                    => row!(Operator, COMPLETENESS,     [Archive],  Routine "ForkArchive"),
                 Arch::Claim { .. }                   => row!(Operator, COMPLETENESS,     [Archive],  Never),
-                // It can shorten the retention, activate a cluster key, or show that the node's files are a copy.
+                // A report can shorten the retention, activate a cluster key, or show that the node's files are a copy.
                 Arch::Report(_)                      => row!(Operator, FIRST,            [Archive],  Routine "FollowNode"),
                 Arch::Flushed { .. }                 => row!(Operator, FIRST,            [Archive],  Manual "DiscardUnarchived"),
                 Arch::Remember { .. }                => row!(Operator, RANGES,           [Archive],  Manual "ForgetArchived"),

@@ -6,12 +6,12 @@ use forebay_core::plural::counted;
 use forebay_core::size::{ByteSize, duration};
 use serde::{Deserialize, Serialize};
 
-/// A copy that a member receives, or waits for.
+/// The progress of a snapshot transfer that a member is receiving, or waiting for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyStatus {
     /// The member's group.
     pub group: u64,
-    /// `copying`, `verifying`, or `waiting`: for a source, or for other copies on the shard.
+    /// `copying`, `verifying`, or `waiting` (for a source, or for other transfers on the shard).
     pub stage: String,
     /// Bytes of keys and items that are done, whether they were received or found equal.
     pub bytes: u64,
@@ -21,18 +21,18 @@ pub struct CopyStatus {
     pub bytes_received: u64,
     /// The rate at which `bytes` has grown in the last seconds.
     pub bytes_per_second: u64,
-    /// At that rate; None while the copy stands still.
+    /// The remaining time at that rate. None while the transfer is stalled.
     pub seconds_left: Option<u64>,
-    /// The device cannot take both the copy and all writes, so writes wait for it.
+    /// Whether writes wait for the transfer, because the device cannot handle both.
     pub slows_writes: bool,
-    /// How often the copy went back to the first key.
+    /// How often the transfer restarted from the first key.
     pub restarts: u64,
-    /// Why it last restarted, or changed its source.
+    /// Why the transfer last restarted, or changed its source.
     pub interruption: Option<String>,
 }
 
 impl CopyStatus {
-    /// Whether a source has responded, and the copy is under way.
+    /// Whether a source has responded, and the transfer is under way.
     #[must_use]
     pub fn has_begun(&self) -> bool {
         self.stage == "verifying" || (self.stage == "copying" && self.bytes_total > 0)
@@ -65,14 +65,14 @@ impl fmt::Display for CopyStatus {
 /// The result of the last comparison of a group's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComparisonStatus {
-    /// How long ago it ended.
+    /// How long ago the comparison ended.
     pub seconds_ago: u64,
-    /// The contents were those right after this slot.
+    /// The slot after which the replicas' contents were compared.
     pub slot: u64,
-    /// Storage replicas that told theirs.
+    /// The number of storage replicas that took part.
     pub members: u64,
-    /// `same`; `replaced`: the wrong ones get another state; `undecided`: they differ, and nobody can
-    /// tell which are wrong.
+    /// `same`; `replaced` if the wrong replicas get a snapshot; or `undecided` if the replicas differ and it is unknown
+    /// which are wrong.
     pub result: String,
 }
 

@@ -4,7 +4,7 @@ use forebay_core::admission::{Consumed, Units};
 
 use super::{PartitionHeat, TableLoad};
 
-/// As [`Consumed::work_halves`], from the fields of a report.
+/// Computes [`Consumed::work_halves`] from the fields of a report.
 fn work_halves(read_half_units: u64, write_units: u64, search_bytes: u64) -> u64 {
     let units = [read_half_units, 2 * write_units].map(|halves| Units { halves });
     Consumed { units, search_bytes, ..Consumed::default() }.work_halves()

@@ -17,7 +17,7 @@ use super::{Begin, Chosen, NotStored, Order, Topology, TopologyNode, Write, item
 
 /// The most partitions that a table can be created with.
 const PARTITIONS_MAX: u32 = 1 << 17;
-/// That limit before cluster version 3, when a table's item contains its partitions.
+/// The most partitions of a new table before cluster version 3, when a table's item contains its partitions.
 const PARTITIONS_MAX_WHOLE: u32 = RANGES_MAX as u32;
 
 /// The node list, the active version, and the writes and orders that wait to be sent.
@@ -26,7 +26,7 @@ pub struct Context {
     pub(super) random_state: u64,
     /// The number of shards, on a standalone node.
     shards: usize,
-    /// None on a standalone node.
+    /// The node list. None on a standalone node.
     pub(super) topology: Option<Arc<Topology>>,
     pub(super) version: ClusterVersion,
     pub unix_millis_at_zero: u64,
@@ -75,7 +75,7 @@ impl Context {
         random::next(&mut self.random_state)
     }
 
-    /// Whether each partition has an item of its own from now on.
+    /// Whether the cluster version stores each partition in an item of its own.
     pub(super) fn writes_partitions(&self) -> bool {
         self.version >= ClusterVersion::PARTITION_ITEMS
     }
@@ -158,12 +158,12 @@ impl Context {
         }
     }
 
-    /// Partitions that a new table can have.
+    /// The most partitions that a new table can have.
     pub fn partitions_max(&self) -> u32 {
         if self.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
     }
 
-    /// The partitions with which a new table has its warm throughput.
+    /// The number of partitions that a new table needs for its warm throughput.
     pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
         settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
     }

@@ -18,14 +18,14 @@ use crate::rights::Policy;
 /// Real ids are odd, and no cluster has so many nodes.
 pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
 
-/// A table's item.
+/// The decoded item of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableImage {
-    /// Its record.
+    /// The table's name, key schema and status.
     pub record: TableRecord,
-    /// Its settings.
+    /// The table's settings, which are stored in the same item.
     pub settings: TableSettings,
-    /// It is deleted, and has given up its name.
+    /// Whether the table is deleted, and has given up its name.
     pub is_retired: bool,
 }
 
@@ -47,9 +47,9 @@ impl TableImage {
 /// The items of the system group that other nodes also know.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogImage {
-    /// The tables.
+    /// The tables, by id.
     pub tables: BTreeMap<TableId, TableImage>,
-    /// Their partitions, which may overlap.
+    /// Each table's partitions, whose ranges may overlap.
     pub partitions: BTreeMap<TableId, Vec<PartitionRecord>>,
     /// The archive's settings and claims.
     pub archive: Option<ClusterArchive>,

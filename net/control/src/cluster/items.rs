@@ -176,7 +176,7 @@ pub enum Known {
     AccessKeys(AccessKeys),
     /// The archive.
     Archive(ClusterArchive),
-    /// The times that it should have.
+    /// The times to which the archive should be able to restore each table.
     Archived(Archived),
     /// The jobs that need their tables.
     Holds(Vec<Hold>),
@@ -326,12 +326,12 @@ pub fn items_of(
     items
 }
 
-/// The body of a shard's answer that names a part of a table.
+/// Encodes the body of a shard's response that refers to one partition of a table.
 pub fn part_bytes(part: Option<GroupId>) -> Vec<u8> {
     part.map_or_else(Vec::new, |group| group.0.to_le_bytes().to_vec())
 }
 
-/// The part that an answer names; None if it is about all of the table.
+/// Decodes [`part_bytes`]. None if the response refers to the whole table.
 pub fn read_part(bytes: &[u8]) -> Option<GroupId> {
     bytes.try_into().ok().map(|bytes| GroupId(u64::from_le_bytes(bytes)))
 }

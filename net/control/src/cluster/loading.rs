@@ -18,10 +18,10 @@ use crate::cluster::tables::catalog::{Partitions, Table};
 use crate::cluster::tables::changes::Change;
 use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, SystemState, Topology};
 
-/// What was read so far.
+/// The tables and partitions that have been read so far.
 #[derive(Debug, Default)]
 pub(super) struct Loading {
-    /// Items read.
+    /// The number of items read.
     items: usize,
     /// Each table with its item's number, and whether that item contains the partitions.
     tables: BTreeMap<TableId, (TableRecord, TableSettings, usize, bool)>,
@@ -30,10 +30,10 @@ pub(super) struct Loading {
     half_retired: Vec<(TableId, String)>,
 }
 
-/// This binary cannot decode an item, or a table's partitions do not cover every key exactly once. Items are
-/// numbered from 1, in key order.
+/// A loading error: this binary cannot decode an item, or a table's partitions do not cover every key exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed {
+    /// The number of the faulty item. Items are numbered from 1, in key order.
     pub item: usize,
 }
 
@@ -108,7 +108,8 @@ impl SystemState {
         Ok((1, None))
     }
 
-    /// After the last item, joins one slice of the tables with their partitions. Returns true when all are done.
+    /// Joins one slice of the tables with their partitions, after the last item is loaded. Returns true when all are
+    /// done.
     pub fn put_together(&mut self, now: Nanos) -> Result<bool, Malformed> {
         for _ in 0..SLICE {
             let loading = self.loading.as_mut().expect("it is loading");
@@ -178,7 +179,7 @@ impl Leftovers {
         self.queue.push_back(Remains { partitions, have_items });
     }
 
-    /// Removes one slice of those partitions.
+    /// Removes one slice of the leftover partitions.
     pub(super) fn remove_some(
         &mut self,
         context: &mut Context,

@@ -98,13 +98,15 @@ const SLICE: usize = 16;
 /// Why an admin command has changed nothing. A plain message converts to a final rejection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejected {
+    /// The reason, for the operator.
     pub message: String,
-    /// The sender repeats the command by itself, so the audit log does not record a failure.
+    /// Whether the sender repeats the command by itself. The audit log then records no failure.
     pub is_temporary: bool,
 }
 
 impl Rejected {
-    /// The response has no error code, so senders retry only if the message has "try again" or "does not lead".
+    /// A rejection that the sender should retry. The response has no error code, so senders retry only if the message
+    /// contains "try again" or "does not lead".
     pub fn temporary(message: impl Into<String>) -> Rejected {
         Rejected { message: message.into(), is_temporary: true }
     }
@@ -119,14 +121,15 @@ impl<T: Into<String>> From<T> for Rejected {
 /// An item of the system group that is to be logged.
 #[derive(Debug)]
 pub struct Write {
+    /// The item's key.
     pub key: KeyBuf,
-    /// None: it is removed.
+    /// The encoded item. None deletes the item.
     pub item: Option<Vec<u8>>,
-    /// The table that it belongs to.
+    /// The table that the item belongs to.
     table: TableId,
-    /// What to call [`SystemState::chosen`] with when it is chosen.
+    /// The argument for [`SystemState::chosen`], once the write is chosen.
     pub then: Option<Chosen>,
-    /// The write is visible to later table requests.
+    /// Whether the write is visible to later table requests.
     pub shows: bool,
 }
 
@@ -135,21 +138,22 @@ pub struct Write {
 pub enum Chosen {
     /// The table is CREATING.
     Creating(TableId),
-    /// It is ACTIVE.
+    /// The table is ACTIVE.
     Active(TableId),
-    /// Its restore is complete.
+    /// The table's restore is complete.
     Opened(TableId),
-    /// It is DELETING.
+    /// The table is DELETING.
     Deleting(TableId),
-    /// Its name is free, although its partitions wait for the archive, or for an absent shard to drop them.
+    /// The table's name is free, although its partitions still wait for the archive, or for an absent shard to drop
+    /// them.
     Retired(TableId),
-    /// It is gone.
+    /// The table's item is deleted.
     Deleted(TableId),
-    /// The group's members since this slot, and its key range in this epoch.
+    /// A group's record is stored, with the membership of this slot and the key range of this epoch.
     Members(GroupId, forebay_core::ids::Slot, u64),
-    /// The same for all groups of a table, as of the last write of its item.
+    /// The memberships of all a table's groups are stored, as of the last write of its item.
     MembersOf(TableId),
-    /// The table's capacity or settings.
+    /// The table's capacity or settings are stored.
     Capacity(TableId),
 }
 
@@ -157,39 +161,71 @@ pub enum Chosen {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Order {
     /// Create the shard's members of the groups in `part`, which describes only some of a table's partitions.
-    Found { to: Peer, part: Box<TableDescription> },
+    Found {
+        /// The shard that receives the order.
+        to: Peer,
+        /// The table, with the partitions whose members are created.
+        part: Box<TableDescription>,
+    },
     /// Drop the shard's members of all the table's groups.
-    Drop { to: Peer, table: TableId },
+    Drop {
+        /// The shard that receives the order.
+        to: Peer,
+        /// The table's id.
+        table: TableId,
+    },
     /// Close the table's partitions to clients.
-    Retire { to: Peer, table: TableId },
+    Retire {
+        /// The shard that receives the order.
+        to: Peer,
+        /// The table's id.
+        table: TableId,
+    },
     /// Accept clients' writes to the table.
-    Open { to: Peer, table: TableId },
+    Open {
+        /// The shard that receives the order.
+        to: Peer,
+        /// The table's id.
+        table: TableId,
+    },
     /// Apply the table's capacity limit.
-    Capacity { to: Peer, table: TableId, notice: CapacityNotice },
+    Capacity {
+        /// The shard that receives the order.
+        to: Peer,
+        /// The table's id.
+        table: TableId,
+        /// The limit to apply.
+        notice: CapacityNotice,
+    },
 }
 
 /// A completed table change, for the client that requested it.
 #[derive(Debug)]
 pub struct Answer {
+    /// The table's id.
     pub table: TableId,
+    /// The table's description after the change.
     pub description: TableDescription,
-    /// The creation could not give every group a quorum, and the table is gone.
+    /// Whether the creation was cancelled, and the table deleted, because a group could not get a quorum.
     pub is_cancelled: bool,
 }
 
 /// The parameters of a new term of leadership.
 #[derive(Debug)]
 pub struct Begin {
+    /// The ballot with which the leader was elected.
     pub ballot: Ballot,
+    /// The seed for new ids and other random choices.
     pub random_seed: u64,
     /// The number of shards, on a standalone node.
     pub shards: usize,
+    /// The node list. None on a standalone node.
     pub topology: Option<Arc<Topology>>,
-    /// An unresponsive node's members are replaced after this long.
+    /// How long a node may be unresponsive before its members are replaced.
     pub replace_after_nanos: u64,
-    /// Replicas and leaders are rebalanced automatically.
+    /// Whether replicas and leaders are rebalanced automatically.
     pub balances: bool,
-    /// Wall-clock milliseconds since 1970 at zero of the shard's clock.
+    /// The wall-clock time, in Unix milliseconds, at which the shard's monotonic clock was zero.
     pub unix_millis_at_zero: u64,
 }
 
@@ -199,18 +235,29 @@ pub struct Begin {
 pub struct SystemState {
     /// The leader's ballot.
     pub ballot: Ballot,
+    /// The node list, the active version, and the queued writes and orders.
     pub context: Context,
     balances: bool,
+    /// The nodes that are being drained.
     pub drains: Drains,
+    /// The nodes in announced maintenance.
     pub maintenance: Maintenance,
+    /// Access keys, pairings, the rights of certificates, and the cluster key.
     pub credentials: Credentials,
+    /// The archive's settings, and the archivers' reports.
     pub archiving: Archiving,
+    /// Deleted tables whose partitions the archive or transactions still need.
     pub lingering: Lingering,
+    /// The state that creates and deletes the derived tables of indexes and streams.
     pub deriving: Deriving,
     loading: Option<Loading>,
+    /// All tables and their partitions.
     pub catalog: Catalog,
+    /// Each group's members, and the replacements and moves in progress.
     pub placement: Placement,
+    /// New tables whose partitions are still being placed.
     pub creations: Creations,
+    /// Table creations and deletions that wait for shards.
     pub changes: Changes,
     notices: CapacityNotices,
     leftovers: Leftovers,
@@ -275,7 +322,7 @@ impl SystemState {
         self.notices.send_due(&mut self.context, &self.catalog, now);
     }
 
-    /// Whether there is more to do at once.
+    /// Whether [`SystemState::work`] has more to do right away.
     pub fn is_busy(&self) -> bool {
         let has_work = !(self.creations.queue.is_empty()
             && self.catalog.dirty.is_empty()
@@ -296,7 +343,7 @@ impl SystemState {
         timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
     }
 
-    /// Logs a table's item as `record` has it; with its partitions, if it has them now.
+    /// Queues the write of a table's item from `record`. An item in the old format also contains the partitions.
     fn write_table(&mut self, record: &TableRecord, then: Option<Chosen>) {
         let table = self.catalog.get_mut(record.id).expect("the table is known");
         table.logged = record.status;

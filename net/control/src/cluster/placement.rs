@@ -63,18 +63,18 @@ use after_split::Relief;
 use moving::Moving;
 pub use moving::UnderWay;
 
-/// A shard that is unreachable for this long is lost, and its members are replaced. The [400
-/// ms](forebay_core::liveness::LivenessSettings) after its last heartbeat come on top. It is longer than a restart
-/// takes, and short enough to spend with two replicas.
+/// How long a shard must be unreachable before its members are replaced, in addition to the [400
+/// ms](forebay_core::liveness::LivenessSettings) after its last heartbeat. The timeout is longer than a restart, and
+/// short enough to run with two replicas.
 pub const DEAD_AFTER_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// If a leader cannot reach a member for this long, it transfers leadership to a replica that can. That is longer
+/// How long a leader must fail to reach a member before it transfers leadership to a replica that can. That is longer
 /// than a link needs to recover by itself. A transfer copies no data, so this is not configurable.
 pub const APART_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// Members that a group should have.
+/// The number of members that a group should have.
 pub const MEMBERS_WANTED: usize = 3;
 /// An order whose effect has not appeared in a report is repeated after this long.
 const RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
-/// The same for a promotion, which may wait for a long rebuild.
+/// The retry interval for a promotion, which may wait for a long rebuild.
 const PROMOTE_RETRY_NANOS: u64 = 500 * Nanos::PER_MILLI;
 /// A shard that must keep an earlier member of a group is not chosen for that group again for this long.
 const OCCUPIED_NANOS: u64 = 2 * Nanos::PER_SECOND;
@@ -88,14 +88,14 @@ const LOOK_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// A member that is being created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spare {
-    /// Its identity.
+    /// The new member's id.
     pub member: MemberId,
-    /// The shard that holds it.
+    /// The shard that holds the new member.
     pub peer: Peer,
     az: Az,
-    /// Its shard has confirmed the creation.
+    /// Whether the shard has confirmed the creation.
     pub(crate) created: bool,
-    /// It replaces a healthy member, in a move.
+    /// Whether the spare replaces a healthy member, in a move.
     moves: bool,
 }
 
@@ -115,7 +115,7 @@ struct Group {
 #[derive(Clone, Copy, Debug)]
 struct Node {
     az: Az,
-    /// 0 if the node was removed or replaced.
+    /// The shard count. 0 if the node was removed or replaced.
     shards: u16,
 }
 
@@ -132,7 +132,7 @@ enum Next {
     Promote(MemberId, Peer),
 }
 
-/// The placement state machine. Each group's reported members, and the membership changes in progress.
+/// The placement state machine: each group's reported members, and the membership changes in progress.
 #[derive(Debug)]
 pub struct Placement {
     /// A shard that is unreachable for this long counts as dead.
@@ -146,7 +146,7 @@ pub struct Placement {
     next_sick: GroupId,
     /// All groups from this id on need checking as well.
     all_from: Option<GroupId>,
-    /// Members on each shard, with those that are being created.
+    /// The number of members on each shard, including those that are being created.
     load: BTreeMap<Peer, u32>,
     /// Pairs of shard numbers, the lower one first, that a group has had at the same time.
     further: BTreeSet<(ShardId, ShardId)>,
@@ -157,7 +157,7 @@ pub struct Placement {
     /// The shards that respond, and whose disks do not hang. Replicas can still move away from a full disk.
     heard: BTreeSet<Peer>,
     dead: BTreeSet<Peer>,
-    /// The stalled shards, and whether each has been so for the replacement timeout.
+    /// The stalled shards, and whether each has been stalled for the replacement timeout.
     stalled: BTreeMap<Peer, bool>,
     /// Broken links, as (from, to), and since when.
     cuts: BTreeMap<(Peer, Peer), Nanos>,
@@ -168,7 +168,7 @@ pub struct Placement {
     occupied: Vec<(GroupId, Peer, Nanos)>,
     /// The number of groups that each shard leads, according to the reports.
     leads: BTreeMap<Peer, u32>,
-    /// Until when each node is in maintenance, by place.
+    /// The end of each node's maintenance, by node index.
     maintenance: BTreeMap<usize, Nanos>,
     pub absences: absence::Absences,
     relief: Relief,
@@ -180,14 +180,14 @@ pub struct Placement {
 /// The liveness of a shard, as the system group's leader currently sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
-    /// How long it has been unreachable; 0 if it is reachable.
+    /// How long the shard has been unreachable; 0 if it is reachable.
     pub missed_nanos: u64,
-    /// The fault of its disk, and how long that has stalled it.
+    /// The fault of the shard's disk, and how long the shard has been stalled by it.
     pub stall: Option<(DiskFault, u64)>,
-    /// The peers that it reaches.
+    /// The peers that the shard reaches.
     pub reaches: &'a [Peer],
-    /// The shards of its groups that it does not reach, and since when. None if all shards exchange heartbeats: only
-    /// then is `reaches` complete.
+    /// The peers in the shard's groups that it does not reach, and since when. None if all shards exchange heartbeats:
+    /// only then is `reaches` complete.
     pub unreached: Option<&'a [(Peer, Nanos)]>,
 }
 
@@ -214,13 +214,13 @@ fn add(load: &mut BTreeMap<Peer, u32>, peer: Peer, by: i32) {
     *members = members.checked_add_signed(by).expect("every member was counted");
 }
 
-/// Counts the group's members, without a spare.
+/// Adds `by` to the member count of each shard that holds a member of the group. A spare is not counted.
 fn count(load: &mut BTreeMap<Peer, u32>, group: &Group, by: i32) {
     group.holders().for_each(|peer| add(load, peer, by));
 }
 
 impl Group {
-    /// The shards of its members.
+    /// The shards that hold the group's members.
     fn holders(&self) -> impl Iterator<Item = Peer> {
         let reported = self.report.iter().flat_map(|(_, report)| report.at.configuration.members());
         let known = self.peers.iter().filter(|_| self.report.is_none());
@@ -261,7 +261,7 @@ impl Placement {
         }
     }
 
-    /// Learns the cluster's nodes.
+    /// Applies a new node list, and schedules a check of all groups.
     pub fn set_nodes(&mut self, topology: &Topology) {
         let node = |node: &TopologyNode| Node { az: Az(node.az), shards: node.peer.len() as u16 };
         self.nodes = topology.nodes.iter().map(node).collect();
@@ -273,7 +273,7 @@ impl Placement {
         self.absences.may_demote = topology.version >= ClusterVersion::MAINTENANCE;
     }
 
-    /// Sets the nodes that are being drained, by their places in the list.
+    /// Sets the nodes that are being drained, by their indexes in the list.
     pub(crate) fn set_drains(&mut self, places: &BTreeSet<usize>) {
         self.balance.set_drains(places);
         self.all_from = Some(GroupId(0));
@@ -329,7 +329,7 @@ impl Placement {
         self.settle(id);
     }
 
-    /// Forgets some groups; true while there are more.
+    /// Frees up to `count` groups, so that a large state is dropped in steps. Returns whether more remain.
     pub fn shed(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = (self.groups.pop_last(), self.sick.pop_last()));
         self.balance.shed(count) || !(self.groups.is_empty() && self.sick.is_empty())
@@ -347,8 +347,8 @@ impl Placement {
         self.groups.get(&group)?.report.as_ref().map(|(leader, _)| *leader)
     }
 
-    /// Groups that have a member on the node in this place (true), or may have one (false) because their leader has
-    /// not reported yet or is changing the membership.
+    /// Groups that have a member on the node at `place` (true), or may have one (false) because their leader has not
+    /// reported yet or is changing the membership.
     pub(crate) fn held_by(&self, place: usize) -> impl Iterator<Item = (GroupId, bool)> {
         let held = move |(id, group): (&GroupId, &Group)| {
             let here = |peer: Peer| node_of(peer) == place;
@@ -631,8 +631,8 @@ impl Placement {
         let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
         let learner = members.iter().find(|member| configuration.is_learner(member.id)).copied();
         if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
-            // After an interrupted move within a node, it has the third copy. Once it is removed, its shard keeps
-            // that data and takes no new member, so it stays until another shard can.
+            // After an interrupted move within a node, the learner has the third replica. Once it is removed, its shard
+            // keeps that data and takes no new member. So it stays until another shard can take one.
             let voters = Vec::from_iter(configuration.voters().copied());
             if voters.len() < MEMBERS_WANTED
                 && self.balance.is_kept(lost.peer)
@@ -707,7 +707,7 @@ impl Placement {
                 return Next::Order(peer, order, RETRY_NANOS);
             }
             if dead.is_none() {
-                // A sole voter would depend on the new member at once, so that begins without a vote.
+                // A sole voter would depend on a new voter at once, so the new member begins as a learner.
                 let order = match left.len() == 1 && self.absences.may_demote {
                     true => MemberStep::Learn { group: id, slot, member, peer, az },
                     false => MemberStep::Add { group: id, slot, member, peer, az },

@@ -1,5 +1,5 @@
-//! The state machine alone: a map stands for the system group's items, and shards that always answer, or
-//! only now and then, for the cluster.
+//! Tests of the state machine alone. A map stands for the system group's items, and simulated shards respond always or
+//! only sometimes.
 
 mod archive;
 mod audit;
@@ -60,11 +60,11 @@ struct World {
     now: Nanos,
     leads: u64,
     answers: Vec<Answer>,
-    /// Shards that do nothing.
+    /// Shards that ignore all orders.
     away: BTreeSet<Peer>,
     /// Shards that have lost their WAL, and decline to found groups.
     declining: BTreeSet<Peer>,
-    /// Most items and orders in one turn.
+    /// The most items and orders in one turn.
     most: usize,
     /// How long each piece of work took.
     nanos: Vec<u64>,
@@ -89,7 +89,7 @@ impl World {
         world
     }
 
-    /// Another one leads from here on, and knows what the items say.
+    /// Changes the system group's leader. The new one loads the stored items.
     fn lead_anew(&mut self) {
         self.leads += 1;
         self.state = begin(self.version, self.leads);
@@ -198,7 +198,7 @@ impl World {
         )
     }
 
-    /// Every table is whole and active, each of its groups has all members, and nothing else is left.
+    /// Checks that every table is complete and active, that each group has all members, and that nothing else is left.
     fn check(&self) {
         let (mut partitions, mut groups) = (0, BTreeSet::new());
         for table in self.state.catalog.names().values() {
@@ -242,7 +242,7 @@ fn a_table_of_100_000_partitions_is_made_read_and_deleted_in_slices() {
         let mut nanos = std::mem::take(&mut world.nanos);
         nanos.sort_unstable();
         let micros = |part: f64| nanos[((nanos.len() - 1) as f64 * part) as usize] / 1000;
-        // The very longest are those in which another process ran.
+        // The longest times come from preemption by other processes.
         let [half, most, nearly_all] = [0.5, 0.99, 0.999].map(micros);
         println!("{what}: µs a piece of work: median {half}, p99 {most}, p99.9 {nearly_all}");
         assert!(world.most <= 4 * SLICE, "{what}: {} items and orders in a turn", world.most);
@@ -290,7 +290,7 @@ fn tables_come_to_the_same_end_wherever_the_lead_changes() {
     }
 }
 
-/// The group's leader says that a member was added.
+/// Reports, as the group's leader, that a member was added.
 fn grow(world: &mut World, group: GroupId, slot: u64) {
     let (table, index) = world.state.catalog.find(group).expect("it exists");
     let record = table.partitions.get(index);
@@ -350,7 +350,7 @@ fn a_table_is_active_with_majorities_and_founded_with_all() {
     world.create("table", 100);
     (0..100).for_each(|_| world.turn());
     assert_eq!(world.answers.len(), 1);
-    // Whoever leads next goes on asking.
+    // The next leader goes on sending the orders.
     world.lead_anew();
     world.away.clear();
     world.settle();

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 pub use response::{Malformed, Response, split};
 
-/// For connecting, and for each silence of the server.
+/// The default timeout for connecting, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// [`Connection::get`] on a new connection.
+/// Fetches a page with [`Connection::get`] on a new connection.
 pub fn get(server: SocketAddr, path: &str) -> io::Result<Vec<u8>> {
     Connection::open(server)?.get(path)
 }
@@ -40,7 +40,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects with the default timeout.
     pub fn open(server: SocketAddr) -> io::Result<Connection> {
         Connection::with_timeout(server, TIMEOUT)
     }
@@ -70,19 +70,19 @@ impl Connection {
         if !body.is_empty() {
             head += &format!("content-length: {}\r\n", body.len());
         }
-        // One packet: `write!` would send each piece by itself.
+        // One write sends one packet. `write!` would send each piece separately.
         self.stream.write_all((head + "\r\n" + body).as_bytes())?;
         read_response(&mut self.stream, BODY_BYTES_MAX).map(|(status, body, _)| (status, body))
     }
 }
 
-/// The status and the body of one response, and whether it ends its connection.
+/// Reads one response. Returns its status, its body, and whether the server closes the connection after it.
 pub fn read_response(
     mut stream: &mut dyn Read,
     body_bytes_max: usize,
 ) -> io::Result<(u16, Vec<u8>, bool)> {
     let (mut piece, mut received, mut joined) = ([0; 16 << 10], Vec::new(), Vec::new());
-    // The framing of chunks has no limit of its own.
+    // This bounds the chunk framing, which has no limit of its own.
     while received.len() < 2 * body_bytes_max {
         match read_some(&mut stream, &mut piece).map_err(name_timeout)? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
@@ -98,13 +98,14 @@ pub fn read_response(
     Err(Error::other("the response has no length, or is too large"))
 }
 
-/// A socket reports its timeout as "Resource temporarily unavailable".
+/// Converts `WouldBlock` to `TimedOut`. A socket reports its timeout as "Resource temporarily unavailable".
 #[must_use]
 pub fn name_timeout(error: Error) -> Error {
     if error.kind() == ErrorKind::WouldBlock { ErrorKind::TimedOut.into() } else { error }
 }
 
-/// One read. On a socket with a timeout any signal interrupts it, such as the exit of another test's child.
+/// Reads once, and retries after `EINTR`. On a socket with a timeout, any signal interrupts a read, such as the exit of
+/// a child process.
 pub fn read_some(stream: &mut impl Read, bytes: &mut [u8]) -> io::Result<usize> {
     loop {
         match stream.read(bytes) {

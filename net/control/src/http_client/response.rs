@@ -3,7 +3,7 @@
 const HEADERS_MAX: usize = 64;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-/// Why bytes are no response.
+/// Why the received bytes are not a valid HTTP response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     /// Another protocol, which starts with this byte.
@@ -19,11 +19,11 @@ pub enum Malformed {
 pub struct Response<'a> {
     /// The status code.
     pub status: u16,
-    /// Without the framing of chunks.
+    /// The body, without chunk framing.
     pub body: &'a [u8],
     /// The `Server` header.
     pub server: Option<&'a str>,
-    /// The server closes the connection after it.
+    /// Whether the server closes the connection after this response.
     pub is_last: bool,
 }
 
@@ -64,7 +64,7 @@ pub fn split<'a>(
     }
 }
 
-/// Copies the chunks of `body` into `joined`; the bytes that they took, if all are there.
+/// Copies the chunks of `body` into `joined`. Returns their length with framing, or None if they are incomplete.
 fn join_chunks(
     body: &[u8],
     joined: &mut Vec<u8>,

@@ -37,11 +37,11 @@ use forebay_core::plural::counted;
 use crate::admin::NodeDescription;
 use crate::cluster::{Topology, TopologyError, TopologyNode, peer_of};
 
-/// The peers that one step asks. They take turns.
+/// The most peers that one step queries. Successive steps query different peers.
 const ASKED_MAX: usize = 16;
-/// The same for a node at its listed address, which needs only one response.
+/// The most peers that one step queries for a node at its listed address, which needs only one response.
 const SOUGHT_MAX: usize = 3;
-/// So many responses are enough in a cluster of any size.
+/// The number of responses that suffices in a cluster of any size.
 const RESPONSES_MAX: usize = 4;
 /// The steps for which a displaced process waits for its twin to respond: at least ten seconds.
 const DISPLACED_STEPS: u32 = 50;
@@ -63,52 +63,52 @@ pub trait Surroundings {
 /// What a node knows at its start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setup {
-    /// It runs with `--accept-copy`.
+    /// Whether the node runs with `--accept-copy`.
     pub accepts_copy: bool,
-    /// [`Locator::is_direct`] of its last run.
+    /// The value of [`Locator::is_direct`] in the node's last run.
     pub is_direct: bool,
 }
 
 /// Why a node does not announce its address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    /// The process must exit.
+    /// A twin runs at the listed address, so this process must exit.
     #[error(
         "another process with this node's id runs at {0}, where the cluster lists the node, so one of the two data \
          directories is a copy of the other. To move the node here, stop that process first. To add this server as \
          a further node, empty its data directories, and run `forebay admin join`"
     )]
     Twin(SocketAddr),
-    /// It may end in a moment, if the node has just moved.
+    /// A peer has a link to a twin. That may end in a moment, if the node has just moved.
     #[error("{0} has a link to another process with this node's id; stop one of the two processes")]
     TwinLinked(String),
-    /// It ends when a process responds there, or after a while.
+    /// The list has just got another address for this node. The wait ends when a process responds there, or times out.
     #[error("the cluster has just listed it at {0}, where a clone may be starting")]
     Displaced(SocketAddr),
-    /// It needs the operator.
+    /// The node's data directory is a copy, so an operator must decide.
     #[error(
         "its data directory is a copy; if the original will never start again, start this node with --accept-copy"
     )]
     Copy,
-    /// It ends when more nodes run.
+    /// Too few peers have responded. The wait ends when more nodes run.
     #[error(
         "it has reached {}, and {needed} must confirm that it no longer runs at its listed \
          address; start the others, or run `forebay admin join THIS-NODE --node ANOTHER-NODE`",
         counted(responses, "other node")
     )]
     FewResponses {
-        /// Peers that have responded.
+        /// The number of peers that have responded.
         responses: usize,
-        /// Peers that must respond.
+        /// The number of peers that must respond.
         needed: usize,
     },
-    /// Behind NAT, the listed address may still be right.
+    /// The node cannot determine its own address. Behind NAT, the listed address may still be right.
     #[error(
         "it cannot tell at which address the others reach it; if that address has changed, run `forebay admin \
          join THIS-NODE --node ANOTHER-NODE`"
     )]
     UnknownAddress,
-    /// Its configuration must change.
+    /// The node list rejects the new address, so the node's configuration must change.
     #[error(transparent)]
     Rejected(#[from] TopologyError),
 }
@@ -131,14 +131,14 @@ pub struct Locator {
     is_held: bool,
     /// An address that is not the machine's, but has led to this process.
     mapped: Option<SocketAddr>,
-    /// Where this process was last listed, and the steps since the list has had another address.
+    /// The address at which this process was last listed, and the number of steps since the list has had another.
     home: Option<(SocketAddr, u32)>,
     /// Counts the peers that were asked.
     turn: usize,
 }
 
 impl Locator {
-    /// For a node that starts with this list, and listens as `configured` says.
+    /// A locator for a node that starts with this list, and listens at the `configured` addresses.
     pub fn new(
         setup: Setup,
         list: &Topology,
@@ -174,8 +174,9 @@ impl Locator {
         self.setup.is_direct
     }
 
-    /// Call it about once a second, with the description of the node's shard 0. It uses the network only while the node
-    /// is listed elsewhere, reaches no leader of the system group, or misses a peer.
+    /// Checks the node's address, given the description of its shard 0. The caller repeats this about once a second. A
+    /// step uses the network only while the node is listed elsewhere, reaches no leader of the system group, or misses
+    /// a peer.
     pub fn step(&mut self, own: &NodeDescription, around: &mut impl Surroundings) -> Outcome {
         let Some(known) = own.topology.as_ref().filter(|it| it.member(&own.node_id).is_some())
         else {
@@ -208,7 +209,7 @@ impl Locator {
     }
 
     fn listens_as_listed(&mut self, list: &Topology, around: &mut impl Surroundings) -> bool {
-        // A removed node dials, so that its peers tell it.
+        // A removed node dials, so that its peers can notify it of its removal.
         let Some(listed) = list.member(&self.configured.node_id) else { return true };
         if self.peer_beyond_loopback(list, around).is_some() {
             return false;
@@ -301,7 +302,7 @@ impl Locator {
             if is_copy {
                 return Err(Obstacle::Copy);
             }
-            // With this node, that is a majority.
+            // Together with this node, these peers are a majority.
             let needed = ((list.nodes.len() - list.former().count()) / 2).min(RESPONSES_MAX);
             if responders.len() < needed {
                 return Err(Obstacle::FewResponses { responses: responders.len(), needed });
@@ -347,7 +348,7 @@ impl Locator {
         peers.cycle().skip(first).take(count.min(total)).collect()
     }
 
-    /// Asks wherever this node and `count` peers may be, and merges their lists into `list`.
+    /// Queries all known addresses of this node and of `count` peers, and merges the responders' lists into `list`.
     fn ask_peers(
         &mut self,
         list: &mut Topology,
@@ -385,7 +386,7 @@ fn linked_twin(
     })
 }
 
-/// Returns the responses that come from the list's cluster.
+/// Merges the responders' lists into `list`. Returns the responses that come from the same cluster.
 fn merge_responses(
     list: &mut Topology,
     mut responses: Vec<(SocketAddr, NodeDescription)>,
@@ -412,15 +413,15 @@ pub fn may_replace(old: &TopologyNode, found: &NodeDescription) -> bool {
 }
 
 impl NodeDescription {
-    /// Whether it has a working link to the node in this place.
+    /// Whether the node has a working link to the node with the index `place`.
     #[must_use]
     pub fn reaches(&self, place: usize) -> bool {
-        // A shard that has just started misses nobody yet.
+        // A shard that has just started has not missed any heartbeat yet, so a handshake is required too.
         self.seen.get(place).is_some_and(|seen| seen.shown.is_some())
             && !self.missed.contains(&peer_of(place, ShardId(0)).0)
     }
 
-    /// The shard that leads the system group, if it reaches that shard.
+    /// The shard that leads the system group, if this node reaches that shard.
     #[must_use]
     pub fn live_system_leader(&self) -> Option<u32> {
         self.system_leader.filter(|leader| !self.missed.contains(leader))

@@ -11,15 +11,15 @@ const TASK_MASK: u64 = 7;
 /// What a disk operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskTask {
-    /// Also a flush of the WAL.
+    /// A write or flush of the WAL.
     WalWrite,
-    /// Of any file.
+    /// A read of any file.
     Read,
-    /// Also a flush of another file than the WAL.
+    /// A write or flush of any file but the WAL.
     PageWrite,
-    /// A file grows, or returns blocks.
+    /// Growing a file, or returning its blocks to the file system.
     Allocation,
-    /// The periodic look at the data directory.
+    /// The periodic check of the data directory.
     DirectoryCheck,
 }
 
@@ -43,7 +43,7 @@ impl DiskTask {
         }
     }
 
-    /// As the subject of a message.
+    /// The task in words, as the subject of a log message.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -56,7 +56,8 @@ impl DiskTask {
     }
 }
 
-/// Each value has one writer, and is 0 while that thread has no operation in flight.
+/// The oldest disk operations of a shard's thread and of its directory check. Each value has one writer, and is 0 while
+/// that thread has no operation in flight.
 #[derive(Debug, Default)]
 pub struct DiskIo {
     shard: AtomicU64,

@@ -26,9 +26,9 @@ const VALUE_BITS: u32 = 40;
 /// Values below 32 exactly, then 35 octaves.
 const BUCKETS: usize = BUCKETS_PER_OCTAVE * (VALUE_BITS - PRECISION_BITS + 1) as usize;
 
-/// The exposition's bounds are powers of two of nanoseconds: from 1 µs …
+/// The lowest bucket bound in `/metrics`, as a power of two of nanoseconds: about 1 µs.
 const EXPORT_BITS_MIN: u32 = 10;
-/// … to 17 s.
+/// The highest finite bucket bound in `/metrics`: about 17 s.
 const EXPORT_BITS_MAX: u32 = 34;
 
 const _: () = assert!(BUCKETS == 1152, "nine kilobytes a histogram");
@@ -105,7 +105,7 @@ impl LatencyHistogram {
         self.sum_nanos.load(Relaxed)
     }
 
-    /// A copy on which percentiles can be asked, in nanoseconds.
+    /// A copy from which percentiles can be computed, in nanoseconds.
     #[must_use]
     pub fn snapshot(&self) -> Histogram<u64> {
         let mut copy = Histogram::new_with_bounds(1, 1 << VALUE_BITS, 3)
@@ -119,9 +119,9 @@ impl LatencyHistogram {
         copy
     }
 
-    /// (upper bound in seconds, number of values in the bucket), for the exposition; the last
-    /// bound is infinite (the encoder prints it as `+Inf`). A value equal
-    /// to a bound counts above it, one nanosecond off the letter of the format.
+    /// The buckets for `/metrics`: each upper bound in seconds, with its count. The last bound is infinite, and is
+    /// printed as `+Inf`. A value equal to a bound counts in the next bucket, which differs from the format by one
+    /// nanosecond.
     #[must_use]
     pub fn export(&self) -> Vec<(f64, u64)> {
         let mut bounds = Vec::with_capacity((EXPORT_BITS_MAX - EXPORT_BITS_MIN) as usize + 2);
@@ -143,9 +143,9 @@ impl LatencyHistogram {
 /// Several histograms added up, with the bounds of [`LatencyHistogram::export`].
 #[derive(Debug, Default)]
 pub struct LatencySum {
-    /// Empty while no histogram has a value.
+    /// The buckets' upper bounds and counts. Empty until a histogram is added.
     pub buckets: Vec<(f64, u64)>,
-    /// Of all values.
+    /// The sum of all values.
     pub sum_nanos: u64,
 }
 

@@ -5,47 +5,47 @@ use std::sync::PoisonError;
 use super::ShardMetrics;
 use crate::condition::Condition;
 
-/// A shard that is not current, as the publishing shard sees it.
+/// A slow, stalled or unreachable shard, as the publishing shard sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionNote {
-    /// Its node's name.
+    /// The name of the shard's node.
     pub node: String,
-    /// Its number on that node.
+    /// The shard's number on that node.
     pub shard: u16,
-    /// The verdict.
+    /// What is wrong with the shard.
     pub condition: Condition,
-    /// Since when, by CLOCK_BOOTTIME.
+    /// When the condition began, by CLOCK_BOOTTIME.
     pub since_boottime_nanoseconds: u64,
 }
 
-/// Groups led by a shard that could not outlive the loss of another member, for one reason.
+/// The groups led by a shard that, for one reason, could not survive the loss of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RiskNote {
-    /// How many.
+    /// The number of such groups.
     pub groups: u64,
-    /// Some of them.
+    /// The ids of some of those groups.
     pub named: Vec<u64>,
-    /// Why, for people.
+    /// The reason, in words for operators.
     pub reason: String,
-    /// Since when, by CLOCK_BOOTTIME.
+    /// When the risk began, by CLOCK_BOOTTIME.
     pub since_boottime_nanoseconds: u64,
 }
 
-/// Whether a shard whose node is about to stop can go.
+/// Whether a shard can shut down without making a group unavailable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LeaveNote {
-    /// It was not told to, or has not heard from the others yet.
+    /// No shutdown was requested, or the shard's peers have not responded yet.
     #[default]
     Unknown,
-    /// Groups would stop; which, for people.
+    /// Some groups would become unavailable. The text describes them for operators.
     Kept(String),
-    /// Others go on without it.
+    /// The shard's groups can continue without it.
     Free,
 }
 
 impl ShardMetrics {
-    /// Publishes why groups that are led here could not outlive another loss. Never blocks: when a reader
-    /// holds the list at this moment, it is published with the next look.
+    /// Publishes why groups led here could not survive another loss. Never blocks: skips the update while a reader
+    /// holds the lock.
     pub fn publish_risks(&self, risks: Vec<RiskNote>) {
         if let Ok(mut held) = self.risks.try_lock() {
             *held = risks;
@@ -58,7 +58,7 @@ impl ShardMetrics {
         self.risks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Publishes the ids of the nodes that are down. Never blocks, like the others.
+    /// Publishes the ids of the nodes that are down. Never blocks.
     pub fn publish_nodes_down(&self, nodes: Vec<[u8; 16]>) {
         if let Ok(mut held) = self.nodes_down.try_lock() {
             *held = nodes;
@@ -71,27 +71,27 @@ impl ShardMetrics {
         self.nodes_down.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Publishes whether the shard can go. Never blocks, like the others: it is said again soon.
+    /// Publishes whether the shard can shut down. Never blocks: a skipped update is soon repeated.
     pub fn publish_leave(&self, note: LeaveNote) {
         if let Ok(mut held) = self.leave.try_lock() {
             *held = note;
         }
     }
 
-    /// Whether the shard can go, as last published.
+    /// Whether the shard can shut down, as last published.
     #[must_use]
     pub fn leave(&self) -> LeaveNote {
         self.leave.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Publishes the shards that are not current, which may include this one. Never blocks, like the others.
+    /// Publishes the unhealthy shards, which may include this one. Never blocks.
     pub fn publish_conditions(&self, conditions: Vec<ConditionNote>) {
         if let Ok(mut held) = self.conditions.try_lock() {
             *held = conditions;
         }
     }
 
-    /// The shards that are not current, as last published.
+    /// The unhealthy shards, as last published.
     #[must_use]
     pub fn conditions(&self) -> Vec<ConditionNote> {
         self.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -7,15 +7,15 @@ use crate::admin::ComparisonStatus;
 /// One partition: a key range of one table, and the group that holds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionStatus {
-    /// Its group.
+    /// The id of the partition's group.
     pub group: u64,
-    /// Its table's number.
+    /// The table's id.
     pub table: u64,
-    /// Its table's name.
+    /// The table's name.
     pub table_name: String,
-    /// First hash of its key range.
+    /// The first hash of the key range.
     pub first_hash: u64,
-    /// Last hash of its key range.
+    /// The last hash of the key range.
     pub last_hash: u64,
     /// Items in the tree, without those that are only in the overlay.
     pub items: u64,
@@ -27,27 +27,27 @@ pub struct PartitionStatus {
     /// Capacity used by writes, in units.
     #[serde(default)]
     pub write_units: u64,
-    /// Reads refused because of the table's capacity.
+    /// Reads throttled because of the table's capacity.
     #[serde(default)]
     pub reads_throttled: u64,
-    /// Writes refused because of it.
+    /// Writes throttled because of the table's capacity.
     #[serde(default)]
     pub writes_throttled: u64,
-    /// Ballot of its leader.
+    /// The leader's ballot.
     pub ballot: u64,
     /// Last chosen slot.
     pub chosen_slot: u64,
     /// Last applied slot.
     pub applied_slot: u64,
-    /// Slot up to which the last checkpoint contains it.
+    /// The last slot that the last checkpoint contains.
     pub checkpoint_slot: u64,
-    /// When its replicas were compared last, and what that came to; where its leader is.
+    /// The time and result of the last comparison of the replicas. Only the leader's node reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<ComparisonStatus>,
-    /// Whether this node leads it.
+    /// Whether this node leads the partition.
     #[serde(default)]
     pub leads: bool,
-    /// How far a split is, as `forebay admin routes` says it.
+    /// The stage of an unfinished split, as `forebay admin routes` shows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
 }

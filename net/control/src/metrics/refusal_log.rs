@@ -11,9 +11,9 @@ use crate::rejections::Log;
 /// A log line about a peer message that a shard rejected, or about a peer that rejected the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// Which shard.
+    /// The number of the local shard.
     pub shard: u16,
-    /// This happens at every restart and election, and needs no action.
+    /// Whether the event is routine: it happens at every restart and election, and needs no action.
     pub is_ordinary: bool,
     /// The line's text.
     pub words: String,

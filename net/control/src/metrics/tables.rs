@@ -16,12 +16,12 @@ use forebay_core::message::{
 };
 use rkyv::Archived;
 
-/// A request can name any id, so the ids between two publications are limited.
+/// The most table ids that are counted between two publications. A request can name any id, so there must be a limit.
 const IDS_MAX: usize = 16 * 1024;
 
 /// The table that a request for items names; 0 for any other request.
 ///
-/// It is read without validation, at its offset in the archive's root, which is at the payload's end: the handler
+/// The id is read without validation, at its offset in the archive's root, which is at the payload's end: the handler
 /// validates the message later, and an overloaded server never does. A malformed request yields an arbitrary id.
 #[inline]
 pub fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {

@@ -8,7 +8,7 @@ use forebay_core::time::Nanos;
 
 use super::LatencyHistogram;
 
-/// A request that takes this long is slow. It is far above a healthy write, and below the SDKs' timeouts.
+/// The latency from which a request counts as slow. It is far above a healthy write's, and below the SDKs' timeouts.
 const SLOW_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// A shard or a router thread logs at most one line about slow requests in this time.
 const SLOW_LOG_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
@@ -16,7 +16,7 @@ const SLOW_LOG_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
 /// What a request for items can wait for on a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Its turn on a busy shard, a transaction's lock, a split, or its client's reading of responses.
+    /// A busy shard, a transaction's lock, a split, or a client that does not read its responses.
     Queue,
     /// Space for a write, which checkpoints and followers release at their speed.
     Pacer,
@@ -27,10 +27,10 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// In the order in which a write passes them.
+    /// All stages, in the order in which a write passes them.
     pub const ALL: [Stage; 4] = [Stage::Queue, Stage::Pacer, Stage::PageRead, Stage::Quorum];
 
-    /// Its label in metrics and logs.
+    /// The stage's label in metrics and logs.
     #[must_use]
     pub fn name(self) -> &'static str {
         ["queue", "pacer", "page_read", "quorum"][self as usize]
@@ -44,14 +44,14 @@ pub type ApiLatency = (&'static str, Arc<LatencyHistogram>);
 #[derive(Debug, Default)]
 pub struct Timings {
     stages: [LatencyHistogram; Stage::ALL.len()],
-    /// Each WAL batch from its submission until it is durable, whether it has a leader's or a follower's entries.
+    /// The time from each WAL batch's submission until it is durable, for leaders' and followers' entries alike.
     pub wal: LatencyHistogram,
     /// On shard 0: the histograms of the node's router, which `forebay top` reaches only through a shard.
     pub api: OnceLock<Vec<ApiLatency>>,
 }
 
 impl Timings {
-    /// The total wait in that stage of each request that has waited there.
+    /// The histogram of the total waits in this stage, over the requests that have waited there.
     #[must_use]
     pub fn of(&self, stage: Stage) -> &LatencyHistogram {
         &self.stages[stage as usize]
@@ -75,9 +75,9 @@ pub struct SlowLog<T> {
 pub struct Slowest<T> {
     /// What the log line describes.
     pub request: T,
-    /// Its latency.
+    /// The request's latency.
     pub nanos: u64,
-    /// All slow requests since that line.
+    /// The number of slow requests since the last log line.
     pub count: u64,
 }
 
@@ -88,7 +88,7 @@ impl<T> Default for SlowLog<T> {
 }
 
 impl<T> SlowLog<T> {
-    /// Takes a request that has ended after `nanos`.
+    /// Records a finished request with the latency `nanos`, if it was slow.
     #[inline]
     pub fn note(&mut self, nanos: u64, request: impl FnOnce() -> T) {
         if nanos < SLOW_NANOS {

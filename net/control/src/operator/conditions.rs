@@ -9,7 +9,7 @@ use crate::metrics::ShardMetrics;
 /// The shards of one node that have the same condition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UnhealthyNode {
-    /// `HOST:PORT` under which the cluster lists it. It may be the reporting node.
+    /// The `HOST:PORT` under which the cluster lists the node. It may be the reporting node.
     pub node: String,
     /// The affected shards, among those that the reporting node has links to.
     pub shards: BTreeSet<u16>,
@@ -18,13 +18,13 @@ pub struct UnhealthyNode {
     /// The cause of a stall: `disk_full`, `disk_hangs`, `large_packets` or `unknown`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// The same, for people.
+    /// The condition and its cause, in words for operators.
     pub reason: String,
-    /// The duration so far.
+    /// How long the condition has lasted.
     pub seconds: f64,
 }
 
-/// Merges the verdicts of a node's shards.
+/// Merges the conditions that a node's shards have published.
 pub(super) fn unhealthy_nodes<'a>(
     shards: impl Iterator<Item = &'a ShardMetrics>,
     now_boottime_nanos: u64,

@@ -20,10 +20,10 @@ use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::metrics::{Counter, LatencySum, ShardMetrics, ShardPhase};
 use crate::tls::{NodeTls, Refusal};
 
-/// What the text is, for the content-type header.
+/// The content type of `/metrics`.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The whole exposition of a process.
+/// Encodes all metrics of a process.
 pub(super) fn encode(
     shards: Vec<Arc<ShardMetrics>>,
     tls: Option<Arc<NodeTls>>,
@@ -42,7 +42,7 @@ pub(super) fn encode(
 #[derive(Debug)]
 struct Scrape {
     shards: Vec<Arc<ShardMetrics>>,
-    /// Of the node and of each role; their counters are added up.
+    /// The TLS state of the node and of each role. Their counters are added up.
     tls: Vec<Arc<NodeTls>>,
     roles: Vec<Arc<dyn RoleSource>>,
     control: Arc<ControlCounters>,
@@ -263,7 +263,7 @@ fn encode_api_latencies(
     )
 }
 
-/// An empty histogram is left out.
+/// Encodes a histogram, unless it is empty.
 fn encode_histogram(
     family: &mut MetricEncoder<'_>,
     labels: &impl EncodeLabelSet,

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `/` | the list of paths |
 //! | `/health` | 200 when every shard serves, 503 otherwise; JSON, with the requests that the node rejects ([`outages`]) |
-//! | `/ready` | the same, but 503 until a node's replicas are rebuilt and caught up ([`Readiness`]) |
+//! | `/ready` | like `/health`, but 503 until a node's replicas are rebuilt and caught up ([`Readiness`]) |
 //! | `/metrics` | OpenMetrics text |
 //! | `/status` | the node as JSON ([`status::NodeStatus`]) |
 //! | `/heat` | its tables' capacity use in the last second, as JSON ([`TableHeat`](crate::admin::TableHeat)) |
@@ -49,18 +49,18 @@ use crate::tls::NodeTls;
 use outages::Outage;
 use status::{Health, NodeStatus};
 
-/// Where the control lane gets its answers. All methods run on control threads and may block; none
-/// may make a shard wait.
+/// The source of a node's data for the control lane. All methods run on control threads and may block. None may make a
+/// shard wait.
 pub trait ControlSource: Send + Sync + 'static {
-    /// For `/health`.
+    /// Whether the node can serve, for `/health`.
     fn health(&self) -> Health;
-    /// For `/health`, too: what clients are refused although the node runs.
+    /// The requests that the running node rejects, for `/health`.
     fn outages(&self) -> Vec<Outage>;
-    /// For `/status`.
+    /// The node's full status, for `/status`.
     fn status(&self) -> NodeStatus;
-    /// For `/metrics`.
+    /// Each shard's metrics, for `/metrics`.
     fn metrics(&self) -> Vec<Arc<ShardMetrics>>;
-    /// For `/metrics`, of a node that speaks TLS.
+    /// The node's TLS state, for `/metrics`. None without TLS.
     fn tls(&self) -> Option<Arc<NodeTls>> {
         None
     }

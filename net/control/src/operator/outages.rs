@@ -17,11 +17,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::metrics::{Gauge, ShardMetrics};
 
-/// A shorter condition is not reported, because it may be transient.
+/// How long a condition must last to be reported. A shorter one may be transient.
 const SETTLES_NANOS: u64 = 2_000_000_000;
-/// A shorter lack of a leader is an election or the cluster's start, which clients wait out.
+/// How long a group must lack a leader to be reported. A shorter gap is an election or the cluster's start, which
+/// clients wait out.
 const ELECTION_NANOS: u64 = 6_000_000_000;
-/// A peer that still rejects this node does so again within this time, because links dial every few seconds.
+/// The time within which a peer that still rejects this node does so again. Links dial every few seconds.
 const REFUSED_AGAIN_NANOS: u64 = 30_000_000_000;
 /// How often the log repeats an ongoing outage.
 const AGAIN: Duration = Duration::from_secs(600);
@@ -43,7 +44,7 @@ pub enum Cause {
     NoQuorum,
     /// The other nodes reject this node's handshake.
     RefusedByPeers,
-    /// `forebay admin init` or `join` comes first.
+    /// The node is in no cluster yet: it needs `forebay admin init` or `join`.
     NoCluster,
     /// The connection limit is reached.
     ConnectionsMax,
@@ -54,7 +55,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// As `/health` and `/status` show it. These words never change.
+    /// The cause's name in `/health` and `/status`. These names never change.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -78,9 +79,9 @@ pub struct Outage {
     pub what: String,
     /// A [`Cause::name`].
     pub why: String,
-    /// Since when, in UTC.
+    /// When the outage began, in UTC.
     pub since: String,
-    /// Its duration so far.
+    /// How long the outage has lasted.
     pub seconds: f64,
     /// The affected shards.
     pub shards: Vec<u16>,
@@ -89,7 +90,8 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Whether a disk hangs. The thread that finds that also logs it, because the disk can block other threads.
+    /// Whether the cause is a hung disk. The thread that detects a hang also logs it, because the disk can block other
+    /// threads.
     #[must_use]
     pub fn is_hang(&self) -> bool {
         self.why == Cause::DiskHangs.name()

@@ -24,7 +24,7 @@ use crate::tls::NodeTls;
 pub struct Labelled {
     /// Names and values of the labels.
     pub labels: Vec<(&'static str, String)>,
-    /// The value.
+    /// The current value for these labels.
     pub value: u64,
 }
 
@@ -44,16 +44,16 @@ impl Labelled {
     }
 }
 
-/// One name of `/metrics`.
+/// A metric family of `/metrics`: one name, with a value for each set of labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Family {
-    /// Without the program's name and the role's; it ends in its unit.
+    /// The name without the prefixes `forebay_` and the role. It ends in the unit.
     pub name: &'static str,
-    /// One sentence.
+    /// The help text, one sentence.
     pub help: &'static str,
-    /// Counters get `_total`.
+    /// Whether the metric is a counter, whose name gets the suffix `_total`.
     pub is_counter: bool,
-    /// The values.
+    /// One value for each set of labels.
     pub values: Vec<Labelled>,
 }
 
@@ -70,16 +70,16 @@ impl Family {
     }
 }
 
-/// Where the operator's port of a role without data gets its answers: a router's, or a MemDS server's. All
-/// methods run on control threads.
+/// The source of the operator pages of a role without shards, such as a router or a MemDS server. All methods run on
+/// control threads.
 pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
-    /// One word; the names of its metrics begin with it.
+    /// The role's name, one word. The names of its metrics begin with it.
     fn role(&self) -> &'static str;
-    /// For `/health`.
+    /// Whether the role can serve, for `/health`.
     fn health(&self) -> Health;
-    /// For `/status`: a JSON object.
+    /// The role's status as a JSON object, for `/status`.
     fn status(&self) -> serde_json::Value;
-    /// For `/metrics`.
+    /// The role's metrics, for `/metrics`.
     fn metrics(&self) -> Vec<Family>;
     /// A router's responses by table.
     fn table_counts(&self) -> TableCounts {
@@ -89,17 +89,17 @@ pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
     fn api_latencies(&self) -> Vec<crate::metrics::ApiLatency> {
         Vec::new()
     }
-    /// Its certificates, if it uses TLS.
+    /// The role's certificates, if it uses TLS.
     fn tls(&self) -> Option<Arc<NodeTls>> {
         None
     }
-    /// When the first of its certificates expires, in seconds since 1970.
+    /// When the first of the role's certificates expires, in seconds since 1970.
     fn certificate_ends_at(&self) -> Option<u64> {
         self.tls()?.ends_at()
     }
 }
 
-/// The answers themselves.
+/// Builds the HTTP responses, for a node or for another role.
 pub(super) trait Pages: Send + Sync + 'static {
     fn role(&self) -> &'static str;
     fn health(&self) -> Response<Full<Bytes>>;
@@ -107,14 +107,14 @@ pub(super) trait Pages: Send + Sync + 'static {
         self.health()
     }
     fn status(&self) -> Response<Full<Bytes>>;
-    /// None where no tables are.
+    /// The response of `/heat`. None for a role without tables.
     fn heat(&self) -> Option<Response<Full<Bytes>>> {
         None
     }
     fn metrics(&self, control: &Arc<ControlCounters>) -> Result<String, std::fmt::Error>;
 }
 
-/// What `/health` says.
+/// The body of `/health`.
 #[derive(Serialize)]
 struct Answer {
     #[serde(flatten)]
@@ -127,7 +127,7 @@ struct Answer {
     roles: BTreeMap<&'static str, Health>,
 }
 
-/// What `/status` of a node says.
+/// The body of a node's `/status`.
 #[derive(Serialize)]
 struct StatusWithRoles {
     #[serde(flatten)]
@@ -151,7 +151,7 @@ fn health(mut health: Health, node: Option<&dyn ControlSource>) -> Response<Full
     json(code, &Answer { health, refuses, unhealthy, roles })
 }
 
-/// Of a node.
+/// The pages of a node.
 pub(super) struct OfNode(pub(super) Arc<dyn ControlSource>);
 
 impl Pages for OfNode {
@@ -182,7 +182,7 @@ impl Pages for OfNode {
     fn heat(&self) -> Option<Response<Full<Bytes>>> {
         let mut tables: BTreeMap<String, TableHeat> = BTreeMap::new();
         for heat in self.0.metrics().iter().flat_map(|metrics| metrics.heat()) {
-            // A table that one shard has heard no limit of may have one.
+            // One shard may know a table's limit although another does not.
             match tables.entry(heat.table.clone()) {
                 Entry::Vacant(place) => _ = place.insert(heat),
                 Entry::Occupied(mut known) => {
@@ -204,7 +204,7 @@ impl Pages for OfNode {
     }
 }
 
-/// Of any other role.
+/// The pages of a role without shards.
 pub(super) struct OfRole(pub(super) Arc<dyn RoleSource>);
 
 impl Pages for OfRole {

@@ -32,26 +32,26 @@ use tokio::sync::Semaphore;
 use super::pages::{OfNode, OfRole, Pages, RoleSource};
 use super::{ControlSource, exposition};
 
-/// Limits and place of the control lane. The defaults suit every node.
+/// The address and the limits of the control lane. The defaults suit every node.
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
     /// Where to listen; port 0 takes any free one.
     pub listen: SocketAddr,
     /// The core for the control threads, so that they stay off pinned shards. None: any core.
     pub core: Option<usize>,
-    /// Connections at one time: a few people and a few scrapers.
+    /// The most concurrent connections: enough for a few people and a few scrapers.
     pub connections_max: usize,
-    /// Bytes of one request's head. hyper's smallest buffer is 8 KiB.
+    /// The maximum size of a request's head. hyper's smallest buffer is 8 KiB.
     pub header_bytes_max: usize,
-    /// Headers of one request.
+    /// The most headers in one request.
     pub headers_max: usize,
-    /// For a client to send a whole request head, also the next one on the same connection.
+    /// How long a client may take to send a complete request head, including the wait for a further request.
     pub header_timeout: Duration,
-    /// For the source to answer.
+    /// How long the source may take to produce a response.
     pub answer_timeout: Duration,
-    /// For one connection in all; scrapers come back.
+    /// How long a connection may stay open. Scrapers reconnect.
     pub connection_lifetime: Duration,
-    /// Requests that ask the source at one time.
+    /// The most requests that call the source concurrently.
     pub work_max: usize,
 }
 
@@ -81,15 +81,15 @@ pub enum ControlError {
         "the operator HTTP port cannot listen at {at}: the port is taken; choose another with --http"
     )]
     PortTaken {
-        /// Where.
+        /// The configured address.
         at: SocketAddr,
     },
     /// The address is not usable: not this machine's, or a privileged port.
     #[error("operator HTTP cannot listen at {at}: {source}")]
     Bind {
-        /// Where.
+        /// The configured address.
         at: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The threads could not be created: a limit on processes or memory.
@@ -132,7 +132,7 @@ impl ControlCounters {
     }
 }
 
-/// A page for which a node asks its whole cluster.
+/// A page that needs data from the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterPage {
     /// The HTML of `/overview`.
@@ -141,10 +141,11 @@ pub enum ClusterPage {
     Quorums,
 }
 
-/// Returns such a page. It runs on a control thread, and may block for a moment.
+/// A function that renders a [`ClusterPage`]. It runs on a control thread, and may block for a moment.
 pub type Overview = Box<dyn Fn(ClusterPage) -> String + Send + Sync>;
 
-/// Says why a node's replicas are not ready. It runs on a control thread, and may block for a moment.
+/// A function that returns why a node's replicas are not ready. It runs on a control thread, and may block for a
+/// moment.
 pub type Readiness = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// A running control lane. Dropping it stops it.
@@ -164,7 +165,7 @@ impl ControlServer {
         ControlServer::start_pages(config, Box::new(OfNode(source)))
     }
 
-    /// The same, for a role without data.
+    /// Binds the address and starts the threads, for a role without shards.
     ///
     /// # Errors
     /// As [`ControlServer::start`].
@@ -193,7 +194,7 @@ impl ControlServer {
             .thread_name("control")
             .on_thread_start(move || {
                 if let Some(id) = core {
-                    // Failure leaves the thread where it is: slower perhaps, never wrong.
+                    // If pinning fails, the thread stays unpinned, which can only cost speed.
                     core_affinity::set_for_current(core_affinity::CoreId { id });
                 }
             })
@@ -217,13 +218,13 @@ impl ControlServer {
         Ok(ControlServer { runtime: Some(runtime), local_addr, service })
     }
 
-    /// Where it listens.
+    /// The address at which the server listens.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// What it has counted.
+    /// The server's own counters.
     #[must_use]
     pub fn counters(&self) -> &ControlCounters {
         &self.service.counters
@@ -243,7 +244,7 @@ impl ControlServer {
 impl Drop for ControlServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // A source that hangs must not keep the process: its thread ends with it.
+            // A source that hangs must not keep the process alive. Its thread ends with the process.
             runtime.shutdown_background();
         }
     }
@@ -281,14 +282,14 @@ async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(_) => {
-                // Out of descriptors, or the client left already: the first needs a pause.
+                // The process is out of descriptors, which needs a pause, or the client has already left.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
             service.counters.refused.fetch_add(1, Relaxed);
-            // Best effort into the empty send buffer; whoever does not read it sees a close.
+            // A best-effort write into the empty send buffer. If it fails, the client only sees the close.
             let busy = b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\
                          connection: close\r\nretry-after: 1\r\n\r\n";
             let _ = stream.try_write(busy);
@@ -307,7 +308,7 @@ async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
                 async move { Ok::<_, Infallible>(service.respond(request).await) }
             });
             let connection = http.serve_connection(TokioIo::new(stream), respond);
-            // Errors are the client's: hyper has answered 4xx where an answer was possible.
+            // Any error is the client's, and hyper has already responded with 4xx where it could.
             let _ = tokio::time::timeout(config.connection_lifetime, connection).await;
             drop(slot);
         });
@@ -344,7 +345,7 @@ impl Service {
         }
     }
 
-    /// Runs `answer` where it may block or panic without harm.
+    /// Runs `answer` on a blocking thread, where it may block or panic without harm.
     async fn ask(
         self: &Arc<Self>,
         answer: fn(&Service) -> Response<Full<Bytes>>,
@@ -353,7 +354,7 @@ impl Service {
         let work = async {
             let permit = Arc::clone(&self.work).acquire_owned().await;
             let handle = tokio::task::spawn_blocking(move || {
-                // Held by the work, not by the wait for it: giving up does not free a thread.
+                // The blocking task holds the permit, because a timeout does not free its thread.
                 let _permit = permit;
                 answer(&service)
             });

@@ -16,21 +16,21 @@ use crate::tls::NodeTls;
 /// A [`ControlSource`] made of metrics only.
 #[derive(Debug)]
 pub struct NodeSource {
-    /// 32 hexadecimal digits.
+    /// The node's id, as 32 hexadecimal digits.
     pub node_id: String,
-    /// Its name in the node list, once it has one.
+    /// The node's name in the node list, once it has one.
     pub name: Arc<Mutex<Option<String>>>,
-    /// Where the data is.
+    /// The node's data directory.
     pub data_dir: String,
     /// The data directory of each shard.
     pub shard_dirs: Vec<String>,
-    /// `dsync` or `linked_fdatasync`.
+    /// How writes are made durable: `dsync` or `linked_fdatasync`.
     pub durable_mode: String,
     /// Whether the shards' threads are pinned.
     pub pinned: bool,
     /// When the process began to serve its control port.
     pub started: Instant,
-    /// Its certificates, and what it counts about those of others.
+    /// The node's certificates, and its TLS counters.
     pub tls: Option<Arc<NodeTls>>,
     /// The roles in the same process, once they have started.
     pub roles: Arc<Mutex<Vec<Arc<dyn RoleSource>>>>,

@@ -13,18 +13,18 @@ use crate::link::{hello_refusal_names, link_refusal_names};
 pub use crate::metrics::PartitionStatus;
 use crate::metrics::{Counter, LatencyHistogram, RiskNote, ShardMetrics, ShardPhase};
 
-/// Can the node serve?
+/// Whether a server can serve requests, as `/health` reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
     /// True when every shard serves.
     pub ready: bool,
     /// One word for the node: the least advanced shard's phase, or `failed`.
     pub state: String,
-    /// What is in the way, if something is.
+    /// Why the server is not ready, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Why groups that this node leads lack a replica or could not survive the loss of another, if there are
-    /// any. They serve all the same.
+    /// Why some groups that this node leads lack a replica, or could not survive the loss of another. Such groups still
+    /// serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_risk: Option<String>,
 }
@@ -45,7 +45,7 @@ impl Health {
             }
             let shard = metrics.shard();
             let worst = state.get_or_insert((phase, shard));
-            // A failure outweighs everything else; otherwise the first shard found speaks.
+            // A failed shard takes precedence. Otherwise the first shard that is not serving is reported.
             if phase == ShardPhase::Failed && worst.0 != ShardPhase::Failed {
                 *worst = (phase, shard);
             }
@@ -68,75 +68,75 @@ impl Health {
     }
 }
 
-/// Everything that `/status` says.
+/// The body of a node's `/status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// The data directory's random identity, 32 hexadecimal digits.
     pub node_id: String,
-    /// `HOST:PORT` under which its cluster lists it.
+    /// The `HOST:PORT` under which the cluster lists the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The program's version.
+    /// The binary's version.
     pub version: String,
     /// Seconds since the process started serving its control port.
     pub uptime_seconds: f64,
-    /// Where the data is.
+    /// The node's data directory.
     pub data_dir: String,
-    /// `dsync` or `linked_fdatasync`; `portable` if `dev` runs without io_uring.
+    /// How writes are made durable: `dsync` or `linked_fdatasync`, or `portable` if `dev` runs without io_uring.
     pub durable_mode: String,
     /// Whether the shards' threads are pinned to cores.
     pub pinned: bool,
-    /// As `/health` says.
+    /// The node's health, as in `/health`.
     pub health: Health,
-    /// What clients are refused although the node runs.
+    /// The requests that the running node rejects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refuses: Vec<Outage>,
-    /// The nodes that it finds slow, stalled or unreachable, which may include itself.
+    /// The nodes that this node finds slow, stalled or unreachable, which may include itself.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unhealthy: Vec<UnhealthyNode>,
-    /// What is wrong with its time of day.
+    /// Problems with the node's wall clock, in words for operators.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clock_problems: Vec<String>,
-    /// One for each shard, in order.
+    /// The status of each shard, in order.
     pub shards: Vec<ShardStatus>,
 }
 
-/// One shard.
+/// The status of one shard.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ShardStatus {
-    /// Its number.
+    /// The shard's number on its node.
     pub shard: u16,
-    /// Where its clients connect.
+    /// The shard's client address.
     pub native: String,
-    /// `recovering`, `serving`, …
+    /// The lifecycle phase, such as `recovering` or `serving`.
     pub phase: String,
-    /// Its partitions.
+    /// The partitions that have a replica on the shard.
     pub partitions: Vec<PartitionStatus>,
     /// Connections and waiting work.
     pub queues: QueueStatus,
-    /// Its log.
+    /// The positions and counters of the WAL.
     pub log: LogStatus,
-    /// Its page cache.
+    /// The size and hit counts of the page cache.
     pub cache: CacheStatus,
-    /// Its overlay.
+    /// The memory used by writes that no checkpoint contains yet.
     pub overlay: OverlayStatus,
-    /// Its last checkpoint.
+    /// The last checkpoint.
     pub checkpoint: CheckpointStatus,
-    /// Its last or present recovery.
+    /// The last or current recovery.
     pub recovery: RecoveryStatus,
-    /// Its ring.
+    /// The counters of io_uring and the event loop.
     pub ring: RingStatus,
-    /// What was found damaged on its disk.
+    /// Corruption found on the shard's disk.
     #[serde(default)]
     pub damage: DamageStatus,
-    /// Its members of replicated groups; absent on a node that stands alone.
+    /// The shard's members of replicated groups. Absent on a standalone node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<ReplicationStatus>,
-    /// Requests by kind, those that occurred.
+    /// Requests by kind. Kinds that have not occurred are omitted.
     pub requests: Vec<RequestStatus>,
-    /// Replies by code, those that occurred.
+    /// Replies by code. Codes that have not occurred are omitted.
     pub replies: Vec<CountStatus>,
-    /// Refused frames by reason, those that occurred.
+    /// Rejected frames by reason. Reasons that have not occurred are omitted.
     pub refusals: Vec<CountStatus>,
 }
 
@@ -151,7 +151,7 @@ pub struct QueueStatus {
     pub waiting_page_reads: u64,
 }
 
-/// A shard's log.
+/// A shard's WAL.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each field repeats the metric of the same name")]
 pub struct LogStatus {
@@ -189,17 +189,17 @@ pub struct OverlayStatus {
 /// A shard's checkpoints.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CheckpointStatus {
-    /// Number of the last finished one.
+    /// The number of the last finished checkpoint.
     pub number: u64,
-    /// Seconds since it finished; absent before the first one.
+    /// Seconds since the last checkpoint finished. Absent before the first one.
     pub age_seconds: Option<f64>,
-    /// How long it took.
+    /// The duration of the last checkpoint.
     pub duration_milliseconds: f64,
-    /// Pages written by all of them.
+    /// Pages written by all checkpoints.
     pub written_pages: u64,
     /// Size of the pages file.
     pub pages_file_bytes: u64,
-    /// Its unused blocks.
+    /// Unused blocks in the pages file.
     pub pages_free_blocks: u64,
 }
 
@@ -212,7 +212,7 @@ pub struct RecoveryStatus {
     pub total_bytes: u64,
     /// Entries applied.
     pub applied_entries: u64,
-    /// How long it took, once finished.
+    /// The duration of the recovery, once it has finished.
     pub duration_milliseconds: f64,
 }
 
@@ -228,18 +228,18 @@ pub struct RingStatus {
     pub turn_max_microseconds: u64,
 }
 
-/// What a shard found damaged, and what became of it.
+/// The corruption that a shard has found, and its repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DamageStatus {
-    /// Checksum or binding mismatches, each as often as it was met.
+    /// Checksum or binding mismatches, counted at each encounter.
     pub found: u64,
-    /// Damaged pages of members' states.
+    /// Corrupt pages in members' states.
     pub pages_found: u64,
-    /// Damaged pages in states that were replaced by another member's.
+    /// Corrupt pages that were repaired from another replica.
     pub pages_repaired: u64,
     /// Members whose state waits to be replaced.
     pub members: u64,
-    /// Damaged ranges of the log that were still needed.
+    /// Corrupt ranges of the WAL that were still needed.
     pub log_ranges: u64,
     /// Members that were lost with the log and wait to be replaced.
     pub members_lost: u64,
@@ -256,7 +256,7 @@ pub struct ReplicationStatus {
     pub members_without_leader: u64,
     pub members_log_only: u64,
     pub members_awaiting_snapshot: u64,
-    /// The first of them: the one that receives its copy, then those that wait.
+    /// The first snapshot transfers to this shard: the running one, then those that wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyStatus>,
     /// Groups that are led here and at risk, by reason.
@@ -264,7 +264,7 @@ pub struct ReplicationStatus {
     pub at_risk: Vec<RiskStatus>,
     #[serde(default)]
     pub groups_in_one_zone: u64,
-    /// Which members and leads move, where this shard leads the system group.
+    /// The status of moves, if this shard leads the system group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<MovesStatus>,
     pub member_lag_slots_max: u64,
@@ -288,9 +288,9 @@ pub struct ReplicationStatus {
     pub link_received_bytes: u64,
     pub link_sent_batches: u64,
     pub link_dropped_messages: u64,
-    /// What was refused of peers and strangers, by reason, as far as it occurred.
+    /// Rejected messages on the peer port, by reason. Reasons that have not occurred are omitted.
     pub link_refusals: Vec<CountStatus>,
-    /// Greetings of this shard that peers refused, by reason, as far as it occurred.
+    /// This shard's handshakes that peers have rejected, by reason. Reasons that have not occurred are omitted.
     #[serde(default)]
     pub refused_by_peers: Vec<CountStatus>,
 }
@@ -347,13 +347,13 @@ impl ReplicationStatus {
 /// Groups that lack a replica, or could not survive the loss of another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RiskStatus {
-    /// How many.
+    /// The number of such groups.
     pub groups: u64,
-    /// Some of them.
+    /// The ids of some of those groups.
     pub named: Vec<u64>,
-    /// What is in the way.
+    /// The reason, in words for operators.
     pub reason: String,
-    /// For so long.
+    /// How long the risk has lasted.
     pub seconds: f64,
 }
 
@@ -369,29 +369,29 @@ impl RiskStatus {
     }
 }
 
-/// One kind of request.
+/// The count and the latencies of one kind of request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RequestStatus {
-    /// The kind.
+    /// The request kind, such as `put`.
     pub kind: String,
-    /// How many arrived.
+    /// The number of requests received.
     pub count: u64,
-    /// Median latency of those replied to, in microseconds, as the shard sees it.
+    /// The median latency in microseconds, as the shard measures it.
     pub p50_microseconds: f64,
     /// 99th percentile.
     pub p99_microseconds: f64,
     /// 99.9th percentile.
     pub p999_microseconds: f64,
-    /// The longest.
+    /// The maximum latency.
     pub max_microseconds: f64,
 }
 
 /// A name and how often it occurred.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CountStatus {
-    /// The name.
+    /// The reply code, or the reason for a rejection.
     pub name: String,
-    /// How often.
+    /// The number of occurrences.
     pub count: u64,
 }
 

@@ -21,7 +21,7 @@ const NORMAL: u8 = 0;
 const PANIC: u8 = 1;
 const HANG: u8 = 2;
 
-/// A node of one shard whose health answer can be made to misbehave.
+/// A node with one shard, whose health check can be made to misbehave.
 struct Fake {
     node: NodeSource,
     mood: AtomicU8,

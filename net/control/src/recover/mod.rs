@@ -14,14 +14,15 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::cluster::image::{CatalogImage, PHANTOM, TableImage};
 
-/// Whether `own` has founded a group that is not released yet. Later members may begin with that configuration too.
+/// Whether `own` is the founder of a recovered group that is not released yet. Later members may begin with that
+/// configuration too.
 #[must_use]
 pub fn is_unreleased(configuration: &Configuration, own: MemberId) -> bool {
     configuration.find(own).is_some()
         && configuration.members().iter().any(|it| (it.id, it.peer, it.az) == PHANTOM)
 }
 
-/// Whether this replica is of such a group. Its items may be incomplete, so no request may find it.
+/// Whether this replica belongs to an unreleased group. Its items may be incomplete, so no request may reach it.
 pub fn is_unreleased_in(store: &Store, group: GroupOrdinal) -> bool {
     store.groups.membership(group).is_some_and(|(own, it)| is_unreleased(&it.configuration, own))
 }
@@ -34,25 +35,28 @@ pub enum Source {
     Replica,
     /// The archive.
     Archive,
-    /// Nowhere.
+    /// No source: the partition restarts empty.
     Empty,
 }
 
-/// The JSON in a recovered partition's [row](forebay_core::changes::rows::seal_key). It is the last of the repairs.
+/// The JSON in a recovered partition's [row](forebay_core::changes::rows::seal_key). Writing the row is the last step
+/// of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
-    /// Where its items come from.
+    /// The source of the partition's items.
     pub source: Source,
-    /// It has the writes that were acknowledged until this time, in microseconds since 1970. None if that is unknown.
+    /// The time up to which the partition has all acknowledged writes, in microseconds since 1970. None if unknown.
     pub complete_micros: Option<u64>,
-    /// That time comes from heartbeats, and not from a record.
+    /// Whether that time is estimated from heartbeats, instead of read from a record.
     pub is_estimate: bool,
-    /// Its timestamps continue from here, above those that consumers have of the lost history.
+    /// The time from which the partition's timestamps continue. It is above those that consumers have from the lost
+    /// history.
     pub floor_micros: u64,
     /// The [era](forebay_core::ids::Ballot::era) in which the row was written.
     #[serde(default)]
     pub era: u64,
-    /// The partition's runs name `floor_micros` as their recovery. The shard sets it, from cluster version 16 on.
+    /// Whether the partition's archive runs name `floor_micros` as their recovery. The shard sets this, from cluster
+    /// version 16 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supersedes: bool,
 }

@@ -1,4 +1,4 @@
-//! The admin commands of a recovery, and their responses. Each can be repeated.
+//! The admin commands of a recovery, and their responses. Each command is idempotent.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,11 @@ use crate::rights::Policy;
 /// A replica, and the shard that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicaId {
-    /// Its group.
+    /// The replica's group.
     pub group: GroupId,
-    /// Its identity.
+    /// The replica's member id.
     pub member: MemberId,
-    /// Its shard.
+    /// The shard that holds the replica.
     pub peer: Peer,
 }
 
@@ -33,67 +33,72 @@ pub enum RecoverCommand {
     Count,
     /// Lists the shard's replicas from this position on. The first page is at 0.
     Survey(u32),
-    /// To shard 0: reads the node's copies of the tables' definitions after this id.
+    /// Reads the node's copies of the table definitions after this id. Only for shard 0.
     Definitions(TableId),
     /// Reads a replica's reserved rows.
     Inspect(ReplicaId),
     /// Asks whether a replica has applied the archive's record with this position and hash.
     HasRecord(ReplicaId, u64, u64),
-    /// Reads a replica's items from this key on, or from a reserved key its reserved rows. The system group's items
-    /// come without secrets and audit records.
+    /// Reads a replica's items from this key on. A reserved key reads the reserved rows instead. The system group's
+    /// items come without secrets and audit records.
     Read(ReplicaId, Bytes),
-    /// Bars the nodes that the list has removed, and ends every other session. It is done once that is durable.
+    /// Bars the nodes that the list has removed, and ends every other recovery session. The command is done once that
+    /// is durable.
     Bar {
         /// Identifies one run of the command.
         session: u64,
         /// The node list.
         topology: Topology,
-        /// The shard's own drive is lost too.
+        /// Whether the shard's own drive is lost too.
         bars_drive: bool,
     },
     /// Takes a step, if this session was the last to send [`RecoverCommand::Bar`] since the shard's start.
     Step(u64, RecoverStep),
 }
 
-/// A change. One with a ballot needs a replica that leads by force under it, so it follows all earlier ones.
+/// One change that a recovery makes. A step with a ballot needs a replica that was forced to lead under that ballot, so
+/// it follows all earlier steps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverStep {
     /// Creates an empty replica of an [unreleased](super::is_unreleased) group.
     Create {
-        /// It lists the replica as its only member.
+        /// The partition's record, which lists the new replica as its only member.
         #[serde(with = "encoded")]
         record: PartitionRecord,
         /// The table's record and settings; empty for the system group.
         definition: Bytes,
     },
-    /// See [`forebay_core::paxos::Replica::force`]. The response has the ballot once the replica has applied its log.
+    /// Forces a replica to lead: see [`forebay_core::paxos::Replica::force`]. The response has the ballot once the
+    /// replica has applied its log.
     Force {
         /// The future leader.
         replica: ReplicaId,
-        /// They include it.
+        /// The surviving replicas, including the future leader.
         survivors: Vec<ReplicaId>,
         /// The group's highest known ballot.
         seen: Ballot,
     },
-    /// Proposes the first of these rows as they are. An empty value deletes.
+    /// Proposes a prefix of these rows, unchanged. An empty value deletes its key.
     Write(ReplicaId, Ballot, Vec<(Bytes, Bytes)>),
     /// Replaces the system group's access keys, if this revision is newer.
     RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
     /// Reads the access keys and pairings of this replica of the system group into its shard's memory. Secrets never
-    /// travel to the command. Since cluster version 17, like the next.
+    /// travel to the command. Since cluster version 17.
     KeepSecrets(ReplicaId),
-    /// Proposes what the shard has kept to the system group's new replica there.
+    /// Proposes the secrets that the shard has kept to its new replica of the system group. Since cluster version 17.
     WriteSecrets(ReplicaId, Ballot),
-    /// Lets the group serve. It is done once the group does.
+    /// Lets the group serve. The step is done once the group serves.
     Release(ReplicaId, Ballot),
     /// Drops a replica that does not serve.
     Discard(ReplicaId),
-    /// To the system group's leader, like the next two: the partition at this first key is now this group.
+    /// Records that this group is now the partition at its first key. Only for the system group's leader.
     Record(#[serde(with = "encoded")] PartitionRecord),
-    /// These tables, a base table and its derived ones, may have lost writes. With `true`, a range starts empty.
+    /// Reports that a base table and its derived tables may have lost writes. `true` marks a table in which a range
+    /// restarts empty. Only for the system group's leader.
     Resync(TableId, BTreeSet<(TableId, bool)>),
-    /// Waits until the earlier steps are chosen. They are if the response has the same ballot as theirs.
+    /// Waits until the earlier steps are chosen, which they are if the response has the same ballot as theirs. Only for
+    /// the system group's leader.
     Flush,
     /// Adds a record with this table and detail to the audit log.
     Audit(String, String),
@@ -103,25 +108,25 @@ pub enum RecoverStep {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverAnswer {
-    /// To [`RecoverCommand::Count`]. The system group's leader adds the number of all groups.
+    /// The response to [`RecoverCommand::Count`]. The system group's leader adds the number of all groups.
     Count(usize, Option<usize>),
-    /// To [`RecoverCommand::Survey`].
+    /// The response to [`RecoverCommand::Survey`].
     Survey(ShardSurvey),
-    /// To [`RecoverCommand::Definitions`]. The last page has no table.
+    /// The response to [`RecoverCommand::Definitions`]. The last page has no table.
     Definitions(Vec<(TableId, Bytes)>, Option<ClusterArchive>, Policy),
-    /// To [`RecoverCommand::Inspect`].
+    /// The response to [`RecoverCommand::Inspect`].
     Details(ReplicaDetails),
-    /// To [`RecoverCommand::HasRecord`].
+    /// The response to [`RecoverCommand::HasRecord`].
     HasRecord(bool),
-    /// To [`RecoverCommand::Read`], with the key at which the next page starts.
+    /// The response to [`RecoverCommand::Read`], with the key at which the next page starts.
     Rows(Vec<(Bytes, Bytes)>, Option<Bytes>),
-    /// So many rows were proposed.
+    /// The number of rows that were proposed.
     Written(usize),
     /// The step is done, under this ballot.
     Ballot(Ballot),
     /// The step is done.
     Done,
-    /// The shard waits for this. The command is to be repeated.
+    /// The shard is waiting for what the text describes. The sender should repeat the command.
     Later(String),
     /// The replica or the leader is not the one that the sender has seen.
     Changed,
@@ -132,77 +137,77 @@ pub enum RecoverAnswer {
 /// A shard's drive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drive {
-    /// Its data directory.
+    /// The data directory on the drive.
     pub path: String,
-    /// The node never opens the shard's files there again.
+    /// Whether the node will never open the shard's files there again.
     pub is_barred: bool,
 }
 
-/// One page of what a shard has.
+/// One page of a shard's replicas, with the state of its drive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardSurvey {
     /// The responding node.
     pub node_id: [u8; 16],
     /// The shard's drive.
     pub drive: Drive,
-    /// The shard runs without it.
+    /// Whether the shard runs without its drive.
     pub is_driveless: bool,
-    /// The free space there.
+    /// The free space on the drive.
     pub free_bytes: u64,
     /// The shard's clock, in microseconds since 1970.
     pub now_micros: u64,
     /// The highest ballot under which a leader of the system group has announced itself.
     pub system_ballot: Ballot,
-    /// Some of the replicas.
+    /// The replicas of this page.
     pub replicas: Vec<ReplicaReport>,
     /// Where the next page starts.
     pub next: Option<u32>,
 }
 
-/// A replica's part in its group.
+/// A replica's current role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Activity {
-    /// It leads, with a lease.
+    /// The replica leads, and holds a lease.
     Serving,
-    /// It takes part in the protocol.
+    /// The replica takes part in Paxos.
     Voting,
-    /// A recovery has forced it, and not released it yet.
+    /// A recovery has forced the replica, and has not released it yet.
     Forced,
-    /// It was removed, or has lost its WAL.
+    /// The replica was removed, or has lost its WAL.
     Ended,
-    /// Its log contradicts its leader's.
+    /// The replica's log contradicts its leader's.
     Contradicted,
 }
 
 /// What a shard knows of one replica without reading a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// Which.
+    /// The replica's group, member id and shard.
     pub id: ReplicaId,
-    /// 0 for the system group.
+    /// The id of the replica's table; 0 for the system group.
     pub table: TableId,
-    /// Its keys, as of its applied slot.
+    /// The replica's key range, as of its applied slot.
     #[serde(with = "encoded")]
     pub range: KeyRange,
     /// The epoch of that range.
     pub epoch: u64,
     /// The group whose split created this one.
     pub parent: Option<GroupId>,
-    /// Its part in the group.
+    /// The replica's role in the group.
     pub activity: Activity,
     /// The active configuration, and the pending ones.
     #[serde(with = "encoded")]
     pub configurations: Vec<ConfigurationAt>,
-    /// Its highest promise.
+    /// The highest ballot that the replica has promised.
     pub promised: Ballot,
-    /// Its log begins after this slot.
+    /// The slot after which the replica's log begins.
     pub trimmed: Slot,
-    /// Its log ends here.
+    /// The last slot in the replica's log.
     pub last: Slot,
-    /// The slot of its state. None if it has none that is complete and intact.
+    /// The last applied slot. None if the replica has no complete and intact state.
     pub applied: Option<Slot>,
-    /// Its state has a corrupt page.
+    /// Whether the replica's state has a corrupt page.
     pub is_corrupt: bool,
     /// On a leader: the revision of the table's features that the partition follows.
     pub revision: u64,
@@ -213,43 +218,43 @@ pub struct ReplicaReport {
 /// A transaction with locks or an unfinished commit in a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTransaction {
-    /// When its attempt began, in microseconds since 1970.
+    /// When the transaction's attempt began, in microseconds since 1970.
     pub start_micros: u64,
     /// The attempt's id.
     pub id: u64,
-    /// When it was prepared there; 0 from a node before cluster version 16.
+    /// When the transaction was prepared in this partition; 0 from a node before cluster version 16.
     #[serde(default)]
     pub prepared_micros: u64,
-    /// The id of the table that has its decision; 0 from such a node.
+    /// The id of the table that holds the transaction's decision; 0 from a node before cluster version 16.
     #[serde(default)]
     pub home_table: u64,
-    /// The encoded keys that it has locked there.
+    /// The encoded keys that the transaction has locked in this partition.
     pub keys: Vec<Bytes>,
 }
 
-/// What a replica's reserved rows say. Times are in microseconds since 1970, and 0 if there is none.
+/// The contents of a replica's reserved rows. Times are in microseconds since 1970, and 0 if absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaDetails {
-    /// Its table's description.
+    /// The description of the replica's table.
     pub description: Bytes,
-    /// The time of its last record for the archive.
+    /// The time of the replica's last record for the archive.
     pub feed_micros: u64,
-    /// The time of its last record for other consumers.
+    /// The time of the replica's last record for other consumers.
     pub queue_micros: u64,
-    /// It has the writes that were acknowledged until this time. A forced replica's later records prove nothing,
+    /// The time up to which the replica has all acknowledged writes. A forced replica's later records prove nothing,
     /// because they may be a deposed leader's, which no quorum has chosen.
     pub chosen_micros: u64,
-    /// When heartbeats last showed it to be current. A restart forgets that.
+    /// When heartbeats last showed the replica to be current. A restart forgets this time.
     pub current_micros: u64,
     /// No transaction that began until this time can commit here.
     pub transaction_floor_micros: u64,
-    /// It is the child of a partition with a change queue.
+    /// Whether the partition is the child of one with a change queue.
     pub is_heir: bool,
-    /// That of its last recovery.
+    /// The seal of the partition's last recovery.
     pub seal: Option<Seal>,
-    /// The [recovery that its runs name](forebay_core::changes::feed::RunUpdate::recovered_micros).
+    /// The [recovery that the partition's runs name](forebay_core::changes::feed::RunUpdate::recovered_micros).
     #[serde(default)]
     pub recovered_micros: u64,
-    /// All its open transactions.
+    /// All open transactions in the partition.
     pub transactions: Vec<OpenTransaction>,
 }

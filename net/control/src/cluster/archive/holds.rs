@@ -1,4 +1,5 @@
-//! Keeps the [holds](Hold) of backups and exports, and decides whether a table may go (**Rule (accepted backups)**).
+//! Keeps the [holds](Hold) of backups and exports, and decides whether a table may be deleted
+//! (**Rule (accepted backups)**).
 
 use forebay_client::availability::is_internal_table;
 use forebay_core::ids::TableId;
@@ -10,19 +11,19 @@ use crate::cluster::archive::protocol::{Hold, HoldCommand};
 use crate::cluster::items::{HOLDS_KEY, json_item};
 use crate::cluster::{Archiving, Catalog, Context};
 
-/// New holds may fill so much of the item. The rest is for the times that secure them.
+/// The size up to which new holds may fill the item. The rest is reserved for the times at which they are secured.
 const ADDED_BYTES_MAX: usize = 256 << 10;
 
 /// All holds, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     pub(crate) all: Vec<Hold>,
-    /// They differ from the item. Before cluster version 16 there is no item.
+    /// Whether the holds differ from the stored item. Before cluster version 16 there is no item.
     is_unstored: bool,
 }
 
 impl Archiving {
-    /// Returns the holds that the command asks for.
+    /// Executes a command about holds, and returns the holds that it lists or adds.
     pub fn hold_command(
         &mut self,
         context: &mut Context,
@@ -77,8 +78,8 @@ impl Archiving {
         found
     }
 
-    /// Fails, with a reason for people, if deleting the active table would keep a job from its items. An archived
-    /// table's partitions stay until the archive has their last writes, and those serve the job too.
+    /// Fails, with a message for the user, if deleting the active table would delete items that a job needs. An
+    /// archived table's partitions stay until the archive has their last writes, and they serve the job too.
     pub fn check_deletable(&self, catalog: &Catalog, id: TableId) -> Result<(), String> {
         let is_archived = catalog.settings(id).is_some_and(|it| it.is_archived())
             && catalog.table(id).is_some_and(|it| !is_internal_table(&it.name));

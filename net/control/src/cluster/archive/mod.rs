@@ -21,20 +21,20 @@ use crate::cluster::archive::protocol::{
 use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
 use crate::cluster::{Catalog, Context, SystemState, system_key};
 
-/// A page of definitions ends at this size, in which an unchanged table counts as the next.
+/// The size at which a page of definitions ends. An unchanged table counts as [`UNCHANGED_BYTES`].
 const PAGE_BYTES: usize = 16 << 10;
 const UNCHANGED_BYTES: usize = 32;
 /// How much earlier than a claim another node may stamp a write that follows it.
 const STAMP_ERROR_MICROS: u64 = 2_000_000;
-/// Archivers report every second.
+/// The age at which an archiver's report is outdated. Archivers report every second.
 const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
-/// Nodes whose directory ids are stored. Every claim logs them again.
+/// The most nodes whose directory ids are stored. Every claim logs the ids again.
 const DIRECTORIES_MAX: usize = 16;
-/// Tables whose archived times fit one item.
+/// The most tables whose archived times fit in one item.
 const ARCHIVED_MAX: usize = 10_000;
 
-/// What the cluster has seen in its archive, so that it notices if that vanishes.
+/// The cluster's record of what its archive holds, by which it notices if archived data vanishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
     /// The archive's URL, and the folder.
@@ -49,16 +49,17 @@ pub struct Archiving {
     pub(super) stored: Option<ClusterArchive>,
     pub(super) archived: Archived,
     pub(super) holds: holds::Holds,
+    /// The board through which the nodes' archivers share their tasks.
     pub board: Board,
-    /// By node id, with the time of arrival.
+    /// Each archiver's last report and its time of arrival, by node id.
     pub(super) reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
-    /// In this term, a node has shown that the cluster's files are no copy.
+    /// Whether a node has shown, in this leader's term, that the cluster's files are not a copy.
     is_original: bool,
-    /// Random for each term.
+    /// A random number that identifies this leader's term.
     token: u64,
     /// Counts this term's changes of tables.
     changes: u64,
-    /// The last change of each table that has had one.
+    /// The number of the last change of each table that has changed in this term.
     changed: BTreeMap<TableId, u64>,
 }
 
@@ -73,7 +74,7 @@ impl Archiving {
         (now.since(*at) < REPORT_AGE_NANOS_MAX).then_some(report)
     }
 
-    /// Notes that a table has changed, or is gone.
+    /// Records that a table has changed, or was deleted.
     pub(super) fn note_table(&mut self, id: TableId, exists: bool) {
         self.changes += 1;
         match exists {
@@ -82,6 +83,7 @@ impl Archiving {
         };
     }
 
+    /// The archive's stored settings and claims. None if the cluster has never had an archive.
     pub fn archive(&self) -> Option<&ClusterArchive> {
         self.stored.as_ref()
     }
@@ -132,6 +134,7 @@ impl Archiving {
         !self.is_original && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
     }
 
+    /// Marks a folder that the cluster left in a fork as adopted. Fails if the cluster has not left that folder.
     pub fn adopt_folder(
         &mut self,
         context: &mut Context,
@@ -145,8 +148,8 @@ impl Archiving {
         self.store(context, archive)
     }
 
-    /// Stores the settings, except for a shorter retention, unless the cluster archives elsewhere. A standalone node's
-    /// id serves as its cluster's.
+    /// Starts archiving with these settings, unless the cluster already archives to another URL. A shorter retention is
+    /// not applied here. A standalone node's id serves as its cluster id.
     pub fn start(
         &mut self,
         context: &mut Context,
@@ -157,7 +160,7 @@ impl Archiving {
         settings
             .full_read_days
             .take_if(|_| context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_err());
-        // Its last report is of the configuration that it had before.
+        // The node's last report describes its previous configuration.
         self.reports.remove(&node_id);
         let Some(mut archive) = self.archive().cloned() else {
             let cluster_id = context.topology.as_ref().map_or(node_id, |list| list.cluster_id);
@@ -177,7 +180,7 @@ impl Archiving {
         self.store(context, ClusterArchive { is_on: true, settings, ..archive })
     }
 
-    /// Applies the changes to the archived times, and returns all.
+    /// Applies the changes to the archived times, and returns the times of all tables.
     pub fn remember(
         &mut self,
         context: &mut Context,
@@ -204,6 +207,7 @@ impl Archiving {
         archived.tables
     }
 
+    /// Stops archiving, and keeps the settings. Fails if the cluster has no archive.
     pub fn stop(&mut self, context: &mut Context) -> Result<(), String> {
         let stored = self.archive().cloned().ok_or("this cluster has no archive")?;
         self.store(context, ClusterArchive { is_on: false, ..stored })
@@ -236,6 +240,7 @@ impl Archiving {
         Some((archive, key, item))
     }
 
+    /// Adopts the result of [`Archiving::next_claim`], after the shard has proposed its item.
     pub fn claimed(&mut self, archive: ClusterArchive) {
         self.stored = Some(archive);
     }
@@ -253,7 +258,7 @@ impl Archiving {
         now_micros: u64,
     ) -> Result<(), String> {
         let Some(mut archive) = self.claimable(context, cluster_id) else { return Ok(()) };
-        // Copies of a running virtual machine draw the same numbers.
+        // The time is mixed in because clones of a running virtual machine draw the same random numbers.
         let new_id = u128::from(context.random()) << 64 | u128::from(context.random() ^ now_micros);
         tracing::warn!(
             "this cluster's data is a copy, or a copy runs elsewhere; it leaves the archive's folder {:032x} as it \
@@ -269,7 +274,7 @@ impl Archiving {
         self.archive().is_some_and(|archive| archive.is_on)
     }
 
-    /// For the copy that every node keeps for `forebay recover`.
+    /// One page of table definitions, for the copy that every node keeps for `forebay recover`.
     pub fn definitions(&self, catalog: &Catalog, known: Generation, after: u64) -> DefinitionsPage {
         let (mut page, mut bytes, mut after) = (Vec::new(), 0, TableId(after));
         while bytes < PAGE_BYTES
@@ -288,6 +293,7 @@ impl Archiving {
 }
 
 impl SystemState {
+    /// The archive's settings and the archivers' recent reports, as the admin protocol returns them.
     pub fn archive_state(&mut self, now: Nanos) -> ArchiveState {
         self.archiving.reports.retain(|_, (at, _)| now.since(*at) < REPORT_AGE_NANOS_MAX);
         let mut archive = self.archiving.archive().cloned();

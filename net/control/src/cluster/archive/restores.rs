@@ -8,12 +8,14 @@ use forebay_core::version::ClusterVersion;
 use crate::cluster::archive::protocol::StoredJob;
 use crate::cluster::{Catalog, Chosen, Context, Order, SystemState};
 
-/// Closed tables at a time, as in DynamoDB. Every poll of a node lists them.
+/// The most tables that may be restored at a time, as in DynamoDB. Every poll of a node lists them.
 pub const RESTORES_MAX: usize = 50;
 
-/// An attribute of the description that a shard stores with a member: the table was closed when it last knew.
+/// An attribute of the table description that a shard stores with a member. It says that the table was closed to
+/// clients, as far as the shard last knew.
 pub const CLOSED: &str = "closed";
 
+/// Adds the attribute [`CLOSED`] to a table description if `is_closed`.
 pub fn mark_closed(description: Item, is_closed: bool) -> Item {
     if is_closed { description.with(CLOSED, true) } else { description }
 }
@@ -37,7 +39,7 @@ impl Catalog {
         self.closed.iter().copied().filter(|id| self.is_restoring(*id) && !self.is_retired(*id))
     }
 
-    /// None unless the table is ACTIVE.
+    /// The table's restore job and the revision of its settings. None unless the table is ACTIVE.
     pub fn job(&self, id: TableId) -> Option<StoredJob> {
         let table = self.get(id).filter(|it| it.record.status == TableStatus::Active)?;
         let job = table.settings.restore.as_ref().and_then(|restore| restore.job.clone());
@@ -59,7 +61,7 @@ impl SystemState {
         let TableSettings { revision, features, feature_state, .. } = &mut table.settings;
         *revision += 1;
         if then.is_some() {
-            // A table that commit 9d1ece1 has created has its source's TTL, which could delete what was restored.
+            // A table created by release 9d1ece1 has its source's TTL, which could delete the restored items.
             features.ttl_attribute = None;
             feature_state.follow(&Features::default(), features, now_micros);
         }

@@ -24,7 +24,8 @@ use crate::cluster::{Archiving, Catalog, Chosen, Context, Order, SystemState, no
 
 /// How long DeleteTable waits for the archive: well below the clients' default timeout of five seconds.
 const FLUSH_WAIT_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// Between two orders while DeleteTable waits, and afterwards, when they reach restarted shards and find full disks.
+/// The interval between orders to retire: while DeleteTable waits, and afterwards. The later orders reach restarted
+/// shards and detect full disks.
 const AGAIN_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 
 /// How long the archive may keep the space of a deleted table on full disks.
@@ -41,9 +42,9 @@ pub struct Lingering {
 #[derive(Debug)]
 pub(crate) struct Unflushed {
     pub due_at: Nanos,
-    /// The shards whose members have logged that it is retired.
+    /// The shards whose members have logged the table's retirement.
     closed: BTreeSet<Peer>,
-    /// The first and the last of consecutive reports of full disks.
+    /// The times of the first and the last of consecutive reports of full disks.
     full: Option<(Nanos, Nanos)>,
 }
 
@@ -64,7 +65,7 @@ impl Archiving {
 }
 
 impl Lingering {
-    /// Whether a deletion waits for the archive that is not among the sorted `known` ones.
+    /// Whether a deleted table that is not in the sorted list `known` waits for the archive.
     pub fn has_other_deletion(&self, known: &[u64]) -> bool {
         self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
     }
@@ -96,6 +97,7 @@ impl SystemState {
             .insert(id, Unflushed { due_at, closed: BTreeSet::new(), full: None });
     }
 
+    /// Drops a deleted table that was waiting for the archive to take its last writes.
     pub fn table_flushed(&mut self, id: TableId, now: Nanos) {
         if self.lingering.unflushed.remove(&id).is_some() {
             self.drop_drained(id, now);
@@ -127,7 +129,8 @@ impl SystemState {
         self.table_flushed(id, now);
     }
 
-    /// A partition's majority has no space. A working store still gets the time to take the last writes.
+    /// Handles a report that a majority of a retired partition's replicas has no free space. A working archive still
+    /// gets some time to take the last writes.
     pub fn retired_lacks_space(&mut self, id: TableId, now: Nanos) {
         let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         let ongoing = wait.full.filter(|(_, last)| now.since(*last) < FULL_WAIT_NANOS);
@@ -172,7 +175,8 @@ impl SystemState {
         self.context.orders.extend(holders.map(|to| Order::Retire { to, table: id }));
     }
 
-    /// A shard's members have logged that the table is retired. The name is free once no client can write to it.
+    /// Handles a shard's confirmation that its members have logged the table's retirement. The name is freed once no
+    /// client can write to the table.
     pub fn partitions_retired(&mut self, id: TableId, from: Peer) {
         let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         wait.closed.insert(from);

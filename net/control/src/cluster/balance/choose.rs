@@ -23,93 +23,89 @@ use forebay_core::time::Nanos;
 use super::{Balance, FULL_BYTES, LEAD_UNITS, Load, MEMBER_BYTES, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
-/// Leads that move at a time.
+/// The most leader transfers that one pass begins.
 const LEADS_AT_ONCE: usize = 8;
-/// A lead with more than this part of its shard's units is the last that leaves it in a look. The capacity of tables
-/// follows their traffic within a second, and would lie idle at a shard that loses most of that at once.
+/// A leader with more than 1/`LEAD_PART` of its shard's units is the last to leave that shard in a pass. Table capacity
+/// follows traffic within a second, and would lie idle at a shard that loses most of its traffic at once.
 const LEAD_PART: u64 = 10;
-/// Between two looks at leads: what was asked for has been reported by then, or was not possible.
+/// The interval between passes over leaders. By then, each requested transfer has been reported or has failed.
 const LEADS_NANOS: u64 = Nanos::PER_SECOND;
-/// A lead that was asked to move stays for so long, unless its node is to be emptied.
+/// How long a group is exempt from further leader transfers after one was requested, unless its node is draining.
 const LEAD_REST_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// A column in which nothing is to move is looked at again after this, or when a copy is done.
+/// The pause after a pass that found nothing to move in a column. A finished snapshot transfer ends it early.
 const REST_NANOS: u64 = Nanos::PER_SECOND;
-/// Members that begin to move at a time, of the shards that are looked at together.
+/// The most member moves that one pass begins.
 pub(super) const MEMBERS_AT_ONCE: usize = 16;
-/// Of the shards with most and with least, so many are compared.
+/// How many of the most loaded and of the least loaded shards are compared.
 pub(super) const COMPARED: usize = 4;
-/// Groups that are looked up for one move, where any will do.
+/// The most groups that are examined for one move, where any group will do.
 pub(super) const LOOKED_AT: usize = 128;
-/// A group that has left a shard for balance does not come back for that before.
+/// How long rebalancing does not move a group back to a shard that it has moved the group from.
 pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
-/// Below so many units a second a shard has no load that anybody notices.
+/// The capacity units a second below which a shard counts as idle.
 pub(super) const UNITS_MIN: u64 = 1000;
-/// A member whose units are less than this part of what is too much, and of the largest, is not worth a move.
+/// A member is not worth moving if its units are below 1/`WORTH_PART` of both the excess and the largest member.
 const WORTH_PART: u64 = 16;
 
-/// What is to be done.
+/// A move that the balancer has chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Move {
-    /// Let the member on that shard lead.
+    /// Transfers a group's leadership.
     Lead {
-        /// Which group.
         group: GroupId,
-        /// Who leads.
+        /// The current leader's shard.
         from: Peer,
-        /// Who shall.
+        /// The new leader's shard.
         to: Peer,
     },
-    /// A new member there, and when it has the state, the one here goes.
+    /// Adds a member on `to`, and removes the one on `from` once the new member has the state.
     Member {
-        /// Of which group.
         group: GroupId,
-        /// Here.
         from: Peer,
-        /// There.
         to: Peer,
     },
 }
 
-/// The circumstances of a look.
+/// The inputs of one balancing pass.
 pub(crate) struct Sight<'a> {
-    /// Whether the shard lives.
+    /// Whether a shard is alive.
     pub(crate) hears: &'a dyn Fn(Peer) -> bool,
-    /// Nothing is lost, nothing has changed for a while, and operators want it: members and leads are balanced.
-    /// Nodes are emptied in any case.
+    /// Whether members and leaders are rebalanced: no replica is lost, nothing has changed for a while, and the setting
+    /// is on. Drains proceed in any case.
     pub balances: bool,
-    /// Members that share a zone may move to a free one. It is true whenever `balances` is.
+    /// Whether members that share a zone may move to a free zone. Always true if `balances` is.
     pub(crate) spreads: bool,
 }
 
-/// A shard, with what the moves of this look make of it.
+/// A shard's load, including the moves that this pass has chosen so far.
 #[derive(Clone, Copy, Debug)]
 struct Spot {
     peer: Peer,
     az: Az,
     drains: bool,
-    /// It gets a copy already.
+    /// Whether the shard is already receiving a snapshot.
     busy: bool,
     room_bytes: u64,
-    /// Bytes, and units.
+    /// Bytes and capacity units, indexed by [`BYTES`] and [`UNITS`].
     load: [u64; 2],
     lead_units: u64,
-    /// No further lead leaves it: see [`LEAD_PART`].
+    /// Whether the shard keeps its remaining leaders in this pass: see [`LEAD_PART`].
     keeps_leads: bool,
 }
 
-/// A group, and of the shards that are looked at, the one that its member leaves, and the one where it goes.
+/// A member move: the group, and the indexes of its source and its target among the pass's shards.
 type Found = (GroupId, usize, usize);
 
 pub(super) const BYTES: usize = 0;
 pub(super) const UNITS: usize = 1;
 
-/// Whether one has a fifth more than the other.
+/// Whether `most` exceeds `least` by more than a fifth.
 pub(super) fn exceeds(most: u64, least: u64) -> bool {
     most.saturating_mul(5) > least.saturating_mul(6)
 }
 
-/// Whether it is better by more than noise that this weight goes from one shard to the other: of equal groups the odd
-/// one would go round for ever.
+/// Whether moving this weight improves the balance by more than noise. Without the margin, the odd one of several equal
+/// groups would move forever.
 fn pays(from: u64, to: u64, weight: u64) -> bool {
     from >= to + weight + weight / 4
 }
@@ -118,14 +114,14 @@ pub(super) fn weight(load: Load) -> [u64; 2] {
     [load.bytes + MEMBER_BYTES, load.units]
 }
 
-/// By how much the squares' sum falls if `weight` goes from a shard to another, in parts of the mean's square.
+/// How much the sum of squared loads falls if `weight` moves between two shards, relative to the squared mean.
 pub(super) fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
     let (from, to, weight, mean) = (from as f64, to as f64, weight as f64, mean.max(1) as f64);
     weight * (from - to - weight) / (mean * mean)
 }
 
 impl Balance {
-    /// Some of the next moves. One column is looked at each time.
+    /// Runs one balancing pass over one column, and appends the chosen moves.
     pub(crate) fn next(&mut self, now: Nanos, sight: &Sight<'_>, moves: &mut Vec<Move>) {
         self.begun.clear();
         self.renumber(
@@ -187,7 +183,7 @@ impl Balance {
         self.crowded.is_empty() || self.columns.iter().all(|column| column.is_spread)
     }
 
-    /// The move, and what it makes of both shards.
+    /// Builds the move, and updates the loads of both shards.
     fn begin(&mut self, spots: &mut [Spot], (group, from, to): Found) -> Move {
         self.begun.insert(group);
         for (of, weight) in weight(self.load(group)).into_iter().enumerate() {
@@ -198,7 +194,7 @@ impl Balance {
         Move::Member { group, from: spots[from].peer, to: spots[to].peer }
     }
 
-    /// The shards of a column that live, in order.
+    /// The live shards of a column, in ascending order.
     fn spots(&self, column: usize, sight: &Sight<'_>) -> Vec<Spot> {
         let nodes = self.nodes.iter().enumerate().filter(|(_, node)| node.exists);
         let shards = nodes.flat_map(|(place, node)| {
@@ -222,7 +218,8 @@ impl Balance {
         shards.filter_map(spot).collect()
     }
 
-    /// Where a group has one member in each zone, and there are no others, members never change their zone.
+    /// The zones that are balanced separately; None stands for all zones together. With exactly three zones, a group
+    /// has one member in each, so members never change their zone.
     fn zones_apart(&self, spots: &[Spot]) -> Vec<Option<Az>> {
         if self.zones != MEMBERS_WANTED {
             return vec![None];
@@ -239,7 +236,7 @@ impl Balance {
         members.map(|(id, load)| (*id, *load))
     }
 
-    /// The lead that is to move next: one of a node that is to be emptied, or of the shard that leads most.
+    /// The next leader transfer: away from a draining node, or from the shard with the highest leader load.
     fn next_lead(
         &self,
         spots: &mut [Spot],
@@ -265,7 +262,8 @@ impl Balance {
         Some((group, spots[from].peer, spots[to].peer))
     }
 
-    /// A group that another one should lead than this shard, and who. No shard leads less than `least`.
+    /// A group whose leadership should leave the shard `at`, and the index of its new leader's shard. `least` is the
+    /// lowest leader load of any shard.
     fn lead_from(
         &self,
         spots: &[Spot],
@@ -286,7 +284,7 @@ impl Balance {
                 break;
             }
             let group = &self.groups[&id];
-            // Whoever decides all this would have to begin anew.
+            // A new leader of the system group would have to rebuild the balancer's state.
             let stays = id == GroupId::SYSTEM && !from.drains;
             let rests = |(at, _): &(Nanos, bool)| !from.drains || now.since(*at) < 2 * LEADS_NANOS;
             if stays || group.leader != Some(from.peer) || self.asked.get(&id).is_some_and(rests) {
@@ -309,7 +307,7 @@ impl Balance {
         best.map(|(_, group, to)| (group, to))
     }
 
-    /// A member of a node that is to be emptied, and the shard with least that it may go to.
+    /// The next member to leave a draining node, and the least loaded shard that may take it.
     fn next_drained(&self, spots: &[Spot]) -> Option<Found> {
         let drained: Vec<usize> = (0..spots.len()).filter(|at| spots[*at].drains).collect();
         let is_free = |at: &usize| !spots[*at].drains && !spots[*at].busy;
@@ -318,7 +316,7 @@ impl Balance {
         for to in free {
             for &from in &drained {
                 let (here, there) = (spots[from].peer, &spots[to]);
-                // With three zones a member stays in its own, unless it shares that or zones may be shared.
+                // With three zones, a member stays in its zone, unless it shares that zone or zones may be shared.
                 let is_abroad = self.zones == MEMBERS_WANTED && spots[from].az != there.az;
                 if is_abroad && self.crowded.is_empty() && self.zone_rule != ZoneRule::Pairs {
                     continue;
@@ -333,7 +331,7 @@ impl Balance {
         None
     }
 
-    /// A member that shares its zone with another one, and the shard with least in a zone without one.
+    /// The next member that shares its zone with another, and the least loaded shard in a zone without a member.
     fn next_crowded(&self, spots: &[Spot], is_ready: fn(&Spot) -> bool) -> Option<Found> {
         let waits = self.crowded.iter().filter(|id| !self.begun.contains(*id));
         let here = waits.filter_map(|id| {
@@ -352,15 +350,15 @@ impl Balance {
         })
     }
 
-    /// Whether nothing is under way with the group, and its member may stand there.
+    /// Whether the group has no move in progress, and its member may move to `to`.
     fn may_move(&self, id: GroupId, from: Peer, to: &Spot) -> bool {
         let group = &self.groups[&id];
         let has_room = has_room(to.room_bytes, group.load.bytes);
         self.is_settled(id) && has_room && self.fits(id, group, from, to.peer)
     }
 
-    /// The next member that goes from a shard with too much to one with little. Leads and members of nodes that
-    /// are to be emptied have gone before.
+    /// The next member to move from an overloaded shard to a lightly loaded one. Leader transfers and drains have
+    /// already been chosen.
     fn next_balanced(&self, spots: &[Spot], zone: Option<Az>) -> Option<Found> {
         let is_in = |spot: &Spot| !spot.drains && zone.is_none_or(|zone| zone == spot.az);
         let all: Vec<usize> = (0..spots.len()).filter(|at| is_in(&spots[*at])).collect();
@@ -371,7 +369,7 @@ impl Balance {
         for of in [BYTES, UNITS] {
             let mut order = all.clone();
             order.sort_unstable_by_key(|at| (spots[*at].load[of], spots[*at].peer));
-            // While the emptiest ones get copies, the others are not filled in their stead.
+            // While the emptiest shards are receiving snapshots, shards above the mean do not take their place.
             let takes = |spot: &Spot| {
                 !spot.busy && spot.load[of] <= means[of] && has_room(spot.room_bytes, 0)
             };
@@ -394,7 +392,7 @@ impl Balance {
         None
     }
 
-    /// The member that is to go from one shard to another because the first has too much.
+    /// The best member to move from an overloaded shard to another. `of` is the measure, [`BYTES`] or [`UNITS`].
     pub(super) fn member_for(
         &self,
         [(from, from_load), (to, to_load)]: [(Peer, [u64; 2]); 2],
@@ -405,10 +403,10 @@ impl Balance {
         let (most, least) = (from_load[of], to_load[of]);
         let members = || self.members_of(from);
         let largest = members().map(|(_, load)| weight(load)[of]).max()?;
-        // By no more than its largest member: good enough.
+        // A difference within the size of the largest member is good enough.
         let beyond = most.saturating_sub(largest).checked_sub(least).filter(|more| *more > 0)?;
         let wanted = ((5 * most - 6 * least) / 11).min(beyond.div_ceil(2)).max(1);
-        // To be above the mean would only move it on.
+        // A target that ends up above the mean would only pass the member on.
         let wanted = match means[of].checked_sub(least) {
             Some(room) if room > 0 => wanted.min(room),
             _ => wanted,
@@ -437,7 +435,8 @@ impl Balance {
     }
 }
 
-/// A copy needs its bytes twice while it is made, and the disk is not to be full afterwards.
+/// Whether a disk can take a replica. A snapshot transfer needs twice the replica's size, and must not leave the disk
+/// full.
 pub(super) fn has_room(room_bytes: u64, bytes: u64) -> bool {
     room_bytes / 2 >= bytes.max(FULL_BYTES)
 }

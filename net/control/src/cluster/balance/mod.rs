@@ -50,47 +50,48 @@ use crate::cluster::nodes::topology::{node_of, peer_of};
 pub(crate) use choose::{Move, Sight};
 pub(crate) use zones::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 
-/// What a member costs its shard beside its bytes: so that empty ones are spread, too.
+/// A member's fixed cost on top of its size, so that empty members are spread too.
 const MEMBER_BYTES: u64 = 1 << 20;
-/// With less room a disk is as good as full.
+/// The free space below which a disk counts as full.
 const FULL_BYTES: u64 = 64 << 20;
-/// What a lead costs beside the units that are used of it.
+/// A leader's fixed cost on top of its group's capacity units.
 const LEAD_UNITS: u64 = 100;
 
-/// Leaders tell at different moments: with fewer, a load that only begins looks uneven.
+/// The number of load reports in the moving average. Leaders report at different moments, so with fewer reports a
+/// rising load would look uneven.
 const REPORTS_AVERAGED: u64 = 32;
-/// No group weighs more, whatever a peer says: sums stay within their numbers.
+/// The cap on a reported load, so that sums cannot overflow whatever a peer reports.
 const LOAD_MAX: u64 = 1 << 42;
 
-/// What a group weighs.
+/// A group's size and traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Of its state.
+    /// The size of the group's state.
     pub bytes: u64,
-    /// Used of it in a second: read units, and three for each write unit.
+    /// Capacity units consumed in a second. A write unit counts as three read units.
     pub units: u64,
 }
 
-/// A member, for the question who is one too many.
+/// A candidate for removal from a group that has one member too many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
     pub peer: Peer,
-    /// Later members have higher ones.
+    /// The member's sequence number in its group. Newer members have higher numbers.
     pub number: u32,
 }
 
-/// Where a group's members are, or will be when what is under way is done.
+/// Where a group's members will be once the moves in progress are done.
 #[derive(Clone, Copy, Debug, Default)]
 struct Group {
     places: [Peer; MEMBERS_MAX],
     len: u8,
-    /// The member that is yet to get the state.
+    /// The member that has yet to receive the state.
     incoming: Option<Peer>,
-    /// All members are there and are reached: they may move.
+    /// Whether all members exist and are reachable. Only then may they move.
     is_whole: bool,
     leader: Option<Peer>,
     load: Load,
-    /// Its units were told for the keys that it has now.
+    /// Whether the units were reported for the group's current key range.
     is_weighed: bool,
 }
 
@@ -102,74 +103,74 @@ impl Group {
 
 #[derive(Debug, Default)]
 struct Shard {
-    /// With their loads, so that choosing among thousands looks few of them up.
+    /// The shard's groups with their loads, so that choosing among thousands needs few lookups.
     members: BTreeMap<GroupId, Load>,
     bytes: u64,
     units: u64,
-    /// Of the groups that it leads.
+    /// The units of the groups that the shard leads.
     lead_units: u64,
-    /// Members that get the state.
+    /// The number of members that are receiving a snapshot.
     incoming: u32,
-    /// The sizes of their groups.
+    /// The total size of those members' groups.
     incoming_bytes: u64,
-    /// Equal for the shards of a node that share a disk.
+    /// The disk's number. It is equal for the shards of a node that share a disk.
     drive: u16,
-    /// On its disk, if that is known.
+    /// The free space on the shard's disk, if known.
     room_bytes: Option<u64>,
-    /// The size of its disk, if that is known.
+    /// The size of the shard's disk, if known.
     drive_bytes: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Node {
     az: Az,
-    /// Not gone for good.
+    /// False once the node is permanently removed.
     exists: bool,
-    /// It is to be emptied.
+    /// Whether the node is being drained.
     drains: bool,
-    /// The shards that it keeps. Members on further ones must leave.
+    /// The number of shards that the node keeps. Members on its other shards must leave.
     size: u16,
     shards: Vec<Shard>,
 }
 
-/// When a column is looked at again.
+/// The times of a column's next passes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Column {
     members_at: Nanos,
-    /// When the last moves of leads will have been reported.
+    /// When the last leader transfers will have been reported.
     leads_at: Nanos,
-    /// The last look found no member that could leave a shared zone.
+    /// Whether the last pass found no member that could leave a shared zone.
     is_spread: bool,
 }
 
 /// The sizes and loads of groups and shards, from which moves are chosen.
 #[derive(Debug, Default)]
 pub struct Balance {
-    /// By place.
+    /// The nodes, in the order of the node list.
     nodes: Vec<Node>,
-    /// Of the cluster, as the rules for a group's members count them.
+    /// The number of zones that have a node.
     zones: usize,
     zone_facts: ZoneFacts,
     zone_rule: ZoneRule,
     groups: BTreeMap<GroupId, Group>,
-    /// Those with two members in a zone, unless the rule is [`ZoneRule::Any`].
+    /// The groups with two members in one zone. Empty if the rule is [`ZoneRule::Any`].
     crowded: BTreeSet<GroupId>,
-    /// As many as the smallest node has shards.
+    /// One column for each shard of the smallest node.
     columns: Vec<Column>,
-    /// Groups whose leaders were asked to hand over: when, and whether that is yet to show.
+    /// The groups with a requested leader transfer: the time of the request, and whether it is still pending.
     asked: BTreeMap<GroupId, (Nanos, bool)>,
-    /// Whose members begin to move in the present look.
+    /// The groups for which the current pass has begun a member move.
     begun: BTreeSet<GroupId>,
-    /// Shards that a group has left for balance, and until when it does not come back for that.
+    /// Shards that rebalancing has moved a group from, and the time until which the group may not return.
     left: BTreeMap<(GroupId, Peer), Nanos>,
-    /// The cluster version lets groups change their shard numbers.
+    /// Whether the cluster version lets groups change their shard numbers.
     pub(crate) changes_numbers: bool,
     misaligned: BTreeSet<GroupId>,
     renumbering: renumber::Renumbering,
 }
 
 impl Balance {
-    /// Learns the cluster's nodes, by place: the zone of each, and how many shards it keeps; none if it is gone.
+    /// Sets each node's zone and the number of shards that it keeps, in list order. A removed node keeps none.
     pub fn set_nodes(&mut self, nodes: impl Iterator<Item = (Az, u16)>) {
         let (mut is_resized, mut has_new_zones) = (false, false);
         for (place, (az, shards)) in nodes.enumerate() {
@@ -192,7 +193,7 @@ impl Balance {
         }
     }
 
-    /// The nodes in these places, and no others, are to be emptied.
+    /// Sets the draining nodes, by their indexes in the node list.
     pub(crate) fn set_drains(&mut self, places: &BTreeSet<usize>) {
         for (place, node) in self.nodes.iter_mut().enumerate() {
             node.drains = places.contains(&place);
@@ -201,13 +202,13 @@ impl Balance {
         self.update_zone_rule(false);
     }
 
-    /// Whether the node in this place is to be emptied.
+    /// Whether the node with this index is being drained.
     pub(crate) fn drains(&self, place: usize) -> bool {
         self.nodes.get(place).is_some_and(|node| node.drains)
     }
 
-    /// A group's members are there, or will be when what is under way is done; `incoming` is yet to get the state.
-    /// Those of a group that is not whole stay where they are. Whether its lead has moved, as it was asked to.
+    /// Records where a group's members will be once its moves are done. `incoming` has yet to receive the state. The
+    /// members of a group that is not intact do not move. Returns whether a requested leader transfer has completed.
     pub fn hold(
         &mut self,
         id: GroupId,
@@ -230,7 +231,7 @@ impl Balance {
         is_led_anew && self.asked.get_mut(&id).is_some_and(|(_, is_open)| std::mem::take(is_open))
     }
 
-    /// What the group weighs. Units are averaged: what lasts for moments moves nobody.
+    /// Records a group's reported load. Units are averaged, so that a short burst causes no move.
     pub fn weigh(&mut self, id: GroupId, load: Load) {
         let Some(mut group) = self.leave(id) else { return };
         let load = Load { bytes: load.bytes.min(LOAD_MAX), units: load.units.min(LOAD_MAX) };
@@ -241,15 +242,15 @@ impl Balance {
         self.enter(id, group);
     }
 
-    /// The group has given away half of its keys. Its average begins anew, as the other half's does: else it would
-    /// weigh as much as both for half a minute, and leads would move for that, and back.
+    /// Restarts a group's load average after a split, as for the new half. Otherwise the group would weigh as much as
+    /// both halves for half a minute, and leaders would move away and back.
     pub fn divided(&mut self, id: GroupId) {
         if let Some(group) = self.groups.get_mut(&id) {
             group.is_weighed = false;
         }
     }
 
-    /// What it weighs, as far as was told.
+    /// The group's load according to its reports.
     pub fn load(&self, id: GroupId) -> Load {
         self.groups.get(&id).map_or(Load::default(), |group| group.load)
     }
@@ -262,24 +263,24 @@ impl Balance {
         self.shard_mut(peer).drive = drive;
     }
 
-    /// So much room is left on the disk of that shard.
+    /// Records the free space on a shard's disk.
     pub(crate) fn set_room(&mut self, peer: Peer, bytes: Option<u64>) {
         self.shard_mut(peer).room_bytes = bytes;
     }
 
-    /// Whether the disk of that shard takes no copy any more.
+    /// Whether the shard's disk is too full for another replica.
     pub fn is_full(&self, peer: Peer) -> bool {
         let room = self.shard(peer).and_then(|shard| shard.room_bytes);
         room.is_some_and(|bytes| bytes < FULL_BYTES)
     }
 
-    /// The group exists no more.
+    /// Forgets a group that no longer exists.
     pub fn forget(&mut self, id: GroupId) {
         self.leave(id);
         self.asked.remove(&id);
     }
 
-    /// Forgets some groups; true while there are more.
+    /// Frees up to `count` groups, so that a large state is dropped in steps. Returns whether more remain.
     pub fn shed(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = self.groups.pop_last());
         let mut shards = self.nodes.iter_mut().flat_map(|node| &mut node.shards);
@@ -290,8 +291,8 @@ impl Balance {
         has_members || !self.groups.is_empty()
     }
 
-    /// Who goes where a group has one member more than it needs: one that shares its node, or breaks the zone rule;
-    /// of those, one whose node is to be emptied; then who is not the newest, and then the one of the fuller shard.
+    /// Chooses the member to remove from a group that has one too many. A member that shares its node or breaks the
+    /// zone rule goes first. Ties go to a draining node, then to any member but the newest, then to the fuller shard.
     pub(crate) fn leaver(&self, id: GroupId, seats: &[Seat]) -> Option<Peer> {
         let shares = |seat: &Seat| {
             let others = || seats.iter().filter(|other| other.peer != seat.peer);
@@ -303,7 +304,7 @@ impl Balance {
         let newest = seats.iter().map(|seat| seat.number).max();
         let may_go = seats.iter().filter(|seat| !is_crowded || shares(seat));
         let rank = |seat: &&Seat| {
-            // The group's own weight lies where the last choice has put it, and would reverse that choice.
+            // The group's own size is left out: it counts where the last choice put it, and would reverse that choice.
             let bytes = self.shard(seat.peer).map_or(0, |shard| {
                 shard.bytes - shard.members.get(&id).map_or(0, |own| own.bytes + MEMBER_BYTES)
             });
@@ -313,7 +314,7 @@ impl Balance {
         may_go.max_by_key(rank).map(|seat| seat.peer)
     }
 
-    /// Members on a node's shards from this number on when what is under way is done, and their bytes.
+    /// The number and the size of the members on a node's shards from `number` on, once the moves in progress are done.
     pub(crate) fn held_by(&self, place: usize, number: u16) -> (u64, u64) {
         let shards = self.nodes.get(place).into_iter().flat_map(|node| &node.shards);
         let held = shards.skip(number.into()).map(|shard| {
@@ -346,7 +347,7 @@ impl Balance {
         self.nodes.get(node_of(peer)).map(|node| node.az)
     }
 
-    /// Of two members that share a zone, where zones matter, the one on the fuller shard.
+    /// The member on the fuller shard, of two that share a zone. None if zones do not restrict placement.
     fn beside_another(&self, group: &Group) -> Option<Peer> {
         let shares = |place: &Peer| {
             let mut others = group.places().iter().filter(|other| *other != place);
@@ -357,7 +358,7 @@ impl Balance {
         places.filter(shares).max_by_key(bytes)
     }
 
-    /// Whether a new member of the group may stand on `to`, if the one on `from` goes.
+    /// Whether the group's member on `from` may be replaced by one on `to`.
     fn fits(&self, id: GroupId, group: &Group, from: Peer, to: Peer) -> bool {
         let stay = group.places().iter().filter(|place| **place != from);
         let has_right_number = if id == GroupId::SYSTEM {
@@ -373,12 +374,13 @@ impl Balance {
         has_right_number && self.fits_node(group, from, node_of(to)) && self.may_fill(id, from, to)
     }
 
-    /// The same for any shard of the node in this place.
+    /// Whether the group's member on `from` may be replaced by one on the node with the index `to`.
     fn fits_node(&self, group: &Group, from: Peer, to: usize) -> bool {
         self.fits_node_under(self.zone_rule, group, (from, true), to)
     }
 
-    /// The same under another rule. A member that `is_running` keeps its vote until its successor has one.
+    /// Like `fits_node`, under a given zone rule. A member that `is_running` keeps its vote until its successor has
+    /// one.
     fn fits_node_under(
         &self,
         rule: ZoneRule,
@@ -386,7 +388,7 @@ impl Balance {
         (from, is_running): (Peer, bool),
         to: usize,
     ) -> bool {
-        // Not even for that moment does a zone hold three voters.
+        // A zone must not hold three voters, even during the move.
         let ignored = Some(from).filter(|_| !is_running || rule != ZoneRule::Pairs);
         group.places().iter().all(|place| node_of(*place) != to)
             && self.members_near(group, ignored, to) < rule.voters_max()
@@ -417,7 +419,7 @@ impl Balance {
         self.groups.insert(id, group);
     }
 
-    /// Takes the group out of the sums that it was entered into.
+    /// Removes a group, and subtracts its load from its shards.
     fn leave(&mut self, id: GroupId) -> Option<Group> {
         let group = self.groups.remove(&id)?;
         self.crowded.remove(&id);
@@ -445,7 +447,7 @@ fn number_of(peer: Peer) -> usize {
     peer.shard().0.into()
 }
 
-/// The shard of this number on the node in that place.
+/// The shard with this number on the node with the index `place`.
 fn shard_of(place: usize, number: u16) -> Peer {
     peer_of(place, ShardId(number))
 }

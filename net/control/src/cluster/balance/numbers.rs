@@ -23,7 +23,7 @@ impl Balance {
         self.columns.len().max(1) as u16
     }
 
-    /// How many of a node's shards can found groups.
+    /// How many of a node's shards can hold the first members of a new group.
     pub(crate) fn usable_shards(&self, place: usize) -> u16 {
         if self.changes_numbers { self.size(place) } else { self.column_count() }
     }
@@ -47,7 +47,7 @@ impl Balance {
         room_bytes.is_none_or(|bytes| has_room(bytes, self.load(id).bytes))
     }
 
-    /// The node's shard for a group of this number.
+    /// The shard of the node at `place` that holds the groups with this shard number.
     pub fn fold(&self, place: usize, number: u16) -> Peer {
         let (columns, column) = (self.column_count(), number % self.column_count());
         let rows = self.size(place).saturating_sub(column).div_ceil(columns).max(1);
@@ -68,7 +68,7 @@ impl Balance {
     pub(crate) fn misfits(&self, peer: Peer, beside: &[Peer]) -> usize {
         let fits = |other: Peer| match self.is_kept(other) {
             true => self.are_aligned(peer, other),
-            // That member is about to move within its column.
+            // The other member is about to move within its column.
             false => self.are_in_one_column(peer, other),
         };
         beside.iter().filter(|other| !fits(**other)).count()
@@ -78,7 +78,7 @@ impl Balance {
         places.iter().all(|place| self.misfits(*place, places) == 0)
     }
 
-    /// The bytes and units of an average shard, by which the two become comparable.
+    /// The bytes and units of an average shard. Dividing by them makes the two measures comparable.
     pub(crate) fn means(&self) -> [u64; 2] {
         let count: u64 = self.nodes.iter().map(|node| u64::from(node.size)).sum();
         let shards = self.nodes.iter().flat_map(|node| &node.shards);

@@ -16,87 +16,87 @@ use super::zones::reserve_bytes;
 use super::{Balance, FILL_PERCENT_MAX, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
-/// Why a node cannot be emptied.
+/// Why a node cannot be drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Let more nodes join.
+    /// Too few other nodes would remain.
     #[error(
         "only {} would be left, and a group needs three: add a node first (`forebay admin join`)",
         counted(left, "other node")
     )]
     Nodes {
-        /// That live, and stay.
+        /// The number of other nodes that are up and not draining.
         left: usize,
     },
-    /// Start them.
+    /// The nodes that could take the replicas are down.
     #[error(
         "its replicas need other nodes that are down: start those (`forebay admin nodes` shows which), or replace \
          them (`forebay admin join`)"
     )]
     Down,
-    /// Let a node join in that zone.
+    /// No other node is up in the node's zone.
     #[error(
         "no other node is up in AZ {az}, and a group's members must be in different AZs: add a node there first \
          (`forebay admin join`)"
     )]
     Zone {
-        /// The zone.
+        /// The zone of the node to drain.
         az: u16,
     },
-    /// Let a node join.
+    /// No other node may take one of the members.
     #[error(
         "no other node can take its member of group {group}: add a node (`forebay admin join`)"
     )]
     Place {
-        /// The group.
+        /// The group of the member that cannot move.
         group: GroupId,
     },
-    /// Let a node join in another zone.
+    /// A member could only move to a zone that already has two of its group's voters.
     #[error(
         "its member of group {group} could only move to an AZ that has two of the group's voters: add a node in \
          another AZ (`forebay admin join`)"
     )]
     Crowded {
-        /// The group.
+        /// The group of the member that cannot move.
         group: GroupId,
     },
-    /// Let a node join.
+    /// A member would have to share a zone, and would exceed the disk limit for shared zones.
     #[error(
         "its member of group {group} would have to share an AZ, and would fill a disk there beyond \
          {FILL_PERCENT_MAX} %: free up disk space, or add a node (`forebay admin join`)"
     )]
     SharedRoom {
-        /// The group.
+        /// The group of the member that cannot move.
         group: GroupId,
     },
-    /// Free space, or drain the whole node.
+    /// None of the node's remaining shards can take a member of its draining shards.
     #[error(
         "none of the remaining shards is up and has the free space for a second copy of group {group} ({bytes}): \
          start the node, free up disk space, or drain the whole node"
     )]
     Shard {
-        /// The group.
+        /// The group of the member that cannot move.
         group: GroupId,
-        /// Of its state.
+        /// The size of the group's state.
         bytes: ByteSize,
     },
-    /// Free space, or let a node join.
+    /// No other node has enough free space for one of the members.
     #[error(
         "no other node has enough free space for its member of group {group} ({bytes}): free up disk space, or \
          add a node (`forebay admin join`)"
     )]
     Room {
-        /// The group.
+        /// The group of the member that cannot move.
         group: GroupId,
-        /// Of its state.
+        /// The size of the group's state.
         bytes: ByteSize,
     },
 }
 
 impl Balance {
-    /// Whether the node in this place can be emptied, as far as is known. `hears` says who lives.
+    /// Checks whether the node with this index can be drained, as far as the leader knows.
     pub fn judge(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
-        // Where running nodes are too few, what would be wrong with all nodes up comes first.
+        // If the drain would also fail with all nodes up, that reason is reported instead of `Down`.
         self.judge_among(place, hears)
             .map_err(|_| self.judge_among(place, &|_| true).err().unwrap_or(Refusal::Down))
     }

@@ -45,12 +45,12 @@ struct Outlook<'a> {
     means: [u64; 2],
     /// The bytes and units of the shards that gain or lose members.
     loads: BTreeMap<Peer, [u64; 2]>,
-    /// The shards that gain one.
+    /// The shards that gain a member.
     reserved: BTreeSet<Peer>,
 }
 
 impl Balance {
-    /// A shard has declined the group's new member.
+    /// Cancels a group's renumbering until the given time, because a shard has declined its new member.
     pub(crate) fn postpone(&mut self, id: GroupId, until: Nanos) {
         self.renumbering.targets.remove(&id);
         self.renumbering.postponed.insert(id, until);
@@ -62,7 +62,7 @@ impl Balance {
         group.is_whole && group.incoming.is_none() && !self.begun.contains(&id)
     }
 
-    /// Whether, in addition, no member is about to move.
+    /// Whether the group is healthy, and no member is moving or about to move.
     pub(super) fn is_settled(&self, id: GroupId) -> bool {
         self.is_calm(id) && !self.renumbering.targets.contains_key(&id)
     }

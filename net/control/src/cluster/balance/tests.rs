@@ -1,4 +1,4 @@
-//! Made-up clusters in which moves are carried out at once, or take their time.
+//! Tests of the balancer on simulated clusters, in which moves complete at once or after a delay.
 
 mod numbers;
 
@@ -27,12 +27,12 @@ struct Cluster {
     shards: u16,
     groups: Vec<Held>,
     now: Nanos,
-    /// Every member that has moved: its group, and from where to where.
+    /// Every move so far: the group, the source and the target.
     moved: Vec<(GroupId, Peer, Peer)>,
 }
 
 impl Cluster {
-    /// Its groups stand on the first nodes only.
+    /// A cluster whose groups are on its `first` nodes only.
     fn new(seed: u64, azs: &[u16], shards: u16, groups: usize, first: usize) -> Cluster {
         let mut balance = Balance::default();
         balance.set_nodes(azs.iter().map(|az| (Az(*az), shards)));
@@ -60,7 +60,7 @@ impl Cluster {
         }
         assert_eq!(nodes.len(), 3, "enough nodes in enough zones");
         let places: Vec<Peer> = nodes.iter().map(|node| shard_of(*node, number)).collect();
-        // A few have most of the units, as tables have.
+        // A few groups have most of the units, as in real tables.
         let tail = 1 << self.random.below(12);
         let bytes = (1 + self.random.below(1000) as u64) << 20;
         let load = Load { bytes, units: tail * self.random.below(8) as u64 };
@@ -85,7 +85,7 @@ impl Cluster {
         moves
     }
 
-    /// Puts a member elsewhere, which must be allowed there.
+    /// Moves a member, and checks that the target is allowed.
     fn put(&mut self, group: GroupId, from: Peer, to: Peer) {
         let all_zones = self.zones();
         let held = &mut self.groups[group.0 as usize];
@@ -158,7 +158,7 @@ impl Cluster {
         members.keys().map(|id| of(self.groups[id.0 as usize].load)).collect()
     }
 
-    /// How many shards have more than they should, in bytes or in units.
+    /// The number of overloaded shards, in bytes or in units.
     fn excessive(&self, of: fn(Load) -> u64, least: u64) -> usize {
         let mut excessive = 0;
         for shards in self.compared() {
@@ -195,7 +195,7 @@ fn nodes_that_join_take_their_share_and_then_nothing_moves() {
         assert!(cluster.balance.shard(newest).is_some_and(|shard| !shard.members.is_empty()));
         assert_eq!(cluster.excessive(bytes_of, 0), 0, "seed {seed}: bytes on {azs:?}");
         units += cluster.excessive(units_of, 1000);
-        // Nothing goes back to where it was.
+        // No member returns to a shard that it left.
         for (at, (group, from, _)) in cluster.moved.iter().enumerate() {
             let later = &cluster.moved[at..];
             let returns = later.iter().any(|(other, _, to)| other == group && to == from);
@@ -205,7 +205,7 @@ fn nodes_that_join_take_their_share_and_then_nothing_moves() {
         cluster.settle();
         assert_eq!(cluster.moved.len(), moved);
     }
-    // Of seven hundred: where a few groups have most of them, and their zones are taken.
+    // Of 700 shards, some stay overloaded: a few groups have most of the units, and their zones are taken.
     assert!(units < 40, "{units} shards have more units than they should");
 }
 
@@ -304,7 +304,7 @@ fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanw
                 cluster.tell(group.0 as usize, Some(to));
                 under_way.push((group, from, to));
             }
-            // Some copies are done.
+            // Some snapshot transfers finish.
             if !under_way.is_empty() && cluster.random.chance(1, 3) {
                 let at = cluster.random.below(under_way.len());
                 let (group, ..) = under_way.swap_remove(at);
@@ -313,7 +313,7 @@ fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanw
         }
         assert!(under_way.is_empty() && cluster.balance.held_by(1, 0) == (0, 0), "seed {seed}");
         assert!(cluster.groups.iter().all(|group| node_of(group.leader) != 1));
-        // Once it is not to be emptied any more, it gets its share again.
+        // After its drain is cancelled, the node gets its share again.
         cluster.balance.set_drains(&BTreeSet::new());
         cluster.settle();
         assert!(cluster.balance.held_by(1, 0).0 > 0);

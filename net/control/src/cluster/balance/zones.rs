@@ -12,15 +12,15 @@ use crate::cluster::placement::MEMBERS_WANTED;
 /// Replicas that share a zone or replace stalled ones fill a disk only up to this share. The rest is left for the clients' writes.
 pub(crate) const FILL_PERCENT_MAX: u64 = 80;
 
-/// Where a group's new voter may be.
+/// The zones in which a group's new voter may be placed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ZoneRule {
-    /// The cluster has too few zones to restrict anything.
+    /// Any zone: the cluster has too few zones to restrict placement.
     #[default]
     Any,
-    /// In a zone without another voter.
+    /// A zone without another voter of the group.
     Distinct,
-    /// In a zone with at most one other voter, because fewer than three zones are usable.
+    /// A zone with at most one other voter, because fewer than three zones are usable.
     Pairs,
 }
 
@@ -35,14 +35,14 @@ impl ZoneRule {
     }
 }
 
-/// What the [`ZoneRule`] follows from, apart from the nodes and their drains.
+/// The inputs of the [`ZoneRule`], apart from the nodes and their drains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ZoneFacts {
-    /// Zones restrict placement even if only two are listed.
+    /// Whether zones restrict placement even if only two are listed.
     pub(crate) spreads: bool,
-    /// The setting and the cluster version allow two voters in one zone.
+    /// Whether the setting and the cluster version allow two voters in one zone.
     pub(crate) may_share: bool,
-    /// The places of the nodes that have been unusable for the rebuild delay.
+    /// The indexes of the nodes that have been unusable for the rebuild delay.
     pub(crate) lost_nodes: BTreeSet<usize>,
 }
 
@@ -72,7 +72,7 @@ impl Balance {
         }
     }
 
-    /// The rule if the node in this place were drained too.
+    /// The zone rule that would apply if the node with the index `drained` were drained too.
     pub(super) fn zone_rule_without(&self, drained: Option<usize>) -> ZoneRule {
         if self.zones < MEMBERS_WANTED && !self.zone_facts.spreads {
             ZoneRule::Any
@@ -103,19 +103,19 @@ impl Balance {
         self.crowded.len()
     }
 
-    /// How many of the group's members, apart from the one on `except`, are in the zone of the node in this place.
+    /// How many of the group's members, apart from the one on `except`, are in the zone of the node at `place`.
     pub(super) fn members_near(&self, group: &Group, except: Option<Peer>, place: usize) -> usize {
         let members = group.places().iter().filter(|it| Some(**it) != except);
         members.filter(|it| self.az(**it) == Some(self.nodes[place].az)).count()
     }
 
-    /// Tells which shards of a node can take the group within [`FILL_PERCENT_MAX`]. The copies that are queued
-    /// for a disk count as stored. A disk of unknown size sets no limit.
+    /// Returns a test for whether a shard of the node can take the group within [`FILL_PERCENT_MAX`]. The replicas that
+    /// are queued for a disk count as stored. A disk of unknown size sets no limit.
     pub(crate) fn space_within_limit(&self, place: usize, id: GroupId) -> impl Fn(Peer) -> bool {
         self.space_for(place, self.load(id).bytes)
     }
 
-    /// Whether the copies that are queued for the shard's disk still fit within [`FILL_PERCENT_MAX`].
+    /// Whether the replicas that are queued for the shard's disk still fit within [`FILL_PERCENT_MAX`].
     pub(crate) fn has_space_for_queue(&self, peer: Peer) -> bool {
         self.space_for(node_of(peer), 0)(peer)
     }

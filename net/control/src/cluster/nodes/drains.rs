@@ -24,7 +24,7 @@ impl Drains {
         self.apply(context, placement);
     }
 
-    /// The places of the draining nodes in the node list.
+    /// The indexes of the draining nodes in the node list.
     pub fn places(&self, context: &Context) -> impl Iterator<Item = usize> {
         let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
         let drains =
@@ -38,7 +38,7 @@ impl Drains {
         placement.set_drains(&places);
     }
 
-    /// Starts or cancels a node's drain. Returns whether that is a change, whose write is then queued.
+    /// Starts or cancels a node's drain. Returns true, and queues a write, if that changes anything.
     pub fn drain(
         &mut self,
         context: &mut Context,

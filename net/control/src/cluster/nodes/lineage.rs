@@ -1,4 +1,4 @@
-//! Where a cluster comes from, and the [identity](forebay_core::identity) that its servers show.
+//! A cluster's origin, and the [identity](forebay_core::identity) that its servers present to clients.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,13 @@ pub struct Lineage {
     pub alias: Option<ClusterId>,
     /// The clusters that `forebay recover --replace` has superseded, and the standalone node that founded the first.
     pub predecessors: Vec<ClusterId>,
-    /// HOST:PORT of their nodes, which must stop if they return.
+    /// The HOST:PORT of the superseded clusters' nodes, which must stop if they return.
     pub former: BTreeSet<String>,
 }
 
 impl Lineage {
-    /// The lineage of a new cluster. If a `standalone` node founds it, that node's clients follow.
+    /// The lineage of a new cluster. If a `standalone` node founds it, that node's clients accept the cluster as its
+    /// successor.
     #[must_use]
     pub fn founding(alias: Option<ClusterId>, standalone: Option<[u8; 16]>) -> Lineage {
         let predecessors = Vec::from_iter(standalone.map(|it| standalone_identity(it).id));
@@ -40,6 +41,7 @@ impl Lineage {
         Lineage { alias, predecessors, former }
     }
 
+    /// Whether the cluster has no alias and no predecessor.
     pub fn is_empty(&self) -> bool {
         *self == Lineage::default()
     }
@@ -52,7 +54,7 @@ pub fn standalone_identity(node_id: [u8; 16]) -> ClusterIdentity {
 }
 
 impl Topology {
-    /// What the cluster's servers show to their clients.
+    /// The identity that the cluster's servers present to their clients.
     #[must_use]
     pub fn identity(&self) -> ClusterIdentity {
         ClusterIdentity {

@@ -11,21 +11,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Topology, TopologyError, TopologyNode, node_of};
 
-/// The part of a node's entry that helps to find it again.
+/// The part of a node's entry that helps other nodes find it after its address has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Location {
-    /// Counts the changes of its addresses and its host name.
+    /// Counts the changes of the node's addresses and host name.
     pub serial: u32,
-    /// Its host name, without a port.
+    /// The node's host name, without a port.
     pub host: Option<String>,
-    /// Its certificate had that host name.
+    /// Whether the node's certificate contained that host name.
     pub is_certified: bool,
-    /// Its previous client address. After a swap, another node of the cluster listens there.
+    /// The node's previous client address. After a swap of addresses, another node of the cluster listens there.
     pub previous: Option<SocketAddr>,
 }
 
 impl Location {
+    /// Whether nothing is recorded, so that the node list can omit the location.
     pub fn is_none(&self) -> bool {
         *self == Location::default()
     }
@@ -39,7 +40,7 @@ fn resized(listed: &[SocketAddr], shards: usize) -> Vec<SocketAddr> {
 }
 
 impl TopologyNode {
-    /// The node in messages: `HOST:PORT` of its first shard, or its id if it has no address.
+    /// The node's name in messages: `HOST:PORT` of its first shard, or its id if it has no address.
     #[must_use]
     pub fn name(&self) -> String {
         match self.native.first().or(self.struck_out.as_ref()) {
@@ -87,13 +88,13 @@ impl TopologyNode {
 }
 
 impl Topology {
-    /// A shard in messages: `HOST:PORT`, with its node's host name if that is known.
+    /// A shard's name in messages: `HOST:PORT`, with its node's host name if that is known.
     #[must_use]
     pub fn name(&self, peer: Peer) -> Option<String> {
         Some(self.nodes.get(node_of(peer))?.name_at(self.native(peer)?))
     }
 
-    /// The same for the shard at this client address.
+    /// The name in messages of the shard at this client address.
     #[must_use]
     pub fn name_at(&self, address: SocketAddr) -> String {
         let node = self.nodes.iter().find(|node| node.native.contains(&address));

@@ -1,6 +1,6 @@
-//! Announced maintenance: an item of the system group, so that it holds whichever shard leads that group.
+//! Announced maintenance. It is stored in an item of the system group, so it survives a change of leader.
 //!
-//! [Placement](crate::cluster::placement) decides what it means for the node's members.
+//! [Placement](crate::cluster::placement) decides what maintenance means for the node's members.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use crate::cluster::{Context, Placement};
 /// The nodes in announced maintenance.
 #[derive(Debug, Default)]
 pub struct Maintenance {
-    /// By node id, in wall-clock milliseconds: the next leader has another clock.
+    /// The end of each node's maintenance, by node id. It is in Unix milliseconds, because the next leader has another
+    /// monotonic clock.
     pub until: BTreeMap<[u8; 16], u64>,
 }
 
@@ -29,8 +30,7 @@ impl Maintenance {
         placement.set_maintenance(until.collect());
     }
 
-    /// Lets a node be absent until `until`; a time that has passed ends its maintenance. A change is written to
-    /// the log.
+    /// Starts a node's maintenance, or ends it if `until` has passed. Queues a write if that changes anything.
     pub fn announce(
         &mut self,
         context: &mut Context,

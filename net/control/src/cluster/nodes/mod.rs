@@ -27,8 +27,7 @@ pub fn name_of(place: usize, node: &TopologyNode) -> String {
     format!("{at} (index {place}, node {:032x})", u128::from_be_bytes(node.node_id))
 }
 
-/// The list with one more node, or with one that is listed elsewhere at these addresses. Clusters of
-/// `forebay dev` do not grow.
+/// The list with a new node added, or with the new addresses of a listed node. Clusters of `forebay dev` do not grow.
 pub fn with_node(
     known: &Topology,
     node: TopologyNode,
@@ -96,7 +95,7 @@ pub fn with_newest_version(
 }
 
 impl Placement {
-    /// Whether no group has a member on the node.
+    /// Fails if any group has, or may have, a member on the node.
     fn check_members(
         &self,
         catalog: &Catalog,
@@ -126,7 +125,8 @@ impl Placement {
 }
 
 impl SystemState {
-    /// The list without a node that is permanently lost, and holds no member. `me` is the leader's own place.
+    /// The list without a node that is permanently lost, and holds no member. `me` is the leader's own index in the
+    /// list.
     pub fn without_node<'a>(
         &self,
         known: &Topology,

@@ -15,13 +15,13 @@
 
 use crate::cluster::{Topology, TopologyError, TopologyNode};
 
-/// Why a node's name is not listed.
+/// Why a certificate name cannot be recorded for a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// It is no node of the cluster.
+    /// The node is not in the cluster.
     #[error(transparent)]
     Gone(#[from] TopologyError),
-    /// It has shown another certificate before.
+    /// The node has presented a certificate with another name before.
     #[error(
         "the cluster knows this node as node.{known}, and its certificate is for node.{shown}: give it one for \
          node.{known} (`forebay certs DIR {known} --renew`)"
@@ -38,25 +38,22 @@ pub enum NameError {
          `forebay certs DIR NEW-NAME`, and restart this node with it"
     )]
     Taken {
-        /// The name.
+        /// The name in the certificate.
         name: String,
-        /// Whose it is.
+        /// The index of the node that already has the name.
         place: usize,
     },
 }
 
 impl Topology {
-    /// Whether the node in this place is listed without the name that this certificate has, or with another one.
+    /// Whether the node at `place` has presented a certificate name that its entry lacks or contradicts.
     #[must_use]
     pub fn lacks_name(&self, place: usize, certified: Option<&str>) -> bool {
         let listed = self.nodes.get(place).and_then(|node| node.certified.as_deref());
         certified.is_some() && listed != certified
     }
 
-    /// The list in which the node's certificate has a name.
-    ///
-    /// # Errors
-    /// The name cannot be this node's.
+    /// The list with this certificate name recorded for the node.
     pub fn named(&self, node_id: &[u8; 16], name: &str) -> Result<Topology, NameError> {
         let place = self.place_of(node_id).filter(|place| !self.nodes[*place].is_gone());
         let gone = TopologyError::Gone { node_id: u128::from_be_bytes(*node_id) };
@@ -81,7 +78,7 @@ impl Topology {
         node.certified.as_deref().filter(|_| self.check_certificate(node).is_ok())
     }
 
-    /// Nodes of the cluster that have shown no certificate yet.
+    /// The ids of the nodes that have no certificate name in the list yet.
     pub fn unnamed(&self) -> impl Iterator<Item = [u8; 16]> + '_ {
         let unnamed = |node: &&TopologyNode| !node.is_gone() && self.own_name(node).is_none();
         self.nodes.iter().filter(unnamed).map(|node| node.node_id)
@@ -142,7 +139,7 @@ mod tests {
         let taken = NameError::Taken { name: "a".to_owned(), place: 0 };
         assert_eq!(named.named(&[2; 16], "a"), Err(taken));
         assert!(named.named(&[3; 16], "c").is_err());
-        // Whichever list is the older one.
+        // The merge keeps the name, whichever list is older.
         assert_eq!(list.merged(&named), Ok(named.clone()));
         let ended = Topology { secured: true, ..list };
         let both = named.merged(&ended).unwrap();

@@ -23,20 +23,21 @@ use crate::cluster::{
 pub struct Resize {
     /// The shards from this number on are being drained, and get no new members.
     pub keeps: Option<u16>,
-    /// They are empty.
+    /// Whether the draining shards are empty.
     pub is_drained: bool,
     /// [`Topology::published_shards`] when the node got its count, if that count is lower.
     pub published: u16,
 }
 
 impl Resize {
+    /// Whether nothing is recorded, so that the node list can omit this part.
     pub fn is_none(&self) -> bool {
         *self == Resize::default()
     }
 }
 
 impl TopologyNode {
-    /// How many of its shards may hold members in the long run.
+    /// The number of the node's shards that are not being drained.
     #[must_use]
     pub fn kept_shards(&self) -> u16 {
         self.resize.keeps.unwrap_or(u16::MAX).min(self.peer.len() as u16)
@@ -44,7 +45,7 @@ impl TopologyNode {
 }
 
 impl Topology {
-    /// All shard numbers that table descriptions have ever named are below this. Clients may keep a description
+    /// An upper bound on the shard numbers that table descriptions have ever named. Clients may keep a description
     /// forever, so every node lists a port for each of these numbers.
     #[must_use]
     pub fn published_shards(&self) -> usize {
@@ -57,7 +58,7 @@ impl Topology {
         Resize { published: if is_needed { published as u16 } else { 0 }, ..Resize::default() }
     }
 
-    /// Checks that the node in this place may run with so many shards.
+    /// Checks that the node at `place` may run with this number of shards.
     ///
     /// # Errors
     /// What the operator must do first.
@@ -73,8 +74,8 @@ impl Topology {
         if shards < needed { Err(TopologyError::Undrained { shards, listed }) } else { Ok(()) }
     }
 
-    /// The list in which the node's shards from number `keeps` on are drained; with None, in which none are. Returns
-    /// None if that is this list, and an error message for the operator.
+    /// The list with a drain of the node's shards from number `keeps` on, or without a drain if `keeps` is None.
+    /// Returns None if the list is unchanged. An error is a message for the operator.
     pub fn keeping(
         &self,
         node_id: &[u8; 16],
@@ -118,7 +119,8 @@ impl Topology {
 }
 
 impl Context {
-    /// The list that records this. None if `known` has changes that placement has not seen.
+    /// The list with the draining shards of the node at `place` marked as empty. None if `known` has changes that
+    /// placement has not seen.
     pub fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
         let seen = self.topology.as_deref().filter(|seen| *seen == known)?;
         Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))
@@ -126,7 +128,7 @@ impl Context {
 }
 
 impl Placement {
-    /// The place of a node whose draining shards have become empty, which its entry does not say yet.
+    /// The index of a node whose draining shards have become empty, if its entry does not record that yet.
     pub fn newly_drained(
         &self,
         context: &Context,

@@ -40,33 +40,33 @@ use crate::cluster::nodes::location::Location;
 use crate::cluster::nodes::resize::Resize;
 use crate::link::PeerInfo;
 
-/// Nodes whose shard 0 holds a member of the system group from the beginning.
+/// The number of nodes that hold the system group's initial members, each on its shard 0.
 const FOUNDERS: usize = 3;
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopologyNode {
-    /// Its data directory's random id.
+    /// The random id of the node's data directory.
     pub node_id: [u8; 16],
-    /// Where it stands.
+    /// The node's availability zone.
     pub az: u16,
-    /// Its name in its certificate, without `node.`; none where no certificates are in use.
+    /// The name in the node's certificate, without the prefix `node.`. None if certificates are not in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certified: Option<String>,
-    /// Where its shards listen for clients, by shard number.
+    /// The client address of each shard, by shard number.
     pub native: Vec<SocketAddr>,
-    /// Where its shards listen for peers, by shard number; none if the node is gone.
+    /// The peer address of each shard, by shard number. Empty if the node was removed.
     pub peer: Vec<SocketAddr>,
-    /// Where it listened for clients, if an operator struck it out.
+    /// The node's last client address, if an operator has removed the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub struck_out: Option<SocketAddr>,
-    /// Where it stood when it joined, if it has changed its zone since.
+    /// The zone in which the node joined, if it has changed its zone since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_az: Option<u16>,
-    /// Its host name, and its changes of address.
+    /// The node's host name, and its changes of address.
     #[serde(default, skip_serializing_if = "Location::is_none")]
     pub location: Location,
-    /// Changes of its shard count. Since cluster version 13.
+    /// Changes of the node's shard count. Since cluster version 13.
     #[serde(default, skip_serializing_if = "Resize::is_none")]
     pub resize: Resize,
     /// How often this entry has changed since the node joined.
@@ -79,14 +79,13 @@ fn is_zero(count: &u32) -> bool {
 }
 
 impl TopologyNode {
-    /// Whether it is in the cluster no more: it lost its data, or was struck out.
+    /// Whether the node has left the cluster: it lost its data, or an operator removed it.
     #[must_use]
     pub fn is_gone(&self) -> bool {
         self.peer.is_empty()
     }
 
-    /// The later of two descriptions of one place. The rest of the order only makes every copy choose the
-    /// same one.
+    /// The later of two versions of one entry. The remaining sort keys only make every node choose the same one.
     fn later<'a>(&'a self, other: &'a TopologyNode) -> TopologyNode {
         let order = |node: &'a TopologyNode| {
             let TopologyNode { az, certified, native, peer, struck_out, moves, .. } = node;
@@ -100,14 +99,14 @@ impl TopologyNode {
         }
     }
 
-    /// Whether it listens where the other description says.
+    /// Whether both entries have the same addresses.
     #[must_use]
     pub fn is_where(&self, other: &TopologyNode) -> bool {
         (&self.native, &self.peer) == (&other.native, &other.peer)
     }
 
-    /// The zone that its greetings name. It is the same for good, or a node that has missed a move would refuse the
-    /// link by which it could learn of it.
+    /// The zone that the node names in handshakes. It never changes, because a peer that has missed a change of zone
+    /// would otherwise reject the link through which it could learn of that change.
     #[must_use]
     pub fn greets_from(&self) -> u16 {
         self.first_az.unwrap_or(self.az)
@@ -115,7 +114,7 @@ impl TopologyNode {
 
     fn go(&mut self) {
         (self.native, self.peer) = (Vec::new(), Vec::new());
-        // Whoever shows that name from now on is another node.
+        // The name is free for another node from now on.
         self.certified = None;
     }
 }
@@ -123,60 +122,61 @@ impl TopologyNode {
 /// A cluster's id, its active version, and its nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
-    /// Random, drawn when the cluster was made.
+    /// A random id, drawn when the cluster was created.
     pub cluster_id: [u8; 16],
-    /// What its nodes may say and write.
+    /// The active cluster version, which limits the messages and records that nodes may produce.
     #[serde(default, skip_serializing_if = "ClusterVersion::is_first")]
     pub version: ClusterVersion,
-    /// Plain text has ended for good: who shows no certificate is refused, whatever a node's configuration says.
+    /// Whether plain text has ended permanently. Connections without a certificate are then rejected, whatever a node's
+    /// configuration says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secured: bool,
-    /// Where the cluster comes from.
+    /// The cluster's alias and predecessors.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub lineage: Lineage,
-    /// Its nodes; places are never reused.
+    /// The node list. A node's index, also called its *place*, is never reused.
     pub nodes: Vec<TopologyNode>,
 }
 
-/// News of the cluster that a node is to write down, and then to tell all its shards.
+/// A new node list, which a node stores and then passes to all its shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// Who is in it.
+    /// The new list.
     pub topology: Topology,
-    /// The cluster is new: its first nodes create the system group.
+    /// Whether the cluster is new, so that its first nodes create the system group.
     pub founded: bool,
 }
 
-/// The place of a shard's node.
+/// The index of a shard's node in the node list.
 pub fn node_of(peer: Peer) -> usize {
     (peer.0 / SHARDS_PER_NODE) as usize
 }
 
-/// Why a node cannot join, or a list of nodes does not follow another.
+/// Why a node cannot join, or why two node lists cannot be merged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TopologyError {
-    /// Ask the node again: its data directory is another one now.
+    /// The node is already in the list.
     #[error("node {node_id:032x} is in the cluster already, at index {place}")]
     Joined {
-        /// Which.
+        /// The node's id.
         node_id: u128,
-        /// Where.
+        /// The node's index in the list.
         place: usize,
     },
-    /// Configure other addresses, or end the node that has them.
+    /// Another node is listed at one of the node's addresses.
     #[error(
         "{address} is the address of node {node_id:032x}, at index {place}; start that node at its new address, or, \
          if it is lost, add `--replace {node_id:032x}`"
     )]
     AddressTaken {
-        /// Which.
+        /// The conflicting address.
         address: SocketAddr,
-        /// Whose.
+        /// The id of the node that has the address.
         node_id: u128,
-        /// Where that is.
+        /// That node's index in the list.
         place: usize,
     },
-    /// Give the new node a certificate of its own.
+    /// Another node has the same certificate name.
     #[error(
         "the certificate of node.{name} belongs to the node at {holder}, and each node needs its own: make one \
          with `forebay certs DIR NEW-NAME` and restart the new node with it. If the node at {holder} is gone for \
@@ -185,21 +185,21 @@ pub enum TopologyError {
     CertificateTaken {
         /// The name in the certificate.
         name: String,
-        /// Where the node that has it listens for clients.
+        /// The client address of the node that has the name.
         holder: SocketAddr,
     },
-    /// Finish the upgrade, or configure the same number.
+    /// The node's shard count is invalid, or needs a newer cluster version.
     #[error(
         "the node has {shards} shards, and the cluster expects {expected}; another count, from 1 to 256, requires \
          cluster version 13 (`forebay admin finish-upgrade`)"
     )]
     Shards {
-        /// Of the new node.
+        /// The node's shard count.
         shards: usize,
-        /// Of the cluster's.
+        /// The shard count that the cluster expects.
         expected: usize,
     },
-    /// Drain them.
+    /// The node has fewer shards than before, and the others are not drained.
     #[error(
         "the node cannot run with {} until the others are drained: start it with `shards = \
          {listed}`, and run `forebay admin drain NODE --keep-shards {shards}`",
@@ -211,44 +211,44 @@ pub enum TopologyError {
         /// The count in the list.
         listed: usize,
     },
-    /// Configure addresses that the other nodes can reach.
+    /// Other nodes cannot connect to one of the node's addresses.
     #[error("{address} is not an address that other nodes can reach")]
     Unreachable {
-        /// Which.
+        /// The unreachable address.
         address: SocketAddr,
     },
-    /// The node is one of another cluster: leave it where it is.
+    /// The two lists belong to different clusters.
     #[error("the list of nodes belongs to cluster {found:032x}, not {expected:032x}")]
     OtherCluster {
-        /// Its own.
+        /// This cluster's id.
         expected: u128,
-        /// The other's.
+        /// The cluster id in the other list.
         found: u128,
     },
-    /// One of the lists is made up: compare the nodes' cluster.json.
+    /// The two lists have different nodes at one index, so one of them is invalid. Compare the nodes' `cluster.json`.
     #[error("the list of nodes has a different node at index {place} than before")]
     Rewritten {
-        /// Which.
+        /// The index at which the lists differ.
         place: usize,
     },
-    /// Look at `forebay admin nodes`.
+    /// The node is not in the cluster, or no longer.
     #[error("node {node_id:032x} was removed from the cluster")]
     Gone {
-        /// Which.
+        /// The node's id.
         node_id: u128,
     },
-    /// There is no room for more.
+    /// The node list is full.
     #[error("a cluster can have at most {max} nodes, including removed ones")]
     Full {
-        /// The limit.
+        /// The most entries that the list can have.
         max: usize,
     },
 }
 
-/// Nodes that a cluster can have in all its time: what peer numbers have room for is far more.
+/// The most nodes that a cluster can ever have, including removed ones. Peer numbers would allow far more.
 const NODES_MAX: usize = 4096;
 
-/// The number of a node's shard.
+/// The cluster-wide peer number of a node's shard.
 #[must_use]
 pub fn peer_of(node: usize, shard: ShardId) -> Peer {
     Peer(node as u32 * SHARDS_PER_NODE + u32::from(shard.0))
@@ -273,13 +273,13 @@ impl Topology {
         self.nodes.get(node_of(peer)).is_some_and(|node| node.peer.len() <= peer.shard().0.into())
     }
 
-    /// The shards of the node in this place.
+    /// The shards of the node at `place`.
     pub fn peers_of(&self, place: usize) -> impl Iterator<Item = Peer> + Clone + use<> {
         let shards = self.nodes.get(place).map_or(0, |node| node.peer.len());
         (0..shards).map(move |shard| peer_of(place, ShardId(shard as u16)))
     }
 
-    /// Where a shard listens for clients.
+    /// A shard's client address.
     #[must_use]
     pub fn native(&self, peer: Peer) -> Option<SocketAddr> {
         let node = self.nodes.get(node_of(peer))?;
@@ -292,14 +292,14 @@ impl Topology {
         self.nodes.iter().find(|node| node.certified.as_deref() == Some(name))
     }
 
-    /// Where a node of the cluster has these data, if it has.
+    /// The index of the node with this id, if it is listed.
     #[must_use]
     pub fn place_of(&self, node_id: &[u8; 16]) -> Option<usize> {
         self.nodes.iter().position(|node| node.node_id == *node_id)
     }
 
-    /// The list with one more node. Where `replaces` names a place, the node there has lost its data,
-    /// and its addresses are the new one's.
+    /// The list with one more node. `replaces` is the index of a node that has lost its data: that node is removed, so
+    /// the new one may take its addresses.
     ///
     /// # Errors
     /// If the node cannot be one of this cluster.
@@ -334,15 +334,16 @@ impl Topology {
         Ok(new)
     }
 
-    /// Whether `node` is listed in another zone than it says, and may change that: before members move, nothing would
-    /// part those that come to share one.
+    /// Whether `node` names another zone than its entry, and may change its zone. That needs the cluster version with
+    /// replica moves, which separate members that come to share a zone.
     #[must_use]
     pub fn changes_zone(&self, node: &TopologyNode) -> bool {
         let listed = self.place_of(&node.node_id).map(|place| &self.nodes[place]);
         self.version >= ClusterVersion::MOVES && listed.is_some_and(|listed| listed.az != node.az)
     }
 
-    /// The list in which a node of the cluster listens and stands where `node` says. It keeps its name.
+    /// The list with the addresses and the zone of `node`, which is already listed. The node keeps its certificate
+    /// name.
     ///
     /// # Errors
     /// If the others cannot find it there.
@@ -397,7 +398,7 @@ impl Topology {
         bad.map_or(Ok(()), |&address| Err(TopologyError::Unreachable { address }))
     }
 
-    /// Whether the others can find the node at its addresses, and nobody else.
+    /// Checks that the node's addresses are reachable, and that no other node has one of them.
     fn check_addresses(&self, node: &TopologyNode) -> Result<(), TopologyError> {
         let others =
             || self.nodes.iter().filter(|other| !other.is_gone() && other.node_id != node.node_id);
@@ -415,7 +416,7 @@ impl Topology {
         Ok(())
     }
 
-    /// The list without the node in this place, for good.
+    /// The list with the node at `place` permanently removed.
     ///
     /// # Errors
     /// If there is none, or no more.
@@ -439,13 +440,13 @@ impl Topology {
         Ok(new)
     }
 
-    /// Whether the place only repeats an earlier one.
+    /// Whether this entry only repeats a removed node's earlier entry, for release 3cbff81.
     #[must_use]
     pub fn is_echo(&self, place: usize) -> bool {
         self.nodes.get(place).is_some_and(|node| self.place_of(&node.node_id) != Some(place))
     }
 
-    /// What both lists know. Each place takes the later entry, and the higher version wins.
+    /// Merges two lists. Each index takes the later entry, and the higher cluster version wins.
     ///
     /// # Errors
     /// If they are not of the same cluster, or have other nodes in the same places.
@@ -465,14 +466,13 @@ impl Topology {
             cluster_id: self.cluster_id,
             version: self.version.max(other.version),
             secured: self.secured || other.secured,
-            // An older binary's `admin join` drops it from the list that it gives a new node.
+            // An older binary's `admin join` drops the lineage from the list that it gives a new node.
             lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
             nodes: later.chain(rest.iter().cloned()).collect(),
         })
     }
 
-    /// A number that differs where lists do, so that nodes find out who has news without sending them. It
-    /// is never 0.
+    /// A non-zero hash of the list. Nodes compare it to detect different lists without sending them.
     #[must_use]
     pub fn mark(&self) -> u64 {
         Digest::of(&self.cluster_id, &self.to_json()).0 as u64 | 1
@@ -489,16 +489,16 @@ impl Topology {
         serde_json::from_slice(json)
     }
 
-    /// How often nodes have come, moved and gone: of two lists, the one that knows more has the higher number.
+    /// A counter of joins, moves and removals. Of two lists, the newer one has the higher number.
     #[must_use]
     pub fn age(&self) -> u64 {
         let changes = |node: &TopologyNode| u64::from(node.moves) + u64::from(node.location.serial);
         let moves: u64 = self.current().map(changes).sum();
-        // One that has gone counts for more than all the moves it may have made.
+        // A removed node counts for more than all the moves that it may have made.
         self.nodes.len() as u64 + moves + ((self.former().count() as u64) << 32)
     }
 
-    /// Nodes that were in the cluster, and are so no more.
+    /// The nodes that have left the cluster.
     pub fn former(&self) -> impl Iterator<Item = &TopologyNode> {
         self.nodes.iter().filter(|node| node.is_gone())
     }
@@ -508,13 +508,13 @@ impl Topology {
         self.nodes.iter().filter(|node| !node.is_gone())
     }
 
-    /// Shards of every node, at least.
+    /// The shard count of the smallest node.
     #[must_use]
     pub fn shards(&self) -> usize {
         self.current().map(|node| node.peer.len()).min().unwrap_or(0)
     }
 
-    /// Availability zones.
+    /// The number of availability zones that have a node.
     #[must_use]
     pub fn azs(&self) -> u16 {
         let mut azs: Vec<u16> = self.current().map(|node| node.az).collect();
@@ -528,7 +528,7 @@ impl Topology {
     pub fn system_founders(&self) -> Vec<(MemberId, Peer, Az)> {
         let founders = self.nodes.iter().take(FOUNDERS).enumerate();
         let founder = |(place, node): (usize, &TopologyNode)| {
-            // As random as the two ids; every founder computes the same.
+            // The member id is a hash of two random ids, so every founder computes the same one.
             let id = Digest::of(&self.cluster_id, &node.node_id).0 as u64;
             (MemberId(id | 1), peer_of(place, ShardId(0)), Az(node.greets_from()))
         };
@@ -665,7 +665,7 @@ mod tests {
         assert_eq!(struck.place_of(&[1; 16]), Some(1));
         assert!(matches!(struck.struck_out(1), Err(TopologyError::Gone { .. })));
         assert!(struck.struck_out(7).is_err());
-        // Its addresses are free, and what 3cbff81 drops is found again.
+        // The removed node's addresses are free, and a merge restores the fields that release 3cbff81 drops.
         let node = TopologyNode { node_id: [9; 16], ..two.nodes[1].clone() };
         let mut rewritten = struck.joined(node, None).unwrap();
         rewritten.nodes.iter_mut().for_each(|node| node.struck_out = None);
@@ -676,7 +676,7 @@ mod tests {
         assert_eq!(finished.struck_out(1).unwrap().nodes.len(), 2);
     }
 
-    /// A life of a list: what operators do, and what a program does that drops what it does not know.
+    /// The history of a list: operators' changes, and rewrites by a release that drops unknown fields.
     fn grown(steps: &[u8]) -> Vec<Topology> {
         let mut lists = vec![Topology { version: ClusterVersion::FIRST, ..topology(&[0, 1, 2]) }];
         for (number, step) in steps.iter().enumerate() {

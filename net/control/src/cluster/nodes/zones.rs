@@ -14,9 +14,9 @@ use crate::cluster::{MEMBERS_WANTED, Topology};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     pub nodes: usize,
-    /// A zone with running nodes cannot take all further replicas.
+    /// Whether a zone with running nodes cannot take all further replicas.
     needs_other_zone: bool,
-    /// Some listed nodes are down.
+    /// Whether some listed nodes are down.
     has_absent_nodes: bool,
 }
 
@@ -42,6 +42,7 @@ impl Topology {
             .is_some()
     }
 
+    /// Whether the cluster has had nodes in three zones, counting removed nodes.
     pub fn has_had_three_zones(&self) -> bool {
         self.nodes.iter().map(|node| node.az).collect::<BTreeSet<_>>().len() >= MEMBERS_WANTED
     }
@@ -55,7 +56,7 @@ impl Topology {
         }
     }
 
-    /// The nodes that are missing if only those in the places that are `is_up` run. `shares_zones` is the setting.
+    /// The nodes that the cluster lacks, given which listed nodes are up. `shares_zones` is the setting `share_zones`.
     pub fn shortage(&self, shares_zones: bool, is_up: impl Fn(usize) -> bool) -> Option<Shortage> {
         let zone_max = match self.spreads_over_zones() {
             true if shares_zones && self.version >= ClusterVersion::SHARED_ZONES => {

@@ -23,10 +23,11 @@ use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Next, PROMOTE_RETRY_NANOS, Placement, RETRY_NANOS, node_of};
 
-/// A shard that has not repeated [`MemberStep::NoDrive`] for this long has a drive again.
+/// How long a shard counts as driveless after its last [`MemberStep::NoDrive`].
 const DRIVELESS_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
-/// A second replica that is silent for less than this has only paused. A copy that has begun is not stopped.
+/// How long a second replica must be silent before the rebuild begins early. A shorter silence may be a pause, and a
+/// rebuild that has begun is not stopped.
 const DOUBT_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
 /// The absent members whose replacement is delayed.
@@ -34,13 +35,13 @@ const DOUBT_NANOS: u64 = 2 * Nanos::PER_SECOND;
 pub struct Absences {
     /// The delay, counted from the start of the absence.
     pub rebuild_after_nanos: Option<u64>,
-    /// The cluster's version can demote members.
+    /// Whether the cluster version allows demoting members.
     pub(super) may_demote: bool,
     /// The stand-ins whose delays start in the next step, each with the absent member's shard.
     untimed: Vec<(GroupId, MemberId, Peer)>,
     /// Each waiting group's stand-in, and the end of its delay.
     delays: BTreeMap<GroupId, (MemberId, Nanos)>,
-    /// The ends that are still ahead.
+    /// The ends of the delays that are still running.
     timers: BTreeSet<(Nanos, GroupId)>,
     /// Since when a second replica of each waiting group is in doubt.
     doubts: BTreeMap<GroupId, Nanos>,
@@ -72,7 +73,7 @@ impl Absences {
         }
     }
 
-    /// Whether the stand-in's delay has ended. The first call starts it.
+    /// Whether the stand-in's delay has ended. The first call starts the delay.
     fn is_overdue(&mut self, group: GroupId, stand_in: MemberId, absent: Peer) -> bool {
         let Some((_, end)) = self.delays.get(&group).filter(|(id, _)| *id == stand_in) else {
             self.untimed.push((group, stand_in, absent));
@@ -87,15 +88,15 @@ fn storage_replicas(configuration: &Configuration) -> Vec<Member> {
     members.filter(|member| member.role == MemberRole::Storage).copied().collect()
 }
 
-/// Whether the leader does not reach a member that `is_meant`.
+/// Whether the leader cannot reach some member that `is_meant` selects.
 pub(super) fn misses(report: &GroupReport, is_meant: impl Fn(&Member) -> bool) -> bool {
     let mut members = report.at.configuration.members().iter().enumerate();
     members.any(|(place, member)| is_meant(member) && report.marks.is_unreached(place))
 }
 
 impl Placement {
-    /// Starts and ends delays. They count the time that a shard was already missed, so that they outlast a change
-    /// of the system group's leader.
+    /// Starts and ends rebuild delays. A delay includes the time that the shard was already unreachable, so a change of
+    /// the system group's leader does not restart it.
     pub(super) fn time_absences(&mut self, now: Nanos, missed_nanos: impl Fn(Peer) -> u64) {
         let absences = &mut self.absences;
         absences.now = now;
@@ -167,7 +168,7 @@ impl Placement {
         }
         self.set_spare(id, None);
         if self.is_working(peer) && !misses(&report, |member| member.id == demoted.id) {
-            // Most returning members only catch up, so they do not queue like copies.
+            // Most returning members only catch up from the log, so they do not queue like rebuilds.
             let order = MemberStep::Promote { group: id, slot, member: demoted.id };
             return Some(Next::Order(leader, order, PROMOTE_RETRY_NANOS));
         }
@@ -195,7 +196,7 @@ impl Placement {
         (now.since(since) < DOUBT_NANOS).then_some(Next::Wait)
     }
 
-    /// The copy that a group can make although no shard is free to replace its lost member.
+    /// Promotes a log replica, which a group can do even if no shard is free to replace its lost member.
     pub(super) fn copy_without_spare(&self, voters: &[Member]) -> Option<Next> {
         let log =
             voters.iter().find(|it| it.role == MemberRole::Log && self.is_working(it.peer))?;

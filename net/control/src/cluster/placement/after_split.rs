@@ -14,22 +14,22 @@ use forebay_core::time::Nanos;
 
 use super::Placement;
 
-/// So long a group is waited for.
+/// How long a group's leader transfer is retried before it is abandoned.
 const RELIEF_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// Between two orders to the same leader.
+/// The interval between two orders to the same leader.
 const AGAIN_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
 /// The children of splits that wait for a leader transfer.
 #[derive(Debug, Default)]
 pub(super) struct Relief {
     groups: VecDeque<GroupId>,
-    /// When the first of them is given up.
+    /// When the first group's transfer is abandoned.
     until: Option<Nanos>,
     again_at: Nanos,
 }
 
 impl Placement {
-    /// The group began by a split, and is written down.
+    /// Queues a leader transfer for the child of a split, once its record is stored.
     pub(crate) fn relieve(&mut self, child: GroupId) {
         self.relief.groups.push_back(child);
     }
@@ -42,7 +42,8 @@ impl Placement {
         }
     }
 
-    /// The member that should lead in place of `leader`: its shard would still lead less than that one's does.
+    /// The member that should take over from `leader`, if its shard would then still lead fewer groups than `leader`
+    /// does now.
     fn idler(&self, leader: Peer, report: &GroupReport) -> Option<Peer> {
         let leads = |peer: Peer| self.leads.get(&peer).copied().unwrap_or(0);
         let members = report.at.configuration.members().iter();
@@ -68,7 +69,7 @@ impl Placement {
                 return;
             }
             if group.is_some() && report.is_none() {
-                // Its leader has not said yet that it leads.
+                // The group's leader has not reported yet.
                 return;
             }
             self.relief.groups.pop_front();

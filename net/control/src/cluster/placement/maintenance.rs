@@ -10,13 +10,13 @@ use forebay_core::time::Nanos;
 use super::{Placement, node_of};
 
 impl Placement {
-    /// The nodes in these places, and no others, are in maintenance until these times.
+    /// Sets the nodes in maintenance and the end times, by node index.
     pub(crate) fn set_maintenance(&mut self, until: BTreeMap<usize, Nanos>) {
         self.maintenance = until;
         self.all_from = Some(GroupId(0));
     }
 
-    /// The places of the nodes in maintenance, and until when.
+    /// The indexes of the nodes in maintenance, with the end times.
     pub fn maintenance(&self, now: Nanos) -> impl Iterator<Item = (usize, Nanos)> {
         let all = self.maintenance.iter().map(|(place, until)| (*place, *until));
         all.filter(move |(_, until)| now < *until)
@@ -28,7 +28,7 @@ impl Placement {
         }
     }
 
-    /// A drain overrides maintenance: the node's members are to leave anyway.
+    /// Whether the shard's node is in maintenance. A drain overrides that, because the members must leave anyway.
     pub(super) fn is_in_maintenance(&self, peer: Peer) -> bool {
         self.maintenance.contains_key(&node_of(peer)) && !self.balance.drains(node_of(peer))
     }

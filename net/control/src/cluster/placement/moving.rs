@@ -28,62 +28,64 @@ use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
 use crate::cluster::balance::{Load, Move, Seat, Sight, ZoneRule};
 use crate::cluster::nodes::topology::node_of;
 
-/// Members and leads are balanced when nodes have neither come nor gone for so long, nor links.
+/// How long nodes and links must be stable before members and leaders are rebalanced.
 const CALM_NANOS: u64 = 10 * Nanos::PER_SECOND;
-/// And so long after this one began to lead: what groups weigh has been told by then.
+/// How long a new leader waits before it rebalances. By then the groups have reported their loads.
 const FIRST_NANOS: u64 = 30 * Nanos::PER_SECOND;
 
-/// A member on its way.
+/// A member move in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnderWay {
-    /// Who goes, as far as was planned.
+    /// The shard that the member leaves, if that was planned.
     pub from: Option<Peer>,
+    /// The shard that receives the new member.
     pub to: Peer,
+    /// When the move began, or when this leader learned of it.
     pub since: Nanos,
 }
 
-/// What has moved since this leader began.
+/// Counts the moves that have completed in this leader's term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
     pub members: u64,
     pub bytes: u64,
-    /// Leads that moved because they were asked to.
+    /// Leader transfers that rebalancing has requested.
     pub leads: u64,
 }
 
 /// The state of replica moves.
 #[derive(Debug, Default)]
 pub(super) struct Moving {
-    /// The cluster's version knows it.
+    /// Whether the cluster version supports moves.
     is_possible: bool,
-    /// Operators want members and leads to be balanced.
+    /// Whether automatic rebalancing is on.
     balances: bool,
     /// Divides the delays before rebalancing, in simulations.
     haste: u64,
-    /// The first look, and the last one.
+    /// The times of the first step and of the latest one.
     began_at: Option<Nanos>,
     now: Nanos,
-    /// When nodes or links last came or went; None: since the last look.
+    /// When a node or a link last failed or recovered. None if that was after the latest step.
     pub(super) changed_at: Option<Nanos>,
     under_way: BTreeMap<GroupId, UnderWay>,
     moved: Moved,
 }
 
 impl Moving {
-    /// The group exists no more.
+    /// Forgets the move of a group that no longer exists.
     pub(super) fn forget(&mut self, id: GroupId) {
         self.under_way.remove(&id);
     }
 }
 
-/// Whether the group's leader reaches all its members, and each has what it should.
+/// Whether the group's leader reaches all members, and none of them is lost.
 fn is_well(report: &GroupReport) -> bool {
     let mut places = 0..report.at.configuration.members().len();
     places.all(|place| !report.marks.is_unreached(place) && !report.marks.is_lost(place))
 }
 
 impl Placement {
-    /// Whether members may move at all, and whether they are balanced without being asked.
+    /// Sets whether members may move at all, and whether they are rebalanced automatically.
     pub(crate) fn set_moves(&mut self, are_possible: bool, balances: bool) {
         (self.moving.is_possible, self.moving.balances) = (are_possible, balances);
     }
@@ -93,12 +95,12 @@ impl Placement {
         self.moving.is_possible
     }
 
-    /// Members on their way.
+    /// The member moves in progress.
     pub fn under_way(&self) -> impl Iterator<Item = (GroupId, UnderWay)> {
         self.moving.under_way.iter().map(|(id, under_way)| (*id, *under_way))
     }
 
-    /// Rebalancing waits only this part of its usual delays.
+    /// Divides the delays before rebalancing by `factor`, for simulations.
     pub fn hasten(&mut self, factor: u64) {
         self.moving.haste = factor;
     }
@@ -116,7 +118,7 @@ impl Placement {
             && self.held_by(place).all(|(id, is_known)| is_known || is_going(id))
     }
 
-    /// The members on a node's shards from this number on, and the bytes of their states.
+    /// The number of members on a node's shards from `number` on, and the size of their states.
     pub fn left_on(&self, place: usize, number: u16) -> (u64, u64) {
         let members = self.members_from(place, number);
         let (_, stay) = self.balance.held_by(place, number);
@@ -127,7 +129,7 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// A shard says what some of its groups weigh, and how much room its disk has.
+    /// Records a shard's report of its disk's free space and of some groups' loads.
     pub fn weigh(
         &mut self,
         from: Peer,
@@ -142,12 +144,12 @@ impl Placement {
         }
     }
 
-    /// What has moved since this leader began.
+    /// The moves that have completed in this leader's term.
     pub fn moved(&self) -> Moved {
         self.moving.moved
     }
 
-    /// Tells the balance where the group's members are, or will be when what is under way is done.
+    /// Updates the balancer with where the group's members will be once its moves are done.
     pub(super) fn settle(&mut self, id: GroupId) {
         let Some(group) = self.groups.get(&id) else { return };
         let Some((leader, report)) = &group.report else {
@@ -191,7 +193,7 @@ impl Placement {
         self.moving.moved.leads += u64::from(has_moved);
     }
 
-    /// Takes note of what the newest report says of a move.
+    /// Updates the group's move in progress from its newest report.
     pub(super) fn note_move(&mut self, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let Some((_, report)) = &group.report else { return };
@@ -262,7 +264,7 @@ impl Placement {
         }
     }
 
-    /// A member whose node has changed its zone, and where it is now.
+    /// A member whose node has changed its zone, and the new zone.
     pub(super) fn in_another_zone(&self, members: &[Member]) -> Option<(MemberId, Az)> {
         members.iter().filter(|_| self.moving.is_possible).find_map(|member| {
             let node = self.nodes.get(node_of(member.peer)).filter(|node| node.shards > 0)?;
@@ -270,7 +272,7 @@ impl Placement {
         })
     }
 
-    /// What is to be done about a group that lacks no member; `voters` are those that count.
+    /// The next action for a group that lacks no member.
     pub(super) fn next_of_whole(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
         let (leader, report) = group.report.expect("it was decided by it");
@@ -320,7 +322,7 @@ impl Placement {
         Next::Order(peer, order, RETRY_NANOS)
     }
 
-    /// The group has one member more than it needs, and all have the state.
+    /// The next action for a group that has one voter too many, all of which have the state.
     fn next_leaver(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
         let (leader, report) = group.report.expect("it was decided by it");
@@ -341,7 +343,7 @@ impl Placement {
         };
         let heirs = voters.iter().filter(|member| member.peer != leader);
         let heir = heirs.min_by_key(leads).expect("there are four");
-        // Other groups' moves change the shards' weights, so a new choice could fall on the heir.
+        // Other groups' moves change the shards' loads, so a new choice could select the new leader for removal.
         self.groups.entry(id).and_modify(|it| it.leaves = Some(leader));
         let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
         Next::Order(leader, order, RETRY_NANOS)

@@ -11,7 +11,7 @@ use super::{MEMBERS_WANTED, Node, Placement, node_of, peer_of};
 use crate::cluster::balance::ZoneRule;
 
 impl Placement {
-    /// The only node is this one.
+    /// Sets up placement for a standalone node with this many shards.
     pub(crate) fn set_standalone(&mut self, shards: u16) {
         self.nodes = vec![Node { az: Az(0), shards }];
         self.balance.set_nodes([(Az(0), shards)].into_iter());
@@ -21,7 +21,7 @@ impl Placement {
         self.load.get(&peer).copied().unwrap_or(0)
     }
 
-    /// The members on a node's shards from this number on, with those that are being created.
+    /// The number of members on a node's shards from `number` on, including those that are being created.
     pub(super) fn members_from(&self, place: usize, number: u16) -> u32 {
         let shards = peer_of(place, ShardId(number))..peer_of(place + 1, ShardId(0));
         self.load.range(shards).map(|(_, members)| members).sum()
@@ -103,8 +103,8 @@ impl Placement {
         self.founders_beside(index, |_| 0)
     }
 
-    /// The shards on which a table's partition of this index begins. `of_table` counts the table's members on a
-    /// shard, because its partitions get their load at the same time. The first founder, which stands for election
+    /// The shards for the initial members of a table's partition with this index. `of_table` counts the table's members
+    /// on a shard, because its partitions get their load at the same time. The first founder, which stands for election
     /// first, is on another node each time.
     pub(crate) fn founders_beside(
         &self,
@@ -131,7 +131,7 @@ impl Placement {
         shards(number).map(founder).collect()
     }
 
-    /// The places of the nodes with the fewest members a shard.
+    /// The indexes of the nodes with the fewest members per shard.
     fn founding_nodes(&self, index: usize) -> Vec<usize> {
         let nodes = self.nodes.len();
         let turn = |place: usize| (place + nodes - index % nodes) % nodes;
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
     use crate::cluster::balance::Load;
 
-    /// Of nodes with these zones and numbers of shards.
+    /// A placement for nodes with these zones and shard counts.
     fn placement(nodes: &[(u16, u16)]) -> Placement {
         let nodes =
             nodes.iter().map(|(az, shards)| Node { az: Az(*az), shards: *shards }).collect();
@@ -293,7 +293,7 @@ mod tests {
             "{:?}",
             placement.load
         );
-        // The released program founds no member there.
+        // Older releases create no initial member on those shards.
         placement.balance.changes_numbers = false;
         assert!(
             (0..32)

@@ -40,8 +40,9 @@ impl Placement {
         replaces && !planted::has(Bug::RebuildOntoFullDisk)
     }
 
-    /// Holds back the copy for a stalled member's stand-in, whose disk may have filled up since it was chosen. None if
-    /// the copy has begun or may begin. A group that has also lost a replica copies onto any disk, as without the stall.
+    /// Delays the rebuild on a stalled member's stand-in, whose disk may have filled up since it was chosen. None if
+    /// the rebuild has begun or may begin. A group that has also lost a replica rebuilds on any disk, as it would
+    /// without the stall.
     pub(super) fn await_space(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
         let stand_in = voters.iter().find(|it| it.role == MemberRole::Log)?.peer;
         let is_limited = id != GroupId::SYSTEM

@@ -1,4 +1,4 @@
-//! Clusters in which nodes die and come back and links break at random, and orders and reports are lost.
+//! Randomised tests of placement: nodes die and return, links break, and orders and reports are lost.
 
 mod absence;
 mod maintenance;
@@ -46,7 +46,7 @@ fn topology(azs: &[u16]) -> Topology {
     }
 }
 
-/// A group as its members have it.
+/// A group's true state, as its members hold it.
 struct Group {
     at: ConfigurationAt,
     ballot: u64,
@@ -54,9 +54,9 @@ struct Group {
     /// What the shards hold, listed or not: the member, and whether it has caught up.
     held: BTreeMap<Peer, (MemberId, bool)>,
     seen: BTreeSet<MemberId>,
-    /// Listed at some time: with others nothing is lost.
+    /// Members that a configuration has listed at some time. Dropping any other loses nothing.
     listed: BTreeSet<MemberId>,
-    /// Not listed at a time when the group had three storage replicas.
+    /// Members that were unlisted at a time when the group had three storage replicas.
     free: BTreeSet<MemberId>,
 }
 
@@ -69,18 +69,18 @@ struct World {
     down: Vec<Option<Nanos>>,
     /// Links that are broken, by their two nodes, the lower one first.
     cut: BTreeSet<(usize, usize)>,
-    /// Since when two nodes have not heard each other.
+    /// Since when each pair of nodes has been disconnected.
     silent: BTreeMap<(usize, usize), Nanos>,
-    /// Where the leader of the system group is; None: it hears everybody that is up.
+    /// The node of the system group's leader. With None, the leader reaches every node that is up.
     watcher: Option<usize>,
-    /// Its own links break, too, and it knows less.
+    /// Whether the system leader's own links break too.
     deaf: bool,
     replace_after: u64,
     now: Nanos,
     loses: bool,
     removed: usize,
     moved: usize,
-    /// Members that left although they lived.
+    /// The number of live members that were removed.
     left: usize,
     /// Orders that have started a copy of a state.
     copies: usize,
@@ -148,7 +148,7 @@ impl World {
         holds && self.is_up(member.peer)
     }
 
-    /// Since when the two do not hear each other, if so.
+    /// Since when two nodes have been disconnected, if they are.
     fn apart(&self, one: usize, other: usize) -> Option<Nanos> {
         let pair = (one.min(other), one.max(other));
         let broken = self.cut.contains(&pair) || one != other && self.is_one_down(one, other);
@@ -159,7 +159,7 @@ impl World {
         self.down[one].or(self.down[other]).is_some()
     }
 
-    /// Notes who has begun to be apart.
+    /// Records the pairs of nodes that have just become disconnected.
     fn note_apart(&mut self) {
         let places = 0..self.down.len();
         let pairs = places.clone().flat_map(|one| (one + 1..places.end).map(move |two| (one, two)));
@@ -200,7 +200,7 @@ impl World {
         })
     }
 
-    /// Leaders are elected, and report.
+    /// Elects leaders, and sends their reports.
     fn lead(&mut self) {
         let mut reports = Vec::new();
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
@@ -288,14 +288,14 @@ impl World {
             let silent = self.apart(node_of(to), node_of(member.peer));
             let lost = silent.is_none() && !self.works(known, member);
             if silent.is_none() && !lost {
-                // It is back: the leader hears it, and refuses.
+                // The member is back: the leader reaches it, and rejects the order.
                 return;
             }
             let members = known.at.configuration.members().iter();
             let able = members.filter(|m| m.role == MemberRole::Storage && m.id != id);
             let told = |m: &&Member| self.works(known, m) && self.reaches(to, m.peer);
             if able.clone().filter(told).any(|m| self.reaches(m.peer, member.peer)) && !lost {
-                // Another one hears it, and says so to the leader, which refuses.
+                // Another member reaches it and notifies the leader, which rejects the order.
                 return;
             }
             let mut since = able.map(|m| self.apart(node_of(m.peer), node_of(member.peer)));
@@ -358,7 +358,7 @@ impl World {
                 let Some((at, (_, caught_up))) = held.find(|(_, (id, _))| *id == member) else {
                     return;
                 };
-                // The first time it only begins to catch up.
+                // The first order only starts the catch-up.
                 self.copies += usize::from(!*caught_up);
                 if std::mem::replace(caught_up, self.down[node_of(*at)].is_none()) {
                     self.change(to, group, slot, Change::Promote { id: member });
@@ -376,7 +376,7 @@ impl World {
         }
     }
 
-    /// Shards ask whether they may drop what nobody writes to.
+    /// Lets shards ask whether they may drop the members that no leader writes to.
     fn clean(&mut self) {
         for (id, group) in &mut self.groups {
             let at = group.at;
@@ -409,7 +409,7 @@ impl World {
             .collect();
         let nodes = (0..self.down.len()).map(|node| super::peer_of(node, ShardId(0)));
         let nodes: Vec<Peer> = nodes.collect();
-        // Of a node that is not heard nobody knows whom it reaches.
+        // The links of an unreachable node are unknown.
         let reached = |from: &Peer| match missed[node_of(*from)] {
             0 => nodes.iter().copied().filter(|to| self.reaches(*from, *to)).collect(),
             _ => Vec::new(),
@@ -442,7 +442,7 @@ impl World {
             let most = MEMBERS_WANTED + usize::from(self.left > 0 || self.placement.moves());
             assert!(members.len() <= most, "{id:?} grows: {members:?}");
             let azs: BTreeSet<Az> = group.at.configuration.voters().map(|m| m.az).collect();
-            // One that has the state may stand beside the one that leaves, and then another one may be lost.
+            // A new voter may share a zone with the one that leaves, and then another member may be lost.
             let votes = group.at.configuration.votes().min(MEMBERS_WANTED);
             let shared = usize::from(self.placement.moves());
             assert!(self.topology.azs() < 3 || azs.len() + shared >= votes, "{id:?}: {members:?}");
@@ -491,7 +491,7 @@ fn every_group_becomes_whole_whatever_dies_and_comes_back() {
             }
             world.step();
         }
-        // The last fault is over, and all are there.
+        // The last fault is over, and all nodes are up.
         world.loses = false;
         world.down.fill(None);
         world.steps_until_whole(400);

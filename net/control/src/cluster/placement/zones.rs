@@ -1,4 +1,4 @@
-//! Lost zones: three copies come before three zones.
+//! Lost zones: having three replicas takes priority over having them in three zones.
 //!
 //! ```text
 //!   zones 1 2 3      zone 3 has no usable node         zone 3 returns
@@ -28,7 +28,7 @@ use super::{Placement, Seen, Topology, node_of, peer_of};
 use crate::cluster::balance::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 use crate::cluster::nodes::zones::Shortage;
 
-/// A new leader has learned all disks and the sizes of all groups after this long. A group that it lacks counts as empty.
+/// How long a new leader needs to learn all disks and the sizes of all groups. A group of unknown size counts as empty.
 const SIZES_KNOWN_NANOS: u64 = 15 * Nanos::PER_SECOND;
 /// Groups that have found no disk space try again after this long, plus [`RETRY_GROUP_NANOS`] for each of them.
 const RETRY_SPACE_NANOS: u64 = 10 * Nanos::PER_SECOND;
@@ -39,12 +39,12 @@ const RETRY_GROUP_NANOS: u64 = Nanos::PER_MILLI;
 pub(super) struct Zones {
     /// The setting `share_zones`.
     is_sharing_enabled: bool,
-    /// The cluster version allows sharing.
+    /// Whether the cluster version allows sharing.
     is_sharing_supported: bool,
     /// See [`Topology::spreads_over_zones`].
     spreads: bool,
     lost_nodes: BTreeSet<usize>,
-    /// When another node last reached each node that this shard has missed, by place.
+    /// When another node last reached each node that this shard cannot reach, by node index.
     reached_at: BTreeMap<usize, Nanos>,
     first_look_at: Option<Nanos>,
     /// The time between the first liveness check and the last.
@@ -158,7 +158,7 @@ impl Placement {
         self.balance.zone_rule() == ZoneRule::Pairs || !self.stalled.is_empty()
     }
 
-    /// Whether that limit still lacks reports. It also needs the sizes of the queued groups.
+    /// Whether the disk limit still waits for reports. It needs the sizes of the queued groups as well as the disks.
     pub(super) fn awaits_sizes(&self) -> bool {
         self.limits_space() && self.zones.observed_nanos < SIZES_KNOWN_NANOS
     }
@@ -174,7 +174,7 @@ impl Placement {
             && configuration.voters().filter(|it| it.az == learner.az).count() >= VOTERS_PER_AZ_MAX
     }
 
-    /// What keeps lost replicas from being rebuilt. `hears` tells whether a shard has been reachable lately.
+    /// What keeps lost replicas from being rebuilt. `is_alive` returns whether a shard has been reachable lately.
     pub fn obstacle(&self, topology: &Topology, hears: impl Fn(Peer) -> bool) -> Option<Obstacle> {
         let is_up = |place| topology.peers_of(place).any(|it| hears(it) && !self.is_down(it));
         if let Some(shortage) = topology.shortage(self.zones.is_sharing_enabled, is_up) {

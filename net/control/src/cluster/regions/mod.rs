@@ -14,6 +14,7 @@ use crate::cluster::{Archiving, Catalog, Context, Credentials, NotStored};
 const UNNAMED: &str = "this cluster has no region name; run `forebay admin regions name`";
 
 impl Credentials {
+    /// The cluster's region name and its pairings, with their private keys.
     pub fn pairings(&self) -> &Pairings {
         &self.pairings
     }
@@ -41,6 +42,7 @@ impl Credentials {
         Ok(())
     }
 
+    /// Executes a command about regions, and queues a write if the pairings change.
     pub fn change_pairings(
         &mut self,
         context: &mut Context,

@@ -6,44 +6,45 @@ use std::fmt;
 use forebay_core::identity::ClusterId;
 use serde::{Deserialize, Serialize};
 
-/// Each can be repeated. The response has the [`Pairings`] afterwards.
+/// A command about regions. Each is idempotent, and the response has the resulting [`Pairings`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RegionCommand {
-    /// Give the cluster this name.
+    /// Sets the cluster's region name.
     Name(String),
-    /// Pair the cluster with this region, or replace the pairing.
+    /// Pairs the cluster with this region, or replaces the pairing.
     Add(String, Pairing),
-    /// End the pairing with this region.
+    /// Ends the pairing with this region.
     Remove(String),
-    /// Set [`Pairings::deletes_removed`].
+    /// Sets [`Pairings::deletes_removed`].
     DeleteRemoved(bool),
-    /// Change nothing.
+    /// Returns the pairings without their private keys.
     List,
-    /// The same, and the only one whose response has the private keys. Only for a node's certificate.
+    /// Returns the pairings with their private keys. Requires a node's certificate.
     Fetch,
-    /// From the system leader's node: replace the pairing `old` with `new`, unless an operator has changed it meanwhile.
-    /// Since cluster version 16, like the next.
+    /// Replaces the pairing `old` with `new`, unless an operator has changed it meanwhile. The system leader's node
+    /// sends it. Since cluster version 16.
     Update {
         /// The other region.
         region: String,
-        /// As it was fetched.
+        /// The pairing as the node fetched it.
         old: Box<Pairing>,
-        /// With what the node has learned.
+        /// The pairing with what the node has learned since.
         new: Box<Pairing>,
     },
-    /// From the region with this name. The response has only its [`Pairing::issued`].
+    /// Returns only the [`Pairing::issued`] of the region with this name, which sends the command. Since cluster
+    /// version 16.
     Issued(String),
 }
 
 /// A cluster's name, and the regions that it replicates with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pairings {
-    /// None until an operator names it.
+    /// The cluster's region name. None until an operator sets it.
     pub name: Option<String>,
-    /// By their names.
+    /// The pairings, by region name.
     pub peers: BTreeMap<String, Pairing>,
-    /// The table of a replica that is removed from this region is deleted. Since cluster version 15.
+    /// Whether a table is deleted when its replica is removed from this region. Since cluster version 15.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deletes_removed: bool,
 }
@@ -51,17 +52,17 @@ pub struct Pairings {
 /// How to reach another region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pairing {
-    /// The client addresses of some of its nodes, as HOST:PORT. They name the others.
+    /// The HOST:PORT of some of the region's nodes. The other nodes are discovered through these.
     pub nodes: Vec<String>,
-    /// None for plain text.
+    /// The certificates for the connection. None for plain text.
     pub tls: Option<RegionTls>,
     /// The cluster that was at those addresses when the regions were paired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<ClusterId>,
-    /// Its nodes at the last contact, as HOST:PORT. Since cluster version 16, like the next.
+    /// The HOST:PORT of the region's nodes at the last contact. Since cluster version 16.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub current_nodes: Vec<String>,
-    /// What that region should use to connect to this one.
+    /// The certificates that the other region should use to connect to this one. Since cluster version 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued: Option<Issued>,
 }
@@ -80,9 +81,9 @@ pub struct Issued {
 pub struct RegionTls {
     /// That region's CA.
     pub authority: String,
-    /// This region's certificate there.
+    /// This region's certificate, signed by that CA.
     pub certificate: String,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: String,
     /// When the certificate expires, in seconds since 1970.
     pub ends_unix_seconds: Option<u64>,
@@ -97,14 +98,14 @@ impl fmt::Debug for RegionTls {
 /// What a partition has yet to send to another region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerLoad {
-    /// Its table's name.
+    /// The table's name.
     pub table: String,
-    /// The recipient.
+    /// The receiving region.
     pub region: String,
     /// How long the oldest write has waited.
     pub lag_micros: u64,
-    /// Of the writes that wait.
+    /// The size of the writes that have yet to be sent.
     pub backlog_bytes: u64,
-    /// 1 if all its items have to be copied.
+    /// 1 if all the partition's items have to be copied, otherwise 0.
     pub copies: u64,
 }

@@ -7,10 +7,11 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Chosen, Context, Creations, Credentials, NewTable, NotStored, SystemState};
 
-/// No greeting waits longer for its changes to be chosen. One that seems older shows that the clock has fallen.
+/// The longest time that a greeting waits for its changes to be chosen. A greeting that seems older shows that the
+/// clock was set back.
 const GREETING_MICROS_MAX: u64 = 30_000_000;
 
-/// Whether the change removes the own replica, and that has no write which the others lack.
+/// Whether the change removes this region's replica, and that replica has no write which the others lack.
 fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -> bool {
     let is_drained = matches!(change, ReplicaChange::Detach { region, lost_after_micros: None, .. } if *region == new.regions.region);
     !old.regions.is_detached()
@@ -36,7 +37,7 @@ fn settle_deletion(
 }
 
 impl Credentials {
-    /// Notes that this paired region's addresses for the cluster lead here.
+    /// Records that a paired region has reached this cluster, which shows that its addresses for the cluster lead here.
     pub fn note_contact(&mut self, region: &str) {
         self.contacts.insert(region.to_owned());
     }
@@ -96,7 +97,8 @@ impl Creations {
 }
 
 impl SystemState {
-    /// The settings keep their revision, so that no user's update conflicts with the change.
+    /// Applies a change to a global table's replicas. The settings keep their revision, so that no user's update
+    /// conflicts with the change.
     pub fn change_replicas(
         &mut self,
         id: TableId,
@@ -115,7 +117,7 @@ impl SystemState {
             ClusterVersion::NEWEST
         };
         let deletes_removed = self.credentials.pairings.deletes_removed;
-        // Before the change, which forgets that the table awaits its deletion.
+        // This check precedes the change, which forgets that the table awaits its deletion.
         if deletes_removed && *change == (ReplicaChange::Dispose { deletes: true }) {
             self.archiving.check_deletable(&self.catalog, id).map_err(NotStored::Invalid)?;
         }
@@ -152,7 +154,7 @@ impl SystemState {
         Ok(())
     }
 
-    /// Takes over what is newer in the definition of a greeting's sender, and notes what still differs.
+    /// Adopts the newer parts of the table definition in another region's greeting, and records what still differs.
     pub fn follow_definition(
         &mut self,
         id: TableId,

@@ -16,9 +16,9 @@ use crate::audit::{Log, Record};
 use crate::cluster::items::{AUDIT_KEY, NODES_KEY, audit_key, json_item};
 use crate::cluster::{Context, Write, system_key};
 
-/// The records that each log keeps.
+/// The number of records that each log keeps.
 pub(crate) const RECORDS_MAX: u64 = 50_000;
-/// A cluster records five denials and failures a second.
+/// The time charged for each recorded denial or failure. A cluster records at most five a second.
 const REFUSAL_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const ATTRIBUTE: &str = "audit";
 
@@ -31,11 +31,11 @@ pub struct Auditing {
     pub request: Option<Record>,
     /// Records that the next write of this key, for this table, will carry.
     bound: Vec<(KeyBuf, TableId, Record)>,
-    /// While loading: the newest record that an item carries.
+    /// The newest record that an item carries. Used only while loading.
     carried: Option<Record>,
     /// The id of each shard's last batch.
     batches: BTreeMap<(Peer, Log), u64>,
-    /// No denials are accepted before this.
+    /// The time before which no further denials are accepted.
     refusals_at: Nanos,
 }
 
@@ -54,7 +54,7 @@ impl Auditing {
         }
     }
 
-    /// A new table's item is written only after its partitions'.
+    /// Binds the running request's record to a new table's item, which is written only after its partitions' items.
     pub(crate) fn bind_creation(&mut self, table: TableId, name: &str) {
         let Some(record) = self.request.take() else { return };
         let mut key = KeyBuf::new();
@@ -67,7 +67,8 @@ impl Auditing {
         self.bound.extract_if(.., |it| it.1 == table).next().map(|it| it.2)
     }
 
-    /// The item with the record that it has to carry, if there is one. If that does not fit, it is only filed.
+    /// Returns the item with the audit record that it must carry, if there is one. A record that does not fit is only
+    /// filed.
     pub fn stamp(&self, key: &KeyBuf, item: &[u8]) -> Option<Vec<u8>> {
         let bound = self.bound.iter().find(|it| it.0 == *key).map(|it| &it.2);
         let record = bound.or(self.request.as_ref().filter(|_| is_node_list(key)))?;
@@ -78,7 +79,8 @@ impl Auditing {
 }
 
 impl Context {
-    /// Binds the running request's record to its first write. No write that shows was queued when it began.
+    /// Binds the running request's record to its first write. No client-visible write was queued when the request
+    /// began.
     pub fn bind_request(&mut self) {
         if self.audit.request.is_some()
             && let Some(write) = self.writes.iter().find(|it| it.shows && it.item.is_some())
@@ -96,22 +98,23 @@ impl Context {
         self.audit.bound.extend(self.writes.back().map(|it| (it.key.clone(), it.table, record)));
     }
 
-    /// Files the record that the item of this key has just been proposed with, and any other for that write. One that
-    /// stayed bound would take the place of the next change's.
+    /// Files all records that are bound to this key, after its item was proposed. A record that stayed bound would
+    /// displace that of the next change.
     pub fn proposed(&mut self, key: &KeyBuf) {
         let bound = self.audit.bound.extract_if(.., |it| it.0 == *key).map(|it| it.2);
         let records = bound.chain(self.audit.request.take_if(|_| is_node_list(key))).collect();
         self.file(records);
     }
 
-    /// Ends loading.
+    /// Files the record that the previous leader left unfiled, at the end of loading.
     pub(crate) fn file_carried(&mut self) {
         let last = self.audit.last[Log::Changes as usize];
         let unfiled = self.audit.carried.take().filter(|it| it.sequence > last);
         self.file(unfiled.into_iter().collect());
     }
 
-    /// Files a shard's batch, unless the rate or a full log forbids that. Returns true if an earlier call has.
+    /// Files a shard's batch, unless the rate limit or a full log forbids that. Returns true if an earlier call has
+    /// filed it.
     pub fn file_batch(&mut self, from: Peer, id: u64, records: Vec<Record>, now: Nanos) -> bool {
         let Some(log) = records.first().map(Record::log) else { return true };
         if self.audit.batches.get(&(from, log)) == Some(&id) {
@@ -128,7 +131,7 @@ impl Context {
         false
     }
 
-    /// Queues the records' writes before all others, none of which files a record.
+    /// Queues the records' writes ahead of all other writes. None of those others files a record.
     fn file(&mut self, records: Vec<Record>) {
         let write = |key, item| Write { key, item, table: TableId(0), then: None, shows: true };
         let mut writes = Vec::new();
@@ -147,7 +150,7 @@ impl Context {
     }
 }
 
-/// The shard proposes this item itself, while the request's handler runs.
+/// Whether this is the node list's key. The shard proposes that item itself, while the request's handler runs.
 fn is_node_list(key: &KeyBuf) -> bool {
     KeyRef::trusted(key.as_bytes()).partition_key() == NODES_KEY.as_bytes()
 }

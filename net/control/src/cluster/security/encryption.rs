@@ -23,24 +23,24 @@ use crate::rights::Policy;
 
 const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
                            key file, and restart the node (see `forebay admin encryption`)";
-/// The commands repeat a request after these last words.
+/// The error while no cluster key is active. Commands retry a request whose error ends in "try again".
 const KEY_NOT_ACTIVE: &str = "no cluster key is active until all nodes run with the same key file (see `forebay admin \
                               encryption`); try again";
 
 /// How long an activation waits for the only node without a report. A new leader has no reports yet.
 const SILENCE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 
-/// What a node has read at its start.
+/// A node's encryption settings, as it read them at its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeEncryption {
-    /// Its key file.
+    /// The keys in the node's key file.
     pub keys: Keyring,
-    /// All its data directories are on dm-crypt, or the operator has declared them encrypted.
+    /// Whether all the node's data directories are on dm-crypt, or the operator has declared them encrypted.
     pub drives_encrypted: bool,
 }
 
 impl NodeEncryption {
-    /// The same without the keys themselves.
+    /// The settings as a report, with the keys' ids instead of the keys.
     #[must_use]
     pub fn report(&self) -> EncryptionReport {
         EncryptionReport { keys: self.keys.ids(), drives_encrypted: self.drives_encrypted }
@@ -49,7 +49,7 @@ impl NodeEncryption {
 
 /// An item with secrets.
 pub(crate) trait Secrets: Clone {
-    /// Calls `replace` with each owner and its secret, and keeps the secret for None.
+    /// Calls `replace` with each owner and its secret. The secret stays unchanged if that returns None.
     fn replace_secrets(&mut self, replace: impl FnMut(&str, &str) -> Option<String>);
 }
 
@@ -80,15 +80,16 @@ impl Secrets for Pairings {
 pub struct Credentials {
     pub(crate) access_keys: AccessKeys,
     pub(crate) pairings: Pairings,
-    /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
+    /// The regions that have greeted this leader. The set is not stored, because a copy of the cluster must not have
+    /// it.
     pub(in crate::cluster) contacts: BTreeSet<String>,
-    /// The rights of certificates. They may not be chosen yet.
+    /// The rights of certificates, including changes that are not chosen yet.
     pub policy: Arc<Policy>,
-    /// Set it before the items are loaded.
+    /// The leader's own keys, which must be set before the items are loaded.
     pub node: NodeEncryption,
     /// Why no key could be activated at this revision of the access keys.
     failure: Option<(u64, String)>,
-    /// Since when all nodes but a silent one have reported this leader's key as their last.
+    /// Since when all nodes, except one silent node, have reported this leader's newest key as their newest.
     one_silent_since: Option<Nanos>,
 }
 
@@ -140,8 +141,9 @@ impl Credentials {
         if is_pending { Err(Rejected::temporary(KEY_NOT_ACTIVE)) } else { Ok(()) }
     }
 
-    /// A file without the active key may be there by mistake. Once that is corrected, nobody could read the objects
-    /// with its key, and the feeds would have dropped their records.
+    /// Whether another cluster key may become active. A key file that lacks the active key may be there by mistake.
+    /// Once that is corrected, the objects archived with its key would be unreadable, and the feeds would have dropped
+    /// their records.
     fn may_replace_key(&self, archiving: &Archiving) -> bool {
         let own = self.node.keys.ids();
         let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));
@@ -156,7 +158,8 @@ impl Credentials {
         EncryptionState { key: cluster_key, drives_encrypted, problem }
     }
 
-    /// Stores what follows from the nodes' reports. A node without a recent report keeps the drives' state as it is.
+    /// Activates a cluster key and updates `drives_encrypted`, according to the nodes' reports. A node without a recent
+    /// report does not change `drives_encrypted`.
     pub fn settle_encryption(&mut self, context: &mut Context, archiving: &Archiving, now: Nanos) {
         if context.check_version(ClusterVersion::ENCRYPTION).is_err() {
             return;
@@ -177,14 +180,14 @@ impl Credentials {
         let key =
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());
-        // What has failed fails again until the keys change, and wrapping them all takes milliseconds.
+        // A failed activation would fail again until the keys change, and wrapping them all takes milliseconds.
         let revision = self.access_keys.revision;
         if let Some(key) = key.filter(|_| self.may_replace_key(archiving))
             && self.failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
         {
             result = self.activate(context, key, now);
         }
-        // Second, because the item's first write carries the activation's audit record.
+        // This write comes second, because the item's first write carries the activation's audit record.
         if drives_encrypted != self.access_keys.drives_encrypted {
             let next = AccessKeys { drives_encrypted, ..self.access_keys.clone() };
             result = self.store_keys_item(context, next, now);

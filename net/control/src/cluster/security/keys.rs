@@ -10,28 +10,29 @@ use crate::cluster::items::{ACCESS_KEYS_KEY, Known, access_keys_item};
 use crate::cluster::security::encryption::NodeEncryption;
 use crate::cluster::{Archiving, Context, Credentials, Rejected};
 
-/// The item's content.
+/// The content of the system group's item with the access keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKeys {
-    /// Grows with every change. It follows the wall clock, so that a recreated cluster does not repeat
-    /// one that routers still hold.
+    /// A number that grows with every change. It follows the wall clock, so that a recreated cluster does not repeat a
+    /// revision that routers still hold.
     pub revision: u64,
-    /// In the order of their creation.
+    /// The keys, in the order of their creation.
     pub keys: Vec<AccessKey>,
-    /// The active cluster key. Since cluster version 13, like the next.
+    /// The active cluster key. Since cluster version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_key: Option<KeyId>,
-    /// All nodes' drives are encrypted. Routers receive this with the keys.
+    /// Whether all nodes' drives are encrypted. Routers receive this with the keys. Since cluster version 13.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drives_encrypted: bool,
 }
 
 impl Credentials {
+    /// The access keys, including changes that are not chosen yet.
     pub fn access_keys(&self) -> &AccessKeys {
         &self.access_keys
     }
 
-    /// The item with which `keys` replace the `stored` ones, unless those are as new.
+    /// Encodes an item in which `keys` replace the `stored` ones. None if the stored keys are at least as new.
     pub fn restored_item(
         node: &NodeEncryption,
         stored: Option<Known>,

@@ -6,10 +6,11 @@ use crate::cluster::items::{RIGHTS_KEY, json_item};
 use crate::cluster::{Context, Credentials};
 use crate::rights::Policy;
 
-/// It leaves space in the item for an audit record.
+/// The maximum size of the policy. The rest of the item is reserved for an audit record.
 const POLICY_BYTES_MAX: usize = 384 * 1024;
 
 impl Credentials {
+    /// Replaces the policy, and queues its write. Fails if the policy is too large.
     pub fn store_policy(&mut self, context: &mut Context, policy: Policy) -> Result<(), String> {
         let item = json_item(RIGHTS_KEY, &policy).filter(|it| it.len() <= POLICY_BYTES_MAX);
         let item =

@@ -23,7 +23,8 @@ use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemSta
 /// The first and the longest interval between a table's notices.
 const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
 
-/// Weighing more partitions would stall the shard. Each shard then leads so many that their count is as accurate.
+/// The most partitions whose weights are summed. More would stall the shard. Beyond this, each shard leads so many
+/// partitions that their count is just as accurate.
 const WEIGHED_PARTITIONS_MAX: usize = 4096;
 
 /// A table's capacity, as the system group's leader sends it to the shards.
@@ -31,15 +32,15 @@ const WEIGHED_PARTITIONS_MAX: usize = 4096;
 pub struct CapacityNotice {
     /// The table's capacity.
     pub capacity: Capacity,
-    /// How many partitions it has.
+    /// The table's number of partitions.
     pub partitions: u64,
-    /// The sum of their [`partition_weight`]s. Older releases do not send it.
+    /// The sum of the partitions' [`partition_weight`]s. Older releases do not send it.
     pub weight: Option<u64>,
     /// See [`Throughput::on_demand_max`].
     pub on_demand_max: [u64; 2],
     /// See [`Throughput::warm_partitions`].
     pub warm_partitions: u64,
-    /// What may be left of the burst capacity that the table has begun with. Older releases ignore it.
+    /// The most that may remain of the table's initial burst capacity. Older releases ignore it.
     pub initial_burst_seconds: u64,
 }
 
@@ -48,8 +49,9 @@ pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool
     record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
 }
 
-/// A provisioned table of the DynamoDB API begins with its full burst capacity, and so does each of its indexes. That
-/// shrinks with age, because the table's own savings take its place. A limit that an operator has set begins without any.
+/// The remaining initial burst capacity. A provisioned table of the DynamoDB API begins with its full burst capacity,
+/// and so does each of its indexes. The initial burst shrinks with age, because the table's own savings take its place.
+/// A limit that an operator has set begins without any.
 fn initial_burst_seconds(catalog: &Catalog, id: TableId, unix_millis: u64) -> Option<u64> {
     let table = catalog.get(id)?;
     let base = catalog.get(table.settings.derived.as_ref().map_or(id, |it| TableId(it.table)))?;
@@ -63,7 +65,7 @@ fn initial_burst_seconds(catalog: &Catalog, id: TableId, unix_millis: u64) -> Op
 #[derive(Debug, Default)]
 pub(crate) struct CapacityNotices {
     due: BTreeSet<(Nanos, TableId)>,
-    /// When each is due, and the pause after that.
+    /// When each table's notice is due, and the interval after that.
     tables: BTreeMap<TableId, (Nanos, u64)>,
 }
 
@@ -171,11 +173,12 @@ impl SystemState {
 const CAPACITY: &str = "capacity";
 const PARTITIONS: &str = "partitions";
 const WEIGHT: &str = "weight";
-/// Each is absent if it is 0.
+/// The names of the throughput attributes. Each attribute is omitted if it is 0.
 const THROUGHPUT: [&str; 4] =
     ["read_units_max", "write_units_max", "warm_partitions", "initial_burst_seconds"];
 
 impl CapacityNotice {
+    /// Encodes the notice as the body of an order.
     pub fn to_bytes(self) -> Vec<u8> {
         let mut item =
             Item::new().with(CAPACITY, self.capacity.to_value()).with(PARTITIONS, self.partitions);
@@ -192,7 +195,7 @@ impl CapacityNotice {
         item.to_bytes().expect("a small item")
     }
 
-    /// None if it is of another version.
+    /// Decodes a notice. None if this release cannot decode it.
     pub fn from_bytes(bytes: &[u8]) -> Option<CapacityNotice> {
         let item = ItemRef::validate(bytes).ok()?;
         let number = |name| match item.get(name) {

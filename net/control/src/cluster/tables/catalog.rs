@@ -35,9 +35,9 @@ pub(crate) struct Partition {
 pub struct Partitions {
     #[allow(clippy::vec_box, reason = "one more amid a hundred thousand must cost microseconds")]
     list: Vec<Box<Partition>>,
-    /// Members on each shard.
+    /// The number of members on each shard.
     holders: BTreeMap<Peer, u32>,
-    /// Neighbours that leave a gap, or overlap.
+    /// The number of adjacent partitions that leave a gap, or overlap.
     breaks: usize,
 }
 
@@ -93,12 +93,12 @@ impl Partitions {
         Some(at)
     }
 
-    /// The place of the partition that begins where `range` does.
+    /// The index of the partition that begins where `range` does.
     pub(crate) fn beginning_like(&self, range: &KeyRange) -> Option<usize> {
         self.list.binary_search_by(|it| it.record.range.first().cmp(range.first())).ok()
     }
 
-    /// Gives the keys of an older partition with the same first key to `new`. Returns the place and the old record.
+    /// Replaces an older partition with the same first key by `new`. Returns the index and the old record.
     pub fn replace(&mut self, new: &PartitionRecord) -> Option<(usize, PartitionRecord)> {
         let at = self.beginning_like(&new.range).filter(|at| self.get(*at).epoch < new.epoch)?;
         let record = PartitionRecord { range: self.get(at).range.clone(), ..new.clone() };
@@ -111,11 +111,11 @@ impl Partitions {
         Some((at, old))
     }
 
-    /// Puts them in order if they did not come so, keeps the newer one of two of one group, and says whether
-    /// each key belongs to exactly one.
+    /// Sorts the partitions if necessary, and keeps the newer of two records of one group. Returns whether each key
+    /// belongs to exactly one partition.
     pub fn settle(&mut self) -> bool {
         if self.breaks > 0 {
-            // Interrupted while a table was taken over or a split written down, or partitions that share a hash.
+            // The causes: an interrupted migration, an interrupted record of a split, or partitions that share a hash.
             let mut all: BTreeMap<GroupId, PartitionRecord> = BTreeMap::new();
             for Partition { record, .. } in std::mem::take(self).list.into_iter().map(|of| *of) {
                 let known = all.get(&record.group);
@@ -130,7 +130,7 @@ impl Partitions {
                 old.range.first() == new.range.first() && old.epoch < new.epoch
             });
             for at in 1..all.len() {
-                // The upper part was given to the next one, whose record is written first.
+                // A split gave the upper part to the next partition, whose record is written first.
                 let (before, next) = (all[at - 1].range.clone(), all[at].range.first().clone());
                 if before.end().is_none_or(|end| next < *end)
                     && let Some(left) = KeyRange::new(before.first().clone(), Some(next))
@@ -179,7 +179,7 @@ impl Partitions {
     }
 }
 
-/// A table.
+/// A table in the catalog, with its settings and partitions.
 #[derive(Debug)]
 pub struct Table {
     pub record: TableRecord,
@@ -187,7 +187,7 @@ pub struct Table {
     pub partitions: Partitions,
     /// The status in the table's last write. It takes effect when that write is chosen.
     pub(crate) logged: TableStatus,
-    /// Its item holds the partitions too.
+    /// Whether the table's item is in the old format, which contains the partitions.
     pub(crate) is_inline: bool,
 }
 
@@ -198,7 +198,7 @@ impl Table {
     }
 }
 
-/// Where to look for a group.
+/// Where a group's partition is in the catalog.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     table: TableId,
@@ -214,7 +214,7 @@ pub struct Catalog {
     pub closed: BTreeSet<TableId>,
     /// Deleted tables that have given up their names.
     pub(crate) retired: BTreeSet<TableId>,
-    /// Includes the groups of tables that are not in `tables` yet, or no longer.
+    /// The location of each group. This includes groups whose tables are not in `tables` yet, or no longer.
     groups: BTreeMap<GroupId, Place>,
     /// Groups whose membership needs to be recorded.
     pub(in crate::cluster) dirty: BTreeSet<GroupId>,
@@ -235,7 +235,7 @@ impl Catalog {
         self.tables.get(&table)
     }
 
-    /// The next higher id of a table.
+    /// The next higher table id.
     pub fn after(&self, table: TableId) -> Option<TableId> {
         self.tables.range((Bound::Excluded(table), Bound::Unbounded)).next().map(|(id, _)| *id)
     }
@@ -292,7 +292,7 @@ impl Catalog {
         self.groups.get(&group).map(|place| place.table)
     }
 
-    /// The group's table, and which of its partitions it keeps.
+    /// The group's table, and the index of its partition there.
     pub fn find(&self, group: GroupId) -> Option<(&Table, usize)> {
         let place = self.groups.get(&group)?;
         let table = self.tables.get(&place.table)?;
@@ -370,12 +370,12 @@ impl Catalog {
         self.table(*self.names.get(name)?)
     }
 
-    /// The table with this number.
+    /// The table with this id.
     pub fn table(&self, id: TableId) -> Option<&TableRecord> {
         self.get(id).map(|table| &table.record)
     }
 
-    /// The table that the group keeps a partition of.
+    /// The table that the group's partition belongs to.
     pub fn record_of(&self, group: GroupId) -> Option<&TableRecord> {
         self.table(self.table_of(group)?)
     }
@@ -393,7 +393,7 @@ impl Catalog {
     /// A table's description for clients.
     pub fn describe(&self, context: &Context, table: TableId) -> Option<TableDescription> {
         let mut description = self.get(table).map(Table::describe)?;
-        // A client fails if none of the nodes that it knows has the number. Larger nodes redirect.
+        // A client fails if none of the nodes that it knows has the shard number. Larger nodes redirect the client.
         let common = context.shard_count().max(1) as u16;
         description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
         Some(description)

@@ -36,17 +36,17 @@ use crate::cluster::{
 
 /// The partitions in one order to a shard, if they have items of their own.
 const PART: usize = 16;
-/// Parts of a table that shards are working on at a time.
+/// The most parts of one table that are being created at a time.
 const PARTS_AT_ONCE: usize = 16;
 /// The groups of a deleted table that are checked for a quorum in one turn.
 const CHECKED_AT_ONCE: usize = 256;
-/// An unanswered order is repeated after this long. Once its groups have majorities, the interval doubles.
+/// How long an order may be unanswered before it is repeated. Once its groups have majorities, the interval doubles.
 const AGAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
-/// Without a majority, a founder's response counts for so long, because the founder may lose its data meanwhile.
+/// How long a founder's response counts while its groups have no majority. The founder may lose its data meanwhile.
 const RESPONSE_NANOS: u64 = Nanos::PER_SECOND;
 
-/// When to ask again, for which part of which table.
+/// The time at which the order for one part of a table is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Due {
     at: Nanos,
@@ -54,10 +54,10 @@ struct Due {
     part: GroupId,
 }
 
-/// Neighbouring partitions, known by the first one's group; or a whole table that is dropped.
+/// Adjacent partitions that share one order, identified by the first one's group. In a deletion, the whole table.
 #[derive(Debug, Default)]
 struct Part {
-    /// The place of the first one in the table, and how many they are.
+    /// The index of the first partition in the table. `len` is the number of partitions.
     at: usize,
     len: usize,
     /// The shards that have not confirmed the order.
@@ -66,7 +66,7 @@ struct Part {
     declined: Vec<Peer>,
     /// When all founders were last asked.
     asked_at: Nanos,
-    /// Each group has a majority of its founders. In a deletion, no group has a quorum.
+    /// Whether each group has a majority of its founders. In a deletion, whether no group has a quorum.
     enough: bool,
     pause_nanos: u64,
     again_at: Nanos,
@@ -75,17 +75,17 @@ struct Part {
 /// A creation or deletion in progress, or an active table whose groups lack some initial members.
 #[derive(Debug, Default)]
 pub struct Change {
-    /// A client waits for the response.
+    /// Whether a client waits for the response.
     asked: bool,
     dropping: bool,
-    /// The deletion ends a creation.
+    /// Whether this deletion cancels a creation.
     is_cancelled: bool,
     /// The first partition for which no order was sent yet. In a deletion, the first that may still have a quorum.
     next: usize,
     parts: BTreeMap<GroupId, Part>,
     /// The number of parts with a group that has no majority yet.
     lacking: usize,
-    /// The end of the change is being logged, or was.
+    /// Whether the write that ends the change has been queued.
     finished: bool,
     /// Each founder's incarnation when it was first asked. None if an earlier leader may have asked.
     first_incarnations: Option<BTreeMap<Peer, u64>>,
@@ -150,8 +150,9 @@ impl Changes {
         context.orders.extend(part.waits_for.iter().map(found));
     }
 
-    /// For an order to found the table's groups that is about to go to a shard whose incarnation is at least `heard`: no
-    /// incarnation before the result got such an order. **Rule (identity).** A shard that has lost its WAL needs this proof.
+    /// Returns the shard's first incarnation that can have got an order to found the table's groups. The caller is
+    /// about to send one, and knows that the shard's incarnation is at least `heard`. **Rule (identity).** A shard that
+    /// has lost its WAL needs this proof.
     pub fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {
         let first = self.by_table.get_mut(&id).and_then(|it| it.first_incarnations.as_mut());
         first.map_or(0, |first| *first.entry(to).or_insert(heard))
@@ -185,7 +186,7 @@ impl Changes {
         }
     }
 
-    /// Has all shards drop their members of a table's groups.
+    /// Orders all shards to drop their members of a table's groups.
     pub(crate) fn begin_dropping(
         &mut self,
         context: &mut Context,
@@ -194,7 +195,7 @@ impl Changes {
         now: Nanos,
     ) {
         let Some(table) = catalog.get(id) else { return };
-        // Where a node is gone, its data went with it.
+        // A removed node's data is gone, so it need not confirm.
         let waits_for = table.partitions.holders().filter(|it| !context.is_gone(*it)).collect();
         let Some(change) = self.by_table.get_mut(&id).filter(|it| it.dropping) else { return };
         let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
@@ -298,7 +299,7 @@ fn may_have_quorum(record: &PartitionRecord, shards: &[Peer]) -> bool {
     nodes.any(|node| Some(node) != first) || configuration.quorum_value(remains)
 }
 
-/// The shards that the group begins on.
+/// The shards of the group's initial members. Empty once the membership has changed.
 fn founders(record: &PartitionRecord) -> impl Iterator<Item = Peer> + '_ {
     let begins = record.members.slot == Slot(0);
     let members = record.members.configuration.members().iter().filter(move |_| begins);
@@ -355,11 +356,11 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::Creating(id)));
     }
 
-    /// Begins to delete a table, which is active.
+    /// Begins to delete an active table.
     pub fn delete(&mut self, id: TableId) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         table.record.status = TableStatus::Deleting;
-        // Its settings may stem from a deleted table's.
+        // The settings may have been copied from a deleted table.
         table.settings.history.is_drained = false;
         let record = table.record.clone();
         self.changes.by_table.insert(id, Change { asked: true, ..Change::dropping() });
@@ -452,7 +453,7 @@ impl SystemState {
         }
     }
 
-    /// Asks shards to found some parts, and once more those that have not answered.
+    /// Sends the orders for some more parts, and repeats the orders that have had no response.
     pub(crate) fn ask_some(&mut self, now: Nanos) {
         for _ in 0..SLICE {
             let Some(due) = self.changes.due.first().copied().filter(|due| due.at <= now) else {
@@ -479,7 +480,7 @@ impl SystemState {
         }
     }
 
-    /// Asks for the next part of a new table, or checks the next groups of a deleted one.
+    /// Sends the order for the next part of a new table, or checks the next groups of a deleted one.
     fn ask_next(&mut self, id: TableId, now: Nanos) {
         let Some(change) = self.changes.by_table.get_mut(&id) else { return };
         if change.dropping {
@@ -543,7 +544,7 @@ impl SystemState {
         self.look_at(id, first);
     }
 
-    /// A shard will never create its members of the part.
+    /// Handles a shard's response that it will never create its members of the part.
     pub fn declined(&mut self, id: TableId, part: Option<GroupId>, from: Peer) {
         // In an active table, the other founders replace those members.
         if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
@@ -619,7 +620,7 @@ impl SystemState {
             let founded = change.parts.is_empty();
             let active =
                 TableRecord { status: TableStatus::Active, founded, ..table.record.clone() };
-            // In memory it is active when that is chosen.
+            // The status in memory changes only when this write is chosen.
             self.catalog.get_mut(id).expect("just found").record.founded = founded;
             return self.write_table(&active, Some(Chosen::Active(id)));
         }

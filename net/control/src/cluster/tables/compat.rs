@@ -58,7 +58,7 @@ impl Catalog {
 }
 
 impl SystemState {
-    /// Records the members of one such table, if that is due.
+    /// Stores the memberships of one table in the old format, if that is due.
     pub(super) fn write_inline(&mut self, now: Nanos) {
         if self.catalog.inline.write_at().is_none_or(|at| now < at) {
             return;

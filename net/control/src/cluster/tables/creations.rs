@@ -19,10 +19,13 @@ use crate::cluster::{Catalog, Chosen, Context, NotStored, Placement, Write};
 /// The parameters of a request to create a table.
 #[derive(Debug)]
 pub struct NewTable {
+    /// The table's name.
     pub name: String,
+    /// The table's partition key and sort key.
     pub schema: KeySchema,
-    /// 0: one for each shard of a node.
+    /// The number of partitions. 0 means one for each shard of a node.
     pub partitions: u32,
+    /// The creation time that the table's description will show.
     pub created_unix_millis: u64,
 }
 
@@ -46,7 +49,7 @@ impl Creation {
         let index = self.partitions.len();
         let group = GroupId(context.random() | 1);
         let (first, last) = even_range(index as u64, self.count as u64);
-        // Neighbours that are described as one range begin on the same shards.
+        // Adjacent partitions that a description lists as one range begin on the same shards.
         let place = index / partitions_a_range(self.count);
         let mut members = if index.is_multiple_of(partitions_a_range(self.count)) {
             placement.founders_beside(place, |peer| self.partitions.members_on(peer))
@@ -56,7 +59,7 @@ impl Creation {
         };
         let shard = members.first().map(|(peer, _)| peer.shard()).unwrap_or_default();
         if context.topology.is_none() {
-            // A standalone shard names its member itself.
+            // A standalone shard chooses its member's id itself.
             members.clear();
         }
         let founder = |(peer, az)| Founder { id: MemberId(context.random() | 1), peer, az };
@@ -77,7 +80,7 @@ impl Creation {
 #[derive(Debug, Default)]
 pub struct Creations {
     pub(in crate::cluster) queue: VecDeque<Creation>,
-    /// Of new tables. None gives each a random one.
+    /// A fixed hash seed for all new tables. With None, each table gets a random one.
     pub hash_seed: Option<[u8; 16]>,
 }
 
@@ -158,7 +161,7 @@ impl Creations {
         self.queue.iter().any(|creation| creation.record.name == name)
     }
 
-    /// Whether the group is of a table that is being deleted.
+    /// Whether the group belongs to a table that is being deleted.
     pub(crate) fn is_going(&self, catalog: &Catalog, group: GroupId) -> bool {
         let Some(id) = catalog.table_of(group) else { return false };
         match catalog.get(id) {
@@ -174,8 +177,8 @@ impl Creations {
             || context.writes.iter().any(begins)
     }
 
-    /// **Rule (free space).** A full disk rejects only new tables. Writes are logged in order, so any other that waited
-    /// would block the deletion behind it.
+    /// The claim on free space with which a write is logged. **Rule (free space).** A full disk rejects only new
+    /// tables. Writes are logged in order, so any other write that waited would block a deletion behind it.
     pub fn claim_of(&self, context: &Context, write: &Write) -> Claim {
         let creates = matches!(write.then, Some(Chosen::Creating(_)))
             || write.then.is_none() && self.begins(context, write.table);

@@ -6,8 +6,8 @@
 //!                                          └── 100 ms ──┘ while one of them is still changing
 //! ```
 //!
-//! Reconciling depends only on the catalog, so a new leader continues by reconciling every base table once. Its writes
-//! follow those that they stem from in the log, and so are never chosen without them.
+//! Reconciling depends only on the catalog, so a new leader continues by reconciling every base table once. In the log,
+//! the writes of a reconciliation follow the writes that caused them, so they are never chosen without those.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -25,7 +25,8 @@ use crate::change_order::ChangeOrder;
 use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
 
 const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
-/// A derived table begins with its base table's number of partitions, up to this. It splits as it grows.
+/// The most partitions that a derived table begins with. Below this, it gets as many as its base table. It splits as it
+/// grows.
 const PARTITIONS_MAX: usize = 64;
 
 /// The pending work on derived tables.
@@ -33,13 +34,13 @@ const PARTITIONS_MAX: usize = 64;
 pub struct Deriving {
     /// Derived tables, and tables that have or had features.
     listed: BTreeSet<TableId>,
-    /// Each derived table, after its base table.
+    /// Pairs of a base table and one of its derived tables.
     by_base: BTreeSet<(TableId, TableId)>,
-    /// Base tables to reconcile now, and at `retry_at`.
+    /// The base tables to reconcile now. Those in `waiting` are reconciled at `retry_at`.
     due: BTreeSet<TableId>,
     waiting: BTreeSet<TableId>,
     retry_at: Option<Nanos>,
-    /// Odd, so that it is never 0.
+    /// See [`Deriving::generation`]. The number is odd, so it is never 0.
     generation: u64,
     journal: ChangeOrder<TableId>,
 }
@@ -91,7 +92,7 @@ impl Deriving {
         }
     }
 
-    /// Changes whenever [`Deriving::listed_after`] would give other tables or other definitions.
+    /// A number that changes whenever [`Deriving::listed_after`] would return other tables or other definitions.
     pub fn generation(&self) -> u64 {
         self.generation
     }
@@ -179,7 +180,7 @@ impl SystemState {
         self.store_feature_state(base, state)
     }
 
-    /// Asks for a new backfill of one index or of all, unless one that was asked for since `asked_micros` is under way.
+    /// Requests a new backfill of one index or of all, unless a backfill requested since `asked_micros` is in progress.
     pub fn rebuild(
         &mut self,
         id: TableId,
@@ -211,7 +212,7 @@ impl SystemState {
             table.settings.feature_state = state;
             let record = table.record.clone();
             self.write_table(&record, None);
-            // At once, so that no response shows an index as ready before its derived table is.
+            // Reconcile at once, so that no response shows an index as ready before its derived table is.
             self.reconcile(id);
         }
         Ok(())
@@ -230,8 +231,8 @@ impl SystemState {
         }
     }
 
-    /// Returns whether the base table has exactly the derived tables that it needs. A creation that a full
-    /// disk has cancelled is begun again by a later call.
+    /// Creates, updates and deletes a base table's derived tables. Returns whether it has exactly those that it needs.
+    /// A later call restarts a creation that a full disk has cancelled.
     fn reconcile(&mut self, id: TableId) -> bool {
         let base = self.catalog.get(id).filter(|it| it.record.status != TableStatus::Deleting);
         let mut wanted = base.map_or_else(Vec::new, |base| {

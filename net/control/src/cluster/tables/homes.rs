@@ -24,21 +24,22 @@ use crate::cluster::{
     Catalog, Context, Creations, Lingering, NewTable, NotStored, Order, SystemState,
 };
 
-/// The table begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
+/// The most partitions that the table begins with. Below this, it gets one for each shard. Each partition's lease and
+/// sweep have a small cost.
 const PARTITIONS_MAX: usize = 64;
 const GROUPS_NAMED_MAX: usize = 16;
-/// Why DeleteTable leaves the table alone.
+/// The error of DeleteTable for a healthy table of transactions.
 pub const HEALTHY_HOME: &str = "transactions need this table, and each of its partitions has a quorum of \
     running nodes; if it has lost data nevertheless, run `forebay admin recover`, or `forebay admin replace-transactions`";
-/// A claim's transaction may commit up to 30 s after it.
+/// How long a request token must be kept. A transaction may commit up to 30 s after its token was claimed.
 const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
 
-/// The DELETING table, while its partitions exist.
+/// The state of the DELETING table of transactions, while its partitions exist.
 #[derive(Debug)]
 pub(crate) struct HomeDrain {
     pub table: TableId,
     pub due_at: Nanos,
-    /// As their leaders have reported them, because the catalog may lack the latest splits.
+    /// The drained partitions as their leaders have reported them, because the catalog may lack the latest splits.
     drained: BTreeMap<GroupId, KeyRange>,
     /// Since when every key's partition is drained or lost.
     complete_at: Option<Nanos>,
@@ -82,7 +83,7 @@ impl Creations {
 }
 
 impl Lingering {
-    /// A partition has logged that it decides nothing more, and has no unfinished commit.
+    /// Handles a partition's report that it will decide no more transactions, and has no unfinished commit.
     pub fn home_drained(&mut self, partition: PartitionRecord) {
         if let Some(drain) = self.home_drain.as_mut().filter(|it| it.table == partition.table) {
             drain.drained.insert(partition.group, partition.range);
@@ -141,7 +142,7 @@ impl SystemState {
         Ok(())
     }
 
-    /// The same by an operator's command, which can be repeated.
+    /// Begins to replace the table of transactions at an operator's command. The call is idempotent.
     pub fn force_home_replacement(&mut self, unix_millis: u64) -> Result<(), NotStored> {
         let table = self.catalog.named(HOME_TABLE).ok_or(NotStored::UnknownTable)?;
         match table.status {
@@ -150,7 +151,8 @@ impl SystemState {
         }
     }
 
-    /// The same for DeleteTable. Returns false, and changes nothing, unless a partition has lost its quorum.
+    /// Begins to replace the table of transactions for DeleteTable. Returns false, and changes nothing, unless a
+    /// partition has lost its quorum.
     pub fn replace_broken_home(
         &mut self,
         id: TableId,
@@ -163,7 +165,7 @@ impl SystemState {
         self.replace_home(id, unix_millis).map(|()| true)
     }
 
-    /// Once a second: asks the shards again, or drops the table.
+    /// Repeats the orders to the shards once a second, and drops the table when the drain is over.
     pub(crate) fn drain_home(&mut self, now: Nanos) {
         let Some(drain) = self.lingering.home_drain.as_mut().filter(|it| it.due_at <= now) else {
             return;
@@ -182,7 +184,7 @@ impl SystemState {
         self.context.orders.extend(partitions.holders().map(|to| Order::Retire { to, table }));
     }
 
-    /// Ends the wait, if the table is the one that drains.
+    /// Drops the table at once, if it is the draining table of transactions.
     pub fn drop_home(&mut self, id: TableId, now: Nanos) {
         let Some(drain) = self.lingering.home_drain.take_if(|it| it.table == id) else { return };
         let state = match drain.tokens_expire_at() {

@@ -9,7 +9,8 @@ use forebay_core::table::TableStatus;
 use crate::cluster::{Chosen, SystemState};
 
 impl SystemState {
-    /// Makes a new group the partition at its first key. None if the table is not active, or has a newer one there.
+    /// Makes a recovered group the partition at its first key. None if the table is not active, or has a newer
+    /// partition there.
     pub fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
         if self.catalog.find(new.group).is_some() {
             return Some(());
@@ -37,8 +38,8 @@ impl SystemState {
         Some(())
     }
 
-    /// Brings a table's indexes, stream and replicas in line again. `lost` has it or its derived tables, each with
-    /// whether a range starts empty.
+    /// Resynchronises a table's indexes, stream and replicas after data loss. `lost` has the affected base and derived
+    /// tables, each with whether one of its ranges restarts empty.
     pub fn resync(&mut self, base: TableId, lost: &BTreeSet<(TableId, bool)>, now_micros: u64) {
         let Some(mut state) = self.catalog.settings(base).map(|it| it.feature_state.clone()) else {
             return;
@@ -52,7 +53,8 @@ impl SystemState {
             {
                 Some(Some(index)) => {
                     state.rebuild(Some(&index.name), now_micros);
-                    // It would miss items of any age, so it serves no reads until it is complete.
+                    // An emptied index would miss items of any age, so it serves no reads until its backfill is
+                    // complete.
                     if let Some(it) = state.indexes.get_mut(&index.name).filter(|_| *is_emptied) {
                         it.progress.backfilled = 0;
                     }

@@ -20,6 +20,7 @@ use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, Seen, SystemSta
 /// lie within a partition key. Older releases ignore them.
 const BOUNDARIES: [&str; 2] = ["first_key", "end_key"];
 
+/// Adds to a member's description the boundaries of `range` that lie within a partition key.
 pub fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
     for (name, boundary) in BOUNDARIES.into_iter().zip([Some(range.first()), range.end()]) {
         if let Some(boundary) = boundary.filter(|it| it.divides_hash()) {

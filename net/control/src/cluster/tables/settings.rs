@@ -12,31 +12,34 @@ use crate::cluster::{Chosen, Context, SystemState};
 /// Why settings were not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotStored {
-    /// Older binaries would drop the settings when they rewrite the item.
+    /// The settings need a newer cluster version, because older binaries would drop them when they rewrite the item.
     TooEarly {
+        /// The active cluster version.
         active: ClusterVersion,
+        /// The cluster version that the settings need.
         required: ClusterVersion,
     },
+    /// The table does not exist.
     UnknownTable,
     /// The table is being created, restored, deleted or converted.
     Busy,
-    /// Another change came first.
+    /// A concurrent change was stored first.
     Conflict,
-    /// For this reason, for people.
+    /// The settings are invalid. The text is a message for the user.
     Invalid(String),
     /// Like `Invalid`, because this region has lost its replica of a global table.
     ReplicaGone(String),
 }
 
 impl NotStored {
-    /// Only the system group creates, configures and deletes derived tables.
+    /// The error for a request to change a derived table. Only the system group creates, configures and deletes those.
     pub fn derived(name: &str) -> NotStored {
         NotStored::Invalid(format!(
             "the name {name} is reserved for an index or a stream; change the table that it belongs to instead"
         ))
     }
 
-    /// Nobody configures the table of homes.
+    /// Fails if the name is that of the table of transactions, which cannot be configured.
     pub fn check_not_home(name: &str) -> Result<(), NotStored> {
         match name == HOME_TABLE {
             true => Err(NotStored::Invalid(format!(
@@ -84,8 +87,8 @@ impl SystemState {
         Ok(table)
     }
 
-    /// Stores the next revision of a table's settings, and with `enforced` its capacity. False if exactly these
-    /// settings are stored already, which makes the request idempotent.
+    /// Stores the next revision of a table's settings, and its capacity if `enforced` has one. Returns false if exactly
+    /// these settings are stored already, which makes the request idempotent.
     pub fn store_settings(
         &mut self,
         id: TableId,

@@ -24,7 +24,7 @@ use crate::cluster::{Chosen, SystemState};
 /// The response to a shard's report of a split partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// There is no response yet, so the shard repeats its report.
+    /// The partition is not recorded yet, so the shard repeats its report.
     Later,
     /// The partition's record is chosen, with this epoch.
     Recorded(u64),

@@ -1,4 +1,4 @@
-//! Nodes that are to be emptied.
+//! Tests of node drains.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Partitions divide, and the system group hears of it late, twice, from some members only, in any order, and from
-//! one lead to the next.
+//! Tests of recording splits. The reports arrive late, twice, from some members only, in any order, and across leader
+//! changes.
 
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Split;
@@ -8,10 +8,10 @@ use super::*;
 use crate::cluster::Heard;
 use crate::cluster::balance::Load;
 
-/// What the groups of a table hold, as their logs say.
+/// The true state of a table's groups, according to their logs.
 type Real = BTreeMap<GroupId, PartitionRecord>;
 
-/// The group divides in the middle of its hashes, in this slot.
+/// Splits the group in the middle of its hashes, in this slot.
 fn divide(world: &mut World, real: &mut Real, group: GroupId, slot: u64) -> GroupId {
     let parent = real[&group].clone();
     let (first, last) = parent.range.hashes();
@@ -39,7 +39,7 @@ impl World {
         all.map(|record| (record.group, record.clone())).collect()
     }
 
-    /// A shard with a member of the group says what it knows.
+    /// Sends the report of one shard that has a member of the group.
     fn tell(&mut self, real: &Real, group: GroupId, from: Peer) -> Heard {
         let heard = self.state.divided(real[&group].clone());
         if heard == Heard::Gone {
@@ -48,7 +48,7 @@ impl World {
         heard
     }
 
-    /// Everything is told, in any order, until it is written down.
+    /// Sends all reports, in random order, until the splits are recorded.
     fn tell_all(&mut self, real: &Real, mut seed: u64) {
         let mut next = |below: usize| (random::next(&mut seed) % below as u64) as usize;
         let mut open: Vec<GroupId> = real.keys().copied().collect();
@@ -70,7 +70,7 @@ impl World {
     }
 }
 
-/// A table whose first partition was divided twice, and its child once.
+/// A table whose first partition has split twice, and its child once.
 fn divided(world: &mut World) -> (TableId, Real) {
     let table = world.create("table", 3);
     world.settle();
@@ -100,7 +100,7 @@ fn halves_are_recorded_in_whatever_order_they_are_told() {
         let mut world = World::new(ClusterVersion::NEWEST);
         let (table, mut real) = divided(&mut world);
         world.tell_all(&real, seed);
-        // Members are told of by reports.
+        // Membership changes arrive through the leaders' reports.
         for record in real.values_mut().filter(|record| record.members.slot > Slot(0)) {
             let (at, ballot, marks) = (record.members, Ballot(1), Marks::default());
             let leader = at.configuration.members()[0].peer;
@@ -191,7 +191,7 @@ fn members_of_a_child_are_left_alone_until_it_is_recorded() {
 fn a_deletion_covers_groups_that_were_never_recorded_and_spares_a_new_table_of_the_name() {
     let mut world = World::new(ClusterVersion::NEWEST);
     let (old, real) = divided(&mut world);
-    // One of them has a member where the table has none otherwise.
+    // One unrecorded group has a member on a shard where the table has no other.
     let never = *real.keys().find(|group| world.state.catalog.table_of(**group).is_none()).unwrap();
     let elsewhere = peer_of(2, ShardId(9));
     world.groups.insert((never, elsewhere));
@@ -242,7 +242,7 @@ fn a_shard_without_its_member_of_a_child_is_never_told_to_found_one() {
     };
     let parent = real.values().find(is_there).expect("half of them are").group;
     let child = divide(&mut world, &mut real, parent, 9);
-    // It was away when the group divided.
+    // The shard was down when the group split.
     world.groups.remove(&(child, away));
     world.tell(&real, child, Peer(0));
     world.away.clear();

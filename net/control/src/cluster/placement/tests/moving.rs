@@ -1,9 +1,9 @@
-//! Members that live move, while nodes die and the one that plans it is another one every now and then.
+//! Tests of moves of healthy members, while nodes die and the system group's leader changes.
 
 use super::*;
 
 impl World {
-    /// Another one leads the system group, and knows what is written down there.
+    /// Changes the system group's leader. The new one knows only what is stored.
     pub(super) fn plan_anew(&mut self, balances: bool, drains: &BTreeSet<usize>) {
         let mut placement = Placement::new(self.replace_after);
         placement.set_nodes(&self.topology);
@@ -16,7 +16,7 @@ impl World {
         self.placement = placement;
     }
 
-    /// Members and leads on each node.
+    /// The numbers of members and leaders on each node.
     fn on_nodes(&self) -> Vec<(usize, usize)> {
         let mut nodes = vec![(0, 0); self.down.len()];
         for group in self.groups.values() {
@@ -29,8 +29,8 @@ impl World {
         nodes
     }
 
-    /// Steps until each group has three members, none of them there, and no two in a zone where there are three;
-    /// nobody dies meanwhile.
+    /// Steps, without failures, until each group has three members, none of them on `node`. With three zones, no two
+    /// members may share a zone.
     fn steps_until_empty(&mut self, node: usize) -> usize {
         for steps in 0..3_000 {
             let has_ended = self.groups.values().all(|group| {
@@ -79,7 +79,7 @@ fn a_node_becomes_empty_whoever_plans_it_and_whatever_died_before() {
         }
         world.down.fill(None);
         world.loses = seed % 2 == 0;
-        // What was lost comes first.
+        // Lost replicas are replaced first.
         for _ in 0..3_000 {
             if world.groups.values().all(|g| storage(g.at.configuration.members()) >= 3) {
                 break;

@@ -106,7 +106,7 @@ fn groups_share_a_zone_once_another_was_down_for_the_delay_and_move_back_when_it
 #[test]
 fn a_new_planner_ends_a_move_with_one_leader_transfer_whichever_member_leads() {
     for (groups, leader) in (1..=8).flat_map(|groups| (0..4).map(move |it| (groups, it))) {
-        // The nodes of a zone come first among the heirs, so that each would hand over to the other.
+        // Two nodes of one zone are the preferred new leaders, so each would transfer leadership to the other.
         let mut world = World::in_zones(1, &[1, 1, 2, 3], groups);
         world.kill(3);
         world.pass_with(DELAY_SECONDS + 10, 2);
