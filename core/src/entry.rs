@@ -43,11 +43,11 @@ pub const ENVELOPED: u8 = 16;
 
 /// The bit in a message's `key_bytes` that marks a delete.
 const DELETES: u16 = 1 << 15;
-/// In a message, this stands for `key_bytes` before a compound entry.
+/// The value that replaces `key_bytes` before a compound entry in a message.
 const COMPOUND_HEAD: u16 = u16::MAX;
-/// And this before a queued one.
+/// The value that replaces `key_bytes` before a queued entry in a message.
 const QUEUED_HEAD: u16 = u16::MAX - 1;
-/// And this before an envelope.
+/// The value that replaces `key_bytes` before an envelope in a message.
 const ENVELOPE_HEAD: u16 = u16::MAX - 2;
 
 const _: () = assert!(ENCODED_KEY_BYTES_MAX < (ENVELOPE_HEAD & !DELETES) as usize);
@@ -75,9 +75,9 @@ pub enum Entry<'a> {
     NoOp,
     /// Changes an item.
     Write(Write<'a>),
-    /// Appends a record to the change feed, and makes its writes.
+    /// Appends a record to the change feed, and applies its writes.
     Compound(ArchiveRecord<'a>),
-    /// Appends a record to the change queue, and makes its write.
+    /// Appends a record to the change queue, and applies its write.
     Queued(changes::Record<'a>),
     /// Changes the membership.
     Configuration(&'a [u8]),
@@ -197,14 +197,14 @@ impl<'a> Entry<'a> {
 /// An entry as members log and send it. Only the entry itself reaches trees, change logs and the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Enveloped<'a> {
-    /// Only a write of the DynamoDB API has one.
+    /// The envelope by which a retry is recognised. Only a write of the DynamoDB API has one.
     pub envelope: Option<Envelope<'a>>,
-    /// The entry.
+    /// The entry without its envelope.
     pub entry: Entry<'a>,
 }
 
 impl<'a> Enveloped<'a> {
-    /// Like [`Entry::encode`].
+    /// Passes the kind byte and the payload's parts to `take`, like [`Entry::encode`].
     #[inline]
     pub fn encode<T>(self, take: impl FnOnce(u8, &[&[u8]]) -> T) -> T {
         self.entry.encode(|kind_byte, parts| {
@@ -228,7 +228,7 @@ impl<'a> Enveloped<'a> {
         Some(Enveloped { envelope: Some(envelope), entry })
     }
 
-    /// Like [`Entry::append_to_message`].
+    /// Appends the envelope, if there is one, and the entry in the encoding of messages.
     #[inline]
     pub fn append_to_message(self, to: &mut Vec<u8>) {
         if let Some(envelope) = self.envelope {
@@ -238,7 +238,7 @@ impl<'a> Enveloped<'a> {
         self.entry.append_to_message(to);
     }
 
-    /// Like [`Entry::from_message`].
+    /// Decodes an entry and its envelope from a message; None if the bytes are invalid.
     #[inline]
     #[must_use]
     pub fn from_message(kind: EntryKind, bytes: &'a [u8]) -> Option<Enveloped<'a>> {

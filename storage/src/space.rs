@@ -91,7 +91,7 @@ mod reserved;
 mod run_index;
 mod wide;
 
-use freeing::{Backlog, Extents};
+use freeing::{Extents, PendingExtents};
 use long_run::LongRun;
 use persist::Sealing;
 use region::{Region, bit, for_masks};
@@ -163,9 +163,9 @@ pub struct SpaceMap {
     /// By the number of the checkpoint that no longer holds them.
     deferred: BTreeMap<u64, Extents>,
     /// Counted as deferred, and still marked live.
-    replaced: Backlog,
+    replaced: PendingExtents,
     /// Counted as free, and still marked busy.
-    reusable: Backlog,
+    reusable: PendingExtents,
     /// [`SpaceMap::step`] has work.
     is_reusing: bool,
     sealing: Option<Sealing>,
@@ -228,8 +228,8 @@ impl SpaceMap {
             file_blocks: 0,
             regions: Vec::new(),
             runs: RunIndex::default(),
-            replaced: Backlog::default(),
-            reusable: Backlog::default(),
+            replaced: PendingExtents::default(),
+            reusable: PendingExtents::default(),
             is_reusing: false,
             sealing: None,
             next_fit: 0,

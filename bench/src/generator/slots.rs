@@ -113,7 +113,7 @@ pub(super) struct Moved {
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct LaneState {
     up: bool,
     parked: Vec<u32>,
 }
@@ -163,7 +163,7 @@ impl Phases {
 #[derive(Debug)]
 pub(super) struct Slots {
     slots: Vec<Slot>,
-    lanes: Vec<Lane>,
+    lanes: Vec<LaneState>,
     ready: VecDeque<u32>,
     continuations: Vec<u64>,
     moved: Vec<(u64, Nanos, Option<Refusal<SocketAddr>>)>,
@@ -226,7 +226,10 @@ impl Slots {
             })
             .collect();
         let lanes = (0..lanes)
-            .map(|lane| Lane { up: false, parked: (lane * depth..(lane + 1) * depth).collect() })
+            .map(|lane| LaneState {
+                up: false,
+                parked: (lane * depth..(lane + 1) * depth).collect(),
+            })
             .collect();
         Slots {
             ready: VecDeque::with_capacity(slots.len()),

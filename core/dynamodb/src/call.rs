@@ -6,8 +6,9 @@
 //!                  └── once, uncached ───┘  unknown table, or a key that does not fit the schema
 //! ```
 //!
-//! The router's cache may hold a table that was deleted and created again with another id and schema. Both symptoms
-//! mean that nothing was written, so the call starts again with fresh records.
+//! The router's cache may hold a table that was deleted and created again with another id and schema. The symptom is an
+//! unknown table, or a key that does not fit. In both cases nothing was written, so the call starts again with fresh
+//! records.
 //!
 //! *Invariant*: a call responds only when all its tasks are complete.
 
@@ -30,18 +31,20 @@ use crate::operations::{self, Context, IndexTable, Next, Operation};
 /// How a router serves the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// `SSESpecification` is accepted and described: all nodes' drives are encrypted, or this is `dev`.
+    /// Whether `SSESpecification` is accepted and described. That is so if all nodes' drives are encrypted, and in
+    /// `dev`.
     pub accepts_encryption: bool,
-    /// Enabling recovery starts an archive, if the cluster has never had one, and a new table's recovery is described
-    /// as off. Only `dev` without `--archive` sets it.
+    /// Whether enabling point-in-time recovery starts an archive in a cluster that has never had one. A new table's
+    /// recovery is then described as off. Only `dev` without `--archive` sets this.
     pub starts_archive: bool,
-    /// As in DynamoDB Local, `GET /` gets status 400, and a table with indexes may define unused attributes.
+    /// Whether to behave like DynamoDB Local: `GET /` gets status 400, and a table with indexes may define unused
+    /// attributes.
     pub is_like_local: bool,
-    /// Each access key and region has its own tables.
+    /// Whether each access key and region has its own tables.
     pub separates_tables: bool,
-    /// The capacity that CreateTable and UpdateTable declare is enforced.
+    /// Whether the capacity that CreateTable and UpdateTable declare is enforced.
     pub enforce_capacity: bool,
-    /// Every read of an index or stream sees all earlier writes, as tests written for DynamoDB Local expect.
+    /// Whether every read of an index or stream sees all earlier writes, as tests written for DynamoDB Local expect.
     pub consistent_indexes: bool,
 }
 
@@ -50,22 +53,22 @@ pub struct Options {
 pub enum Task {
     /// Look up a table by name.
     Resolve {
-        /// The name.
+        /// The table's name.
         name: String,
-        /// Wait for MemDS even if the name is cached.
+        /// Whether to bypass the cache, and wait for MemDS.
         is_fresh: bool,
     },
-    /// Route a request.
+    /// Route a native request to its partition's shard.
     Send(NativeRequest),
-    /// Complete after so many nanoseconds.
+    /// Wait for this many nanoseconds.
     Sleep(u64),
     /// Find these keys in the route cache, without a lookup.
     Locate(Vec<Address>),
     /// Find where a partition begins, in the route cache.
     FindPartition {
-        /// Its table's id.
+        /// The id of the partition's table.
         table: u64,
-        /// Its group.
+        /// The id of the partition's group.
         group: u64,
     },
 }
@@ -86,17 +89,17 @@ pub struct Placement {
 pub enum Completion {
     /// The table that was looked up.
     Table(Arc<TableRecord>),
-    /// The same for a table with indexes.
+    /// A table with indexes that was looked up, and the keys of those indexes.
     Indexed(Arc<TableRecord>, Arc<[IndexKey]>),
-    /// The same for a derived table, with what it holds.
+    /// A derived table that was looked up, and the index or stream that it holds.
     Derived(Arc<TableRecord>, Arc<Derived>),
     /// The reply to a request, or the error of a lookup.
     Reply(NativeReply),
-    /// The time has passed.
+    /// A [`Task::Sleep`] has ended.
     Slept,
-    /// See [`Task::Locate`].
+    /// The result of [`Task::Locate`].
     Located(Placement),
-    /// See [`Task::FindPartition`]. None if the route is not cached.
+    /// The result of [`Task::FindPartition`]: the partition's first key, or None if its route is not cached.
     Partition(Option<Separator>),
 }
 
@@ -107,7 +110,7 @@ pub enum Step {
     Submit(Vec<Task>),
     /// Tasks are still outstanding.
     Wait,
-    /// The call is over.
+    /// Send this response. The call is over.
     Respond(Response),
 }
 
@@ -121,23 +124,23 @@ pub struct Call {
     is_fresh: bool,
     ignored: Vec<String>,
     administrator: Option<String>,
-    /// `X-Amz-Target`.
+    /// The request's `X-Amz-Target` header, which names the operation.
     target: String,
     right: Option<Right>,
-    /// Only `dev` injects faults.
+    /// The fault to inject into this call. Only `dev` injects faults.
     pub(crate) injection: Option<Box<Injection>>,
     invocation: Option<Invocation>,
 }
 
 impl Call {
-    /// Validates a request that may do anything. The error is the response to an invalid one.
+    /// Parses and validates a request without checking rights. The error is the response to an invalid request.
     pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
         let namespace =
             if options.separates_tables { Namespace::of(&request) } else { Namespace::default() };
         Call::parse(request, options, namespace, None).map_err(|error| namespace.hide(error))
     }
 
-    /// The same for a request that this key has signed: it must have the right for every table.
+    /// Parses and validates a request that this key has signed. The key must have the required right for every table.
     pub fn signed(
         request: Request,
         options: Options,
@@ -200,13 +203,13 @@ impl Call {
         })
     }
 
-    /// The name of the key that has signed the request, if that needs the admin right.
+    /// The name of the key that signed the request, if the operation needs the admin right.
     #[must_use]
     pub fn administrator(&self) -> Option<&str> {
         self.administrator.as_deref()
     }
 
-    /// The first table whose items it reads or writes, for the log.
+    /// The first table whose items the call reads or writes, for the log.
     #[must_use]
     pub fn table_name(&self) -> Option<&str> {
         self.operation.table_names().first().map(String::as_str)
@@ -223,7 +226,7 @@ impl Call {
         Subject { name, right: self.right, operation: &*self.operation, context: &self.context }
     }
 
-    /// The first step.
+    /// Starts the call, and returns its first step.
     pub fn begin(&mut self) -> Step {
         match self.injection.as_deref() {
             Some(it) if it.delay_nanos > 0 => {
@@ -261,7 +264,7 @@ impl Call {
         self.injection.as_ref().is_some_and(|it| it.delay_nanos > 0)
     }
 
-    /// Requests that the last step has left to send. The call does not get their replies.
+    /// Takes the fire-and-forget requests that the last step has left. The call does not get their replies.
     pub fn take_afterwards(&mut self) -> Vec<NativeRequest> {
         self.operation.take_afterwards()
     }
@@ -319,7 +322,7 @@ impl Call {
         if self.resolving.iter().any(Option::is_none) {
             return Step::Wait;
         }
-        // The operation finds out why an index is missing.
+        // A failed lookup of the index is dropped here. The operation determines why the index is missing.
         self.resolving.truncate(self.operation.table_names().len());
         self.context.tables.clear();
         let is_retry = self.invocation.is_some_and(|it| it.attempt > 1);

@@ -8,7 +8,7 @@ use crate::auth::Denial;
 use crate::http::Response;
 use crate::json::ObjectWriter;
 
-/// Messages quote the request; they are cut to this length.
+/// The length to which error messages are truncated, because they can quote the request.
 const MESSAGE_BYTES_MAX: usize = 2048;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -86,13 +86,13 @@ impl Exception {
     }
 }
 
-/// An exception on its way to the client.
+/// An exception with its message, from which the error response is built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Error {
     pub(crate) exception: Exception,
     pub(crate) cause: ErrorCause,
     pub(crate) message: String,
-    /// One more member of the response: its name and its JSON.
+    /// An additional JSON member of the response: its name and its encoded value.
     pub(crate) member: Option<(&'static str, Vec<u8>)>,
     /// See [`Response::retry_after_millis`].
     pub(crate) retry_after_millis: u32,
@@ -117,7 +117,7 @@ impl Error {
         Error::new(Exception::Serialization, message.to_string())
     }
 
-    /// A part of DynamoDB that Forebay lacks.
+    /// The error for a DynamoDB feature that Forebay lacks.
     pub(crate) fn unsupported(what: impl Display) -> Error {
         Error::validation(format!("Forebay does not support {what}"))
     }
@@ -158,7 +158,7 @@ impl Error {
     pub(crate) fn response(&self) -> Response {
         let mut body = ObjectWriter::new();
         body.string("__type", &self.exception.type_name());
-        // DynamoDB capitalizes the member for these.
+        // DynamoDB spells the member `Message`, with a capital, for these exceptions.
         let is_capital = matches!(
             self.exception,
             Exception::Serialization
@@ -176,7 +176,7 @@ impl Error {
     }
 }
 
-/// The core crate's messages have DynamoDB's wording, but begin in lower case.
+/// Capitalises a message of the core crate. Those have DynamoDB's wording, but begin in lower case.
 pub(crate) fn capitalized(message: impl Display) -> String {
     let mut message = message.to_string();
     if let Some(first) = message.get_mut(..1) {

@@ -1,9 +1,10 @@
-//! [`ChangeLog`]: a leader's state of the log, which turns each write into one record for all consumers.
+//! [`ChangeLog`]: a leader's state of a partition's change log, which turns each write into one record for all
+//! consumers.
 //!
 //! Making a record changes nothing, because the group may reject the proposal. [`ChangeLog::proposed`] follows once the
 //! record has its slot.
 
-use super::feed::{Feed, Stamp};
+use super::feed::{Feed, RecordStamp};
 use super::old_image::Reduced;
 use super::rows::Compound;
 use super::{BaseConfig, Body, Change, Place, Queue, Tail};
@@ -11,17 +12,18 @@ use crate::entry::Write;
 use crate::global::{Content, Version, Versioned, item_of};
 use crate::planted::{self, Bug};
 
-/// A full disk lowers the archive's budget to this part. The shared rows that the archive holds never exceed it.
+/// The factor by which a full disk divides the archive's budget. The shared rows that the archive holds never exceed
+/// the reduced budget.
 pub const FULL_DISK_BUDGET_PART: u64 = 16;
 
 /// Why a write is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A client, a pump or a restore has requested it.
+    /// A client, a pump or a restore has requested the write.
     Client,
     /// A sweep has found the row expired.
     Expiry,
-    /// Another region has sent this versioned value.
+    /// Another region has sent the write, as a versioned value.
     Remote,
     /// A transaction has committed at this time, and still holds the key's lock.
     Commit(u64),
@@ -35,20 +37,20 @@ pub enum QueuePhase {
     Unloaded,
     /// The partition has no configuration.
     Unconfigured {
-        /// `forebay recover` leaves the records after this place.
+        /// The place after which `forebay recover` has left records.
         trimmed: Place,
         /// The last of those records.
         tail: Tail,
-        /// Writes must wait, because they would miss the stream and the other regions.
+        /// Whether writes must wait, because they would miss the stream and the other regions.
         is_held: bool,
     },
-    /// The child of a split has not found its parent's configuration, and takes no writes.
+    /// The partition is a split's child that has not found its parent's configuration yet. It accepts no writes.
     Heir,
     /// The partition has a configuration.
     Running(Box<Queue>),
 }
 
-/// Reusable space for the record of a write.
+/// Reusable buffers in which a write's record is built.
 #[derive(Debug, Default)]
 pub struct RecordBuffers {
     change: Vec<u8>,
@@ -62,17 +64,17 @@ pub struct RecordBuffers {
 pub struct LeaderWrite<'a> {
     /// The key and the new item.
     pub write: Write<'a>,
-    /// The value that it replaces, if the log [needs it](ChangeLog::needs_old_values).
+    /// The value that the write replaces, if the log [needs it](ChangeLog::needs_old_values).
     pub stored: Option<&'a [u8]>,
-    /// Why it is proposed.
+    /// Why the write is proposed.
     pub cause: Cause,
     /// The wall clock, in microseconds since 1970.
     pub now_micros: u64,
-    /// For the archive's record. None unless the feed runs.
-    pub stamp: Option<Stamp>,
-    /// The archive may hold the other consumers' row instead of getting its own.
+    /// The slot and the time for the archive's record. None unless the feed runs.
+    pub stamp: Option<RecordStamp>,
+    /// Whether the archive may share the other consumers' row instead of getting its own.
     pub may_share: bool,
-    /// The cluster version allows a [reduced old image](Change::changed_indexes).
+    /// Whether the cluster version allows a [reduced old image](Change::changed_indexes).
     pub may_reduce: bool,
 }
 
@@ -81,12 +83,12 @@ pub struct LeaderWrite<'a> {
 pub struct ChangeLog {
     /// The archive's run and cursor.
     pub feed: Feed,
-    /// The other consumers.
+    /// The queue of the other consumers: indexes, the stream and other regions.
     pub phase: QueuePhase,
 }
 
 impl ChangeLog {
-    /// None unless the partition has a configuration.
+    /// The change queue. None unless the partition has a configuration.
     #[inline]
     #[must_use]
     pub fn queue(&self) -> Option<&Queue> {
@@ -106,7 +108,7 @@ impl ChangeLog {
         self.queue()?.config().base()
     }
 
-    /// Whether the log has a consumer other than the archive.
+    /// Whether records need the replaced value. They do if the log has a consumer other than the archive.
     #[inline]
     #[must_use]
     pub fn needs_old_values(&self) -> bool {
@@ -172,7 +174,7 @@ fn change_of<'a>(
     let Some(origin) = origin.filter(|_| !is_remote && (old.is_some() || !is_expiry)) else {
         return (is_remote || old != write.item).then_some((change, now_micros));
     };
-    // A write outranks what it replaces, however far ahead the clock of that value's region is.
+    // A write's version is above the one that it replaces, however far ahead the clock of that value's region is.
     let stored = stored.map(Versioned::of);
     let replaced = stored.filter(|_| !planted::has(Bug::VersionByOwnClock));
     let time_micros =

@@ -33,7 +33,7 @@ const GROUP_END: usize = KEY_HEADER_BYTES + 8;
 /// A reserved key, or a bound between them.
 pub type RowKey = [u8; GROUP_END + 1 + 8];
 
-/// Above all reserved keys, and at or below every item's key.
+/// A bound above all reserved keys, and at or below every item's key.
 pub const ITEMS_FIRST: [u8; KEY_HEADER_BYTES] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 
 /// Whether the key is a reserved row's.
@@ -75,13 +75,13 @@ pub fn seal_key(group: GroupId) -> RowKey {
     key(group, STATE, 2)
 }
 
-/// The key of the record at `position`.
+/// The key of the feed's record at `position`.
 #[must_use]
 pub fn feed_key(group: GroupId, position: u64) -> RowKey {
     key(group, FEED, position)
 }
 
-/// What `forebay recover` stores as the configuration of a partition whose writes must wait for the next one.
+/// The placeholder that `forebay recover` stores as a partition's configuration, so that writes wait for the real one.
 pub const CONFIG_AWAITED: &[u8] = b"null";
 
 /// The key of the queue's [`Config`](changes::Config).
@@ -118,7 +118,7 @@ pub fn queue_key(group: GroupId, position: u64) -> RowKey {
 /// A row of [transactions](crate::transaction). An ordinary put or delete writes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TransactionRow {
-    /// The partition's floor.
+    /// The partition's floor: no transaction that began at or before this time can commit.
     Floor,
     /// A lock, or an unfinished commit.
     Attempt(u64),
@@ -127,7 +127,7 @@ pub enum TransactionRow {
 }
 
 impl TransactionRow {
-    /// Its key.
+    /// The row's key in this group.
     #[must_use]
     pub fn key(self, group: GroupId) -> RowKey {
         match self {
@@ -138,7 +138,7 @@ impl TransactionRow {
     }
 }
 
-/// The row with this key, if it is one of transactions.
+/// The transaction row with this key. None for any other key.
 #[inline]
 #[must_use]
 pub fn transaction_row(key: &[u8]) -> Option<TransactionRow> {
@@ -160,14 +160,14 @@ pub fn lock_bounds(group: GroupId) -> (RowKey, RowKey) {
 /// The payload of an entry that writes several rows.
 #[derive(Clone, Copy, Debug)]
 pub enum Compound<'a> {
-    /// Of the feed.
+    /// A record of the archive's feed.
     Feed(ArchiveRecord<'a>),
-    /// Of the change queue.
+    /// A record of the change queue.
     Queue(changes::Record<'a>),
 }
 
 impl<'a> Compound<'a> {
-    /// The entry whose first row this is.
+    /// Reconstructs an entry from the key and the value of its first row.
     #[inline]
     #[must_use]
     pub fn entry_of(key: &[u8], record: &'a [u8]) -> Entry<'a> {
@@ -177,7 +177,7 @@ impl<'a> Compound<'a> {
         }
     }
 
-    /// None if the entry writes at most one row.
+    /// The entry's compound payload. None if the entry writes at most one row.
     #[must_use]
     pub fn of(entry: Entry<'a>) -> Option<Compound<'a>> {
         match entry {
@@ -187,7 +187,7 @@ impl<'a> Compound<'a> {
         }
     }
 
-    /// Its encoding.
+    /// The encoded record.
     #[must_use]
     pub fn bytes(self) -> &'a [u8] {
         match self {
@@ -196,7 +196,7 @@ impl<'a> Compound<'a> {
         }
     }
 
-    /// Visits every row that it writes. The first is the record's own.
+    /// Visits every row that the entry writes. The first row holds the record itself.
     ///
     /// **Rule (atomic records).** Every path that applies such an entry gets its rows from here.
     ///
@@ -243,7 +243,7 @@ impl<'a> Compound<'a> {
     }
 }
 
-/// [`Compound::for_each`] of a feed's record.
+/// Visits every row that a feed's record writes: see [`Compound::for_each`].
 ///
 /// # Errors
 /// The visitor's first.
@@ -263,7 +263,8 @@ pub fn for_each<E>(
     visit_trim(Trim::before(&end).filter(|_| control.trimmed_rows > 0), visit)
 }
 
-/// Releases before cluster version 14 delete a record's few rows one by one. No earlier row exists, so that is equal.
+/// Visits a trim as one range deletion. Releases before cluster version 14 delete a record's few rows one by one, which
+/// has the same effect because no earlier row exists.
 fn visit_trim<E>(
     trim: Option<Trim<'_>>,
     visit: impl FnOnce(Write<'_>) -> Result<(), E>,

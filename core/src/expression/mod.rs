@@ -1,4 +1,4 @@
-//! Conditions, updates and projections in compiled form, evaluated where the item lives.
+//! Conditions, updates and projections in compiled form, evaluated on the shard that stores the item.
 //!
 //! ```text
 //!   text (HTTP API) ---parser---.
@@ -25,8 +25,8 @@
 //! * `size` of a type without one (number, Boolean, null) counts as a missing operand: every
 //!   comparison with it is false, except `<>`.
 //!
-//! Left out on purpose: the text grammar, with its `#name` and `:value` placeholders and its
-//! 4 KB limit, belongs to `forebay-dynamodb`, which ends in the same [`builder`] as Rust code does.
+//! The text grammar, with its `#name` and `:value` placeholders and its 4 KB limit, is in `forebay-dynamodb`. Its
+//! parser calls the same [`builder`] as Rust clients do.
 
 pub mod builder;
 mod condition;
@@ -49,13 +49,13 @@ pub use update::{ArchivedUpdate, Update};
 
 use crate::limits;
 
-/// Entries of each operand table of one expression (paths, values, choices of IN). DynamoDB's 4 KB
-/// of text has room for about that many `:v0,`. With the rule that every operand is used once, it
-/// also bounds the work of one expression: that many look-ups in one item.
+/// The most entries in each operand table of one expression (paths, values, choices of IN). DynamoDB's 4 KB of text can
+/// hold about that many `:v0,`. Every operand is used once, so this also bounds the lookups that one expression makes
+/// in an item.
 pub const OPERANDS_MAX: usize = 2 * limits::EXPRESSION_NODES_MAX;
-/// Values to choose from in one IN.
+/// The most values in one IN.
 pub const IN_CHOICES_MAX: usize = 100;
-/// Elements of a document path: DynamoDB allows 31 dereferences after the first name.
+/// The most elements in a document path. DynamoDB allows 31 dereferences after the first name.
 pub const PATH_STEPS_MAX: usize = 32;
 
 // Indices and jump targets are u16, with two targets reserved for the outcomes.

@@ -48,12 +48,12 @@ pub(super) struct Leadership {
     pub(super) ballot: Ballot,
     /// The slot of this leader's first own entry. All earlier entries were learned.
     pub(super) no_op: Option<Slot>,
-    /// The no-op is chosen and applied.
+    /// Whether the no-op is chosen and applied.
     pub(super) serving: bool,
     pub(super) progress: Vec<Progress>,
     /// Removed members that may not know of their removal yet. They count towards no quorum.
     pub(super) leaving: Vec<Progress>,
-    /// A quorum has confirmed that it knows the slots up to here to be chosen.
+    /// The slot up to which a quorum has confirmed that it knows the slots to be chosen.
     pub(super) known_slot: Slot,
     /// Bytes proposed and not yet chosen.
     pub(super) unchosen_bytes: u64,
@@ -104,20 +104,20 @@ pub enum NotBegun {
     /// Wait until the member has installed its snapshot and caught up with the log.
     #[error("member {id} has applied slot {applied} of {chosen}")]
     NotCaughtUp {
-        /// The member.
+        /// The id of the lagging member.
         id: u64,
-        /// The last slot that it has applied.
+        /// The last slot that the member has applied.
         applied: u64,
         /// The last chosen slot.
         chosen: u64,
     },
-    /// Transfer leadership first.
+    /// The change would remove or demote the leader, so leadership must be transferred first.
     #[error("the leader does not remove itself")]
     RemovesLeader,
-    /// Name a storage replica that is alive.
+    /// The successor must be another storage replica that is reachable and caught up.
     #[error("member {id} cannot lead now")]
     CannotLead {
-        /// The member.
+        /// The id of the requested successor.
         id: u64,
     },
 }
@@ -125,11 +125,11 @@ pub enum NotBegun {
 /// What a leader knows of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
-    /// The last slot that it has acknowledged under this leader's ballot.
+    /// The last slot that the member has acknowledged under this leader's ballot.
     pub durable: Slot,
-    /// Its state contains every slot up to here; 0 if it keeps none.
+    /// The last slot in the member's state; 0 if it keeps no state.
     pub applied: Slot,
-    /// Its durable checkpoint contains every slot up to here.
+    /// The last slot in the member's durable checkpoint.
     pub checkpoint: Slot,
     /// Whether the member has reported this itself, to this leader or in its promise.
     pub answered: bool,
@@ -532,7 +532,7 @@ impl Replica {
         }
         let lost_at = *leadership.lease_lost_at.get_or_insert(at.now);
         leadership.give_up_nanos = give_up_nanos;
-        // A leader that was paused notices the loss long after it.
+        // A leader that was paused notices the loss of its lease late, so the loss is dated to the lease's end.
         if leadership.serving
             && let until @ Nanos(1..) = self.lease_until(at)
         {

@@ -3,7 +3,9 @@
 use std::ops::Bound;
 
 use forebay_core::changes::Cause;
-use forebay_core::changes::feed::{Base, Event, Feed, Head, RunUpdate, Stamp, StopReason, Times};
+use forebay_core::changes::feed::{
+    Base, Event, Feed, Head, RecordStamp, RunUpdate, StopReason, Times,
+};
 use forebay_core::changes::rows::Compound;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::entry::Write;
@@ -32,9 +34,9 @@ impl Partition {
 
     /// The slot and the times of the archive's next record.
     #[inline]
-    pub(super) fn stamp(&self, log: &Log<'_>, cause: Cause) -> Stamp {
+    pub(super) fn stamp(&self, log: &Log<'_>, cause: Cause) -> RecordStamp {
         let commit_micros = if let Cause::Commit(micros) = cause { Some(micros) } else { None };
-        Stamp {
+        RecordStamp {
             slot: log.replication.last_slot(log.group).next(),
             now_micros: log.unix_micros,
             times: Times { open_since_micros: self.locks.open_since_micros(), commit_micros },

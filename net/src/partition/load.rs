@@ -113,7 +113,7 @@ impl Partition {
         now_micros: u64,
     ) -> Option<Inheritance> {
         let (mut passed, feed) = (self.locks.inheritance(now_micros), &self.changes.feed);
-        // **Rule (rising timestamps).** A stopped feed passes nothing on, so a timestamp in the future goes with the
+        // **Rule (rising timestamps).** A stopped feed passes nothing on, so a future timestamp is passed on with the
         // transactions' clock.
         if !feed.is_running()
             && feed.time_micros() > now_micros + SKEW_MICROS_MAX
@@ -144,7 +144,7 @@ fn stored_feed(log: &mut Log<'_>, has_transactions: bool) -> Result<Feed, Blocke
         return Ok(Feed::default());
     }
     let mut head = log.rows().head_at(u64::MAX)?.unwrap_or_default();
-    // Shared positions must not fall, even if `forebay recover` has taken the archive's last rows.
+    // Shared positions must not decrease, even if `forebay recover` has removed the archive's last rows.
     head.position = head.position.max(log.rows().tail()?.shared_position);
     // Reserved rows that are neither the transactions' nor the queue's mean that `forebay recover` has ended a run.
     let is_unused = head == Head::default()

@@ -1,4 +1,4 @@
-//! [`Log`]: appends entries to one group's Paxos log, or says what blocks them.
+//! [`Log`]: appends entries to one group's Paxos log, or returns what blocks them.
 
 use forebay_core::ids::Slot;
 use forebay_core::message::ErrorCode;
@@ -54,12 +54,13 @@ pub(crate) enum Blocked {
 }
 
 impl Blocked {
-    /// A page or a row is corrupt.
+    /// The error for a corrupt page or row.
     pub(crate) fn damaged() -> Blocked {
         Refusal::damaged().into()
     }
 
-    /// Succeeds if waiting can help. For a redirect with the leader's address, the caller checks the leadership first.
+    /// Succeeds if waiting can help. A caller that wants a redirect with the leader's address checks the leadership
+    /// first.
     pub(crate) fn may_wait(self) -> Result<(), Refusal> {
         match self {
             Blocked::Stalled | Blocked::Page(_) => Ok(()),
@@ -76,7 +77,7 @@ impl From<Refusal> for Blocked {
 }
 
 impl From<RangeEnd> for Blocked {
-    /// For a read that has failed.
+    /// Converts the end of a failed range read.
     fn from(end: RangeEnd) -> Blocked {
         if let RangeEnd::Wait(page) = end { Blocked::Page(page) } else { Blocked::damaged() }
     }
@@ -111,7 +112,7 @@ impl Log<'_> {
         self.append_enveloped(entry, None)
     }
 
-    /// The same for an entry that may have an envelope.
+    /// Like [`Log::append`], for an entry that may have an envelope.
     #[inline(always)]
     pub(crate) fn append_enveloped(
         &mut self,
@@ -134,7 +135,8 @@ impl Log<'_> {
         }
     }
 
-    /// Inlined, so that a plain write never builds its `Log` in memory.
+    /// Converts the reason for a rejected proposal. The function is inlined, so that a plain write never builds its
+    /// `Log` in memory.
     #[inline(always)]
     fn explain(&mut self, reason: NotProposed, entry: Proposal<'_>) -> Blocked {
         match reason {
@@ -159,8 +161,8 @@ impl Log<'_> {
         }
     }
 
-    /// Appends a trim of about `bytes`. Neither the pacer nor flow control delays it: clients' waiting writes take all
-    /// that those release, so the logs of a saturated shard would grow without end.
+    /// Appends a trim of about `bytes`. Neither the pacer nor flow control delays it. Clients' waiting writes take all
+    /// the capacity that those release, so the change logs of a saturated shard would otherwise grow without limit.
     pub(crate) fn trimming(
         &mut self,
         bytes: u64,

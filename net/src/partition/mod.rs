@@ -17,7 +17,7 @@
 //! | [`trims`] | the other consumers' cursors, and the deletion of rows behind all cursors |
 //! | [`sweeps`] | when rows expire |
 //! | [`contention`] | which locks other requests meet |
-//! | [`space`] | what gives way on a full disk |
+//! | [`space`] | what is given up to free space on a full disk |
 //! | [`agenda`], [`news`], [`holds`] | timers, notifications and held keys, which a shard's partitions share |
 //! | [`compat`] | logs before cluster version 14 |
 
@@ -56,9 +56,9 @@ pub(crate) struct Partition {
     pub(crate) changes: ChangeLog,
     pub(crate) locks: Locks,
     pub(crate) contention: contention::Contention,
-    /// None if no row can expire.
+    /// The sweeper that deletes expired rows. None if no row can expire.
     pub(crate) sweeper: Option<Box<LedSweeper>>,
-    /// A pump has read all records, and waits for the next.
+    /// Whether a pump has read all records, and waits for the next.
     pub(crate) is_watched: bool,
     /// The slot that began the archive's run, if this term proposed it.
     begun_slot: Slot,

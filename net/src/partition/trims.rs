@@ -11,11 +11,11 @@ use forebay_storage::store::Visit;
 use super::{Blocked, Log, Partition, compat, completed};
 
 const TIDY_NANOS: u64 = Nanos::PER_SECOND;
-/// Trims of one log in one call. Before cluster version 14, each deletes only a few rows.
+/// The most trims of one log in one call. Before cluster version 14, each deletes only a few rows.
 pub(super) const TRIMS_MAX: usize = 16;
-/// Rows for which an acknowledgement logs a trim.
+/// The number of trimmable rows from which an acknowledgement logs a trim at once.
 const TRIM_ROWS_MIN: u64 = TRIM_ROWS_MAX;
-/// Rows in which the leader looks for the age of a backlog.
+/// The most rows that the leader reads to find the age of a backlog.
 const DATING_ROWS_MAX: usize = 64;
 
 /// What a partition remembers between trims.
@@ -51,7 +51,7 @@ impl Partition {
         Ok(())
     }
 
-    /// To be called after a cursor has moved.
+    /// Trims the log after a cursor has moved, and schedules the rest.
     pub(crate) fn trim_delivered(&mut self, log: &mut Log<'_>) {
         self.tidy(log, false);
         self.tidy_soon(log);
@@ -70,8 +70,9 @@ impl Partition {
         self.tidy(log, true);
     }
 
-    /// Closes a stream shard that is over, drops the cursors of regions beyond their budget, logs the cursors, and trims.
-    /// Unless `is_thorough`, it leaves what is not worth an entry yet. The timer retries what the store does not take now.
+    /// Closes a finished stream shard, drops the cursors of regions beyond their budget, logs the cursors, and trims.
+    /// Unless `is_thorough`, it skips work that is not worth an entry yet. The timer retries what the store rejects
+    /// now.
     pub(super) fn tidy(&mut self, log: &mut Log<'_>, is_thorough: bool) {
         if log.replica().leads()
             && self.changes.queue().is_some()
@@ -82,7 +83,7 @@ impl Partition {
         }
     }
 
-    /// Returns whether nothing is left to do.
+    /// Does the work of [`Partition::tidy`]. Returns whether nothing is left to do.
     fn try_tidy(&mut self, log: &mut Log<'_>, is_thorough: bool) -> Result<bool, Blocked> {
         let epoch = log.replica().epoch();
         self.queue().drop_cursors(1);
@@ -107,7 +108,7 @@ impl Partition {
         Ok(is_done)
     }
 
-    /// Looks up the archive's cursor among the queue's rows. False while its row is in flight.
+    /// Looks up the archive's cursor among the queue's rows. Returns false while its row is in flight.
     fn find_held(&mut self, log: &mut Log<'_>) -> Result<bool, Blocked> {
         let (shared, known) = (self.queue().shared_position(), self.queue().held());
         let released = self.changes.feed.released().min(shared);
@@ -129,11 +130,11 @@ impl Partition {
         Ok(true)
     }
 
-    /// Returns whether nothing is left to trim.
+    /// Trims the queue's delivered rows. Returns whether nothing is left to trim.
     fn trim_queue(&mut self, log: &mut Log<'_>, trims_all: bool) -> Result<bool, Blocked> {
         for _ in 0..TRIMS_MAX {
             let span = self.queue().trimmable();
-            // A trim leaves a row itself, which is no reason for the next.
+            // A trim writes a row itself, which must not trigger the next trim.
             let has_due = span.rows() > 0 && span.after.position < self.queue().due();
             if span.rows() < TRIM_ROWS_MIN && !(trims_all && has_due) {
                 return Ok(true);

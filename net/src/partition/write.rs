@@ -17,7 +17,7 @@ use super::{Blocked, Log, Mark, Partition};
 use crate::refusal::{RETRY_NANOS, Refusal};
 use crate::replication::Proposal;
 
-/// When a request that has met a lock tries again.
+/// The retry delay for a request that has met a lock.
 pub(crate) const LOCK_RETRY_NANOS: u64 = 10 * Nanos::PER_MILLI;
 
 /// A put or a delete, and its cause.
@@ -25,7 +25,7 @@ pub(crate) const LOCK_RETRY_NANOS: u64 = 10 * Nanos::PER_MILLI;
 pub(crate) struct ItemWrite<'a> {
     pub(crate) write: Write<'a>,
     pub(crate) cause: Cause,
-    /// The client has asked what the write costs each index.
+    /// Whether the client has asked for the capacity that the write consumes in each index.
     pub(crate) wants_index_units: bool,
     pub(crate) envelope: Option<Envelope<'a>>,
 }
@@ -36,7 +36,7 @@ impl<'a> ItemWrite<'a> {
         ItemWrite { write: Write { key, item }, cause, wants_index_units: false, envelope: None }
     }
 
-    /// Another region's delete arrives as a tombstone.
+    /// Whether the write deletes an item. Another region's delete arrives as a tombstone.
     pub(crate) fn is_delete(self) -> bool {
         self.write.item.is_none_or(|value| self.cause == Cause::Remote && item_of(value).is_none())
     }
@@ -45,13 +45,13 @@ impl<'a> ItemWrite<'a> {
 /// A write that has its slot.
 #[derive(Debug)]
 pub(crate) struct Proposed {
-    /// What its response waits for.
+    /// The log position that the write's response waits for.
     pub(crate) mark: Mark,
-    /// Empty unless the write asked for them.
+    /// The capacity consumed in each index. Empty unless the write asked for it.
     pub(crate) index_units: Vec<IndexUnits>,
 }
 
-/// Reused by all writes of a shard. Nothing reads them after the write.
+/// Scratch buffers that all writes of a shard reuse. Nothing reads them after the write.
 #[derive(Debug, Default)]
 pub(super) struct Buffers {
     old: Vec<u8>,
@@ -106,8 +106,9 @@ impl Partition {
         }
         self.locks.note_write(write.key);
         self.stop_run_over_budget(log)?;
-        // **Rule (commit space).** A commit was checked when it was prepared. An index that was added since skips an
-        // unfit key. But without a version, another region's older value would replace the commit's.
+        // **Rule (commit space).** A commit was checked when it was prepared, and an index that was added since skips
+        // an invalid key. But a commit must wait for an awaited configuration: without a version, another region's
+        // older value would replace the commit's.
         if is_commit && !self.awaits_config() {
             return Ok(());
         }
@@ -132,7 +133,7 @@ impl Partition {
         Err(Refusal::conflict().retry_after(LOCK_RETRY_NANOS))
     }
 
-    /// **Rule (region drain).** A write that a leaving replica acknowledged might reach no other region.
+    /// **Rule (region drain).** Rejects writes to a leaving replica, because they might reach no other region.
     pub(crate) fn check_not_leaving(&self) -> Result<(), Refusal> {
         if !self.changes.queue().is_some_and(Queue::is_leaving)
             || planted::has(Bug::WriteWhileLeaving)
@@ -172,7 +173,8 @@ impl Partition {
         Err(Refusal::new(ErrorCode::Overloaded, words).retry_after(retry_nanos))
     }
 
-    /// **Rule (old images).** The old value includes writes in flight, and the record follows in the same turn.
+    /// Reads the value that a write replaces, if the change log needs it. **Rule (old images).** The old value includes
+    /// writes in flight, and the record follows in the same turn.
     fn read_old<'a>(
         &self,
         log: &mut Log<'_>,

@@ -22,13 +22,13 @@ use crate::link::{Links, Sink};
 use crate::machine::ConnId;
 
 impl Replication {
-    /// Bytes arrived on a link's connection.
+    /// Handles bytes that have arrived on a link's connection.
     pub fn received(&mut self, store: &mut Store, conn: ConnId, bytes: &[u8], now: Nanos) {
         let (links, mut arrival) = self.arrival(store, now);
         links.received(conn, bytes, now, &mut arrival);
     }
 
-    /// Takes messages that the links have kept for a later turn. Whether more are waiting.
+    /// Handles messages that the links have deferred to a later turn. Returns whether more are waiting.
     pub(super) fn take_waiting(&mut self, store: &mut Store, now: Nanos) -> bool {
         let (links, mut arrival) = self.arrival(store, now);
         links.take_waiting(now, &mut arrival)
@@ -99,7 +99,7 @@ impl Sink for Arrival<'_> {
             || !self.members.may_exchange_with(from)
             || self.store.failure().is_some()
         {
-            // Drop it: the protocol tolerates lost messages.
+            // Dropping the message is safe, because the protocol tolerates lost messages.
             return;
         }
         self.members.receive(self.store, from, message, self.now);

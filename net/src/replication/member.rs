@@ -44,15 +44,15 @@ use super::{Event, TURN_STEPS_MAX};
 /// How many senders outside the known configurations are remembered, so that they can be answered.
 const STRANGERS_MAX: usize = 4;
 
-/// Ticks of woken members in one turn. Each may cause several messages, and as many responses.
+/// The most ticks of woken members in one turn. Each may cause several messages, and as many responses.
 const TICKS_MAX: usize = TURN_STEPS_MAX / 4;
-/// The same while messages wait. They may be the responses for which the timers were set.
+/// The lower limit on ticks while received messages wait. Those may be the responses for which the timers were set.
 const BACKLOG_TICKS_MAX: usize = TURN_STEPS_MAX / 32;
 
 /// Why a write was not proposed. The write had no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotProposed {
-    /// The store rejected it.
+    /// The store has rejected the write.
     Refused(Refused),
     /// Another member leads, or none does at the moment.
     NotLeading,
@@ -67,17 +67,17 @@ pub enum NotProposed {
 pub(super) struct Member {
     pub(super) group: GroupId,
     pub(super) id: MemberId,
-    /// What it keeps.
+    /// Whether the member is a storage replica or a log replica.
     pub(super) role: MemberRole,
     pub(super) watched: Watched,
     pub(super) replica: Replica,
     pub(super) may_trim: Slot,
     pub(super) checkpoint: Slot,
     pub(super) serves: bool,
-    /// It needs a rebuild or a snapshot.
+    /// The rebuild or snapshot that the member needs, if any.
     pub(super) want: Option<Want>,
     pub(super) progress: Option<Box<Progress>>,
-    /// Its state is corrupt, and waits to be replaced.
+    /// Whether the member's state is corrupt, and waits to be replaced.
     pub(super) stopped: bool,
     /// The earliest time for the next attempt to transfer leadership.
     pub(super) hand_over_at: Nanos,
@@ -87,7 +87,7 @@ pub(super) struct Member {
     lease: (Nanos, Nanos),
     /// Senders that no configuration known here lists.
     pub(super) strangers: Vec<(MemberId, Peer)>,
-    /// The shards under which [`Partners`] lists it.
+    /// The shards under which [`Partners`] lists this member.
     pub(super) partners: Vec<Peer>,
     pub(super) chosen_earlier: ChosenEarlier,
     fresh: Staleness,
@@ -113,29 +113,30 @@ pub struct Members {
     pub(super) partners: Partners,
     pub(super) pair_effects: Vec<PairEffect>,
     pub(super) events: Vec<Event>,
-    /// By ordinal.
+    /// The members, indexed by their groups' ordinals.
     pub(super) list: Vec<Option<Box<Member>>>,
     pub(super) by_group: IdMap<GroupId, GroupOrdinal>,
-    /// Members that need snapshots, since the last look.
+    /// Members that have come to need a snapshot since the last check.
     pub(super) snapshot_needs: Vec<GroupOrdinal>,
-    /// Storage replicas among them, also if they needed one before: their state may have become unnecessary.
+    /// Storage replicas that have asked for a snapshot since the last check, even if not for the first time. Their old
+    /// state may no longer be needed.
     pub(super) outdated: Vec<GroupOrdinal>,
     /// Leaders that may have something to report.
     pub(super) news: Vec<GroupOrdinal>,
-    /// Written to in this turn.
+    /// Groups that were written to in this turn.
     touched: Vec<GroupOrdinal>,
-    /// To be ticked, in slices: their time has come, or something about a peer changed.
+    /// Groups to tick, in slices, because a timer is due or a peer's state has changed.
     woken: VecDeque<GroupOrdinal>,
-    /// By ordinal: whether it is in that queue.
+    /// Whether each group is in `woken`, by ordinal.
     is_woken: Vec<bool>,
     elections: Elections,
-    /// A member here has contradicted its leader since the start.
+    /// Whether a member here has contradicted its leader since the start.
     pub(super) has_contradicted: bool,
     due: BTreeSet<(Nanos, GroupOrdinal)>,
     pub(super) effects: Vec<Effect>,
     /// The lineage in the `Trimmed` message that is being handled.
     passing: Option<Lineage>,
-    /// Empty between two messages.
+    /// A reused buffer for a message's entries. It is empty between two messages.
     pub(super) offered: Vec<Offered<'static>>,
     pub(super) arrivals: Arrivals,
     pub(super) outbox: Outbox,
@@ -155,9 +156,9 @@ pub struct Members {
     /// Store reports that the replicas have yet to receive.
     persisted: VecDeque<(GroupOrdinal, PersistId)>,
     pub(super) checkpointed: VecDeque<(GroupOrdinal, Slot)>,
-    /// Empty between two looks at the store.
+    /// Reused buffers, which are empty between two polls of the store.
     reported: Reported,
-    /// Of reports, in this turn.
+    /// The number of store reports handled in this turn.
     steps: usize,
     pub(super) trimming: Trimming,
     /// Counts of the peers' messages that were ignored.
@@ -168,7 +169,7 @@ pub struct Members {
     pub terms: u64,
     /// Senders of messages to members that are not here.
     pub(super) absent: Vec<(Peer, GroupId, MemberId)>,
-    /// The first one that is asked about next, though it has a leader.
+    /// The index of the next member that [`Members::relics`] lists in turn, although it has a leader.
     pub(super) asked_next: usize,
     random: u64,
 }
@@ -349,7 +350,7 @@ impl Members {
         }
     }
 
-    /// The link to `peer` is new, so leaders resend what the old one may have lost.
+    /// Handles a new link to `peer`: leaders resend what the old link may have lost.
     pub(super) fn reconnected(&mut self, peer: Peer) {
         for ordinal in self.partners.groups_with(peer) {
             self.list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER).replica.reconnected(peer);
@@ -555,7 +556,7 @@ impl Members {
             member.strangers.truncate(STRANGERS_MAX - 1);
             member.strangers.insert(0, (route.from, from));
         }
-        // The log would begin after the snapshot that is being committed.
+        // Otherwise the log would begin after the snapshot that is being committed.
         let moves_log =
             matches!(message, Message::Trimmed { .. }) && member.role == MemberRole::Log;
         let ordinal = ordinal.expect("just found");
@@ -650,7 +651,7 @@ impl Members {
         member.lease = (Nanos(0), Nanos(0));
         let (before, due) = (member.due, member.replica.next_due());
         member.due = due;
-        // No leader offers a copy to a storage replica that was demoted before a restart.
+        // No leader offers a snapshot to a storage replica that was demoted before a restart, so it asks for one.
         if member.role == MemberRole::Log && member.want.is_none() && member.is_promoted() {
             self.wants(
                 ordinal,

@@ -8,11 +8,11 @@
 //!   shard ─► propose ─► tick at the turn's end                    └─► Event ─► shard
 //! ```
 //!
-//! It is a state machine, like the shard that owns it: it makes no system calls, and takes time and randomness
+//! Replication is a state machine, like the shard that owns it: it makes no system calls, and takes time and randomness
 //! as arguments.
 //!
-//! [`Replication`] only connects its parts: for a turn here, and in `dispatch`, `requests` and `control`. Each part owns
-//! its state, takes what else it needs as arguments, and does not see `Replication`.
+//! [`Replication`] only connects its parts: in this module for a turn, and in `dispatch`, `requests` and `control`.
+//! Each part owns its state, takes what else it needs as arguments, and does not see `Replication`.
 //!
 //! | part | job | modules |
 //! |---|---|---|
@@ -141,8 +141,8 @@ pub use crate::cluster::{
     TopologyNode, peer_of,
 };
 
-/// The limit per turn of store reports. At a few microseconds each, a turn stays
-/// far shorter than the heartbeat interval, even on an oversubscribed machine.
+/// The most store reports in one turn. At a few microseconds each, a turn stays far shorter than the heartbeat
+/// interval, even on an oversubscribed machine.
 const TURN_STEPS_MAX: usize = 1024;
 
 /// An event for the shard.
@@ -158,13 +158,13 @@ pub enum Event {
     Divided(GroupOrdinal, Option<GroupOrdinal>),
     /// A step of a table's creation or deletion arrived.
     Table {
-        /// From which shard.
+        /// The sending shard.
         from: Peer,
-        /// What is to be done, or was.
+        /// The order, or the confirmation of one.
         step: StepKind,
-        /// Of which table.
+        /// The table's id.
         table: TableId,
-        /// Its description, not validated.
+        /// The table's encoded description, not yet validated.
         description: Vec<u8>,
     },
     /// A step of a group's membership, or of the cluster's growth, arrived.
@@ -173,7 +173,7 @@ pub enum Event {
     Clock(Peer, ClockStep),
     /// Members of the group have different contents.
     Differs(GroupOrdinal, Difference),
-    /// The group's leader has another entry than the member here in this slot, which is chosen, or none.
+    /// The member here has a chosen entry in this slot, and the group's leader has another entry there, or none.
     Contradicted(GroupOrdinal, Slot),
 }
 
@@ -276,7 +276,7 @@ impl Replication {
         self.mesh.version()
     }
 
-    /// This shard.
+    /// This shard's identity in the cluster.
     #[must_use]
     pub fn me(&self) -> &ReplicationIdentity {
         &self.me
@@ -304,14 +304,14 @@ impl Replication {
         Ok((ordinal, ticket))
     }
 
-    /// The group is dropped from this shard.
+    /// Forgets a group that was dropped from this shard.
     pub fn remove(&mut self, group: GroupOrdinal) {
         self.members.remove(group);
         self.transfers.forget(group);
         self.comparisons.forget(group);
     }
 
-    /// The shard's WAL has failed (**Rule (failed write or flush)**), so all members here stop.
+    /// Stops all members here, because the shard's WAL has failed (**Rule (failed write or flush)**).
     pub fn fail(&mut self, store: &mut Store, now: Nanos) {
         self.members.fail(store, now);
     }
@@ -406,7 +406,7 @@ impl Replication {
         self.members.outbox.send(&mut self.mesh.links);
         self.mesh.links.flush(now, fx);
         let due = [self.mesh.links.next_due(), self.members.liveness.next_due()];
-        // Where comparisons do not run, their due time stays in the past.
+        // If comparisons are not enabled, their due time stays in the past.
         let compare = self.comparisons.next_due().filter(|_| self.mesh.features.comparisons);
         let flow = self.members.next_look();
         let waits = self.wal_check.waits();

@@ -100,7 +100,7 @@ impl WalCheck {
         if mesh.features.wal_check {
             (self.asks_since, self.waits) = (Some(now), true);
             members.checked_peers = Some(HashSet::new());
-            mesh.links.hush();
+            mesh.links.withhold_position();
             self.list_observers(members, mesh);
         }
     }
@@ -176,7 +176,7 @@ impl WalCheck {
         if !mesh.features.wal_check {
             return self.untold.clear();
         }
-        self.just_heard.drain(..).for_each(|peer| mesh.links.speak_again(peer));
+        self.just_heard.drain(..).for_each(|peer| mesh.links.resume_position(peer));
         let Seen { incarnation, durable_lsn } = store.wal.position();
         // **Rule (failed drive).** The peers must keep the position of the WAL on the drive, which may return.
         if !store.is_driveless || planted::has(Bug::ReportDrivelessWal) {

@@ -66,7 +66,7 @@ pub use crate::machine::PEER_LISTENER;
 /// What a shard needs to know about its node.
 #[derive(Clone, Debug)]
 pub struct ShardContext {
-    /// This shard.
+    /// The shard's number on its node.
     pub shard: ShardId,
     /// Random id of the node.
     pub node_id: [u8; 16],
@@ -78,7 +78,7 @@ pub struct ShardContext {
     pub unix_millis_at_zero: u64,
     /// The shard's metrics.
     pub metrics: Arc<ShardMetrics>,
-    /// `None` on a standalone node.
+    /// The cluster settings. `None` on a standalone node.
     pub cluster: Option<ClusterContext>,
 }
 
@@ -121,7 +121,7 @@ pub enum Unreadable {
          from a backup"
     )]
     Group {
-        /// Which group.
+        /// The group's id.
         group: GroupId,
     },
     /// An item in the system group is not a valid table record.
@@ -148,7 +148,7 @@ pub struct Shard {
     events: Vec<Event>,
     /// Pages that arrived since the last turn.
     arrived: Vec<PageId>,
-    /// A reused buffer: the lanes with stalled writes, each after its tenant's lag.
+    /// A reused buffer for the lanes with stalled writes, each paired with its tenant's lag.
     stalled_lanes: Vec<(u64, scheduler::Lane)>,
     /// The deadline for a stopping shard's leader transfers.
     hand_over_until: Option<Nanos>,
@@ -178,7 +178,7 @@ impl Shard {
         }
     }
 
-    /// The estimated [work](forebay_core::expression::work) of all requests so far. Simulations turn it into time.
+    /// The estimated [work](forebay_core::expression::work) of all requests so far. Simulations convert it to time.
     #[must_use]
     pub fn work_steps(&self) -> u64 {
         self.items.budget.total_steps
@@ -194,15 +194,15 @@ impl Shard {
 /// The identity in the certificate of a connection's other end.
 #[derive(Clone, Copy, Debug)]
 pub struct Shown<'a> {
-    /// The name in its certificate.
+    /// The name in the certificate.
     pub name: &'a str,
-    /// It may send admin commands.
+    /// Whether the certificate may send admin commands.
     pub operates: bool,
-    /// It is a node, or a server with a node's certificate.
+    /// Whether the other end is a node, or another server with a node's certificate.
     pub is_node: bool,
-    /// It is the region of that name, and may only replicate.
+    /// Whether the other end is the region of that name, which may only replicate.
     pub is_region: bool,
-    /// Its address.
+    /// The other end's address.
     pub source: Option<SocketAddr>,
 }
 

@@ -66,7 +66,7 @@ impl Shard {
         self.groups.store.pages.take_loaded(&mut self.arrived);
     }
 
-    /// After a store failure: stops the Paxos members, and fails every waiting request.
+    /// Stops the Paxos members and fails every waiting request, after a store failure.
     fn fail_everything(&mut self, now: Nanos) {
         self.arrived.clear();
         self.groups.brakes = Default::default();
@@ -256,7 +256,7 @@ impl Shard {
                 *self.stop_deadline.insert(now + STOP_SEND_NANOS_MAX)
             }
         };
-        // In every turn, because routers connect again.
+        // This runs in every turn, because routers reconnect.
         self.requests.connections.end_all_with_notice();
         fx.stop = self.requests.connections.open_count() == 0 || now >= deadline;
         fx.wake_at = Some(deadline);
@@ -268,7 +268,7 @@ impl Shard {
         let Some(replication) = self.groups.replication.as_deref_mut() else { return };
         if let Some(cluster) = &self.groups.context.cluster {
             let Clock(clock) = &cluster.clock;
-            // They fail only if the thread was suspended during the turn.
+            // The leases have lapsed only if the thread was suspended during the turn.
             let stand = replication.reads_stand(|| clock());
             self.requests.settle_leased(stand);
             if !stand {

@@ -7,18 +7,25 @@
 //!                                   DiskOp::Write{buf}┘         pool of buffers <─────┘
 //! ```
 //!
-//! How a store drives it: [`LogWriter::append`] for each record of a turn, keeping what must wait
-//! for it in a queue by the position returned; [`LogWriter::seal`] once at the end of the turn;
-//! [`LogWriter::done`] for each completion, after which everything queued below
-//! [`LogWriter::durable_lsn`] may go. When a turn found nothing to do and
-//! [`LogWriter::needs_marker`], a timer of some milliseconds, and then [`LogWriter::marker`].
+//! A store drives the writer as follows:
 //!
-//! Bounded memory: the pool's buffers, a few single blocks, and at most two large ones. When none
-//! is free the append is refused with [`AppendError::Busy`], before anything changed.
+//! 1. It calls [`LogWriter::append`] for each record of a turn, and queues whatever must wait for the record under the
+//!    returned position.
 //!
-//! **Rule (failed write or flush).** The first failed write is final: the writer accepts nothing,
-//! submits nothing, and its `durable_lsn` stands still, also for batches whose writes succeed
-//! later. Recovery finds out what is there.
+//! 2. It calls [`LogWriter::seal`] once at the end of the turn.
+//!
+//! 3. It calls [`LogWriter::done`] for each completion. Everything queued below [`LogWriter::durable_lsn`] may then
+//!    proceed.
+//!
+//! 4. If a turn was idle and [`LogWriter::needs_marker`] is true, it waits a few milliseconds, and then calls
+//!    [`LogWriter::marker`].
+//!
+//! Memory is bounded: the pool's buffers, a few single blocks, and at most two large buffers. When none is free, an
+//! append fails with [`AppendError::Busy`] and changes nothing.
+//!
+//! **Rule (failed write or flush).** The first failed write is final. The writer then accepts and submits nothing, and
+//! its `durable_lsn` does not advance, even for batches whose writes succeed later. Recovery determines what is on the
+//! disk.
 
 use std::collections::VecDeque;
 
@@ -32,84 +39,85 @@ use super::{BLOCK, LogConfig, LogPoint, OpIds, RecoveredLog};
 use crate::block::{BlockBuf, DiskDone, DiskOp, Durability, OpId, ShardFile};
 use crate::prefetch::touch_for_write;
 
-/// Batches of one large record each that may wait or be in flight.
+/// The most batches with one large record each that may be queued or in flight.
 const LARGE_BUFFERS_MAX: usize = 2;
-/// Bytes of the open batch, after its last record, that are brought near for the next one.
+/// The bytes after the open batch's last record that are prefetched into the CPU cache for the next record.
 const TOUCHED_BYTES: usize = 320;
 
 /// Why a record was not appended. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The ring is full up to what is still needed: refuse the write, hasten the checkpoint.
+    /// The circular WAL is full of records that are still needed. The caller rejects the write, and hastens the
+    /// checkpoint.
     #[error("the log is full: {needed_bytes} bytes needed, {free_bytes} free")]
     Full {
-        /// To the end of the record's batch.
+        /// The space needed up to the end of the record's batch.
         needed_bytes: u64,
-        /// Within what this caller may use.
+        /// The free space that this caller may use.
         free_bytes: u64,
     },
-    /// Every buffer is full or in flight, or the log's reach is about to grow: seal, and append again after
-    /// the next completion.
+    /// Every buffer is full or in flight, or the WAL's reach is about to grow. The caller seals, and appends again
+    /// after the next completion.
     #[error("all log buffers are in use, with {in_flight} batches in flight")]
     Busy {
         /// Batches that the device has not finished.
         in_flight: usize,
     },
-    /// Longer than the log was configured for: refuse the write.
+    /// The record is longer than the configured limit. The caller rejects the write.
     #[error("a record of {bytes} bytes exceeds the log's limit of {max}")]
     TooLarge {
-        /// Of payload.
+        /// The size of the record's payload.
         bytes: u64,
-        /// Configured.
+        /// The configured limit.
         max: u64,
     },
-    /// See [`LogFailed`].
+    /// An earlier write has failed: see [`LogFailed`].
     #[error(transparent)]
     Failed(#[from] LogFailed),
 }
 
-/// A write failed, and the log is closed for good: every group on the shard steps down, and the
-/// shard serves nothing until it has recovered from the disk. Do not retry; look at the device.
+/// A WAL write has failed, and the WAL is closed permanently. Every group on the shard steps down, and the shard serves
+/// nothing until it has recovered from the disk. The write must not be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "writing the WAL at lsn {lsn} failed: {}; check the device", std::io::Error::from_raw_os_error(*errno)
 )]
 pub struct LogFailed {
-    /// Of the batch.
+    /// The position of the batch whose write failed.
     pub lsn: Lsn,
-    /// The operating system's number for it.
+    /// The operating system's error number.
     pub errno: i32,
 }
 
-/// What the log did since it was opened.
+/// The WAL's counters since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
     /// Records appended.
     pub records: u64,
-    /// Of their payloads.
+    /// The total size of the records' payloads.
     pub payload_bytes: u64,
     /// Batches submitted, markers and seals included.
     pub batches: u64,
-    /// Bytes of all batches on the device; over `payload_bytes`, the log's write amplification.
+    /// The total size of all batches written. Divided by `payload_bytes`, this is the WAL's write amplification.
     pub written_bytes: u64,
     /// Appends refused because no buffer was free.
     pub busy: u64,
-    /// Appends refused because the ring was full.
+    /// Appends refused because the WAL was full.
     pub full: u64,
 }
 
 /// A segment that will not change before it is trimmed, and how to verify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealedSegment {
-    /// `lsn / segment_bytes`.
+    /// The segment's number: `lsn / segment_bytes`.
     pub number: u64,
-    /// Where its chain starts.
+    /// Where the segment's checksum chain starts.
     pub start: LogPoint,
-    /// Where its chain must end.
+    /// Where the segment's checksum chain must end.
     pub end: LogPoint,
 }
 
-/// Where a batch's buffer comes from and returns to.
+/// The pool that a batch's buffer comes from and returns to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pool {
     Batch,
@@ -117,7 +125,7 @@ enum Pool {
     Large,
 }
 
-/// A batch that could be opened.
+/// The position and the buffer that a new batch would get.
 struct BatchPlan {
     batch_bytes: usize,
     here: Lsn,
@@ -134,7 +142,7 @@ struct Pending {
     pool: Pool,
     /// Bytes of `buf` in use.
     used: usize,
-    /// Where the record begins that has no checksum yet; `used` if all have one.
+    /// The offset of the record that has no checksum yet. It equals `used` if all records have one.
     unsummed: usize,
     /// Bytes of `buf` that may be used: the segment may end before the buffer.
     room: usize,
@@ -144,16 +152,15 @@ struct Pending {
 struct InFlight {
     op: OpId,
     lsn: Lsn,
-    /// The log's point once this batch is durable.
+    /// The WAL's durable point once this batch is durable.
     after: LogPoint,
     pool: Pool,
     finished: bool,
 }
 
 impl Pending {
-    /// Gives the last record its checksum. Reading bytes just written waits until the processor has
-    /// brought their lines from memory, so this is done one record later: measured, 60 of the
-    /// 950 ns that a Put of 100 bytes cost.
+    /// Computes the last record's checksum. Reading bytes that were just written waits for their cache lines to load,
+    /// so this is done one record later. That wait measured 60 of the 950 ns that a Put of 100 bytes cost.
     #[inline]
     fn sum_last(&mut self) {
         if self.unsummed < self.used {
@@ -164,20 +171,20 @@ impl Pending {
     }
 }
 
-/// The log's writing end.
+/// The writing end of a shard's WAL.
 #[derive(Debug)]
 pub struct LogWriter {
     config: LogConfig,
     ops: OpIds,
     incarnation: u64,
-    /// Everything below is not needed any more.
+    /// The position below which records are no longer needed.
     trim_lsn: Lsn,
-    /// Nothing is written from there on: recovery relies on it.
+    /// The position from which nothing is written. Recovery searches no further.
     reach: Lsn,
-    /// Where the next submitted batch starts, and what comes before it.
+    /// The start of the next batch to submit, with the checksum of the batch before it.
     submitted: LogPoint,
     durable: LogPoint,
-    /// End of the last batch that was closed; submitted or ready.
+    /// The end of the last closed batch, whether it is submitted or only ready.
     closed_lsn: Lsn,
     open: Option<Pending>,
     ready: VecDeque<Pending>,
@@ -185,20 +192,20 @@ pub struct LogWriter {
     batch_buffers: Vec<BlockBuf>,
     block_buffers: Vec<BlockBuf>,
     large_buffers: usize,
-    /// Starts of segments, oldest first, the one being written included.
+    /// The start of each segment, oldest first, including the one being written.
     segments: VecDeque<LogPoint>,
-    /// The last batch submitted was a marker, or there never was one.
+    /// Whether the last submitted batch was a marker, or no batch was ever written.
     marked: bool,
     failed: Option<LogFailed>,
     stats: LogStats,
 }
 
 impl LogWriter {
-    /// Goes on where recovery ended. Everything below `trim_lsn` may be overwritten.
+    /// Creates a writer that continues where recovery ended. Everything below `trim_lsn` may be overwritten.
     ///
-    /// `op_base` marks this log's operations (see [`LogWriter::owns`]). The buffers are of
-    /// [`LogConfig::batch_bytes_max`] bytes each, [`LogConfig::buffers_wanted`] of them; the caller
-    /// may have registered them with its ring.
+    /// `op_base` marks this writer's disk operations (see [`LogWriter::owns`]). The caller supplies
+    /// [`LogConfig::buffers_wanted`] buffers of [`LogConfig::batch_bytes_max`] bytes each, and may have registered them
+    /// with its ring.
     #[must_use]
     pub fn new(
         config: LogConfig,
@@ -244,15 +251,15 @@ impl LogWriter {
         }
     }
 
-    /// Copies a record, its payload given in parts, into the open batch. It is durable when
-    /// [`LogWriter::durable_lsn`] is above the position returned; positions only grow.
+    /// Copies a record, whose payload is given in parts, into the open batch. The record is durable when
+    /// [`LogWriter::durable_lsn`] is above the returned position. Positions only grow.
     #[inline]
     pub fn append(&mut self, record: &RecordHeader, parts: &[&[u8]]) -> Result<Lsn, AppendError> {
         self.append_below(self.client_limit(), record, parts)
     }
 
-    /// As [`LogWriter::append`], into the reserve if need be: for what a checkpoint re-appends, so
-    /// that a log full of clients' records can still be emptied.
+    /// Like [`LogWriter::append`], but may use the reserve. A checkpoint re-appends records with this, so that a WAL
+    /// full of clients' records can still be emptied.
     pub fn append_reserved(
         &mut self,
         record: &RecordHeader,
@@ -261,7 +268,7 @@ impl LogWriter {
         self.append_below(self.limit(), record, parts)
     }
 
-    /// As [`LogWriter::append_reserved`], but the last `kept_bytes` of the reserve stay free.
+    /// Like [`LogWriter::append_reserved`], but the last `kept_bytes` of the reserve stay free.
     pub fn append_keeping(
         &mut self,
         kept_bytes: u64,
@@ -272,7 +279,7 @@ impl LogWriter {
         self.append_below(Lsn(self.limit().0.saturating_sub(kept_bytes)), record, parts)
     }
 
-    /// Whether [`LogWriter::append`] would take a record of this many bytes of payload now.
+    /// Checks whether [`LogWriter::append`] would accept a record with this payload size now.
     #[inline]
     pub fn check_room(&self, payload_bytes: usize) -> Result<(), AppendError> {
         if let Some(failed) = self.failed {
@@ -335,8 +342,8 @@ impl LogWriter {
         Ok(lsn)
     }
 
-    /// Closes the open batch, skips to the next segment if this one is too short, and opens a
-    /// batch with room for a record of `bytes`. Changes nothing unless all of it is possible.
+    /// Closes the open batch, skips to the next segment if this one is too short, and opens a batch with space for a
+    /// record of `bytes`. Changes nothing unless all of it is possible.
     #[cold]
     fn open_batch(&mut self, bytes: usize, limit: Lsn) -> Result<(), AppendError> {
         let plan = self.check_batch(bytes, limit).inspect_err(|refused| match refused {
@@ -373,7 +380,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Where a new batch for a record of `bytes` would go, if there is room and a buffer for it.
+    /// Plans a new batch for a record of `bytes`. Fails if there is no space or no buffer for it.
     fn check_batch(&self, bytes: usize, limit: Lsn) -> Result<BatchPlan, AppendError> {
         let batch_bytes = batch_bytes_for(bytes);
         let here = self.end_lsn();
@@ -396,7 +403,7 @@ impl LogWriter {
         Ok(BatchPlan { batch_bytes, here, segment_end, skip, lsn, pool })
     }
 
-    /// The open batch, if any, is complete: zeros to its last block's end, and a place in the line.
+    /// Closes the open batch, if there is one: pads its last block with zeros, and queues it for submission.
     fn close_batch(&mut self) {
         let Some(mut open) = self.open.take() else { return };
         assert!(open.header.record_count > 0, "a batch is opened for a record");
@@ -425,8 +432,8 @@ impl LogWriter {
         }
     }
 
-    /// The header of a batch at the end of the closed ones. What is known only at submission is
-    /// filled in then.
+    /// The header for a batch that follows the closed ones. Fields that are known only at submission are filled in
+    /// then.
     fn header(&self, kind: BatchKind, batch_bytes: u32) -> BatchHeader {
         let mut header = BatchHeader {
             shard: self.config.shard,
@@ -446,8 +453,8 @@ impl LogWriter {
         header
     }
 
-    /// The end of a turn: hands out the batches that the device may have now. Call it once per
-    /// turn, and in turns that only brought completions too.
+    /// Submits as many batches as may be in flight. The store calls this once at the end of every turn, including turns
+    /// that only brought completions.
     pub fn seal(&mut self, out: &mut Vec<DiskOp>) {
         if self.failed.is_some() {
             return;
@@ -503,7 +510,7 @@ impl LogWriter {
         }
     }
 
-    /// Takes the end of one of this log's writes and returns the durable position.
+    /// Handles the completion of one of this writer's writes, and returns the durable position.
     pub fn done(&mut self, done: DiskDone) -> Result<Lsn, LogFailed> {
         let at = self.in_flight.iter().position(|batch| batch.op == done.op);
         let at = at.expect("a completion belongs to a batch in flight");
@@ -530,14 +537,14 @@ impl LogWriter {
         Ok(self.durable.lsn)
     }
 
-    /// Whether the last batch could be mistaken for a crash tail: everything is durable, and no
-    /// marker says so yet. Write one when the shard stays idle, or before it closes.
+    /// Whether a marker batch is needed: everything is durable, but the last batch could still be mistaken for a crash
+    /// tail. The store writes the marker when the shard stays idle, or before it closes.
     #[must_use]
     pub fn needs_marker(&self) -> bool {
         self.failed.is_none() && self.is_idle() && !self.marked
     }
 
-    /// Hands out a marker batch if one is needed and there is room for it.
+    /// Submits a marker batch, if one is needed and there is space for it. Returns whether it did.
     pub fn marker(&mut self, out: &mut Vec<DiskOp>) -> bool {
         let room = self.end_lsn().after(BLOCK) <= self.limit().min(self.reach);
         if !self.needs_marker() || !room || self.block_buffers.is_empty() {
@@ -549,29 +556,29 @@ impl LogWriter {
         true
     }
 
-    /// Nothing is open, waiting or in flight.
+    /// Whether no batch is open, queued or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.ready.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Nothing is written from there on until a later one is given. It is written down first, where a recovery
-    /// looks ([`crate::marks`]); without one, the whole ring is searched.
+    /// Sets the *reach*, the position from which nothing is written until a later one is set. The caller first persists
+    /// it where recovery reads it ([`crate::marks`]). Without a reach, recovery searches the whole WAL.
     pub fn set_reach(&mut self, reach: Lsn) {
         assert!(reach >= self.end_lsn(), "what is written stays within reach");
         self.reach = reach;
     }
 
-    /// Gives the space below `lsn` free: no checkpoint that could still be used needs it.
+    /// Frees the space below `lsn`. No checkpoint that recovery could still use may need it.
     pub fn trim_to(&mut self, lsn: Lsn) {
         assert!(lsn >= self.trim_lsn, "trimming goes forward");
         assert!(lsn <= self.durable.lsn, "what is not durable is needed");
         self.trim_lsn = lsn;
     }
 
-    /// Segments wholly on the device, oldest first: work for the background verifier and the
-    /// archive. They stay in place, trimmed or not, until the ring comes round to them; see
-    /// [`LogWriter::still_holds`]. Segments from before the last recovery's start are not listed.
+    /// The segments that are completely durable, oldest first, for the background verifier and the archive. They stay
+    /// in place, trimmed or not, until the circular WAL overwrites them: see [`LogWriter::still_holds`]. Segments from
+    /// before the last recovery's start are not listed.
     pub fn sealed_segments(&self) -> impl Iterator<Item = SealedSegment> + '_ {
         let starts = self.segments.iter().zip(self.segments.iter().skip(1));
         starts.filter(|(_, end)| end.lsn <= self.durable.lsn).map(|(start, end)| SealedSegment {
@@ -581,27 +588,27 @@ impl LogWriter {
         })
     }
 
-    /// Whether the bytes from `lsn` on are still what was written there: nothing newer was
-    /// submitted over them. A background reader's mismatch counts only if this held afterwards.
+    /// Whether the bytes from `lsn` on have not been overwritten by a newer submitted batch. A background reader's
+    /// mismatch counts only if this is still true after its read.
     #[must_use]
     pub fn still_holds(&self, lsn: Lsn) -> bool {
         self.submitted.lsn.0 <= lsn.0 + self.config.capacity_bytes()
     }
 
-    /// Whether an operation is this log's, by the base it was created with.
+    /// Whether a disk operation is this writer's, according to the `op_base` that it was created with.
     #[must_use]
     pub fn owns(&self, op: OpId) -> bool {
         self.ops.owns(op)
     }
 
-    /// Everything below is durable.
+    /// The position below which every record is durable.
     #[must_use]
     pub fn durable_lsn(&self) -> Lsn {
         self.durable.lsn
     }
 
-    /// From where a log read could go on if everything durable were known: what a checkpoint of
-    /// all durable records stores in its superblock.
+    /// The point from which recovery would read the WAL after a checkpoint of all durable records. Such a checkpoint
+    /// stores it in its superblock.
     #[must_use]
     pub fn durable_point(&self) -> LogPoint {
         LogPoint { incarnation: self.incarnation, ..self.durable }
@@ -616,7 +623,7 @@ impl LogWriter {
         }
     }
 
-    /// Where the batch begins that the newest record is in.
+    /// The start of the batch that holds the newest record.
     #[must_use]
     pub fn batch_lsn(&self) -> Lsn {
         self.open.as_ref().map_or(self.closed_lsn, |open| open.header.lsn)
@@ -628,38 +635,38 @@ impl LogWriter {
         self.limit().0.saturating_sub(self.end_lsn().0)
     }
 
-    /// Everything below may be overwritten.
+    /// The position below which the WAL may be overwritten.
     #[must_use]
     pub fn trim_lsn(&self) -> Lsn {
         self.trim_lsn
     }
 
-    /// Bytes that clients' batches may still take, for admission. Skipping to the next segment
-    /// costs up to one batch more than the records themselves.
+    /// The bytes that clients' batches may still use, for admission control. Skipping to the next segment can cost up
+    /// to one batch more than the records themselves.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.client_limit().0.saturating_sub(self.end_lsn().0)
     }
 
-    /// Batches that the device has.
+    /// The number of batches that the device has not finished.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight.iter().filter(|batch| !batch.finished).count()
     }
 
-    /// Bytes appended that the device has not been given yet.
+    /// The bytes that are appended, but not submitted yet.
     #[must_use]
     pub fn waiting_bytes(&self) -> u64 {
         self.end_lsn().0 - self.submitted.lsn.0
     }
 
-    /// Of this writer.
+    /// The incarnation that this writer stamps on its batches.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// The configuration.
+    /// The WAL's geometry and limits.
     #[must_use]
     pub fn config(&self) -> &LogConfig {
         &self.config
@@ -671,14 +678,14 @@ impl LogWriter {
         self.failed
     }
 
-    /// What the log did since it was opened.
+    /// The WAL's counters since it was opened.
     #[must_use]
     pub fn stats(&self) -> LogStats {
         self.stats
     }
 
-    /// First position that may not be written. The last block before what is needed stays free: it
-    /// is the next opening's ([`opening`](super::opening)).
+    /// The first position that may not be written. The last block before the needed records stays free for the next
+    /// [`opening`](super::opening).
     fn limit(&self) -> Lsn {
         self.trim_lsn.after(self.config.capacity_bytes() - BLOCK)
     }

@@ -164,7 +164,7 @@ impl Verifier {
         let (report_queue, reports) = sync_channel(config.queue_jobs);
         let (started, start) = sync_channel(1);
         let stop = Arc::new(AtomicBool::new(false));
-        let lane = Lane {
+        let lane = VerifierThread {
             config,
             jobs: job_queue,
             reports: report_queue,
@@ -233,7 +233,7 @@ enum Reads {
 /// Feeds the reader this many bytes from this offset, or fails with the errno of [`VerifyOutcome::Unreadable`].
 type Feed<'a> = dyn FnMut(&mut ChainReader, usize, u64) -> Result<(), i32> + 'a;
 
-struct Lane {
+struct VerifierThread {
     config: VerifierConfig,
     jobs: Receiver<VerifyJob>,
     reports: SyncSender<VerifyReport>,
@@ -242,7 +242,7 @@ struct Lane {
     wake: Box<dyn Fn() + Send>,
 }
 
-impl Lane {
+impl VerifierThread {
     fn run_on_glommio(&self) -> Result<(), VerifierError> {
         priority::step_down().map_err(VerifierError::Executor)?;
         let executor = LocalExecutorBuilder::new(Placement::Unbound)

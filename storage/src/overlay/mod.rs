@@ -7,36 +7,34 @@
 //!     └── abandon (never chosen)               └──────────── drop_frozen: recycled ◄──────┘
 //! ```
 //!
-//! An entry's bytes are written once, into the arena, when the write is proposed; that way a
-//! condition on the same key can already read them ([`InFlight`] finds them by key). When the write
-//! is chosen, [`Overlay::apply`] makes it the latest entry of its key in the active generation, in a
-//! hash table for reads of one key and, when the key is new there, in an ordered index for ranges and
-//! the merge; nothing is copied. Overwritten values stay in their chunk until their
-//! generation has been merged, so memory is bounded by counting chunks, not live entries.
+//! An entry's bytes are written once, into the arena, when the write is proposed. A condition on the same key can then
+//! already read them ([`InFlight`] finds them by key). When the write is chosen, [`Overlay::apply`] makes it the latest
+//! entry of its key in the active generation, without copying it. A hash table serves point reads, and an ordered index
+//! serves ranges and the merge. Overwritten values stay in their chunk until their generation has been merged, so the
+//! memory bound counts chunks, not live entries.
 //!
-//! **Two generations.** [`Overlay::freeze`] fixes the state that the next checkpoint makes
-//! durable. The frozen generation changes no more (except that a deleted table's group leaves it),
-//! so the merge can walk it in slices with a [`FrozenCursor`] while the active one takes writes.
-//! A chunk in which an entry is still in flight at the moment of freezing follows that entry into
-//! the new active generation: the frozen index may keep pointing into it, because a generation is
-//! always dropped before its successor.
+//! **Two generations.** [`Overlay::freeze`] fixes the state that the next checkpoint makes durable. The frozen
+//! generation no longer changes, except that a deleted table's group leaves it. So the merge can walk it in slices with
+//! a [`FrozenCursor`] while the active generation takes writes. A chunk with an entry that is still in flight at the
+//! freeze moves to the new active generation. The frozen index may keep pointing into that chunk, because a generation
+//! is always dropped before its successor.
 //!
 //! **Trims.** A generation also has ranges of deleted keys ([`Overlay::trim`]), which hide the entries in them.
 //!
 //! **Invariants**
 //! - A chunk belongs to the newest generation that points, or may come to point, into it.
 //! - A chunk with staged entries belongs to the active generation.
-//! - [`Overlay::stage`] keeps the bytes of each generation (chunks, and index nodes at their worst) within
+//! - [`Overlay::stage`] keeps each generation's chunks and worst-case index nodes within
 //!   [`OverlayConfig::generation_bytes_max`], and everything staged can be applied. The caller of
 //!   [`Overlay::stage_unbounded`] needs a bound of its own.
 //! - Entries of one key are applied in slot order.
-//! - Abandoned entries alone never keep a generation full: a merge begins only where something was
-//!   applied, so where nothing was their chunks come free without one ([`Overlay::reclaim`]).
-//! - Nor do a few entries that stay in flight for long, each in a chunk of its own: they are copied together
-//!   ([`Overlay::gather`]).
+//! - Abandoned entries alone never keep a generation full. A merge begins only if something was applied, so otherwise
+//!   [`Overlay::reclaim`] frees their chunks.
+//! - A few long-lived entries in flight, each in a different chunk, never keep it full either: [`Overlay::gather`]
+//!   copies them together.
 //!
-//! Left out: durability (the log's), pacing of the merge (the checkpoint's), and any eviction; an
-//! entry leaves only by being merged or by its group's deletion.
+//! The overlay has no eviction: an entry leaves only when it is merged, or when its group is deleted. Durability is the
+//! WAL's job, and pacing the merge is the checkpoint's.
 
 mod arena;
 mod cursor;
@@ -64,9 +62,8 @@ use index::{Index, Span};
 use points::Points;
 use trims::Trims;
 
-/// Memory charged for each staged entry: in the order, where a leaf is at least half full when it
-/// comes to be, so that an entry costs at most a thirty-second of a leaf and of the leaf's share of
-/// inner nodes; and in the hash table.
+/// The index memory charged for each staged entry, in the ordered index and in the hash table. A leaf of the ordered
+/// index starts at least half full, so an entry costs at most 1/32 of a leaf and of the leaf's share of inner nodes.
 const INDEX_BYTES_PER_ENTRY: usize = ORDER_BYTES_PER_ENTRY + points::BYTES_PER_ENTRY;
 const ORDER_BYTES_PER_ENTRY: usize = 32;
 
@@ -78,8 +75,8 @@ const _: () = assert!(
 /// The overlay's sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OverlayConfig {
-    /// Memory of one generation; there are two. It must hold a few of the largest entries to come,
-    /// or those are refused for ever.
+    /// The memory of each of the two generations. It must hold a few of the largest entries, or those are always
+    /// rejected.
     pub generation_bytes_max: usize,
     /// Size of the arena's chunks, at most [`CHUNK_BYTES_MAX`]. Entries over a quarter of it get
     /// chunks of their own.
@@ -87,26 +84,26 @@ pub struct OverlayConfig {
 }
 
 impl OverlayConfig {
-    /// Two generations of `generation_bytes_max` each, with chunks of the largest size, or smaller
-    /// ones where a generation would have but a few: a chunk is taken whole.
+    /// Two generations of `generation_bytes_max` each. Chunks have the largest size, unless a generation would then
+    /// have only a few, because memory is allocated in whole chunks.
     #[must_use]
     pub fn new(generation_bytes_max: usize) -> OverlayConfig {
         let sixteenth = (generation_bytes_max / 16).max(CHUNK_BYTES_MIN);
-        // Only the largest are huge pages, which are worth having half as many.
+        // Only chunks of the largest size are huge pages, which is worth having half as many chunks.
         let chunk_bytes =
             if 2 * sixteenth >= CHUNK_BYTES_MAX { CHUNK_BYTES_MAX } else { 1 << sixteenth.ilog2() };
         OverlayConfig { generation_bytes_max, chunk_bytes }
     }
 
-    /// Largest entry that a generation can hold a few of.
+    /// The largest entry size of which a generation can still hold a few.
     #[must_use]
     pub fn entry_bytes_max(&self) -> usize {
         self.generation_bytes_max / 3
     }
 }
 
-/// The active generation has no room for the entry. Admission should have slowed down before:
-/// refuse the write with a retry-after, and freeze and merge.
+/// The active generation has no space for the entry, although admission control should have slowed writes earlier. The
+/// caller rejects the write with a retry delay, and starts a freeze and a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "overlay full: the entry needs {needed_bytes} bytes more, {active_bytes} of {generation_bytes_max} are taken"
@@ -116,11 +113,11 @@ pub struct OverlayFull {
     pub needed_bytes: usize,
     /// Memory of the active generation.
     pub active_bytes: usize,
-    /// Its bound.
+    /// The limit on a generation's memory.
     pub generation_bytes_max: usize,
 }
 
-/// How full the generations are, as parts of one, for pacing the merge and for admission.
+/// How full the generations are, as fractions of their limit, for pacing the merge and for admission control.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Fill {
     /// The generation that takes writes.
@@ -129,8 +126,8 @@ pub struct Fill {
     pub frozen: f64,
 }
 
-/// The hash of a group's key, under which overlay and [`InFlight`] keep it. It is seeded with the
-/// partition key's keyed hash, which clients do not know.
+/// The hash of a group's key, under which the overlay and [`InFlight`] store it. It is seeded with the partition key's
+/// keyed hash, which clients do not know.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyHash(u64);
 
@@ -154,27 +151,27 @@ impl KeyHash {
     }
 }
 
-/// What a [`Overlay::freeze`] set aside for the merge.
+/// The size of the generation that [`Overlay::freeze`] has set aside for the merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frozen {
     /// Keys to merge, counted as in [`Overlay::active_entries`].
     pub entries: usize,
-    /// About how many of them are keys that no trim hides.
+    /// The approximate number of those keys that no trim hides.
     pub visible_keys: usize,
     /// Memory that the merge will release.
     pub bytes: usize,
 }
 
-/// One generation: its keys, and the chunks that leave with it.
+/// One generation: its keys, and the chunks that are freed with it.
 struct Generation {
-    /// Every key's first entry, in order.
+    /// Every key's first entry, in key order.
     index: Index,
     /// Every key's latest entry, by hash.
     points: Points,
     trims: Trims,
     chunks: Vec<u32>,
     chunk_bytes: usize,
-    /// Entries whose index memory is charged here.
+    /// The number of entries whose index memory is charged to this generation.
     entries_charged: usize,
 }
 
@@ -216,7 +213,7 @@ pub struct Overlay {
     pub(crate) dead_runs: dead_runs::DeadRuns,
     arena: Arena,
     active: Generation,
-    /// Empty while `frozen_present` is false.
+    /// The generation being merged. It is empty while `frozen_present` is false.
     frozen: Generation,
     frozen_present: bool,
     /// Counts freezes, so that a cursor never walks another generation than its own.
@@ -224,7 +221,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// An empty overlay. The memory is taken as entries come, and kept.
+    /// An empty overlay. Memory is allocated as entries arrive, and is then kept.
     #[must_use]
     pub fn new(config: OverlayConfig) -> Overlay {
         assert!(config.generation_bytes_max >= 2 * config.chunk_bytes);
@@ -249,9 +246,9 @@ impl Overlay {
         }
     }
 
-    /// Writes the bytes of a proposed entry; `item` None is a delete. The entry is not visible to
-    /// [`get`](Self::get) and [`range`](Self::range) until it is applied. Every staged entry must
-    /// in the end be applied or abandoned.
+    /// Copies a proposed entry into the arena. An `item` of None is a delete. The entry is not visible to
+    /// [`get`](Self::get) and [`range`](Self::range) until it is applied. Every staged entry must eventually be applied
+    /// or abandoned.
     pub fn stage(
         &mut self,
         group: u32,
@@ -290,12 +287,12 @@ impl Overlay {
         staged
     }
 
-    /// Gives a staged entry its slot, where that was not known when it was staged.
+    /// Sets the slot of an entry that was staged before its slot was known.
     pub fn set_slot(&mut self, staged: Staged, slot: Slot) {
         self.arena.set_slot(staged, slot);
     }
 
-    /// Whether an entry whose key and item have this many bytes together can be staged now.
+    /// Whether an entry whose key and item have this total size can be staged now.
     #[must_use]
     pub fn has_room(&self, key_and_item_bytes: usize) -> bool {
         let growth_bytes = self.arena.growth_bytes(arena::bytes_of_entry(key_and_item_bytes));
@@ -309,15 +306,15 @@ impl Overlay {
         self.arena.entry(staged)
     }
 
-    /// Changes the bound of a generation: recovery takes in what was in memory before the crash,
-    /// however it was spread over generations.
+    /// Changes the limit on a generation's memory. Recovery needs that to load everything that was in memory before a
+    /// crash, however it was spread over generations.
     pub fn set_generation_bytes_max(&mut self, bytes: usize) {
         self.config.generation_bytes_max = bytes;
         self.arena.set_bytes_max(2 * bytes);
     }
 
-    /// The entry was chosen: reads see it from now on, in place of any older one of its key, whose
-    /// hash is handed in. Returns the entry that it covers in its generation.
+    /// Applies a chosen entry: reads see it from now on, instead of any older entry of its key. `hash` is the key's
+    /// hash. Returns the entry of the same generation that it replaces.
     pub fn apply(&mut self, staged: Staged, hash: KeyHash) -> Option<Staged> {
         self.arena.unstage(staged);
         let EntryRef { group, key, slot, item, .. } = self.arena.entry(staged);
@@ -342,21 +339,21 @@ impl Overlay {
         covered
     }
 
-    /// The entry will never be chosen: its handle is void, and its bytes go with their generation.
+    /// Abandons an entry that will never be chosen. Its handle becomes invalid, and its bytes are freed with their
+    /// generation.
     pub fn abandon(&mut self, staged: Staged) {
         self.arena.unstage(staged);
         self.active.entries_charged -= 1;
     }
 
-    /// Whether nothing is applied that a merge would take, or takes.
+    /// Whether there is nothing to merge: no generation is frozen, and no entry is applied in the active one.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         !self.frozen_present && self.active.index.len() == 0
     }
 
-    /// Gives back chunks that hold nothing but abandoned entries, where that is certain without a
-    /// merge: nothing is applied in the active generation, and no earlier one waits for its merge.
-    /// True if there were any.
+    /// Frees the chunks that hold only abandoned entries. That is certain without a merge only while the overlay [is
+    /// idle](Overlay::is_idle). Returns whether any chunk was freed.
     pub fn reclaim(&mut self) -> bool {
         if !self.is_idle() {
             return false;
@@ -375,9 +372,9 @@ impl Overlay {
         active.chunks.len() < before
     }
 
-    /// Copies staged entries into fresh chunks, one behind the other, and names their new places; those that
-    /// have a chunk of their own stay. What they leave is for [`Overlay::reclaim`]: until then the generation
-    /// may take more than its bound.
+    /// Copies staged entries next to each other into fresh chunks, and updates their handles. Entries that have a chunk
+    /// of their own stay. [`Overlay::reclaim`] frees the old chunks, and until then the generation may exceed its
+    /// limit.
     pub fn gather<'s>(&mut self, staged: impl Iterator<Item = &'s mut Staged>) {
         self.arena.seal_open_chunk();
         let (mut key, mut item) = (Vec::new(), Vec::new());
@@ -401,8 +398,8 @@ impl Overlay {
         }
     }
 
-    /// The latest applied entry of a key. A delete is an entry too: the tree must not be asked. A trimmed
-    /// key has a delete with an empty key.
+    /// The latest applied entry of a key. A delete is an entry too, and means that the tree must not be consulted. For
+    /// a trimmed key, the result is a delete with an empty key.
     #[must_use]
     #[inline]
     pub fn get(&self, group: u32, key: &[u8], hash: KeyHash) -> Option<EntryRef<'_>> {
@@ -413,8 +410,8 @@ impl Overlay {
         found
     }
 
-    /// Brings near what [`get`](Self::get) will look at for each of several keys: first all their
-    /// places in the tables, then all their entries, so that the memory is waited for once.
+    /// Prefetches into the CPU cache what [`get`](Self::get) will read for several keys: first all their hash table
+    /// slots, then all their entries. The cache misses thus overlap.
     #[inline]
     pub fn touch(&self, hashes: &[KeyHash]) {
         let generations = [&self.active, &self.frozen];
@@ -429,8 +426,8 @@ impl Overlay {
         }
     }
 
-    /// The applied entries of a range of one group's keys in key order, or against it; for each
-    /// key the latest, deletes included. It omits trimmed keys: see [`Overlay::trimmed`].
+    /// The latest applied entry of each key in a range of one group, including deletes, in ascending or descending key
+    /// order. Trimmed keys are omitted: see [`Overlay::trimmed`].
     #[must_use]
     pub fn range(
         &self,
@@ -445,7 +442,7 @@ impl Overlay {
         Range::new(self, span(&self.active), span(&self.frozen), reverse, has_trims)
     }
 
-    /// Brings near what [`apply`](Self::apply) will read and change for each of several entries.
+    /// Prefetches into the CPU cache what [`apply`](Self::apply) will read and change for several entries.
     #[inline]
     pub fn touch_for_apply(&self, entries: &[(Staged, KeyHash)]) {
         let Generation { points, index, .. } = &self.active;
@@ -464,8 +461,8 @@ impl Overlay {
         }
     }
 
-    /// Fixes the active generation for the merge and starts a new one. None, and nothing happens,
-    /// while an earlier one is still being merged.
+    /// Freezes the active generation for the merge, and starts a new one. Returns None, and does nothing, while an
+    /// earlier generation is still being merged.
     pub fn freeze(&mut self) -> Option<Frozen> {
         if self.frozen_present {
             return None;
@@ -474,7 +471,7 @@ impl Overlay {
         std::mem::swap(&mut self.active, &mut self.frozen);
         self.frozen_present = true;
         self.freezes += 1;
-        // Chunks with entries in flight go along with them.
+        // Chunks with entries in flight move to the new active generation.
         let (frozen, active, arena) = (&mut self.frozen, &mut self.active, &self.arena);
         frozen.chunks.retain(|&chunk| {
             let staged = arena.staged_in(chunk);
@@ -498,7 +495,7 @@ impl Overlay {
         self.frozen_present
     }
 
-    /// The lowest group at or above `group` with frozen entries: a merge visits group after group
+    /// The lowest group at or above `group` that has frozen entries. A merge uses this to visit the groups one by one
     /// without holding a borrow.
     #[must_use]
     pub fn frozen_group_from(&self, group: u32) -> Option<u32> {
@@ -523,12 +520,12 @@ impl Overlay {
         FrozenCursor::new(self, group, front)
     }
 
-    /// One step on, if the cursor is at an entry.
+    /// Advances the cursor by one key, unless it is at the end.
     pub fn frozen_advance(&self, cursor: &mut FrozenCursor) {
         cursor.advance(self);
     }
 
-    /// The slot of the first entry of the cursor's key in the generation.
+    /// The slot of the frozen generation's first entry for the cursor's key.
     pub fn frozen_first_slot(&self, cursor: &FrozenCursor) -> Option<Slot> {
         cursor.first().map(|first| self.arena.entry(first).slot)
     }
@@ -538,8 +535,7 @@ impl Overlay {
         cursor.peek(self)
     }
 
-    /// The merge has become the tree that reads use: the frozen entries are dropped and their
-    /// chunks recycled.
+    /// Drops the frozen generation and recycles its chunks, once reads use the merged tree.
     pub fn drop_frozen(&mut self) {
         assert!(self.frozen_present, "only a frozen generation can have been merged");
         for chunk in self.frozen.chunks.drain(..) {
@@ -553,19 +549,18 @@ impl Overlay {
         self.frozen_present = false;
     }
 
-    /// Forgets the applied entries of a group whose table was deleted. Its entries in flight are
-    /// the caller's to abandon.
+    /// Forgets the applied entries of a group whose table was deleted. The caller must abandon its entries in flight.
     pub fn drop_group(&mut self, group: u32) {
         self.drop_range(group, &[], None);
     }
 
-    /// The same, of its keys from `first` on and before `end` alone.
+    /// Forgets a group's applied entries from `first` on and before `end`.
     pub fn drop_range(&mut self, group: u32, first: &[u8], end: Option<&[u8]>) {
         self.drop_active_range(group, first, end);
         self.frozen.remove_range(&self.arena, group, (first, end));
     }
 
-    /// The same, but the merge under way keeps what was frozen for it.
+    /// Like [`Overlay::drop_range`], but only in the active generation. A running merge keeps its frozen entries.
     pub fn drop_active_range(&mut self, group: u32, first: &[u8], end: Option<&[u8]>) {
         self.dead_runs.forget(group);
         self.active.remove_range(&self.arena, group, (first, end));
@@ -614,7 +609,7 @@ impl Overlay {
         Fill { active: part(self.active.bytes()), frozen: part(self.frozen.bytes()) }
     }
 
-    /// The used part of what the active generation is sure to hold. It rises with every entry, whereas
+    /// The used fraction of the memory that the active generation is sure to hold. It rises with every entry, whereas
     /// [`Overlay::fill`] rises by a whole chunk at a time.
     #[must_use]
     pub fn active_used(&self) -> f64 {

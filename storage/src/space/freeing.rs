@@ -37,13 +37,13 @@ impl Extents {
 
 /// Lists of extents whose bits have yet to change.
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(super) struct PendingExtents {
     /// None is empty.
     lists: Vec<Vec<(u64, u16)>>,
     pub(super) blocks: u64,
 }
 
-impl Backlog {
+impl PendingExtents {
     fn add(&mut self, list: Vec<(u64, u16)>, blocks: u64) {
         self.lists.push(list);
         self.blocks += blocks;

@@ -1,7 +1,7 @@
 //! Direct access to one group's rows: staging, and for state transfer, scans and writes that bypass the WAL.
 //!
-//! Rebuilds and catch-up use it. A direct write passes the same memory and disk admission as an entry, and becomes
-//! durable with the next checkpoint.
+//! Rebuilds and catch-up use this module. A direct write passes the same memory and disk admission as an entry, and
+//! becomes durable with the next checkpoint.
 
 use std::ops::Bound;
 
@@ -98,7 +98,7 @@ impl<'a> GroupItems<'a> {
         self.pages.prefetch(page, self.disk);
     }
 
-    /// Whether the page's last read failed. If so, it becomes a suspect of this group.
+    /// Whether the page's last read has failed. If so, the page is recorded as suspect for this group.
     pub(super) fn report_if_unreadable(&self, page: PageRef) -> bool {
         let is_unreadable = self.pages.is_unreadable(page);
         if is_unreadable {
@@ -250,7 +250,7 @@ impl<'a> GroupItems<'a> {
         Ok(())
     }
 
-    /// Makes an entry's writes, all or none. The pacer may refuse it, as it does a client's write.
+    /// Applies an entry's writes, all or none. The pacer may reject the entry, as it does a client's write.
     pub(super) fn apply(&mut self, slot: Slot, entry: Entry<'_>, wal: &Wal) -> Result<(), Refused> {
         self.checkpointer.admit_at_pace(self.groups.tenant(self.group), wal, self.memtable)?;
         match entry {
@@ -265,7 +265,7 @@ impl<'a> GroupItems<'a> {
         Ok(())
     }
 
-    /// The items now reflect every entry up to `slot`.
+    /// Records that the items reflect every entry up to `slot`.
     pub(super) fn set_applied(&mut self, slot: Slot) {
         let state = self.groups.get_mut(self.group);
         state.changed = true;

@@ -122,24 +122,24 @@ pub struct StoreConfig {
     pub overlay_generation_bytes: usize,
     /// Memory of the page cache.
     pub cache_bytes: usize,
-    /// A checkpoint begins this long after the one before, if anything changed.
+    /// The time after which the next checkpoint begins, if anything has changed.
     pub checkpoint_interval_nanos: u64,
-    /// A checkpoint begins when the active generation holds this part of its memory.
+    /// The percentage of the active generation's memory at which a checkpoint begins.
     pub overlay_fill_percent: u8,
-    /// A checkpoint begins when this share of the WAL's client space is in use. The WAL keeps what two
-    /// checkpoints need, so each checkpoint after the first adds half of this share.
+    /// The percentage of the WAL's client space at which a checkpoint begins. The WAL keeps what two checkpoints need,
+    /// so each checkpoint after the first adds half of this share.
     pub log_fill_percent: u8,
     /// Approximate duration of one merge slice on an idle shard.
     pub merge_slice_micros: u32,
     /// The pause between two steps of a throttled checkpoint; 0 disables throttling.
     pub checkpoint_rest_nanos: u64,
-    /// Bench only: begin no checkpoint while memory and log have room. The control run for the
-    /// cost of checkpoints.
+    /// Whether checkpoints are suppressed while memory and the WAL have space. Only benchmarks set this, as the control
+    /// run for the cost of checkpoints.
     pub checkpoints_off: bool,
-    /// Recovery searches the WAL only up to the reach that the marks record. This is safe only if no binary
+    /// Whether recovery searches the WAL only up to the reach that the marks record. This is safe only if no binary
     /// that ignores the reach can have opened the directory.
     pub log_has_reach: bool,
-    /// An idle WAL gets a marker batch after this time, so that corruption of its last batch cannot be mistaken
+    /// The idle time after which the WAL gets a marker batch, so that corruption of its last batch cannot be mistaken
     /// for a crash tail.
     pub marker_nanos: u64,
 }
@@ -179,7 +179,7 @@ pub enum Refused {
         "the disk is full: {free_bytes} fragmented bytes are left for checkpoints and deletes; {HOW_TO_FREE_SPACE}"
     )]
     DiskFull {
-        /// What is left.
+        /// The remaining free space.
         free_bytes: u64,
     },
     /// The entry exceeds a WAL record, or its share of the shard's memory. Do not retry.
@@ -212,7 +212,7 @@ pub enum StoreFailure {
     /// the other members of their groups send them again. Check the device.
     #[error("the WAL is full, and the entries needed from lsn {lsn} on cannot be read")]
     Unreadable {
-        /// Where the oldest of them is.
+        /// The WAL position of the oldest of those entries.
         lsn: Lsn,
     },
     /// A peer has seen a later state of this WAL than it has now: the directory was restored from an older
@@ -224,7 +224,7 @@ pub enum StoreFailure {
         by.0, seen.incarnation, seen.durable_lsn
     )]
     Forgotten {
-        /// The peer.
+        /// The peer that has seen the later state.
         by: Peer,
         /// The WAL position that the peer has seen.
         seen: Seen,
@@ -234,9 +234,9 @@ pub enum StoreFailure {
 /// What the shell should do after a turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
-    /// Come back at once: a merge is under way.
+    /// Whether to run another turn at once, as during a merge.
     pub run_again: bool,
-    /// Come back at this time at the latest.
+    /// The latest time for the next turn.
     pub wake_at: Option<Nanos>,
 }
 
@@ -246,10 +246,10 @@ impl Work {
     }
 }
 
-/// Writes in flight for which the store preallocates.
+/// The number of writes in flight for which the store preallocates.
 const WRITES_IN_FLIGHT: usize = 16_384;
 
-/// What [`Store::has_room`] asks for: a key and an item of about a kibibyte.
+/// The entry size that [`Store::has_room`] checks for: a key and an item of about a kibibyte.
 const TYPICAL_ENTRY_BYTES: usize = 1_280;
 
 /// One shard's storage engine.
@@ -288,8 +288,8 @@ pub struct Store {
     pub disk: DiskQueue,
     config: StoreConfig,
     is_new: bool,
-    /// This is an empty store in memory, with which a shard runs while its drive is missing. It takes no members
-    /// (**Rule (failed drive)**).
+    /// Whether this is an empty in-memory store, with which a shard runs while its drive is missing. Such a store takes
+    /// no members (**Rule (failed drive)**).
     pub is_driveless: bool,
 }
 
@@ -386,7 +386,7 @@ impl Store {
             self.step_transfers(now, &mut work);
             self.step_checkpoint(now, &mut work);
             let Store { groups, wal, memtable, pages, checkpointer, receiver, disk, .. } = self;
-            // A write that waits for memory stages nothing, so nothing else would reclaim it.
+            // A write that waits for memory stages nothing, so nothing else would reclaim that memory.
             let is_full = !memtable.overlay().has_room(TYPICAL_ENTRY_BYTES);
             work.run_again |= is_full && memtable.reclaim_memory();
             lock_scan::step(now, &mut work, groups, memtable, pages, receiver, disk);

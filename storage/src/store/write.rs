@@ -53,13 +53,13 @@ use crate::space::Runs;
 /// A member to be created.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberDescriptor<'a> {
-    /// The group.
+    /// The member's group.
     pub group: GroupId,
     /// A new random id, which is never reused.
     pub member: MemberId,
     /// Storage replica or log replica.
     pub role: MemberRole,
-    /// The group's first configuration, at a founder; none for a member that joins.
+    /// The group's first configuration, for a founder. None for a member that joins later.
     pub configuration: Option<Configuration>,
     /// The shard's own description of the group.
     pub payload: &'a [u8],
@@ -68,11 +68,11 @@ pub struct MemberDescriptor<'a> {
 /// An entry to be logged, as the replica holds it.
 #[derive(Clone, Copy, Debug)]
 pub struct AcceptedEntry<'a> {
-    /// What it is.
+    /// The entry's kind.
     pub kind: EntryKind,
-    /// Of its staged bytes; [`Handle::NONE`] for what the replica made itself.
+    /// The handle of the entry's staged bytes. [`Handle::NONE`] for an entry that the replica made itself.
     pub handle: Handle,
-    /// What an entry of [`EntryKind::Configuration`] says.
+    /// The new configuration, in an entry of [`EntryKind::Configuration`].
     pub configuration: Option<&'a Configuration>,
     /// The ballot under which the entry was first proposed.
     pub origin: Ballot,
@@ -364,7 +364,7 @@ impl Store {
         }
     }
 
-    /// Applies a split entry. `follows` says that the member's state has every entry before it.
+    /// Applies a split entry. `follows` is true if the member's state has every entry before it.
     fn apply_split(&mut self, parent: GroupOrdinal, slot: Slot, split: &Split, follows: bool) {
         if follows {
             // The requested digest would cover both halves.
@@ -398,12 +398,12 @@ impl Store {
         self.reports.note_split(Divided { parent, slot, child: None });
     }
 
-    /// Reports a member that a split created, and logs its birth before any other record of it.
+    /// Reports a member that a split has created, and logs its creation before any other record of it.
     pub(super) fn announce_child(&mut self, parent: GroupOrdinal, child: GroupOrdinal) {
         let birth = self.groups.get(child).birth.as_ref().expect("it was just made");
         self.reports.note_split(Divided { parent, slot: birth.slot, child: Some(child) });
         if self.groups.is_behind(child) {
-            // It has no items, so it needs a snapshot.
+            // The child has no items, so it needs a snapshot.
             self.catch_up.add(child);
         }
         self.append_or_queue(child, Append::Birth);

@@ -15,20 +15,20 @@ use super::{LEVELS_MAX, OverflowRef, PageRef, TreeRef, Value};
 use crate::cache::PageCache;
 use crate::prefetch::touch_lines;
 
-/// What a tree says about a key.
+/// The result of a point lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup<'c> {
     /// The item, in the cache's frame.
     Found(&'c [u8]),
-    /// The item is in an extent: [`overflow`] looks for it.
+    /// The item is in an overflow extent, which [`overflow`] reads.
     FoundOverflow(OverflowRef),
     /// No item has the key.
     Absent,
-    /// Read this page and ask again.
+    /// This page is not cached. The caller reads it, and repeats the lookup.
     Missing(PageRef),
 }
 
-/// Looks for `key`, stopping at the reference of a big item.
+/// Looks up `key`. For a large item, returns the reference to its extent.
 #[must_use]
 pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c> {
     let Some(root) = &tree.root else { return Lookup::Absent };
@@ -45,10 +45,10 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
     }
 }
 
-/// Replicas cut their leaves in different places. A row with at most so many bytes of items between it and a key
-/// probably shares that key's leaf on all of them.
+/// The distance, in bytes of items, within which a row probably shares a key's leaf on all replicas. Replicas split
+/// their leaves at different keys.
 const NEAR_BYTES: usize = 1_500;
-/// Bounds the work that one write takes on.
+/// The most keys that [`keys_near`] returns, which bounds the extra work of one write.
 const NEAR_KEYS_MAX: usize = 4;
 
 /// A few keys near `key` in its leaf whose items are `wanted`. Finds none unless the leaf is cached.
@@ -88,17 +88,16 @@ fn cached_leaf<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Option<P
     Some(view)
 }
 
-/// Several keys that are looked for in step; see [`lookup_together`].
+/// The most keys in one call of [`lookup_together`].
 pub const TOGETHER_MAX: usize = 16;
 
-/// How much of a page a search looks at first: header and the slots of a page of small items.
+/// The bytes of a page that are prefetched for a search: the header, and the slots of a page of small items.
 const SEARCHED_BYTES: usize = 320;
-/// How much of an entry a read looks at: digest, key and a small item.
+/// The bytes of an entry that are prefetched for a read: the digest, the key and a small item.
 const ENTRY_BYTES: usize = 192;
 
-/// Looks for each key in its tree, all of them level by level: what the next step of each will read
-/// is brought near before any takes that step, so memory is waited for once a step and not once a
-/// key. Says of key `i` in `found[i]` what [`lookup`] would say.
+/// Looks up several keys, each in its tree, level by level. The data for every key's next step is prefetched before any
+/// key takes that step, so their CPU cache misses overlap. `found[i]` gets what [`lookup`] would return for key `i`.
 pub fn lookup_together<'c>(
     cache: &'c PageCache,
     wanted: &[(&TreeRef, &[u8])],
@@ -127,7 +126,7 @@ pub fn lookup_together<'c>(
         for ((place, view), (i, _)) in places.iter_mut().zip(&views[..len]).zip(&going) {
             if let Some(view) = view {
                 *place = view.near(wanted[*i].1);
-                // In an interior page the child is most often the one before.
+                // In an interior page, the wanted child is usually the entry before the search position.
                 let entry = place.saturating_sub(usize::from(view.level() > 0));
                 touch_lines(view.from_entry(entry), ENTRY_BYTES);
             }
@@ -170,7 +169,7 @@ pub fn overflow<'c>(cache: &'c PageCache, extent: &OverflowRef) -> Option<&'c [u
     cache.get(&extent.page).map(overflow_item)
 }
 
-/// Which way a cursor goes.
+/// The order in which a cursor yields keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// Ascending keys.
@@ -184,34 +183,34 @@ pub enum Direction {
 pub enum Step<'k, 'c> {
     /// The next entry.
     Entry {
-        /// Its key; valid until the next step.
+        /// The entry's key, valid until the next step.
         key: &'k [u8],
-        /// Its item.
+        /// The entry's item, or the reference to its extent.
         value: Value<'c>,
-        /// Of key and item, if the leaf stores it. It does for every extent.
+        /// The digest of key and item, if the leaf stores it. A leaf stores it for every extent.
         digest: Option<Digest>,
     },
-    /// Read this page (and perhaps [`Cursor::read_ahead`]'s) and step again.
+    /// This page is not cached. The caller reads it, perhaps with those of [`Cursor::read_ahead`], and steps again.
     Missing(PageRef),
     /// The range is exhausted.
     End,
 }
 
-/// A place in a range of keys. It holds no page and no reference to the cache; its buffers are
-/// reused by [`Cursor::set`].
+/// A position in a range of keys. A cursor holds no page and no reference to the cache. [`Cursor::set`] reuses its
+/// buffers.
 ///
 /// Invariant: while `positioned`, `path` leads from the root to the leaf, and the leaf's index is
 /// the number of its entries before the cursor.
 #[derive(Debug)]
 pub struct Cursor {
     direction: Direction,
-    /// Inclusive.
+    /// The inclusive lower bound.
     lower: Vec<u8>,
-    /// Exclusive.
+    /// The exclusive upper bound. None means the end of the tree.
     upper: Option<Vec<u8>>,
     /// The last entry's key.
     key: Vec<u8>,
-    /// An entry was yielded since the bounds were set.
+    /// Whether an entry was yielded since the bounds were set.
     started: bool,
     positioned: bool,
     path: Vec<(PageRef, usize)>,
@@ -244,7 +243,7 @@ impl Cursor {
         self.path.clear();
     }
 
-    /// Continues beyond the keys from `first` on and before `end`, which include the last entry's.
+    /// Skips the keys from `first` on and before `end`. That range must include the last entry's key.
     pub fn skip(&mut self, first: &[u8], end: &[u8]) {
         match self.direction {
             Direction::Forward => end.clone_into(&mut self.lower),
@@ -304,7 +303,7 @@ impl Cursor {
         }
     }
 
-    /// Finds the place of the first entry not yet yielded.
+    /// Positions the cursor at the first entry that it has not yielded yet.
     fn seek(&mut self, cache: &PageCache, root: PageRef) -> Result<(), PageRef> {
         if self.started {
             match self.direction {
@@ -360,7 +359,7 @@ impl Cursor {
 
     /// Goes to the next leaf in the cursor's direction; false if there is none.
     fn next_leaf(&mut self, cache: &PageCache) -> Result<bool, PageRef> {
-        // Up to the first page that has another child on this side ...
+        // Ascend to the first page that has another child in this direction.
         let mut depth = self.path.len() - 1;
         let mut page = loop {
             if depth == 0 {
@@ -389,7 +388,7 @@ impl Cursor {
                 break view.child_page(next);
             }
         };
-        // ... and down its near edge.
+        // Descend along the near edge of that child.
         loop {
             // After a miss, the cursor finds its place again by key.
             let view =
@@ -405,7 +404,7 @@ impl Cursor {
         }
     }
 
-    /// After `Missing` of a forward cursor: a key in the cursor's range that leads to the missing page.
+    /// A key in the cursor's range that leads to the missing page, after a forward cursor has returned `Missing`.
     #[must_use]
     pub fn key_of_missing(&self, cache: &PageCache) -> Vec<u8> {
         let mut key = self.lower.clone();
@@ -419,8 +418,8 @@ impl Cursor {
         key
     }
 
-    /// After `Missing`: the absent siblings that the cursor will come to next. After an entry: the absent
-    /// extents of the next ones in its leaf. Both as far as `max` blocks go.
+    /// Lists uncached pages to read ahead, up to `max` blocks. After `Missing`, they are the siblings that the cursor
+    /// will visit next. After an entry, they are the extents of the next entries in its leaf.
     pub fn read_ahead(&self, cache: &PageCache, max: usize, out: &mut Vec<PageRef>) {
         let Some((page, index)) = self.path.last() else { return };
         let Ok(view) = self.view(cache, self.path.len() - 1, *page) else { return };
@@ -456,7 +455,7 @@ impl Cursor {
         }
     }
 
-    /// Extents of the entries that are yet to come of a leaf, in which `index` entries stand before the cursor.
+    /// The extents of a leaf's remaining entries. `index` is the number of entries before the cursor.
     fn extents_ahead(&self, leaf: &PageView<'_>, index: usize) -> impl Iterator<Item = PageRef> {
         let entries = (0..).map_while(move |distance| match self.direction {
             Direction::Forward => Some(index + distance).filter(|entry| {

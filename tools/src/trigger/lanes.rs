@@ -18,7 +18,7 @@ use super::queue::{EVENT_BYTES_MAX, Pending, Queue};
 const AHEAD_BATCHES: usize = 4;
 const AHEAD_RECORDS_MIN: usize = 100;
 
-pub(super) struct Lane {
+pub(super) struct InvocationLane {
     pub(super) queue: Queue,
     pub(super) doubt: Doubt,
     /// The size of the running invocation's batch; 0 if there is none.
@@ -31,7 +31,7 @@ pub(super) struct Lane {
     due_at: Instant,
 }
 
-impl Lane {
+impl InvocationLane {
     /// Decides whether the first record, which has no attempts left, is given up. See [`Outage::gives_up`].
     pub(super) fn gives_up(
         &mut self,
@@ -52,7 +52,7 @@ impl Lane {
 }
 
 pub(super) struct Lanes {
-    pub(super) all: Vec<Lane>,
+    pub(super) all: Vec<InvocationLane>,
     /// The sequence number of the last record that was read.
     pub(super) read: Option<String>,
     batch_window: Duration,
@@ -67,7 +67,7 @@ impl Lanes {
         batch_window: Duration,
         now: Instant,
     ) -> Lanes {
-        let lane = |_| Lane {
+        let lane = |_| InvocationLane {
             queue: Queue::new(batch_size),
             doubt: Doubt::default(),
             sent: 0,
@@ -122,7 +122,7 @@ impl Lanes {
     /// The lane whose invocation is due first, and when. No batch waits for records that cannot come.
     pub(super) fn next_due(&self, has_ended: bool) -> Option<(Instant, usize)> {
         let can_grow = !has_ended && !self.is_full();
-        let due_at = |lane: &Lane| match can_grow && !lane.queue.is_full() {
+        let due_at = |lane: &InvocationLane| match can_grow && !lane.queue.is_full() {
             true => lane.retry_at.max(lane.due_at),
             false => lane.retry_at,
         };

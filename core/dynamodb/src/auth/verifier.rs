@@ -39,7 +39,7 @@ impl Verifier {
         Verifier { by_id: keys.iter().map(entry).collect() }
     }
 
-    /// The key that signed the request. The error is the response to any other request.
+    /// Returns the key that signed the request. The error is the HTTP response for a request without a valid signature.
     pub fn verify(
         &mut self,
         request: &Request,
@@ -91,7 +91,8 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::new(Exception::InvalidSignature, message)
 }
 
-/// Any region will do: a cluster is the same in all of them.
+/// Checks the date, service and terminator of the credential scope. Any region is accepted, because a cluster is the
+/// same in all of them.
 fn check_scope(signature: &Signature<'_>) -> Result<()> {
     let mut parts = split(signature.scope, b'/');
     if parts.next() != signature.timestamp.get(..8) {

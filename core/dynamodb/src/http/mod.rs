@@ -13,4 +13,4 @@ pub use cors::{Origin, cors_headers};
 pub use head::Head;
 pub(crate) use head::{HEADERS_MAX, split, split_at};
 pub use request::{AWAIT_STREAM, BODY_BYTES_MAX, Decoder, Event, Method, Request};
-pub use response::{CONTINUE, Framing, Response, Stamp};
+pub use response::{CONTINUE, CommonHeaders, Framing, Response};

@@ -27,7 +27,7 @@ pub struct Framing {
 
 /// What the router adds to a response's headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stamp {
+pub struct CommonHeaders {
     /// For `x-amzn-RequestId`.
     pub request_id: u128,
     /// For `Date`, by which SDKs correct their clocks.
@@ -100,7 +100,7 @@ impl Response {
     }
 
     /// Passes the response's bytes to `write`, in order.
-    pub fn encode(mut self, framing: Framing, stamp: Stamp, mut write: impl FnMut(&[u8])) {
+    pub fn encode(mut self, framing: Framing, common: CommonHeaders, mut write: impl FnMut(&[u8])) {
         let mut encoding = "";
         if framing.accepts_gzip && self.body.len() >= GZIP_BYTES_MIN {
             let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
@@ -120,13 +120,13 @@ impl Response {
         write(b"Content-Length: ");
         write(unpadded(&digits::<10>(self.body.len() as u64)));
         write(b"\r\nDate: ");
-        write(&date(stamp.unix_seconds));
+        write(&date(common.unix_seconds));
         write(b"\r\n");
-        write(stamp.cors_headers.unwrap_or_default().as_bytes());
+        write(common.cors_headers.unwrap_or_default().as_bytes());
         write(if framing.keep_alive { b"Connection: keep-alive" } else { b"Connection: close" });
         write(b"\r\nx-amzn-RequestId: ");
         let hex = |byte: u8| [byte >> 4, byte & 15].map(|it| b"0123456789ABCDEF"[usize::from(it)]);
-        write(stamp.request_id.to_be_bytes().map(hex).as_flattened());
+        write(common.request_id.to_be_bytes().map(hex).as_flattened());
         if self.retry_after_millis > 0 {
             write(b"\r\nx-amz-retry-after: ");
             write(unpadded(&digits::<10>(self.retry_after_millis.into())));

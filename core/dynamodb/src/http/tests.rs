@@ -102,16 +102,16 @@ fn invalid_input_gets_its_status() {
 fn a_response_has_its_length_date_checksum_and_request_id() {
     let mut bytes = Vec::new();
     let framing = Framing { keep_alive: true, accepts_gzip: true, omits_body: false };
-    let stamp = Stamp { request_id: 0xab, unix_seconds: 784_111_777, cors_headers: None };
+    let common = CommonHeaders { request_id: 0xab, unix_seconds: 784_111_777, cors_headers: None };
     Response::json(200, b"{}".to_vec())
-        .encode(framing, stamp, |part| bytes.extend_from_slice(part));
+        .encode(framing, common, |part| bytes.extend_from_slice(part));
     let golden = "HTTP/1.1 200 OK\r\nServer: forebay\r\nContent-Type: application/x-amz-json-1.0\r\n\
                   Content-Length: 2\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\nConnection: keep-alive\r\n\
                   x-amzn-RequestId: 000000000000000000000000000000AB\r\nx-amz-crc32: 2745614147\r\n\r\n{}";
     assert_eq!(String::from_utf8(bytes).unwrap(), golden);
     let mut empty = String::new();
     let write = |part: &[u8]| empty.push_str(str::from_utf8(part).unwrap());
-    Response::preflight(true).encode(Framing::default(), Stamp::default(), write);
+    Response::preflight(true).encode(Framing::default(), CommonHeaders::default(), write);
     for line in ["Length: 0\r\n", "Connection: close\r\n", "crc32: 0\r\n"] {
         assert!(empty.contains(line), "{empty}");
     }

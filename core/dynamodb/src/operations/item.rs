@@ -59,7 +59,7 @@ impl Operation for Get {
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let [name] = &self.table_name;
         let (reply, consumed) = reply.read_get(|| context.table_arn(name))?;
-        // Enough for base64, and for the punctuation of most items.
+        // The capacity allows for Base64, and for the punctuation of most items.
         let item_bytes = reply.item.as_ref().map_or(0, |item| item.len());
         let mut body = ObjectWriter::with_capacity(128 + item_bytes * 3 / 2);
         if let Some(item) = reply.item.as_ref() {
@@ -174,7 +174,8 @@ impl Operation for Write {
 }
 
 impl Write {
-    /// The leader's message names an update expression, which a request with `AttributeUpdates` does not have.
+    /// Rewords a type error for a request with the legacy `AttributeUpdates`. The leader's message names an update
+    /// expression, which such a request does not have.
     fn reworded(&self, error: Error) -> Error {
         match self.is_legacy && error.cause == ErrorCause::OperandType {
             true => Error::validation("Type mismatch for attribute to update"),

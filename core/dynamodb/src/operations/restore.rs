@@ -68,7 +68,7 @@ pub(super) fn from_backup(params: &mut Params<'_>) -> Parsed {
     Ok(Box::new(Restore { source, point, target, is_created: false }))
 }
 
-/// Reads the remaining parameters.
+/// Reads the parameters that both restore operations share.
 fn read_target(params: &mut Params<'_>) -> Result<Target> {
     let name = optional_table_name(params.require("TargetTableName"), "TargetTableName")?;
     let declared = Declared::read_overrides(params)?;

@@ -28,4 +28,4 @@ pub use record::{
 };
 pub(crate) use record::{push_numbers, take_numbers};
 pub use state::{Base, FeedStatus, RunState, Stop, StopReason};
-pub use writer::{Feed, Stamp, TRIM_ROWS_MAX};
+pub use writer::{Feed, RecordStamp, TRIM_ROWS_MAX};

@@ -25,8 +25,8 @@ struct Leader {
 }
 
 impl Leader {
-    fn stamp(&self) -> Stamp {
-        Stamp {
+    fn stamp(&self) -> RecordStamp {
+        RecordStamp {
             slot: Slot(self.records.len() as u64 + 10),
             now_micros: self.now_micros,
             times: Times::default(),

@@ -19,7 +19,7 @@ pub const TRIM_ROWS_MAX: u16 = 64;
 
 /// What the leader knows when it makes a record.
 #[derive(Clone, Copy, Debug)]
-pub struct Stamp {
+pub struct RecordStamp {
     /// The slot that the entry will take.
     pub slot: Slot,
     /// The wall clock, in microseconds since 1970.
@@ -118,7 +118,7 @@ impl Feed {
     }
 
     /// **Rule (rising timestamps).** Timestamps rise along a lineage, whatever a new leader's clock says.
-    fn time_after(stamp: Stamp, previous_micros: u64) -> (Slot, u64, Times) {
+    fn time_after(stamp: RecordStamp, previous_micros: u64) -> (Slot, u64, Times) {
         let least = if planted::has(Bug::TrustWallClock) { 0 } else { previous_micros + 1 };
         // **Rule (commit time).** What follows a commit in the partition is later than its commit time.
         let least = least.max(stamp.times.commit_micros.unwrap_or(0));
@@ -129,7 +129,7 @@ impl Feed {
     #[inline]
     pub fn write<'a>(
         &self,
-        stamp: Stamp,
+        stamp: RecordStamp,
         write: Write<'_>,
         to: &'a mut Vec<u8>,
     ) -> ArchiveRecord<'a> {
@@ -145,7 +145,7 @@ impl Feed {
     /// The record with a control part that one of the methods below has made. `items` are those of a copy.
     pub fn control<'a, 'w>(
         &self,
-        stamp: Stamp,
+        stamp: RecordStamp,
         control: &RunUpdate,
         items: impl IntoIterator<Item = Write<'w>>,
         to: &'a mut Vec<u8>,

@@ -1,7 +1,7 @@
 //! A cursor for each consumer, shared rows, and what may be trimmed.
 
 use super::*;
-use crate::changes::feed::{Feed, Stamp};
+use crate::changes::feed::{Feed, RecordStamp};
 use crate::changes::rows;
 use crate::ids::Slot;
 use crate::message::compat::detail_of;
@@ -47,7 +47,7 @@ fn next_leader(queue: &mut Queue) -> Queue {
 /// Logs a write for the archive too.
 fn share(queue: &mut Queue, feed: &mut Feed, held_bytes_max: u64) -> Vec<u8> {
     let (stamp, mut bytes) =
-        (Stamp { slot: Slot(1), now_micros: 0, times: Default::default() }, Vec::new());
+        (RecordStamp { slot: Slot(1), now_micros: 0, times: Default::default() }, Vec::new());
     let archived = feed.write(stamp, WRITE, &mut bytes);
     feed.proposed(archived);
     let change = Change { archived: Some(archived), ..CHANGE };

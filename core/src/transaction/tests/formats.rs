@@ -1,6 +1,6 @@
 //! The bytes that transactions store, which every later version must read.
 
-use crate::changes::feed::{ArchiveRecord, Feed, Stamp, Times};
+use crate::changes::feed::{ArchiveRecord, Feed, RecordStamp, Times};
 use crate::changes::rows::TransactionRow;
 use crate::entry::Write;
 use crate::ids::{GroupId, Slot};
@@ -85,7 +85,7 @@ fn a_committed_write_has_its_commit_time_and_a_timestamp_that_is_not_earlier() {
     let write = Write { key: b"hashhash\x00\x01k", item: Some(b"v") };
     let encode = |now_micros, open_since_micros, commit_micros| {
         let (times, mut to) = (Times { open_since_micros, commit_micros }, Vec::new());
-        Feed::default().write(Stamp { slot: Slot(10), now_micros, times }, write, &mut to);
+        Feed::default().write(RecordStamp { slot: Slot(10), now_micros, times }, write, &mut to);
         to
     };
     let golden = bytes(

@@ -110,7 +110,7 @@ impl SystemState {
 
     /// Joins one slice of the tables with their partitions, after the last item is loaded. Returns true when all are
     /// done.
-    pub fn put_together(&mut self, now: Nanos) -> Result<bool, Malformed> {
+    pub fn join_loaded(&mut self, now: Nanos) -> Result<bool, Malformed> {
         for _ in 0..SLICE {
             let loading = self.loading.as_mut().expect("it is loading");
             let Some((id, (record, settings, item, is_inline))) = loading.tables.pop_first() else {
@@ -131,8 +131,8 @@ impl SystemState {
             if !partitions.settle() {
                 return Err(Malformed { item });
             }
-            let stands_alone = partitions.get(0).members.configuration.members()[0].id.0 == 0;
-            let (status, founded) = (record.status, record.founded || stands_alone);
+            let is_standalone = partitions.get(0).members.configuration.members()[0].id.0 == 0;
+            let (status, founded) = (record.status, record.founded || is_standalone);
             if crate::cluster::tables::capacity::has_notice(&record, &settings) {
                 self.notices.begin(id, now);
             }

@@ -90,7 +90,7 @@ use tables::features::Deriving;
 pub use tables::homes::HEALTHY_HOME;
 pub use tables::members::{exact_range, member_payload, with_boundaries};
 pub use tables::settings::NotStored;
-pub use tables::splits::Heard;
+pub use tables::splits::SplitVerdict;
 
 /// The number of partitions that are written or checked in one turn.
 const SLICE: usize = 16;
@@ -364,10 +364,10 @@ impl SystemState {
     }
 
     /// Frees one slice of the state after leadership has ended. Returns true while more remains.
-    pub fn shed(&mut self) -> bool {
-        let has_groups = self.placement.shed(SLICE);
-        let has_tables = self.catalog.shed(SLICE);
-        let has_changes = self.changes.shed();
+    pub fn free_some(&mut self) -> bool {
+        let has_groups = self.placement.free_some(SLICE);
+        let has_tables = self.catalog.free_some(SLICE);
+        let has_changes = self.changes.free_some();
         has_groups || has_tables || has_changes
     }
 }

@@ -59,7 +59,7 @@ use forebay_core::version::ClusterVersion;
 
 use super::balance::Balance;
 use crate::cluster::nodes::topology::{Topology, TopologyNode, node_of, peer_of};
-use after_split::Relief;
+use after_split::SplitTransfers;
 use moving::Moving;
 pub use moving::UnderWay;
 
@@ -83,7 +83,7 @@ const REPLACED_AT_ONCE: usize = 64;
 /// The limit on groups checked in one step, which takes a few hundred microseconds.
 const GROUPS_A_STEP: usize = 512;
 /// The minimum interval between liveness checks of all shards.
-const LOOK_NANOS: u64 = 100 * Nanos::PER_MILLI;
+const CHECK_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
 /// A member that is being created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,20 +142,20 @@ pub struct Placement {
     /// Groups with fewer than three storage replicas. Rebalancing waits until there are none.
     lacking: BTreeSet<GroupId>,
     /// Groups to check, and where the next step starts if they are too many for one.
-    sick: BTreeSet<GroupId>,
-    next_sick: GroupId,
+    unchecked: BTreeSet<GroupId>,
+    next_unchecked: GroupId,
     /// All groups from this id on need checking as well.
     all_from: Option<GroupId>,
     /// The number of members on each shard, including those that are being created.
     load: BTreeMap<Peer, u32>,
     /// Pairs of shard numbers, the lower one first, that a group has had at the same time.
-    further: BTreeSet<(ShardId, ShardId)>,
+    shard_pairs: BTreeSet<(ShardId, ShardId)>,
     /// Groups that have a spare.
-    sparing: BTreeSet<GroupId>,
+    with_spare: BTreeSet<GroupId>,
     /// The group that each shard is currently rebuilding.
     filling: BTreeMap<Peer, GroupId>,
     /// The shards that respond, and whose disks do not hang. Replicas can still move away from a full disk.
-    heard: BTreeSet<Peer>,
+    responsive: BTreeSet<Peer>,
     dead: BTreeSet<Peer>,
     /// The stalled shards, and whether each has been stalled for the replacement timeout.
     stalled: BTreeMap<Peer, bool>,
@@ -164,14 +164,14 @@ pub struct Placement {
     /// Links that have been broken for at least the replacement timeout.
     apart: BTreeSet<(Peer, Peer)>,
     /// The time of the last liveness check.
-    looked_at: Option<Nanos>,
+    checked_at: Option<Nanos>,
     occupied: Vec<(GroupId, Peer, Nanos)>,
     /// The number of groups that each shard leads, according to the reports.
     leads: BTreeMap<Peer, u32>,
     /// The end of each node's maintenance, by node index.
     maintenance: BTreeMap<usize, Nanos>,
     pub absences: absence::Absences,
-    relief: Relief,
+    split_transfers: SplitTransfers,
     pub balance: Balance,
     moving: Moving,
     zones: zones::Zones,
@@ -237,24 +237,24 @@ impl Placement {
             nodes: Vec::new(),
             groups: BTreeMap::new(),
             lacking: BTreeSet::new(),
-            sick: BTreeSet::new(),
-            next_sick: GroupId(0),
+            unchecked: BTreeSet::new(),
+            next_unchecked: GroupId(0),
             all_from: None,
             load: BTreeMap::new(),
-            further: BTreeSet::new(),
-            sparing: BTreeSet::new(),
+            shard_pairs: BTreeSet::new(),
+            with_spare: BTreeSet::new(),
             filling: BTreeMap::new(),
-            heard: BTreeSet::new(),
+            responsive: BTreeSet::new(),
             dead: BTreeSet::new(),
             stalled: BTreeMap::new(),
             cuts: BTreeMap::new(),
             apart: BTreeSet::new(),
-            looked_at: None,
+            checked_at: None,
             occupied: Vec::new(),
             leads: BTreeMap::new(),
             maintenance: BTreeMap::new(),
             absences: absence::Absences::default(),
-            relief: Relief::default(),
+            split_transfers: SplitTransfers::default(),
             balance: Balance::default(),
             moving: Moving::default(),
             zones: zones::Zones::default(),
@@ -300,9 +300,9 @@ impl Placement {
         if let Some(known) = self.groups.remove(&group) {
             count(&mut self.load, &known, -1);
             let led = known.report.map(|(leader, _)| leader);
-            led.into_iter().for_each(|leader| self.ends_lead(leader));
+            led.into_iter().for_each(|leader| self.uncount_leader(leader));
         }
-        self.sick.remove(&group);
+        self.unchecked.remove(&group);
         self.lacking.remove(&group);
         self.filling.retain(|_, filled| *filled != group);
         self.balance.forget(group);
@@ -322,17 +322,17 @@ impl Placement {
         }
         group.spare = spare;
         if spare.is_some() {
-            self.sparing.insert(id)
+            self.with_spare.insert(id)
         } else {
-            self.sparing.remove(&id)
+            self.with_spare.remove(&id)
         };
         self.settle(id);
     }
 
     /// Frees up to `count` groups, so that a large state is dropped in steps. Returns whether more remain.
-    pub fn shed(&mut self, count: usize) -> bool {
-        (0..count).for_each(|_| _ = (self.groups.pop_last(), self.sick.pop_last()));
-        self.balance.shed(count) || !(self.groups.is_empty() && self.sick.is_empty())
+    pub fn free_some(&mut self, count: usize) -> bool {
+        (0..count).for_each(|_| _ = (self.groups.pop_last(), self.unchecked.pop_last()));
+        self.balance.free_some(count) || !(self.groups.is_empty() && self.unchecked.is_empty())
     }
 
     /// The newest report about the group.
@@ -371,7 +371,7 @@ impl Placement {
 
     /// Members that are being created.
     pub fn spares(&self) -> impl Iterator<Item = (GroupId, &Spare)> {
-        self.sparing.iter().filter_map(|id| Some((*id, self.groups.get(id)?.spare.as_ref()?)))
+        self.with_spare.iter().filter_map(|id| Some((*id, self.groups.get(id)?.spare.as_ref()?)))
     }
 
     /// Records a report from a group's leader, unless a newer one is known.
@@ -389,16 +389,16 @@ impl Placement {
         count(&mut self.load, group, 1);
         for one in group.holders().map(Peer::shard) {
             let higher = group.holders().map(Peer::shard).filter(|other| one < *other);
-            self.further.extend(higher.map(|other| (one, other)));
+            self.shard_pairs.extend(higher.map(|other| (one, other)));
         }
         group.retry_at = Nanos(0);
         let listed = |spare: &Spare| report.at.configuration.find(spare.member).is_some();
         if group.spare.as_ref().is_some_and(listed) {
             self.set_spare(report.group, None);
         }
-        self.sick.insert(report.group);
+        self.unchecked.insert(report.group);
         *self.leads.entry(from).or_default() += 1;
-        before.into_iter().for_each(|leader| self.ends_lead(leader));
+        before.into_iter().for_each(|leader| self.uncount_leader(leader));
         let members = report.at.configuration.members().iter();
         let storage = members.filter(|member| member.role == MemberRole::Storage).count();
         if storage < MEMBERS_WANTED {
@@ -417,7 +417,7 @@ impl Placement {
         if (spare.member, spare.peer) == (member, from) {
             spare.created = true;
             group.retry_at = Nanos(0);
-            self.sick.insert(id);
+            self.unchecked.insert(id);
         }
     }
 
@@ -429,7 +429,7 @@ impl Placement {
         let Some(known) = self.groups.get(&group) else { return };
         let spare = known.spare.filter(|spare| spare.peer != from);
         self.set_spare(group, spare);
-        self.sick.insert(group);
+        self.unchecked.insert(group);
     }
 
     /// Whether a shard may drop `member`, which no leader sends entries to. It may if the group is deleted, or
@@ -459,22 +459,22 @@ impl Placement {
         orders: &mut Vec<(Peer, MemberStep)>,
     ) -> bool {
         self.time_absences(now, |peer| see(peer).unusable_nanos());
-        self.look(now, see);
+        self.check_liveness(now, see);
         self.expire_maintenance(now);
         self.occupied.retain(|(_, _, until)| now < *until);
         if let Some(from) = self.all_from.take() {
             let mut all = self.groups.range(from..).map(|(id, _)| *id);
-            self.sick.extend(all.by_ref().take(GROUPS_A_STEP));
+            self.unchecked.extend(all.by_ref().take(GROUPS_A_STEP));
             self.all_from = all.next();
         }
-        self.relieve_next(now, orders);
+        self.transfer_after_split(now, orders);
         self.move_next(now, &mut random, orders);
-        let from = self.next_sick;
-        let sick = self.sick.range(from..).chain(self.sick.range(..from));
-        let some: Vec<GroupId> = sick.take(GROUPS_A_STEP).copied().collect();
-        let is_all = some.len() == self.sick.len();
+        let from = self.next_unchecked;
+        let unchecked = self.unchecked.range(from..).chain(self.unchecked.range(..from));
+        let some: Vec<GroupId> = unchecked.take(GROUPS_A_STEP).copied().collect();
+        let is_all = some.len() == self.unchecked.len();
         let last = some.last().filter(|_| !is_all);
-        self.next_sick = last.map_or(GroupId(0), |last| GroupId(last.0.wrapping_add(1)));
+        self.next_unchecked = last.map_or(GroupId(0), |last| GroupId(last.0.wrapping_add(1)));
         for id in some {
             self.zones.short_of_space.remove(&id);
             let next = self.next(id, &mut random);
@@ -482,7 +482,7 @@ impl Placement {
             let group = self.groups.get_mut(&id).expect("sick groups are known");
             let due = now >= group.retry_at;
             match next {
-                Next::Nothing => _ = self.sick.remove(&id),
+                Next::Nothing => _ = self.unchecked.remove(&id),
                 Next::Wait => {}
                 Next::Order(to, order, pause) => {
                     if due {
@@ -499,7 +499,7 @@ impl Placement {
                         // The shard's next move waits for this one, so a learner's promotion is retried sooner.
                         let learns = report.at.configuration.is_learner(member);
                         group.retry_at =
-                            now + if learns { LOOK_NANOS } else { PROMOTE_RETRY_NANOS };
+                            now + if learns { CHECK_NANOS } else { PROMOTE_RETRY_NANOS };
                     }
                 }
             }
@@ -508,24 +508,24 @@ impl Placement {
     }
 
     /// Discards the ages of broken links, after a period in which this shard could not observe them.
-    pub fn look_anew(&mut self) {
+    pub fn reset_link_ages(&mut self) {
         self.cuts.clear();
-        self.looked_at = None;
+        self.checked_at = None;
     }
 
     /// Checks the liveness of all shards. If a shard or a link has failed or recovered, all groups are checked.
     /// This costs about as much as a round of heartbeats.
-    fn look<'a>(&mut self, now: Nanos, see: impl Fn(Peer) -> Seen<'a>) {
-        if self.looked_at.is_some_and(|last| now.since(last) < LOOK_NANOS) {
+    fn check_liveness<'a>(&mut self, now: Nanos, see: impl Fn(Peer) -> Seen<'a>) {
+        if self.checked_at.is_some_and(|last| now.since(last) < CHECK_NANOS) {
             return;
         }
-        self.look_at_zones(now, &see);
+        self.check_zones(now, &see);
         // A draining node's members leave anyway, so a longer configured timeout does not apply.
         let patience = |peer: Peer| match self.balance.drains(node_of(peer)) {
             true => self.dead_after_nanos.min(DEAD_AFTER_NANOS),
             false => self.dead_after_nanos,
         };
-        let (mut heard, mut dead) = (BTreeSet::new(), BTreeSet::new());
+        let (mut responsive, mut dead) = (BTreeSet::new(), BTreeSet::new());
         let nodes = self.nodes.iter().enumerate();
         let shards = nodes.flat_map(|(place, node)| {
             (0..node.shards).map(move |shard| peer_of(place, ShardId(shard)))
@@ -538,7 +538,7 @@ impl Placement {
             match *missed {
                 _ if self.absences.is_driveless(*peer) => _ = dead.insert(*peer),
                 0 if matches!(stall, Some((DiskFault::Hung, _))) => {}
-                0 => _ = heard.insert(*peer),
+                0 => _ = responsive.insert(*peer),
                 missed if missed >= patience(*peer) => _ = dead.insert(*peer),
                 _ => {}
             }
@@ -553,7 +553,7 @@ impl Placement {
             // Only these shards can share a group.
             let beside = |to: &Peer| {
                 let (one, other) = (from.shard(), to.shard());
-                one == other || self.further.contains(&(one.min(other), one.max(other)))
+                one == other || self.shard_pairs.contains(&(one.min(other), one.max(other)))
             };
             reaches.clear();
             reaches.extend(see(from).reaches.iter().filter(|to| beside(to)));
@@ -562,22 +562,23 @@ impl Placement {
                     // On the first check, count the time that this shard has already seen the peer missing: the
                     // previous leader waited as long.
                     let before = Nanos(now.since(Nanos(*missed)));
-                    let begun = if self.looked_at.is_some() { now } else { before };
+                    let begun = if self.checked_at.is_some() { now } else { before };
                     let since = self.cuts.get(&(from, *to)).copied().unwrap_or(begun);
                     cuts.insert((from, *to), since);
                 }
             }
         }
-        (self.cuts, self.looked_at) = (cuts, Some(now));
+        (self.cuts, self.checked_at) = (cuts, Some(now));
         let lasting = self.cuts.iter().filter(|((_, to), since)| {
             let lasted = now.since(**since);
             lasted >= patience(*to)
         });
         let apart = lasting.map(|(pair, _)| *pair).collect();
-        if (&heard, &dead, &stalled, &apart)
-            != (&self.heard, &self.dead, &self.stalled, &self.apart)
+        if (&responsive, &dead, &stalled, &apart)
+            != (&self.responsive, &self.dead, &self.stalled, &self.apart)
         {
-            (self.heard, self.dead, self.stalled, self.apart) = (heard, dead, stalled, apart);
+            (self.responsive, self.dead, self.stalled, self.apart) =
+                (responsive, dead, stalled, apart);
             self.all_from = Some(GroupId(0));
             self.moving.changed_at = Some(now);
         }
@@ -636,7 +637,7 @@ impl Placement {
             let voters = Vec::from_iter(configuration.voters().copied());
             if voters.len() < MEMBERS_WANTED
                 && self.balance.is_kept(lost.peer)
-                && !self.heard.contains(&lost.peer)
+                && !self.responsive.contains(&lost.peer)
                 && self.choose(id, None, &voters).is_none()
             {
                 return self.copy_without_spare(&voters).unwrap_or(Next::Wait);
@@ -656,7 +657,7 @@ impl Placement {
         if dead.is_none() && (left.len() >= MEMBERS_WANTED || nodes < MEMBERS_WANTED) {
             let after_demotion =
                 self.next_after_demotion(id, &left).or_else(|| self.await_space(id, &left));
-            return after_demotion.unwrap_or_else(|| self.next_of_whole(id, &left));
+            return after_demotion.unwrap_or_else(|| self.next_of_complete(id, &left));
         }
         // A sole voter waits for its learner, instead of collecting more.
         if let Some(Member { id: member, peer, az, .. }) = learner
@@ -685,7 +686,7 @@ impl Placement {
         if left.len() < MEMBERS_WANTED {
             let spare = group.spare.filter(|spare| self.is_free(id, spare.peer, &left));
             let spare = spare.map(|spare| Spare { moves: false, ..spare });
-            let may_begin = self.sparing.len() < REPLACED_AT_ONCE || group.spare.is_some();
+            let may_begin = self.with_spare.len() < REPLACED_AT_ONCE || group.spare.is_some();
             let spare = spare.or_else(|| {
                 let (peer, az) = may_begin.then(|| self.choose(id, dead, &left)).flatten()?;
                 let member = MemberId(random() | 1);

@@ -107,7 +107,7 @@ impl World {
         }
         self.items = items;
         while self.state.is_loading() {
-            self.measure(|world| _ = world.state.put_together(world.now).expect("whole tables"));
+            self.measure(|world| _ = world.state.join_loaded(world.now).expect("whole tables"));
         }
     }
 
@@ -263,7 +263,7 @@ fn a_table_of_100_000_partitions_is_made_read_and_deleted_in_slices() {
     world.settle();
     told(&mut world, "deleted");
     assert!(world.items.is_empty() && world.groups.is_empty());
-    while world.measure(|world| world.state.shed()) {}
+    while world.measure(|world| world.state.free_some()) {}
     told(&mut world, "given up");
 }
 

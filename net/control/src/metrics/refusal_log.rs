@@ -36,7 +36,7 @@ impl ShardsLog {
         let mut lines = Vec::new();
         for (place, metrics) in shards.iter().enumerate() {
             for (name, count) in metrics.refused() {
-                if count == 0 || is_unspoken(name) {
+                if count == 0 || is_never_logged(name) {
                     continue;
                 }
                 let words = || metrics.take_refusal_details(name);
@@ -59,7 +59,7 @@ impl ShardsLog {
 
 /// Reasons that are counted but never logged: those of normal connection setup, and `malformed`, whose cause is
 /// logged under its own name.
-fn is_unspoken(name: &str) -> bool {
+fn is_never_logged(name: &str) -> bool {
     let unspoken =
         |reason: &HelloRefusal| reason.is_ordinary() || *reason == HelloRefusal::Malformed;
     HelloRefusal::ALL.iter().any(|reason| unspoken(reason) && reason.name() == name)
@@ -115,8 +115,8 @@ mod tests {
     #[test]
     fn what_is_ordinary_is_counted_and_not_spoken_of() {
         for name in ["crossing", "superseded", "old_incarnation", "malformed"] {
-            assert!(is_unspoken(name), "{name}");
+            assert!(is_never_logged(name), "{name}");
         }
-        assert!(!is_unspoken("wrong_cluster") && !is_unspoken("misdirected"));
+        assert!(!is_never_logged("wrong_cluster") && !is_never_logged("misdirected"));
     }
 }

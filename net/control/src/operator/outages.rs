@@ -120,7 +120,7 @@ pub fn of(
         (since > 0 && nanos >= settles).then_some(nanos)
     };
     let mut all = Vec::new();
-    let mut look = |cause: Cause, gauge: &dyn Fn(&ShardMetrics) -> &Gauge| {
+    let mut check = |cause: Cause, gauge: &dyn Fn(&ShardMetrics) -> &Gauge| {
         let hit =
             shards.iter().filter_map(|shard| Some((*shard, lasts(cause, gauge(shard).get())?)));
         let (hit, nanos): (Vec<&ShardMetrics>, Vec<u64>) = hit.unzip();
@@ -140,19 +140,19 @@ pub fn of(
             advice,
         });
     };
-    look(Cause::NoCluster, &|shard| &shard.clusterless_since_boottime_nanoseconds);
+    check(Cause::NoCluster, &|shard| &shard.clusterless_since_boottime_nanoseconds);
     let refused_at = |shard: &&&ShardMetrics| shard.refused_by_peers_boottime_nanoseconds.get();
     let refused_at = shards.iter().map(|shard| refused_at(&shard)).max().unwrap_or(0);
     let is_refused =
         refused_at > 0 && now_boottime_nanos.saturating_sub(refused_at) < REFUSED_AGAIN_NANOS;
     let cause = if is_refused { Cause::RefusedByPeers } else { Cause::NoQuorum };
-    look(cause, &|shard| &shard.leaderless_since_boottime_nanoseconds);
-    look(Cause::DriveFailed, &|shard| &shard.drive_failed_since_boottime_nanoseconds);
-    look(Cause::DiskHangs, &|shard| &shard.disk_hung_since_boottime_nanoseconds);
-    look(Cause::DiskFull, &|shard| &shard.puts_refused_since_boottime_nanoseconds);
-    look(Cause::ConnectionsMax, &|shard| &shard.connections_refused_since_boottime_nanoseconds);
-    look(Cause::Unreachable, &|shard| &shard.unreachable_since_boottime_nanoseconds);
-    look(Cause::NoGac, &|shard| &shard.gac_lost_since_boottime_nanoseconds);
+    check(cause, &|shard| &shard.leaderless_since_boottime_nanoseconds);
+    check(Cause::DriveFailed, &|shard| &shard.drive_failed_since_boottime_nanoseconds);
+    check(Cause::DiskHangs, &|shard| &shard.disk_hung_since_boottime_nanoseconds);
+    check(Cause::DiskFull, &|shard| &shard.puts_refused_since_boottime_nanoseconds);
+    check(Cause::ConnectionsMax, &|shard| &shard.connections_refused_since_boottime_nanoseconds);
+    check(Cause::Unreachable, &|shard| &shard.unreachable_since_boottime_nanoseconds);
+    check(Cause::NoGac, &|shard| &shard.gac_lost_since_boottime_nanoseconds);
     all
 }
 
@@ -229,7 +229,7 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str, nanos: u64) -> 
 /// Decides when to log outages.
 #[derive(Debug, Default)]
 pub struct Log {
-    said: HashMap<String, (SystemTime, f64)>,
+    logged: HashMap<String, (SystemTime, f64)>,
 }
 
 /// A line of the log.
@@ -245,7 +245,7 @@ impl Log {
     /// The lines that are due.
     pub fn due(&mut self, now_refused: &[Outage], now: SystemTime) -> Vec<Line> {
         let mut lines = Vec::new();
-        self.said.retain(|why, (_, seconds)| {
+        self.logged.retain(|why, (_, seconds)| {
             let lasts = now_refused.iter().any(|outage| outage.why == *why);
             if !lasts {
                 lines
@@ -255,14 +255,14 @@ impl Log {
         });
         for outage in now_refused {
             let Outage { what, why, since, seconds, advice, .. } = outage;
-            let said = self.said.get_mut(why);
-            if let Some((at, lasted)) = said {
+            let logged = self.logged.get_mut(why);
+            if let Some((at, lasted)) = logged {
                 *lasted = *seconds;
                 if now.duration_since(*at).is_ok_and(|since| since < AGAIN) {
                     continue;
                 }
             }
-            self.said.insert(why.clone(), (now, *seconds));
+            self.logged.insert(why.clone(), (now, *seconds));
             lines.push(Line::Refuses(format!(
                 "outage since {since} ({why}): the node rejects {what}: {advice}"
             )));
@@ -289,13 +289,13 @@ mod tests {
     fn what_all_shards_refuse_is_said_once_and_since_the_first() {
         let shards = [shard(0), shard(1)];
         let (now, wall) = (100 * SECOND, UNIX_EPOCH + Duration::from_secs(951_782_400));
-        let look = || of(&[&shards[0], &shards[1]], &["/data".into()], now, wall);
-        assert_eq!(look(), []);
+        let check = || of(&[&shards[0], &shards[1]], &["/data".into()], now, wall);
+        assert_eq!(check(), []);
         shards[0].puts_refused_since_boottime_nanoseconds.set(99 * SECOND);
-        assert_eq!(look(), [], "it may be over at once");
+        assert_eq!(check(), [], "it may be over at once");
         shards[0].puts_refused_since_boottime_nanoseconds.set(90 * SECOND);
         shards[1].puts_refused_since_boottime_nanoseconds.set(40 * SECOND);
-        let [full] = &look()[..] else { panic!("{:?}", look()) };
+        let [full] = &check()[..] else { panic!("{:?}", check()) };
         assert_eq!((full.why.as_str(), full.seconds), ("disk_full", 60.0));
         assert_eq!((full.since.as_str(), &full.shards[..]), ("2000-02-28T23:59:00Z", &[0, 1][..]));
         assert!(full.advice.contains("/data") && full.what.contains("reads"), "{full:?}");
@@ -304,19 +304,19 @@ mod tests {
     #[test]
     fn a_node_without_a_leader_says_whether_its_peers_refuse_it() {
         let lost = shard(0);
-        let look = |now| of(&[&lost], &["/data".into()], now * SECOND, UNIX_EPOCH).remove(0);
+        let check = |now| of(&[&lost], &["/data".into()], now * SECOND, UNIX_EPOCH).remove(0);
         lost.leaderless_since_boottime_nanoseconds.set(SECOND);
         lost.groups_leaderless.set(3);
         assert_eq!(of(&[&lost], &["/data".into()], 5 * SECOND, UNIX_EPOCH), [], "an election");
-        assert_eq!(look(10).why, "no_quorum");
-        assert!(look(10).what.contains("3 groups"));
+        assert_eq!(check(10).why, "no_quorum");
+        assert!(check(10).what.contains("3 groups"));
         let wrong = forebay_core::message::peer::HelloRefusal::WrongCertificate;
         lost.refused_by_peers[wrong.index()].add(2);
         lost.refused_by_peers_boottime_nanoseconds.set(9 * SECOND);
-        let refused = look(10);
+        let refused = check(10);
         assert_eq!(refused.why, "refused_by_peers");
         assert!(refused.advice.contains("wrong_certificate"), "{refused:?}");
-        assert_eq!(look(60).why, "no_quorum", "it was long ago");
+        assert_eq!(check(60).why, "no_quorum", "it was long ago");
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl Links {
             opened_at: now,
             heard_at: now,
             unfinished_since: None,
-            said_at: now,
+            sent_at: now,
             keep_alives: 0,
             is_silent: false,
             awaits_probe: false,

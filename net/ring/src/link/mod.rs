@@ -113,9 +113,9 @@ pub const LINK_TOKEN_BIT: u64 = 1 << 63;
 /// A peer shard, as the system group lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// The identity that its handshake must show.
+    /// The identity that the peer's handshake must show.
     pub expected: Expected,
-    /// Where it listens for peers.
+    /// The address of the peer's port for other shards.
     pub address: SocketAddr,
 }
 
@@ -133,24 +133,24 @@ pub enum LinkEvent {
 /// A link as operators see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// Whether there is a connection in use, and since when.
+    /// When the current connection was established. None if the link is down.
     pub up_since: Option<Nanos>,
     /// The peer's newest incarnation in any handshake.
     pub incarnation: u64,
-    /// Connections so far.
+    /// The number of connections established so far.
     pub established: u64,
-    /// Queued and in flight.
+    /// The bytes that are queued or in flight.
     pub queued_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Accepted: waits for the Hello.
+    /// The connection was accepted, and waits for the Hello.
     Stranger,
-    /// Dialed: waits for the Welcome.
+    /// The connection was dialed, and waits for the Welcome.
     Greeting,
     Established,
-    /// Being closed. `told` is set once the shell has been asked to close it.
+    /// The connection is being closed. `told` is set once the shell has been asked to close it.
     Closing {
         told: bool,
     },
@@ -167,7 +167,7 @@ struct Conn {
     inbox: Inbox,
     waiting: Waiting,
     outbox: Outbox,
-    /// In `dirty`.
+    /// Whether the connection is in [`Links::dirty`].
     queued: bool,
     /// The length field of the connection's first frame.
     head: [u8; 4],
@@ -176,13 +176,13 @@ struct Conn {
     heard_at: Nanos,
     /// When the current incomplete frame began to arrive.
     unfinished_since: Option<Nanos>,
-    said_at: Nanos,
+    sent_at: Nanos,
     keep_alives: u64,
-    /// It began with a probe, and nothing but the peer's probe has arrived since.
+    /// Whether the connection began with a probe, and has received nothing but the peer's probe since.
     is_silent: bool,
-    /// It has sent a later probe, which the peer has not answered yet.
+    /// Whether the peer has yet to answer a later probe.
     awaits_probe: bool,
-    /// The peer's release knows `Probe` and `EarlyAck`.
+    /// Whether the peer's release supports `Probe` and `EarlyAck`.
     marks_early_acks: bool,
 }
 
@@ -221,11 +221,12 @@ struct Link {
     failures: u32,
     times_established: u64,
     silent_connections: probe::SilentConnections,
-    /// It is not sent this shard's WAL position yet, which would overwrite the one that it remembers.
-    is_hushed: bool,
-    /// It is not dialed, even if it is wanted.
+    /// Whether this shard's WAL position is withheld from the peer, because it would overwrite the position that the
+    /// peer remembers.
+    withholds_position: bool,
+    /// Whether dialing the peer is suspended, even if the link is wanted.
     is_deferred: bool,
-    /// The `(incarnation, sequence)` of its last message with a relay header.
+    /// The `(incarnation, sequence)` of the peer's last message with a relay header.
     relayed: (u64, u64),
 }
 
@@ -234,11 +235,11 @@ struct Link {
 pub struct Links {
     me: Identity,
     settings: LinkSettings,
-    /// Sorted by peer.
+    /// One link for each peer, sorted by peer.
     links: Vec<Link>,
     /// The peers that this shard dials.
     wanted: BTreeSet<Peer>,
-    /// By the connection's slot; the shell's other connections leave holes.
+    /// The connections, indexed by slot. The shell's other connections leave holes.
     conns: Vec<Option<Box<Conn>>>,
     /// Connections to flush at the end of the turn.
     dirty: Vec<ConnId>,
@@ -250,7 +251,7 @@ pub struct Links {
     claims: Vec<u32>,
     /// This shard's durable WAL position, if peers are sent it.
     standing: Option<Standing>,
-    /// Of the last message that this shard sent with a relay header.
+    /// The sequence number of the last message that this shard sent with a relay header.
     sequence: u64,
     /// The number of group messages delivered in this turn.
     turn_messages: usize,
@@ -260,9 +261,9 @@ pub struct Links {
     words: RefusalDetails,
     /// Nodes that were removed from the cluster.
     former: Vec<[u8; 16]>,
-    /// A peer reports that this node was removed.
+    /// Whether a peer has reported that this node was removed.
     is_former: bool,
-    /// This shard accepts links, but dials nobody.
+    /// Whether all dialing is suspended. The shard still accepts links.
     is_held: bool,
     names: CertificatePolicy,
     probes: probe::ProbeTurns,
@@ -331,21 +332,21 @@ impl Links {
         self.standing = Some(standing);
     }
 
-    /// Withholds this shard's WAL position from all peers, until [`Links::speak_again`].
-    pub fn hush(&mut self) {
-        self.links.iter_mut().for_each(|link| link.is_hushed = true);
+    /// Withholds this shard's WAL position from all peers, until [`Links::resume_position`].
+    pub fn withhold_position(&mut self) {
+        self.links.iter_mut().for_each(|link| link.withholds_position = true);
     }
 
     /// Sends the WAL position to the peer again.
-    pub fn speak_again(&mut self, peer: Peer) {
+    pub fn resume_position(&mut self, peer: Peer) {
         if let Some(link) = self.link(peer) {
-            link.is_hushed = false;
+            link.withholds_position = false;
         }
     }
 
     fn standing_for(&self, peer: Option<Peer>) -> Option<Standing> {
         let place = peer.and_then(|peer| self.place(peer).ok());
-        self.standing.filter(|_| place.is_none_or(|place| !self.links[place].is_hushed))
+        self.standing.filter(|_| place.is_none_or(|place| !self.links[place].withholds_position))
     }
 
     /// Starts or stops dialing a peer. An open connection stays.
@@ -436,7 +437,7 @@ impl Links {
                     failures: 0,
                     times_established: 0,
                     silent_connections: Default::default(),
-                    is_hushed: false,
+                    withholds_position: false,
                     is_deferred: false,
                     relayed: (0, 0),
                 };
@@ -530,7 +531,7 @@ impl Links {
         self.events.drain(..)
     }
 
-    /// The connection is gone.
+    /// Handles the end of a connection.
     pub fn closed(&mut self, conn: ConnId, _reason: CloseReason, now: Nanos) {
         if self.owns(conn) {
             self.end(conn, now);

@@ -185,7 +185,7 @@ impl Links {
             found.queued = false;
             found.outbox.standing = standing;
             if let Some(outgoing) = found.outbox.next() {
-                found.said_at = now;
+                found.sent_at = now;
                 let bytes = outgoing.buffer.len() as u64;
                 fx.send.push((conn, outgoing.buffer));
                 self.counters.messages_sent += outgoing.messages;

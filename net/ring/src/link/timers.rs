@@ -91,9 +91,9 @@ impl Links {
                     self.counters.frames_unfinished += 1;
                     self.note(conn, UNFINISHED, &"a frame stayed incomplete for too long");
                     self.misbehaved(conn, now);
-                } else if now.since(found.said_at) >= settings.keep_alive_nanos {
+                } else if now.since(found.sent_at) >= settings.keep_alive_nanos {
                     // Updated even while a send is in flight, so that the timer is not immediately due again.
-                    found.said_at = now;
+                    found.sent_at = now;
                     if found.outbox.is_empty() && !found.outbox.is_sending() {
                         let count = found.keep_alives;
                         found.keep_alives += 1;
@@ -153,7 +153,7 @@ fn conn_due(conn: &super::Conn, settings: &LinkSettings) -> Option<Nanos> {
         Phase::Established => {
             let silent = conn.heard_at + settings.silent_nanos_max;
             let frame = conn.unfinished_since.map(|since| since + settings.frame_nanos_max);
-            let due = silent.min(conn.said_at + settings.keep_alive_nanos);
+            let due = silent.min(conn.sent_at + settings.keep_alive_nanos);
             Some(frame.map_or(due, |frame| due.min(frame)))
         }
         Phase::Closing { .. } => None,

@@ -89,7 +89,7 @@ pub use system::{confine_process, confine_to_cores, cores_allowed, lockable_byte
 
 use buffers::ReceiveBuffers;
 use counters::add;
-use queues::{Backlog, Queues};
+use queues::{Queues, SubmissionOverflow};
 use slab::{Op, OpKey, OpSlab};
 use socket::{Conns, Listener};
 
@@ -123,7 +123,7 @@ const CONNECTIONS_MIN: u32 = 64;
 pub struct Ring {
     uring: IoUring,
     shell: Shell,
-    backlog: Backlog,
+    backlog: SubmissionOverflow,
     started: bool,
     stop: StopHandle,
     counters: Arc<RingCounters>,
@@ -254,7 +254,7 @@ impl Ring {
         Ok(Ring {
             uring,
             shell,
-            backlog: Backlog::new(),
+            backlog: SubmissionOverflow::new(),
             started: false,
             stop: StopHandle {
                 asked: Arc::new(AtomicBool::new(false)),

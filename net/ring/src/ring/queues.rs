@@ -19,14 +19,14 @@ const DEFERRED_BATCH_MIN: usize = 16;
 const DEFERRED_CALLS_MAX: usize = 24;
 
 /// Entries that found the submission queue full even after a submission. Almost always empty.
-pub(super) type Backlog = VecDeque<(squeue::Entry, Option<squeue::Entry>)>;
+pub(super) type SubmissionOverflow = VecDeque<(squeue::Entry, Option<squeue::Entry>)>;
 
 /// The queues, borrowed from the ring for one run.
 pub(super) struct Queues<'a> {
     submitter: Submitter<'a>,
     submissions: SubmissionQueue<'a>,
     completions: CompletionQueue<'a>,
-    backlog: &'a mut Backlog,
+    backlog: &'a mut SubmissionOverflow,
     counters: &'a RingCounters,
     /// See [`Effects::wants_backlog`](crate::machine::Effects::wants_backlog).
     pub(super) collects_backlog: bool,
@@ -39,7 +39,7 @@ impl<'a> Queues<'a> {
             SubmissionQueue<'a>,
             CompletionQueue<'a>,
         ),
-        backlog: &'a mut Backlog,
+        backlog: &'a mut SubmissionOverflow,
         counters: &'a RingCounters,
     ) -> Queues<'a> {
         let mut queues = Queues {
@@ -218,7 +218,7 @@ mod tests {
         let Ok(mut uring) = builder.build(256) else {
             return forebay_storage::testing::skip("this test needs io_uring");
         };
-        let (mut backlog, counters) = (Backlog::new(), RingCounters::default());
+        let (mut backlog, counters) = (SubmissionOverflow::new(), RingCounters::default());
         let mut queues = Queues::new(uring.split(), &mut backlog, &counters);
         queues.collects_backlog = true;
         let (reader, mut writer) = io::pipe().unwrap();

@@ -42,7 +42,7 @@ use super::queues::Queues;
 use super::slab::{Op, OpKey};
 use super::{Shell, buffers, system};
 
-/// Cancellations of one operation before the socket is shut down instead.
+/// The most attempts to cancel one operation before the socket is shut down instead.
 const CANCELS_MAX: u8 = 8;
 /// The retry delay after an accept failed for lack of memory or files.
 pub(super) const ACCEPT_PAUSE_NANOS: u64 = 10 * Nanos::PER_MILLI;
@@ -51,20 +51,20 @@ pub(super) const ACCEPT_PAUSE_NANOS: u64 = 10 * Nanos::PER_MILLI;
 #[derive(Debug)]
 pub(super) struct Listener {
     pub(super) socket: TcpListener,
-    /// Index among the fixed files.
+    /// The socket's index among the ring's fixed files.
     pub(super) file: u32,
     /// When to try again after a failure.
     pub(super) arm_at: Option<Nanos>,
 }
 
-/// A connection being made. Boxed: the kernel reads `fd` and writes the fixed index into it.
+/// A connection attempt. It is boxed because the kernel reads `fd`, and writes the fixed index into it.
 #[derive(Debug)]
 pub(super) struct Connecting {
     token: u64,
     /// The address to connect to. None for an open connection that is being adopted.
     addr: Option<SockAddr>,
     fd: i32,
-    /// Held until the ring has its own reference.
+    /// The socket, which is kept open until the ring has its own reference.
     socket: Option<OwnedFd>,
 }
 
@@ -80,14 +80,14 @@ enum State {
 #[derive(Debug)]
 struct Conn {
     generation: u32,
-    /// Index among the fixed files.
+    /// The socket's index among the ring's fixed files.
     file: u32,
     state: State,
     reason: CloseReason,
     receive: Option<OpKey>,
     send: Option<OpKey>,
     want_receive: bool,
-    /// Cancellations and the shutdown in flight.
+    /// The number of cancellations and shutdowns in flight.
     auxiliary: u8,
     cancels_left: u8,
 }
@@ -98,8 +98,7 @@ pub(super) struct Conns {
     slots: Vec<Conn>,
     free: Vec<u32>,
     connections_max: u32,
-    /// Connections that wait for the peer or for their deadline.
-    /// They are in the order of their deadlines. One that has closed stays until it reaches the front.
+    /// Draining connections, in the order of their deadlines. One that has closed stays until it reaches the front.
     draining: VecDeque<(Nanos, ConnId)>,
 }
 
@@ -147,7 +146,7 @@ impl Conns {
         (conn.generation == id.generation && conn.state != State::Free).then_some(conn)
     }
 
-    /// Connections not yet released.
+    /// The number of connections that are not released yet.
     pub(super) fn live(&self) -> usize {
         self.slots.len() - self.free.len()
     }
@@ -212,7 +211,7 @@ impl Shell {
         self.install(queues, token, Some(addr.into()), socket.into());
     }
 
-    /// Takes over a connection that is open.
+    /// Takes over an already open connection.
     pub(super) fn adopt(&mut self, queues: &mut Queues<'_>, token: u64, descriptor: OwnedFd) {
         self.install(queues, token, None, descriptor);
     }
@@ -488,7 +487,7 @@ impl Shell {
         let armed = conn.receive.is_some();
         self.conns.draining.push_back((deadline, id));
         if !armed {
-            // Paused: the peer's bytes are now read and thrown away, to reach its FIN.
+            // Receiving was paused. The peer's bytes are now read and discarded, to reach its FIN.
             self.arm_receive(queues, id.slot);
         }
         self.advance_close(queues, id.slot);
@@ -586,7 +585,8 @@ impl Shell {
         queues.push(entry.user_data(key.user_data()));
     }
 
-    /// A failed shutdown (ENOTCONN) means that the peer is gone. The receive reports that too.
+    /// Handles a completed shutdown. Its result is ignored: ENOTCONN means that the peer is gone, which the receive
+    /// reports too.
     pub(super) fn shutdown_completed(&mut self, queues: &mut Queues<'_>, slot: u32) {
         self.conns.slots[slot as usize].auxiliary -= 1;
         self.advance_close(queues, slot);

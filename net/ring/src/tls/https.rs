@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use forebay_client::tls::https_server;
-use forebay_dynamodb::http::{Framing, Response, Stamp};
+use forebay_dynamodb::http::{CommonHeaders, Framing, Response};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -121,8 +121,8 @@ impl Https {
                 if matches!(error, ShakeError::Records(RecordError::NotTls)) {
                     let write = |bytes: &[u8]| reply.extend_from_slice(bytes);
                     let unix_seconds = std::time::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs());
-                    let stamp = Stamp { unix_seconds, ..Stamp::default() };
-                    Response::https_required().encode(Framing::default(), stamp, write);
+                    let common = CommonHeaders { unix_seconds, ..CommonHeaders::default() };
+                    Response::https_required().encode(Framing::default(), common, write);
                 }
                 return linger(&mut stream, &reply).await;
             }

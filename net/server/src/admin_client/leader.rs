@@ -27,7 +27,7 @@ pub fn system_leader(
     is_standalone: bool,
 ) -> Result<SocketAddr, Failure> {
     if is_standalone {
-        // Its first shard has the system group.
+        // A standalone node has the system group on its first shard.
         let port = known.native_ports.first().copied().unwrap_or(node.port());
         return Ok(SocketAddr::new(node.ip(), port));
     }
@@ -44,7 +44,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The node at `address`, and the others of its list; a standalone node has none.
+    /// A cluster with the node at `address`, and the other nodes of its list. A standalone node has no list.
     pub fn around(address: SocketAddr, list: Option<&Topology>) -> Cluster {
         let others =
             list.iter().flat_map(|list| &list.nodes).filter_map(|it| it.native.first().copied());
@@ -72,7 +72,7 @@ impl Cluster {
         Ok(Cluster::around(node, known.topology.as_ref()))
     }
 
-    /// Returns the pairings after the command.
+    /// Sends a command about regions, and returns the resulting pairings.
     pub fn change_pairings(&self, command: RegionCommand) -> Result<Pairings, Failure> {
         match self.ask(&AdminCommand::Regions(Box::new(command)))? {
             (_, AdminAnswer::Regions(pairings)) => Ok(*pairings),
@@ -80,7 +80,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the archive's state after the command.
+    /// Sends a command about the archive, and returns the archive's resulting state.
     pub fn ask_archive(&self, command: ArchiveCommand) -> Result<ArchiveState, Failure> {
         self.with_leader(|leader| Connection::open(leader)?.ask_archive(command.clone()))
     }
@@ -104,7 +104,7 @@ impl Cluster {
         self.with_leader(|leader| Ok((leader, try_ask(leader, command)?)))
     }
 
-    /// The same for a command whose only response is that it was accepted.
+    /// Like [`Cluster::ask`], for a command whose only response is `Accepted`.
     pub fn submit(&self, command: &AdminCommand) -> Result<(), Failure> {
         match self.ask(command)? {
             (_, AdminAnswer::Accepted) => Ok(()),

@@ -17,9 +17,9 @@ use super::restore::create_closed;
 use super::{Catalog, Result, of_archive};
 use crate::archiver::begin_backup;
 
-/// Replies are bounded by the admin protocol.
+/// The most backups in one reply, whose size the admin protocol limits.
 const LISTED_MAX: usize = 101;
-/// How long a call looks for missing objects, and for how many backups at a time.
+/// How long a call checks for missing objects.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECKS_MAX: usize = 16;
 
@@ -74,7 +74,7 @@ impl Catalog {
             } => {
                 let mut found = self.find(&table, None, &point).await?;
                 let definition = &mut found.table.definition;
-                // Its last window would silently be taken for the latest restorable time.
+                // Otherwise the end of the table's last window would silently be taken for its latest restorable time.
                 if point == RestorePoint::Latest && definition.settings.archive_disabled {
                     let message =
                         format!("point-in-time recovery is not enabled for table {table}");
@@ -131,8 +131,9 @@ impl Catalog {
         Ok(BackupReply { backups: infos, ..BackupReply::default() })
     }
 
-    /// A manifest proves that all chunks were once stored and read back, but an operator may have put it back first.
-    /// If the store is too slow to tell, the manifest counts.
+    /// Marks the backups whose objects are missing. A manifest proves that all chunks were once stored and read back,
+    /// but an operator who restores the objects may have put the manifest back first. If the store is too slow for the
+    /// check, the manifest is trusted.
     async fn note_missing_objects(&self, backups: &[Backup], infos: &mut [BackupInfo]) {
         let check = async |(backup, info): (&Backup, &mut BackupInfo)| {
             if let Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) =
@@ -152,7 +153,8 @@ impl Catalog {
         self.live(name).await?.ok_or_else(missing)
     }
 
-    /// The newest window only, because DynamoDB promises every second between its two times.
+    /// The table's newest restorable window. Earlier windows are left out, because DynamoDB promises every second
+    /// between its two times.
     async fn window(&self, name: &str) -> Result<BackupReply> {
         let timeline =
             self.archive.timeline(self.existing(name).await?.key).await.map_err(of_archive)?;
@@ -169,7 +171,7 @@ impl Catalog {
 fn info(backup: &Backup, has_features: bool) -> BackupInfo {
     let definition = &backup.table.definition;
     let declared_capacity = definition.settings.declared_capacity;
-    // Without the tags, which may be large. So may the features of a whole list.
+    // The tags are left out because they may be large. For the same reason, a list leaves out the features.
     let mut settings = TableSettings { declared_capacity, ..TableSettings::default() };
     if has_features {
         settings.features.clone_from(&definition.settings.features);

@@ -17,7 +17,7 @@ use super::{Result, SystemClient, of_archive, of_job};
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a call waits for the deletion of a backup's chunks.
 const DELETE_WAIT: Duration = Duration::from_secs(3);
-/// An error names the newest windows only.
+/// The most restorable windows that an error message lists. It lists the newest ones.
 const WINDOWS_SHOWN: usize = 5;
 
 /// One state of one table in the archive. A restore's job stores it.
@@ -25,11 +25,11 @@ const WINDOWS_SHOWN: usize = 5;
 pub struct Source {
     /// The table's name.
     pub name: String,
-    /// Its cluster and id.
+    /// The table's cluster and id.
     pub key: TableKey,
-    /// The time of its items.
+    /// The point in time to restore.
     pub time_micros: u64,
-    /// The backup's id.
+    /// The backup's id, if the source is a backup.
     pub backup: Option<String>,
 }
 
@@ -50,7 +50,7 @@ impl Source {
         if is_same { Ok(Some(backup)) } else { Err(Error::IncompleteBackup(backup.id)) }
     }
 
-    /// What the items are made of.
+    /// The archive objects from which the items are rebuilt.
     pub async fn recipe(&self, archive: &Archive) -> std::result::Result<Recipe, Error> {
         match self.find_backup(archive).await? {
             Some(backup) => backup.recipe(archive).await,
@@ -58,7 +58,7 @@ impl Source {
         }
     }
 
-    /// The same in every run of a job. See [`Work::pinned`].
+    /// The recipe, pinned so that every run of a job uses the same one. See [`Work::pinned`].
     pub async fn pinned(&self, work: &Work) -> Result<Recipe> {
         let name = format!("recipe-{}", self.time_micros);
         work.pinned(&name, Box::pin(self.recipe(&work.archive))).await.map_err(of_job)
@@ -87,7 +87,7 @@ impl std::fmt::Display for Source {
     }
 }
 
-/// RFC 3339, with milliseconds if there are any.
+/// Formats a time as RFC 3339, with milliseconds unless they are zero.
 pub fn time(micros: u64) -> String {
     match (utc(micros / 1_000_000), micros / 1000 % 1000) {
         (second, 0) => second,
@@ -100,17 +100,17 @@ pub fn time(micros: u64) -> String {
 pub struct Found {
     /// What to restore.
     pub source: Source,
-    /// Its definition.
+    /// The source table's definition.
     pub table: ArchivedTable,
-    /// Of the items; exact only for a complete backup.
+    /// The size of the items. It is exact only for a complete backup.
     pub estimated_bytes: u64,
 }
 
 /// The tables and backups of an archive.
 pub struct Catalog {
-    /// Where they are.
+    /// The archive to search.
     pub archive: Archive,
-    /// The cluster whose archive it is, and its id there. Without one, the search covers all clusters.
+    /// The cluster that owns the archive, and its id there. With None, the search covers all clusters.
     pub own: Option<(SystemClient, ClusterId)>,
     /// Restricts the search to this cluster.
     pub only: Option<ClusterId>,
@@ -121,7 +121,7 @@ impl Catalog {
         self.only.or(self.own.as_ref().map(|(_, id)| *id))
     }
 
-    /// The table that has this name in the own cluster now.
+    /// The table that currently has this name in the owning cluster.
     pub async fn live(&self, name: &str) -> Result<Option<ArchivedTable>> {
         let Some((cluster, id)) = &self.own else { return Ok(None) };
         Ok(cluster.definition(name).await?.map(|definition| ArchivedTable::new(*id, definition)))
@@ -149,7 +149,7 @@ impl Catalog {
             }
         }
         let mut archive = self.archive.clone();
-        // Maintenance may not have noticed yet that the latest time has vanished.
+        // Maintenance may not have noticed yet that the objects of the latest time have vanished.
         if let Some((cluster, id)) =
             self.own.as_ref().filter(|it| it.1 == table.key.cluster && time_micros.is_none())
         {
@@ -213,13 +213,14 @@ impl Catalog {
         BackupError::new(BackupFault::NoTable, message)
     }
 
-    /// In a cluster, maintenance deletes the rest of a large backup's chunks.
+    /// Deletes a backup. In a cluster, the call waits only briefly, and maintenance deletes a large backup's remaining
+    /// chunks.
     pub(super) async fn delete(&self, backup: &Backup) -> Result<()> {
         let (archive, cluster) = (&self.archive, backup.table.key.cluster);
         archive.backups_of(cluster).forget(&backup.id).await.map_err(of_archive)?;
         let rest = archive.backups_of(cluster).finish_deletion(&backup.id);
         let Some((system, id)) = &self.own else { return rest.await.map_err(of_archive) };
-        // The worker's search releases what stays.
+        // If this fails, the worker's periodic search releases the hold.
         let _ = system.shards(*id).release(&backup.id).await;
         timeout(&**archive.runtime(), DELETE_WAIT, rest).await.unwrap_or(Ok(())).map_err(of_archive)
     }
@@ -267,11 +268,11 @@ fn existed(table: &ArchivedTable, time_micros: Option<u64>) -> bool {
     time_micros.is_none_or(|time| created_micros(table) <= time)
 }
 
-/// Picks among tables of one name, oldest first. Within a cluster they follow each other, so a time selects one.
-/// Without a time only a table that still exists is certain to be meant.
+/// Chooses among tables of one name, which are sorted oldest first. Within a cluster they follow each other, so a time
+/// selects one. Without a time, only a table that still exists is unambiguous.
 fn choose(tables: Vec<ArchivedTable>, time_micros: Option<u64>) -> Result<ArchivedTable> {
     let candidates: Vec<_> = tables.iter().filter(|table| existed(table, time_micros)).collect();
-    // If there is none, the first table's window explains the error best.
+    // If no table existed at that time, the first table's window explains the error best.
     let last = candidates.last().copied().unwrap_or(&tables[0]);
     let is_one_cluster = candidates.iter().all(|table| table.key.cluster == last.key.cluster);
     let is_meant = time_micros.is_some() || last.deleted_micros.is_none() || candidates.len() == 1;
@@ -329,7 +330,7 @@ mod tests {
 
     use super::*;
 
-    /// Created at second `id`.
+    /// A table that was created at second `id`.
     fn table(cluster: u8, id: u64, is_deleted: bool) -> ArchivedTable {
         let record = TableRecord {
             id: TableId(id),

@@ -1,4 +1,5 @@
-//! Finds a cluster's past in the folders that it has left at forks, and never another history's (**Rule (fork)**).
+//! Searches the archive folders that a cluster has left at forks for its own past, and never returns another history's
+//! (**Rule (fork)**).
 
 use forebay_archive::{Backup, ClusterId};
 use forebay_core::archive::{Ancestor, ArchiveState, retired_name};
@@ -12,12 +13,12 @@ impl Catalog {
         cluster.archive_state().await
     }
 
-    /// Newest first.
+    /// The folders that the cluster has left at forks, newest first.
     pub(super) async fn ancestors(&self) -> Result<Vec<Ancestor>> {
         Ok(self.state().await?.archive.map_or(Vec::new(), |archive| archive.ancestors))
     }
 
-    /// `id` selects one of several tables of this name.
+    /// Finds the source of a restore. `id` selects one of several tables of this name.
     pub async fn find(&self, name: &str, id: Option<u64>, point: &RestorePoint) -> Result<Found> {
         let wanted_micros = match point {
             _ if self.only.is_some() => return self.find_in(self.only, name, id, point).await,
@@ -100,7 +101,8 @@ impl Catalog {
     }
 }
 
-/// Whether the cluster has this backup: of an ancestor, only a restorable one from before the fork.
+/// Whether the backup belongs to this cluster. In an ancestor's folder, only a restorable backup from before the fork
+/// does.
 pub(super) fn is_own(ancestors: &[Ancestor], backup: &Backup) -> bool {
     let ancestor = ancestors.iter().find(|it| it.cluster_id == backup.table.key.cluster.0);
     ancestor

@@ -21,15 +21,15 @@ use super::{Access, Catalog, Result, SystemClient, of_archive, time};
 use crate::archiver::{BACKUPS_PER_ROUND, claiming, copy_backup, may_resume_backup, secure_backup};
 use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
 
-/// How long a backup first waits for the archive to reach its time. For a table that has opted out, that includes
-/// copying all its items, so it doubles with each attempt.
+/// How long a backup first waits for the archive to reach the backup's time. For a table that has opted out of the
+/// archive, that includes copying all its items, so the wait doubles with each attempt.
 const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
 const DOUBLINGS_MAX: u32 = 8;
-/// The backups that wait for the archive at once. No copy delays them.
+/// The scheduler budget of backups that wait for the archive. It is separate, so that no copying delays them.
 const WAITING: Budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: 16 };
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A node's report must fit in one response.
+/// The most failed backups in a node's report, which must fit in one response.
 const FAILED_REPORTED_MAX: usize = 20;
 const CLUSTER_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const OUTDATED: &str = "it is unfinished, and the archive lacks the time of its request; delete it, or if you are putting \
@@ -45,7 +45,7 @@ struct Worker {
     connect: Connect,
     /// The backups that this node is completing, each with its table's name and its id.
     backups: JobSet<(String, String)>,
-    /// Their last errors, by id.
+    /// The last error of each backup, by id.
     errors: RefCell<BTreeMap<String, String>>,
     /// The unfinished backups that the search need not read again.
     seen: RefCell<BTreeSet<String>>,
@@ -56,8 +56,8 @@ struct Worker {
     transfers: Runner,
 }
 
-/// Never returns. Its tasks end with the thread's runtime, at any point. `report` regularly gets the troubles of backups
-/// that have no job to show them.
+/// Serves backup calls, and never returns. Its tasks end with the thread's runtime, at any point. `report` regularly
+/// gets the problems of backups that have no job to show them.
 pub async fn serve_calls(
     connect: Connect,
     id: ClusterId,
@@ -101,7 +101,7 @@ pub async fn serve_calls(
     tokio::join!(serve, worker.search(), backups, worker.transfers.run(), publish);
 }
 
-/// A backup that is being retried is left out, because its job has its error.
+/// The problems to report. A backup that is being retried is left out, because its job shows its error.
 fn problems(
     errors: &BTreeMap<String, String>,
     failed: &BTreeSet<String>,
@@ -146,11 +146,12 @@ impl Worker {
                 }
             }
         }
-        // The router's wait ends by itself if this fails.
+        // If this fails, the router's wait times out by itself.
         let _ = self.cluster.ask(RestoreCommand::Respond { id, result }).await;
     }
 
-    /// Never returns, because the previous leader may begin a backup after this node has started.
+    /// Searches periodically for unfinished backups. It never returns, because the previous leader may begin a backup
+    /// after this node has started.
     async fn search(&self) {
         let mut due_round = 0;
         for round in 0.. {
@@ -167,7 +168,8 @@ impl Worker {
         }
     }
 
-    /// Completes the backups that other nodes, or earlier runs of this one, have begun. Returns the number of all.
+    /// Resumes the backups that other nodes, or earlier runs of this one, have begun. Returns the number of all
+    /// backups.
     async fn resume_backups(&self) -> Result<usize> {
         let (catalog, shards) = (self.catalog()?, self.cluster.shards(self.id));
         let ancestors = catalog.ancestors().await?;
@@ -196,7 +198,7 @@ impl Worker {
                     self.seen.borrow_mut().insert(id);
                     continue;
                 }
-                // It has no hold if an earlier release has begun it.
+                // A backup that an earlier release has begun has no hold yet.
                 let holder = Holder::Backup(backup.name.clone());
                 shards.hold(backup.table.key.id, holder, &id).await.map_err(of_archive)?;
             }
@@ -236,7 +238,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Tries until the backup is complete or deleted, or has failed for good.
+    /// Retries until the backup is complete or deleted, or has failed permanently.
     async fn finish_backup(&self, table: String, id: String) {
         if let Some(backup) = self.try_to_finish(&table, &id).await {
             tracing::info!("backup {} of table {table} is complete", backup.name);
@@ -244,7 +246,7 @@ impl Worker {
         if !self.failed.borrow().contains(&id) {
             self.errors.borrow_mut().remove(&id);
         }
-        // The search releases what stays.
+        // If this fails, the periodic search releases the hold.
         let _ = self.cluster.shards(self.id).release(&id).await;
     }
 
@@ -271,7 +273,7 @@ impl Worker {
         self.repeat(id, coordinator.job.clone(), copy).await
     }
 
-    /// None if the backup was deleted, or has failed for good.
+    /// Repeats `step` until it succeeds. None if the backup was deleted, or has failed permanently.
     async fn repeat<T>(
         &self,
         id: &str,

@@ -30,36 +30,36 @@ use crate::runtime::led::{Inbox, Led};
 use crate::runtime::{CallError, ClusterError};
 use crate::streams;
 
-/// Partitions in one round.
+/// The most partitions in one round.
 const SOURCES_MAX: usize = 1_024;
-/// A round lasts at least this long for each partition with records but the first, unless one has a backlog. Without it,
-/// writes that are spread over many partitions would travel one to a request.
+/// The minimum duration of a round for each partition with records beyond the first, unless one has a backlog. Without
+/// this, writes that are spread over many partitions would be sent one per request.
 const LINGER: Duration = Duration::from_millis(3);
 const LINGER_MAX: Duration = Duration::from_millis(300);
-/// A lane does not linger below the first of these rates, in records a second, and lingers fully from the second on. So
-/// the few writes of a lone user's action leave at once.
+/// The rates, in records a second, below which a lane does not linger, and from which it lingers fully. The few writes
+/// of a single user's action are thus delivered at once.
 const LINGER_RATES: (f64, f64) = (16.0, 64.0);
-/// A lane's rate is forgotten after so long without records.
+/// How long a lane's rate is remembered without new records.
 const RATE_AGE_MAX: Duration = Duration::from_secs(10);
-/// After this long, the next round starts beside one that waits for a partition of a stream table or a local index.
+/// How long a round may wait for a partition of a stream table or a local index before the next round starts beside it.
 const PATIENCE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
 
-/// A base table's id, and a consumer.
-type Lane = (u64, Consumer);
+/// Identifies a lane: a base table's id, and a consumer.
+type LaneKey = (u64, Consumer);
 
 /// One consumer of one partition.
 #[derive(Clone, Copy)]
 struct Source {
-    lane: Lane,
+    lane: LaneKey,
     group: u64,
     /// The acknowledgement that the next read carries.
     delivered: Option<(u64, u64)>,
     /// See [`LogRead::was_impeded`].
     was_impeded: bool,
-    /// In a row.
+    /// The number of consecutive failures.
     failures: u32,
-    /// Its rows may be why a round has failed, and so travel alone.
+    /// Whether the source's rows may have caused a round to fail. They are then sent separately.
     is_suspect: bool,
 }
 
@@ -81,7 +81,7 @@ impl Batch {
         self.records.iter().map(|bytes| Record::trusted(bytes))
     }
 
-    /// The derived tables that get its rows.
+    /// The derived tables that get the batch's rows.
     fn targets(&self) -> impl Iterator<Item = u64> {
         let consumer = self.source.lane.1;
         self.partition.base().into_iter().flat_map(move |base| {
@@ -97,8 +97,8 @@ impl Batch {
 }
 
 enum Task {
-    Lane(Lane),
-    /// The inbox is notified at the end.
+    Lane(LaneKey),
+    /// Stores the batches' rows, and then notifies the inbox.
     Store(Vec<Batch>, Rc<Inbox>),
     Retry(Source),
 }
@@ -106,9 +106,9 @@ enum Task {
 /// What deliveries add to a pump's statistics.
 #[derive(Default)]
 pub(super) struct Tally {
-    /// By table name.
+    /// The number of delivered changes, by table name.
     pub(super) delivered_changes: BTreeMap<String, u64>,
-    /// By group and consumer.
+    /// The current errors, by group and consumer.
     pub(super) errors: BTreeMap<(u64, Consumer), String>,
 }
 
@@ -121,9 +121,9 @@ pub(super) struct Deliveries<'a> {
     index_linger: Duration,
     /// The sources that are queued or in flight, and whether each was woken since its last read began.
     active: RefCell<BTreeMap<(u64, Consumer), bool>>,
-    lanes: RefCell<BTreeMap<Lane, VecDeque<Source>>>,
-    /// Each lane's records of about the last second, and when it had the last ones. It outlasts the lane.
-    rates: RefCell<BTreeMap<Lane, (f64, Duration)>>,
+    lanes: RefCell<BTreeMap<LaneKey, VecDeque<Source>>>,
+    /// Each lane's records in about the last second, and the time of the latest ones. An entry outlasts its lane.
+    rates: RefCell<BTreeMap<LaneKey, (f64, Duration)>>,
     spawned: RefCell<Vec<Task>>,
     signal: Inbox,
 }
@@ -139,7 +139,7 @@ impl<'a> Deliveries<'a> {
         Deliveries { client, led, tally, index_linger, active, lanes, rates, spawned, signal }
     }
 
-    /// The partition may have new records for this consumer.
+    /// Schedules a read, because the partition may have new records for this consumer.
     pub(super) fn wake(&self, partition: &Partition, consumer: Consumer) {
         let (lane, group) = ((partition.table, consumer), partition.group);
         if self.active.borrow_mut().insert((group, consumer), true).is_none() {
@@ -148,7 +148,7 @@ impl<'a> Deliveries<'a> {
         }
     }
 
-    /// Never returns.
+    /// Runs the lanes' tasks, and never returns.
     pub(super) async fn run(&self) {
         let mut tasks = FuturesUnordered::new();
         loop {
@@ -199,8 +199,8 @@ impl<'a> Deliveries<'a> {
         }
     }
 
-    /// Ends the lane if it has none.
-    fn next_sources(&self, lane: Lane) -> Option<Vec<Source>> {
+    /// Takes the sources for the lane's next round. Ends the lane if it has none.
+    fn next_sources(&self, lane: LaneKey) -> Option<Vec<Source>> {
         let mut lanes = self.lanes.borrow_mut();
         let mut queue = lanes.remove(&lane).filter(|it| !it.is_empty())?;
         let sources = queue.drain(..queue.len().min(SOURCES_MAX)).collect();
@@ -253,7 +253,7 @@ impl<'a> Deliveries<'a> {
     }
 
     /// Counts a round's records. Returns the share of its linger, from 0 to 1, that the lane's rate calls for.
-    fn load(&self, lane: Lane, records: usize, now: Duration) -> f64 {
+    fn load(&self, lane: LaneKey, records: usize, now: Duration) -> f64 {
         let mut rates = self.rates.borrow_mut();
         if !rates.contains_key(&lane) {
             rates.retain(|_, (_, at)| now.saturating_sub(*at) < RATE_AGE_MAX);
@@ -264,7 +264,8 @@ impl<'a> Deliveries<'a> {
         ((*rate - low) / (high - low)).clamp(0.0, 1.0)
     }
 
-    /// Returns the batches, and whether more could be read at once. Deals with the sources that have no batch.
+    /// Reads the sources' records from one shard. Returns the batches, and whether more could be read right away.
+    /// Sources without a batch are requeued, deactivated or retried.
     async fn read(
         &self,
         shard: SocketAddr,
@@ -332,7 +333,7 @@ impl<'a> Deliveries<'a> {
         (batches, has_more)
     }
 
-    /// The source has nothing to deliver, unless it was woken meanwhile.
+    /// Deactivates a source that has nothing to deliver, unless it was woken meanwhile.
     fn rest(&self, source: Source) {
         self.tally.borrow_mut().errors.remove(&source.id());
         let was_woken = self.active.borrow_mut().remove(&source.id()) == Some(true);

@@ -1,11 +1,11 @@
-//! The pump: works for the partitions that its node leads.
+//! The pump: runs the deliveries and background jobs of the partitions that its node leads.
 //!
 //! ```text
 //!   Follow, one for each shard ─┬─► new records ─► deliveries to indexes and streams, and to other regions
 //!                               └─► new statuses ─► backfills, copies, verifications, sweeps
 //! ```
 //!
-//! It sends no request about a partition that has not changed.
+//! The pump sends no request about a partition that has not changed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,13 +41,13 @@ const FORGET_PAUSE: Duration = Duration::from_secs(10);
 /// The pace of a [`Pump`].
 #[derive(Clone, Copy, Debug)]
 pub struct PumpOptions {
-    /// The least pause between two sweeps of a partition.
+    /// The minimum pause between two TTL sweeps of a partition.
     pub ttl_pause: Duration,
-    /// The least time between two deliveries to a global index. Its rows then share requests and WAL writes.
+    /// The minimum time between two deliveries to a global index. Its rows then share requests and WAL writes.
     pub index_linger: Duration,
     /// The memory in which one shard's backfills sort their rows.
     pub backfill_bytes: u64,
-    /// The size of a run's temporary file. A new leader repeats the run. With 0, backfills start no thread.
+    /// The size of a sorted run's temporary file. A new leader repeats the run. With 0, backfills start no thread.
     pub backfill_scratch_bytes: u64,
 }
 
@@ -67,18 +67,18 @@ impl Default for PumpOptions {
 pub struct PumpStats {
     /// The base tables, by name.
     pub tables: Vec<TableStats>,
-    /// A current failure.
+    /// A current failure, if there is one.
     pub last_error: Option<String>,
 }
 
 /// One table in [`PumpStats`]. Counters restart when the node has led none of its partitions for a moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableStats {
-    /// Its name.
+    /// The table's name.
     pub name: String,
     /// How long the oldest change has waited for the indexes and the stream.
     pub lag_micros: u64,
-    /// Bytes of the changes that wait.
+    /// The size of the undelivered changes.
     pub backlog_bytes: u64,
     /// Counts the changes that were delivered.
     pub delivered_changes: u64,
@@ -94,7 +94,7 @@ pub struct Pump {
     options: PumpOptions,
     led: Led,
     tally: RefCell<Tally>,
-    /// Why a shard cannot be followed.
+    /// The current error of each shard whose journal cannot be read.
     errors: RefCell<BTreeMap<SocketAddr, String>>,
     shipper: Shipper,
     /// Notified when the shipper may have new tasks.
@@ -105,7 +105,7 @@ pub struct Pump {
 }
 
 impl Pump {
-    /// It does nothing until [`Pump::run`] is polled.
+    /// A pump that does nothing until [`Pump::run`] is polled.
     pub fn new(cluster: Rc<dyn Transport>, runtime: Rc<dyn Runtime>, options: PumpOptions) -> Pump {
         let (client, led) = (Client::new(cluster, runtime), Led::default());
         let (tally, errors, shipper, to_ship, shipping_failed_at) = Default::default();
@@ -113,7 +113,7 @@ impl Pump {
         Pump { client, options, led, tally, errors, shipper, to_ship, shipping_failed_at, stats }
     }
 
-    /// Never returns. The future may be dropped at any time.
+    /// Runs the pump, and never returns. The future may be dropped at any time.
     pub async fn run(&self) {
         let Pump { client, led, .. } = self;
         let deliveries = Deliveries::new(client, led, &self.tally, self.options.index_linger);
@@ -129,7 +129,7 @@ impl Pump {
         join5(own, backfills, verifications, copies, sweeps.run()).await;
     }
 
-    /// The statistics now.
+    /// The current statistics.
     #[must_use]
     pub fn stats(&self) -> PumpStats {
         let ((tables, changed), tally) = (&self.stats, self.tally.borrow());
@@ -175,7 +175,7 @@ impl Pump {
         }
     }
 
-    /// Returns the shard when it is no longer one of this pump's.
+    /// Follows a shard's journal of changed partitions. Returns the shard when it is no longer one of this pump's.
     async fn follow(&self, shard: SocketAddr, deliveries: &Deliveries<'_>) -> SocketAddr {
         let mut cursor = JournalCursor::default();
         while self.client.cluster.own_shards().contains(&shard) {

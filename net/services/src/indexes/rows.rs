@@ -1,4 +1,4 @@
-//! The rows that a change or an item gives in an index.
+//! Computes the index rows for a change or an item.
 
 use std::borrow::Cow;
 
@@ -21,13 +21,14 @@ pub(crate) fn index_row<'a>(
     Some((index.row_key(&config.hash_seed, key, item).ok()?, index.payload(&config.schema, item)))
 }
 
-/// The rows of items that were read at `version`.
+/// The index rows of items that were read at `version`.
 pub(crate) fn of_items(config: &BaseConfig, index: &Index, items: &Rows, version: u64) -> Rows {
     let rows = items.iter().filter_map(|(key, item)| index_row(config, index, key, Some(item)));
     rows.map(|(key, payload)| (key, Row { version, payload: &payload }.to_bytes())).collect()
 }
 
-/// For each change, a tombstone under the old index key and a row under the new one, as far as they differ.
+/// The index rows of changes: for each, a tombstone under the old index key and a row under the new one, where they
+/// differ.
 pub(crate) fn of_changes(
     config: &BaseConfig,
     target: &IndexTarget,

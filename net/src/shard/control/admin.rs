@@ -28,7 +28,7 @@ use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 
-/// Groups in one page.
+/// The most groups in one page of a response.
 const GROUPS_PAGE: usize = 512;
 
 fn keeps(role: MemberRole) -> String {
@@ -90,7 +90,7 @@ fn advice(reason: &NotDivided) -> &'static str {
 }
 
 impl System {
-    /// Up to `count` groups from the ordinal `from` on, and the next ordinal.
+    /// Describes up to `count` groups from the ordinal `from` on. Also returns the next ordinal.
     fn describe_groups(
         &self,
         groups: &Groups,
@@ -208,7 +208,7 @@ impl Control {
                 accepted(self.system.drain_shards(groups, requests, &node_id, keeps))
             }
             AdminCommand::Maintenance { node_id, seconds } => {
-                // The request runs again when its item is chosen, and must come to the same end time.
+                // The request runs again when its item is chosen, and must compute the same end time.
                 let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;
                 let lead = once_chosen!(self.system.serve(groups, requests));
                 let SystemState { maintenance, context, placement, .. } = lead;

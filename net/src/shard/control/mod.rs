@@ -143,7 +143,7 @@ impl Control {
                 node_id: groups.context.node_id,
                 peer: peer_of(place, groups.context.shard),
                 shard: groups.context.shard.0,
-                az: topology.nodes[place].greets_from(),
+                az: topology.nodes[place].handshake_az(),
             };
             let seed = groups.context.random_seed;
             let mut replication = Replication::new(identity, &groups.store, seed, now);

@@ -67,8 +67,8 @@ impl System {
         let drain = |place: usize, keeps: Option<u16>| {
             let (members, bytes) = placement.left_on(place, keeps.unwrap_or(0));
             let judged = match keeps {
-                Some(_) => placement.balance.judge_shards(place, &hears),
-                None => placement.balance.judge(place, &hears),
+                Some(_) => placement.balance.check_shard_drain(place, &hears),
+                None => placement.balance.check_drain(place, &hears),
             };
             let refused = judged.err().filter(|_| members > 0);
             DrainStatus {

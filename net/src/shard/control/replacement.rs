@@ -70,7 +70,7 @@ impl System {
             return false;
         }
         if !replication.holds_lease(group, now) {
-            lead.placement.look_anew();
+            lead.placement.reset_link_ages();
             return false;
         }
         true

@@ -32,10 +32,10 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 
 const POLL_NANOS: u64 = Nanos::PER_SECOND;
-/// Less than a router waits for the response.
+/// How long a call waits for its result. This is less than a router waits for the response.
 const CALL_NANOS: u64 = 9 * Nanos::PER_SECOND;
 const CALLS_MAX: usize = 256;
-/// A job holds little more than one key.
+/// The maximum size of a stored job, which holds little more than one key.
 const JOB_BYTES_MAX: usize = 32 * 1024;
 
 /// A router's call that has no result yet.
@@ -43,10 +43,10 @@ const JOB_BYTES_MAX: usize = 32 * 1024;
 struct Pending {
     id: u64,
     caller: Caller,
-    /// None once a worker has it.
+    /// The call, until a worker takes it.
     call: Option<BackupCall>,
     starts_archive: bool,
-    /// For the audit log, in case the call fails.
+    /// The call's audit record, in case it fails.
     record: Option<Record>,
 }
 
@@ -56,9 +56,9 @@ pub(in crate::shard) struct Relay {
     calls: VecDeque<Pending>,
     polls: VecDeque<Caller>,
     last_id: u64,
-    /// The node's archiver, and the deletions that it knows.
+    /// The waiting request of the node's archiver, and the deleted tables that it already knows.
     pub(super) deletion_watch: Option<(Caller, Vec<u64>)>,
-    /// A call that needs an archive waits for the process to start the first one.
+    /// Whether a call that needs an archive waits for the process to start the first one.
     pub(in crate::shard) archives_on_demand: bool,
 }
 
@@ -67,7 +67,7 @@ impl Relay {
         self.calls.iter().any(|pending| pending.starts_archive)
     }
 
-    /// Hands calls to polling workers, and ends the waits that are too long. Returns when to run again.
+    /// Hands calls to polling workers, and times out old calls and polls. Returns when to run again.
     pub(in crate::shard) fn run(
         &mut self,
         system: &System,
@@ -165,7 +165,8 @@ impl Relay {
 }
 
 impl Control {
-    /// Responds only with what is chosen. A request runs again when it is, and then changes nothing.
+    /// Executes a restore command, and responds only with chosen state. A request that writes runs again once its write
+    /// is chosen, and then changes nothing.
     pub(super) fn restore_command(
         &mut self,
         groups: &mut Groups,

@@ -25,7 +25,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Control;
-use crate::cluster::Heard;
+use crate::cluster::SplitVerdict;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
@@ -175,11 +175,11 @@ impl Control {
         let (table, group) = (record.table, record.group);
         let Some(lead) = self.system.leader_mut() else { return };
         match lead.divided(record) {
-            Heard::Later => {}
-            Heard::Recorded(epoch) => {
+            SplitVerdict::Later => {}
+            SplitVerdict::Recorded(epoch) => {
                 self.send_step(groups, requests, from, MemberStep::Recorded { group, epoch }, now)
             }
-            Heard::Gone => {
+            SplitVerdict::Gone => {
                 // Without the lease, another shard may lead the system group by now, and may know
                 // the table.
                 let replication = groups.replication.as_deref();

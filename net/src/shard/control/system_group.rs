@@ -58,7 +58,7 @@ pub(in crate::shard) struct System {
     former: Vec<SystemState>,
     /// The last key that was loaded in this term.
     read_upto: Vec<u8>,
-    /// All keys are loaded.
+    /// Whether all keys are loaded.
     is_read: bool,
     load_waits: Option<PageId>,
     /// After a corrupt page, loading resumes no earlier than this.
@@ -75,9 +75,9 @@ pub(in crate::shard) struct System {
     pub(in crate::shard) rebuild_after_nanos: Option<u64>,
     /// Whether replicas and leaders are rebalanced automatically.
     pub(in crate::shard) balances: bool,
-    /// Of new tables. None gives each a random one.
+    /// A fixed hash seed for all new tables. With None, each table gets a random one.
     pub(in crate::shard) hash_seed: Option<[u8; 16]>,
-    /// Divides the delays before rebalancing.
+    /// The factor by which simulations shorten the delays before rebalancing.
     pub(in crate::shard) haste: u64,
     pub(in crate::shard) encryption: crate::replication::NodeEncryption,
     random_seed: u64,
@@ -241,7 +241,7 @@ impl System {
         now: Nanos,
     ) -> Result<(), Malformed> {
         if self.is_read {
-            return lead.put_together(now).map(drop);
+            return lead.join_loaded(now).map(drop);
         }
         let (mut read, mut nodes, mut malformed) = (0, None, None);
         let mut upto = std::mem::take(&mut self.read_upto);
@@ -287,7 +287,7 @@ impl System {
             RangeEnd::Exhausted => {
                 self.is_read = true;
                 // With few tables, loading finishes in this turn.
-                return lead.put_together(now).map(drop);
+                return lead.join_loaded(now).map(drop);
             }
         }
         Ok(())
@@ -328,7 +328,7 @@ impl Control {
         {
             match groups.create_alone(GroupId::SYSTEM, &[]) {
                 Ok((group, _)) => self.system.group = Some(group),
-                // A new store refuses only if it has failed, which requests then report.
+                // A new store rejects the creation only if it has failed, which requests then report.
                 Err(_) => assert!(groups.store.failure().is_some(), "a fresh store has room"),
             }
         }
@@ -407,7 +407,7 @@ impl Control {
             return None;
         }
         self.orders.drop_some(groups, requests);
-        if self.system.former.last_mut().is_some_and(|former| !former.shed()) {
+        if self.system.former.last_mut().is_some_and(|former| !former.free_some()) {
             self.system.former.pop();
         }
         self.system.leader_mut()?.work(now);

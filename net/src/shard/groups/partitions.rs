@@ -17,21 +17,22 @@ use crate::partition::{Agenda, Blocked, ItemWrite, Log, Mark, Partition, Propose
 use crate::refusal::{RETRY_NANOS, Refusal};
 use crate::replication::Proposal;
 
-/// Partitions that one timer serves in one turn.
+/// The most partitions that one timer serves in one turn.
 const TIMERS_AT_ONCE: usize = 64;
 
 /// The partitions that were loaded in their current terms.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Partitions {
     loaded: IdMap<GroupOrdinal, Partition>,
-    /// Those among them that may have served transactions.
+    /// The loaded partitions that may have served transactions.
     pub(in crate::shard) with_locks: BTreeSet<GroupOrdinal>,
-    /// Groups that have just become leaders here.
+    /// Groups that have just become leaders here, and whose partitions are not loaded yet.
     pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
 }
 
 impl Partitions {
-    /// A dropped group's ordinal can be reused before its term has ended, so this checks the id too.
+    /// The group's loaded partition. A dropped group's ordinal can be reused before its term has ended, so the id is
+    /// checked too.
     #[inline]
     fn get(&self, store: &Store, group: GroupOrdinal) -> Option<&Partition> {
         self.loaded.get(&group).filter(|it| store.groups.has_id(group, it.id))
@@ -88,7 +89,8 @@ impl Groups {
         proposed.map_err(|blocked| self.on_blocked(group, blocked, Some(request)))
     }
 
-    /// Proposes a row that needs no record: a reserved one, or an item of the system group. None if it has to stall.
+    /// Proposes a row that needs no change record: a reserved row, or an item of the system group. None if the write
+    /// must stall.
     pub(in crate::shard) fn propose_row(
         &mut self,
         group: GroupOrdinal,
@@ -102,7 +104,7 @@ impl Groups {
         }
     }
 
-    /// Does what needs more than the one partition: finds the leader, or frees space on a full disk.
+    /// Handles the obstacles that one partition cannot: finds the leader for a redirect, or frees space on a full disk.
     #[cold]
     pub(in crate::shard) fn on_blocked(
         &mut self,
@@ -128,7 +130,7 @@ impl Groups {
         refusal.into()
     }
 
-    /// Gives at least `claim` to the entries that `propose` proposes.
+    /// Runs `propose`, whose entries get at least this claim on free space.
     pub(in crate::shard) fn claiming<T>(
         &mut self,
         claim: Claim,

@@ -24,8 +24,7 @@ struct LocalPartition {
     range: KeyRange,
     epoch: u64,
     group: GroupOrdinal,
-    /// The partition's epoch in the published table description; 0 if this shard has not been
-    /// told.
+    /// The partition's epoch in the published table description; 0 if this shard has not learned it yet.
     described: u64,
 }
 
@@ -34,7 +33,7 @@ struct LocalPartition {
 pub(in crate::shard) enum Position<'a> {
     /// At this encoded key, or the first key after it.
     At(&'a [u8]),
-    /// At the last key before this one; None: at the last of all.
+    /// At the last key before this one. None means the last key of all.
     Before(Option<&'a [u8]>),
 }
 
@@ -52,14 +51,14 @@ impl Position<'_> {
 #[derive(Debug)]
 pub(in crate::shard) struct Table {
     pub(in crate::shard) description: Arc<TableDescription>,
-    /// What it holds, if it is a derived table.
+    /// The kind of derived table, if it is one.
     pub(in crate::shard) derived: Option<derived::Kind>,
     tenant: Tenant,
-    /// It is deleted, and only the archive and prepared transactions still need it.
+    /// Whether the table is deleted, so that only the archive and prepared transactions still need it.
     pub(in crate::shard) is_retired: bool,
     /// False for a derived or retired table, and for [`HOME_TABLE`].
     has_items: bool,
-    /// In key order; this shard's only.
+    /// The table's partitions on this shard, in key order.
     partitions: Vec<LocalPartition>,
     publisher: Option<Arc<Publisher>>,
 }
@@ -73,7 +72,7 @@ impl Table {
         Table { description, derived, tenant, is_retired: false, has_items, partitions, publisher }
     }
 
-    /// This shard's partitions: group, and the keys that it holds.
+    /// The group and the key range of each partition on this shard.
     pub(in crate::shard) fn partitions(&self) -> impl Iterator<Item = (GroupOrdinal, &KeyRange)> {
         self.partitions.iter().map(|part| (part.group, &part.range))
     }
@@ -171,7 +170,7 @@ pub(in crate::shard) struct Tables {
     /// The tables that were created closed, until this shard learns that they are open.
     pub(in crate::shard) closed: BTreeSet<TableId>,
     pub(in crate::shard) siblings: Option<Siblings>,
-    /// None until the shard knows its address in a cluster.
+    /// The writer of the node's directory of partitions. None until the shard knows its address in a cluster.
     publisher: Option<Arc<Publisher>>,
     unpublished: VecDeque<Change>,
     /// The groups that may have left since the [journal](super::watch) was updated.
@@ -181,8 +180,8 @@ pub(in crate::shard) struct Tables {
 impl Tables {
     /// Lists this shard's partitions in its node's directory, under this address.
     pub(in crate::shard) fn publish_at(&mut self, address: SocketAddr) {
-        let is_news = self.publisher.as_ref().is_none_or(|known| known.address != address);
-        let Some(siblings) = self.siblings.clone().filter(|_| is_news) else { return };
+        let is_changed = self.publisher.as_ref().is_none_or(|known| known.address != address);
+        let Some(siblings) = self.siblings.clone().filter(|_| is_changed) else { return };
         self.publisher = Some(Arc::new(Publisher { siblings, address }));
         self.by_id.values_mut().for_each(|table| table.publisher.clone_from(&self.publisher));
         for group in Vec::from_iter(self.by_group.keys().copied()) {
@@ -215,7 +214,7 @@ impl Tables {
     /// The redirect to the shard of this node that has taken over from the removed member here.
     pub(super) fn redirect_to_successor(&self, group: GroupOrdinal) -> Option<Refusal> {
         let (publisher, (id, first)) = self.publisher.as_ref().zip(self.by_group.get(&group))?;
-        // First, or two removed members would name each other.
+        // Withdraw this shard's entry first. Otherwise two removed members would redirect to each other.
         publisher.apply(&mut VecDeque::from([Change::Remove(*id, first.clone())]));
         publisher.redirect(*id, Position::At(first.as_bytes()), 0)
     }
@@ -252,12 +251,12 @@ impl Tables {
         })
     }
 
-    /// Whose share of the merge rate the table's writes use.
+    /// The tenant whose share of the merge rate the table's writes use.
     pub(in crate::shard) fn tenant(&self, id: u64) -> Tenant {
         self.by_id.get(&TableId(id)).map_or_else(Tenant::default, |table| table.tenant)
     }
 
-    /// Closes a table to clients. Returns whether that is news.
+    /// Closes a table to clients. Returns whether it was open before.
     pub(in crate::shard) fn retire(&mut self, id: TableId) -> bool {
         let Some(table) = self.by_id.get_mut(&id) else { return false };
         table.has_items = false;
@@ -282,7 +281,7 @@ impl Tables {
         groups
     }
 
-    /// The group has no member here any more.
+    /// Removes the partition of a group that no longer has a member here.
     pub(in crate::shard) fn remove_group(&mut self, group: GroupOrdinal) {
         self.withdraw(group);
         let Some((id, _)) = self.by_group.remove(&group) else { return };
@@ -377,13 +376,13 @@ impl Tables {
         self.by_group.get(&group).map(|(id, _)| *id)
     }
 
-    /// The name of the table whose partition a group of this shard is.
+    /// The name of the table that a group on this shard belongs to.
     pub(in crate::shard) fn name_of(&self, group: GroupOrdinal) -> Option<&str> {
         let (id, _) = self.by_group.get(&group)?;
         Some(self.by_id.get(id)?.description.name.as_str())
     }
 
-    /// The table whose partition a group of this shard is, its range and its epoch.
+    /// The table, key range and epoch of a group on this shard.
     pub(in crate::shard) fn partition_of(
         &self,
         group: GroupOrdinal,

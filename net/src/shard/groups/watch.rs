@@ -1,8 +1,9 @@
-//! The journal of the queues that are led here, which pumps and the coordinator follow. An idle queue adds nothing.
+//! The journal of the change queues that are led here, which pumps and the coordinator follow. An idle queue adds no
+//! entries.
 //!
 //! | event | readers learn |
 //! |---|---|
-//! | a watched queue has a new record | that, at once |
+//! | a watched queue has a new record | that there are records, at once |
 //! | a queue arrives, leaves or is configured | its status, at once |
 //! | any other entry is applied, or a consumer lags | its status, within a second |
 
@@ -30,7 +31,7 @@ pub(in crate::shard) enum News {
 /// The tombstones that an index's partition has stored in this term, and may not purge yet.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tombstones {
-    /// An estimate, because a new floor usually passes only some of them.
+    /// The estimated number of tombstones. It is not exact, because a new floor usually passes only some of them.
     count: u64,
     newest_version: u64,
     floor: u64,
@@ -58,7 +59,7 @@ impl Watch {
         Watch { journal: ChangeOrder::new(random_seed), ..Watch::default() }
     }
 
-    /// Orders the responses, which may overtake each other.
+    /// A rising number that orders the responses, which may overtake each other.
     pub(in crate::shard) fn next_serial(&mut self, now: Nanos) -> u64 {
         self.serial = now.0.max(self.serial + 1);
         self.serial
@@ -133,7 +134,8 @@ impl Groups {
         changed.append(&mut self.agenda.unreported);
         for group in changed {
             let is_led = self.tables.table_of(group).is_some() && self.leads(group);
-            // A load fails on a full disk, for example. It also makes a running queue follow the cluster version.
+            // Loading can fail, for example on a full disk. For a running queue, it also applies the current cluster
+            // version.
             let is_unloaded = is_led
                 && (self.queue(group).is_some() || self.replica(group).may_have_queue())
                 && self.load_queue(group).is_err();
@@ -154,7 +156,8 @@ impl Groups {
         }
     }
 
-    /// The coordinator deletes disabled streams on a full disk, even if no client writes to them.
+    /// The stream partitions to report when a disk is full. The coordinator then deletes disabled streams, even if no
+    /// client writes to them.
     fn full_streams(&self) -> Vec<GroupOrdinal> {
         if !self.store.pages.is_short_of_space(self.now)
             && !self.cluster().is_some_and(|it| it.members.full_disks.knows_full_peer())

@@ -45,10 +45,10 @@ use crate::shard::request::dispatch::{message, table_named};
 /// The kinds of writes, in the order in which a table's lanes are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Class {
-    /// What follows from acknowledged writes: rows of indexes and streams, commits, aborts, cursors and the archive's
-    /// marks.
+    /// Writes that follow from acknowledged ones: rows of indexes and streams, commits, aborts, cursors and the
+    /// archive's marks.
     Owed,
-    /// Backfills, restores, imports and sweeps. While clients' writes wait, they have only their minimum.
+    /// Backfills, restores, imports and sweeps. While clients' writes wait, these get only their guaranteed minimum.
     Elastic,
     /// Clients' writes, and those of other regions.
     Client,
@@ -79,7 +79,7 @@ impl Class {
         }
     }
 
-    /// The priority of its page reads.
+    /// The priority of this class's page reads.
     pub(super) fn reader(self) -> BulkReader {
         if self == Class::Owed { BulkReader::Owed } else { BulkReader::Other }
     }
@@ -102,7 +102,7 @@ impl Class {
 impl Lane {
     #[inline]
     pub(super) fn of(groups: &Groups, caller: Caller, payload: &[u8]) -> Lane {
-        // Services name a group, and clients a table.
+        // A service's request names a group, and a client's names a table.
         let tenant = match group_named(caller.kind, payload) {
             Some(id) => {
                 groups.running(id).map_or_else(Tenant::default, |it| groups.store.groups.tenant(it))

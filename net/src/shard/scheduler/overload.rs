@@ -57,7 +57,7 @@ struct Interval {
 
 /// One table's sheddable writes in flight.
 #[derive(Debug)]
-struct Backlog {
+struct WriteBacklog {
     writes: u32,
     interval: Interval,
     /// Completions for each nanosecond; None during the first two intervals.
@@ -76,10 +76,10 @@ impl Interval {
     }
 }
 
-impl Backlog {
-    fn new(now: Nanos) -> Backlog {
+impl WriteBacklog {
+    fn new(now: Nanos) -> WriteBacklog {
         let interval = Interval::new(now, 0);
-        Backlog {
+        WriteBacklog {
             writes: 0,
             interval,
             rate: None,
@@ -154,7 +154,7 @@ pub(in crate::shard) struct Overload {
     /// When the queues are next checked for [expired](super::expiry) writes.
     pub(super) check_at: Nanos,
     /// One that empties during an overload stays until its table's next write.
-    tables: IdMap<u64, Backlog>,
+    tables: IdMap<u64, WriteBacklog>,
 }
 
 impl Default for Overload {
@@ -167,9 +167,9 @@ impl Default for Overload {
 impl Overload {
     /// Counts an arriving write until [`Overload::end`], unless it is to be refused.
     pub(in crate::shard) fn admit(&mut self, table: u64, now: Nanos) -> bool {
-        let backlog = self.tables.entry(table).or_insert_with(|| Backlog::new(now));
+        let backlog = self.tables.entry(table).or_insert_with(|| WriteBacklog::new(now));
         if backlog.is_over(now) {
-            *backlog = Backlog::new(now);
+            *backlog = WriteBacklog::new(now);
         }
         let is_admitted =
             !(backlog.is_full(self.target_nanos) && backlog.refuses(backlog.writes + 1, now));

@@ -1,4 +1,4 @@
-//! Replay: a table's items at one time, in key order, from the archive alone.
+//! Replay: rebuilds a table's items as of one point in time, in key order, from the archive alone.
 //!
 //! ```text
 //!   segments ─► scan: check the hash chains ─► sort by key and time ─┐
@@ -45,7 +45,7 @@ impl Archive {
         self.replay_recipe(&timeline.recipe(time_micros)?).await
     }
 
-    /// The same for a recipe.
+    /// Like [`Archive::replay`], for a recipe that is already chosen.
     pub async fn replay_recipe(&self, recipe: &Recipe) -> Result<Replay, Error> {
         let (source, _) = Source::scan(self, recipe).await?;
         let mut items = source.items(&[]).await?;
@@ -53,7 +53,7 @@ impl Archive {
         Ok(Replay { totals: items.plain_totals, source })
     }
 
-    /// The values after a key, as replicas store them: a global table's with their versions and tombstones.
+    /// The values after a key, as replicas store them. For a global table, they include versions and tombstones.
     pub async fn stored_items(&self, recipe: &Recipe, after: &[u8]) -> Result<Items, Error> {
         Source::scan(self, recipe).await?.0.items(after).await
     }
@@ -72,7 +72,7 @@ impl Replay {
         Replay { source, totals: snapshot.plain_totals() }
     }
 
-    /// The time of the items.
+    /// The point in time that the replay shows.
     #[must_use]
     pub fn time_micros(&self) -> u64 {
         self.source.time_micros
@@ -84,8 +84,8 @@ impl Replay {
         self.totals
     }
 
-    /// The items in key order: all, or those after an encoded key. A global table's have no versions, and there are no
-    /// tombstones.
+    /// The items in key order: all of them, or those after an encoded key. A global table's items come without versions
+    /// and tombstones.
     pub async fn items(&self, after: Option<&[u8]>) -> Result<Items, Error> {
         Ok(self.source.items(after.unwrap_or_default()).await?.plain())
     }
@@ -133,13 +133,13 @@ impl Source {
 pub struct Items {
     snapshot: Reader,
     writes: Merger,
-    /// Each with the digest of its items so far, as of the slot of its live digest.
+    /// The key ranges, each with the running digest of its items as of the slot of its live digest.
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
     batch_bytes: usize,
-    /// It yields what clients read, instead of the stored values.
+    /// Whether the stream yields what clients read, instead of the stored values.
     is_plain: bool,
-    /// Of the stored values.
+    /// The totals of the stored values so far.
     totals: Totals,
     pub(crate) plain_totals: Totals,
 }
@@ -183,13 +183,13 @@ impl Items {
         Ok(Some(batch).filter(|batch| !batch.bytes().is_empty()))
     }
 
-    /// Of the items that this stream has yielded.
+    /// The totals of the items that this stream has yielded.
     #[must_use]
     pub fn totals(&self) -> Totals {
         if self.is_plain { self.plain_totals } else { self.totals }
     }
 
-    /// The snapshot's reader must be filled.
+    /// The smallest key that the snapshot or the writes have next. The snapshot's reader must be filled.
     fn next_key(&self) -> Option<&[u8]> {
         self.snapshot
             .peek()
@@ -199,7 +199,8 @@ impl Items {
             .min()
     }
 
-    /// Consumes all versions of `key`, and leaves the last in `item`: empty if the key is absent. Returns its write's time.
+    /// Consumes all versions of `key`, and leaves the last in `item`, which is empty if the key is absent. Returns the
+    /// time of the last write.
     fn merge_key(&mut self, key: &[u8], item: &mut Vec<u8>) -> Result<Option<u64>, Error> {
         let starts_by = |(piece, _): &(Piece, Digest)| piece.range.first().as_bytes() <= key;
         while self.pieces.get(self.piece + 1).is_some_and(starts_by) {
@@ -234,13 +235,13 @@ impl Items {
         Ok(written_micros)
     }
 
-    /// Of the items that it has read from its snapshot or base.
+    /// The totals of the items that the stream has read from its snapshot or base.
     #[must_use]
     pub fn snapshot_totals(&self) -> Totals {
         self.snapshot.taken
     }
 
-    /// For each piece, once all items are read: what its live digest should be.
+    /// The expected live digest of each piece. It is valid once all items are read.
     pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
         self.pieces.iter().map(|(_, digest)| *digest)
     }

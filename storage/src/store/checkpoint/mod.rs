@@ -61,7 +61,7 @@ use merge::{MergeProgress, Merger};
 use pacing::Pacing;
 use reservation::Reservation;
 use schedule::Schedule;
-use throttle::Throttle;
+use throttle::CheckpointThrottle;
 
 pub(super) use reservation::{RESERVE_BLOCKS, compound_blocks, first_blocks};
 pub use shares::{Shares, Tenant};
@@ -117,7 +117,7 @@ pub struct Checkpointer {
     pub(super) pacing: Pacing,
     /// Each table's use of the merge rate.
     pub shares: Shares,
-    throttle: Throttle,
+    throttle: CheckpointThrottle,
     pub(super) reservation: Reservation,
 }
 
@@ -139,7 +139,7 @@ impl Checkpointer {
             committer: Committer::new(node_id, config.log, superblock),
             pacing: Pacing::new(config),
             shares: Shares::new(config.overlay_generation_bytes),
-            throttle: Throttle::default(),
+            throttle: CheckpointThrottle::default(),
             reservation: Reservation::default(),
         }
     }

@@ -34,13 +34,13 @@ pub(super) const STEP_BYTES: u64 = 64 << 10;
 
 /// Decides when a non-urgent checkpoint pauses.
 #[derive(Debug, Default)]
-pub(super) struct Throttle {
+pub(super) struct CheckpointThrottle {
     /// The last checkpoint had no time to spare.
     was_pressed: bool,
     paused_until: Nanos,
 }
 
-impl Throttle {
+impl CheckpointThrottle {
     /// Whether pauses would help WAL writes.
     pub(super) fn is_useful(&self, config: &StoreConfig, now: Nanos, wal: &Wal) -> bool {
         config.checkpoint_rest_nanos > 0

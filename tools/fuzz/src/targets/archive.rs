@@ -5,7 +5,7 @@ use forebay_archive::Batch;
 use forebay_archive::format::{RunId, Section, seal, unseal};
 use forebay_core::changes;
 use forebay_core::changes::feed::{
-    ArchiveRecord, Base, Feed, RunState, Stamp, StopReason, Times, push_record,
+    ArchiveRecord, Base, Feed, RecordStamp, RunState, StopReason, Times, push_record,
 };
 use forebay_core::changes::rows::Compound;
 use forebay_core::derived::stream;
@@ -99,7 +99,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let times =
             Times { open_since_micros: (step % 2 == 0).then_some(900), commit_micros: None };
         let (stamp, mut bytes) =
-            (Stamp { slot: Slot(step + 3), now_micros: 1000, times }, Vec::new());
+            (RecordStamp { slot: Slot(step + 3), now_micros: 1000, times }, Vec::new());
         let control = match step {
             0 => feed.begin(range(), 9, 1 << 20),
             1 => Some(feed.copy(range(), Base::Copying(KEY.to_vec()))),

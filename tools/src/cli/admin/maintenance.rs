@@ -14,7 +14,8 @@ use super::cluster_changes::find;
 use super::drain::cluster_around;
 use crate::cli::connection::Connection;
 
-/// Groups have two storage replicas meanwhile, so a typing error must not last for months.
+/// The longest maintenance. Groups have only two storage replicas meanwhile, so a typing error must not last for
+/// months.
 const SECONDS_MAX: u32 = 7 * 86_400;
 
 /// Parses `--for`. The unit is required.
@@ -22,7 +23,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
     crate::common::parse_seconds(text, SECONDS_MAX)
 }
 
-/// Announces maintenance for so many seconds; 0 ends it.
+/// Announces maintenance for this many seconds. 0 ends it.
 pub(super) fn announce(name: &str, connection: &Connection, seconds: u32) -> Result<(), Failure> {
     let (cluster, list) = cluster_around(name, connection)?;
     require("maintenance requires", ClusterVersion::MAINTENANCE, list.version, FINISH_UPGRADE)?;

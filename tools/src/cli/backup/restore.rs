@@ -59,7 +59,7 @@ pub(crate) struct Args {
 pub(crate) fn run(
     Args { table, to, skip, skip_keys, here, moment, connection, .. }: &Args,
 ) -> Result<(), Failure> {
-    // The nodes do not know the choice.
+    // The nodes do not know which history the operator has chosen, so this process restores.
     let here = &(*here || moment.history.choice().is_some());
     match table.as_ref().zip(to.as_ref()) {
         Some((table, to)) => block_on(restore(table, to, *here, moment, connection)),
@@ -117,7 +117,7 @@ async fn restore(
         false => " and verified",
     };
     let advise = |mut error: BackupError| {
-        // The process that has taken over may have completed it.
+        // Another process has taken over, and may have completed the restore.
         if error.fault == BackupFault::TableInUse {
             return error;
         }
@@ -191,7 +191,7 @@ async fn unfinished_job(cluster: &SystemClient, name: &str) -> Result<Option<Job
     Err(Failure::new(Exit::Usage, format!("table {name} exists{origin}; choose another name")))
 }
 
-/// Says how to give the new table `to` its source's TTL, if that has one.
+/// Prints how to give the new table `to` its source's TTL, if the source has one.
 pub(super) fn note_ttl(source: &Definition, to: &str) {
     if let Some(attribute) = &source.settings.features.ttl_attribute {
         console::note(&format!(

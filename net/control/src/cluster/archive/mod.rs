@@ -281,9 +281,9 @@ impl Archiving {
             && let Some(table) = catalog.after(after).and_then(|id| catalog.get(id))
         {
             after = table.record.id;
-            let is_news = known.0 != self.token
+            let is_changed = known.0 != self.token
                 || self.changed.get(&after).is_some_and(|change| *change > known.1);
-            let item = is_news.then(|| table.settings.add_to(table.record.to_item()));
+            let item = is_changed.then(|| table.settings.add_to(table.record.to_item()));
             let item = item.map(|item| item.to_bytes().expect("settings are bounded"));
             bytes += item.as_ref().map_or(UNCHANGED_BYTES, Vec::len);
             page.push((after.0, item));

@@ -39,7 +39,7 @@ pub(super) const MEMBERS_AT_ONCE: usize = 16;
 /// How many of the most loaded and of the least loaded shards are compared.
 pub(super) const COMPARED: usize = 4;
 /// The most groups that are examined for one move, where any group will do.
-pub(super) const LOOKED_AT: usize = 128;
+pub(super) const EXAMINED_MAX: usize = 128;
 /// How long rebalancing does not move a group back to a shard that it has moved the group from.
 pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
 /// The capacity units a second below which a shard counts as idle.
@@ -59,17 +59,13 @@ pub(crate) enum Move {
         to: Peer,
     },
     /// Adds a member on `to`, and removes the one on `from` once the new member has the state.
-    Member {
-        group: GroupId,
-        from: Peer,
-        to: Peer,
-    },
+    Member { group: GroupId, from: Peer, to: Peer },
 }
 
 /// The inputs of one balancing pass.
-pub(crate) struct Sight<'a> {
+pub(crate) struct PassInput<'a> {
     /// Whether a shard is alive.
-    pub(crate) hears: &'a dyn Fn(Peer) -> bool,
+    pub(crate) is_alive: &'a dyn Fn(Peer) -> bool,
     /// Whether members and leaders are rebalanced: no replica is lost, nothing has changed for a while, and the setting
     /// is on. Drains proceed in any case.
     pub balances: bool,
@@ -79,13 +75,13 @@ pub(crate) struct Sight<'a> {
 
 /// A shard's load, including the moves that this pass has chosen so far.
 #[derive(Clone, Copy, Debug)]
-struct Spot {
+struct ShardView {
     peer: Peer,
     az: Az,
     drains: bool,
     /// Whether the shard is already receiving a snapshot.
     busy: bool,
-    room_bytes: u64,
+    free_bytes: u64,
     /// Bytes and capacity units, indexed by [`BYTES`] and [`UNITS`].
     load: [u64; 2],
     lead_units: u64,
@@ -122,11 +118,11 @@ pub(super) fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
 
 impl Balance {
     /// Runs one balancing pass over one column, and appends the chosen moves.
-    pub(crate) fn next(&mut self, now: Nanos, sight: &Sight<'_>, moves: &mut Vec<Move>) {
+    pub(crate) fn next(&mut self, now: Nanos, input: &PassInput<'_>, moves: &mut Vec<Move>) {
         self.begun.clear();
         self.renumber(
             now,
-            &Sight { balances: sight.balances && self.is_spread(), ..*sight },
+            &PassInput { balances: input.balances && self.is_spread(), ..*input },
             moves,
         );
         if !self.begun.is_empty() {
@@ -137,11 +133,11 @@ impl Balance {
         let Some(column) = due.min_by_key(|at| self.columns[*at].members_at) else { return };
         self.asked.retain(|_, (at, _)| now.since(*at) < LEAD_REST_NANOS);
         self.left.retain(|_, until| now < *until);
-        let mut spots = self.spots(column, sight);
+        let mut views = self.views(column, input);
         if now >= self.columns[column].leads_at {
             self.columns[column].leads_at = now + LEADS_NANOS;
             for _ in 0..LEADS_AT_ONCE {
-                let Some((group, from, to)) = self.next_lead(&mut spots, sight.balances, now)
+                let Some((group, from, to)) = self.next_lead(&mut views, input.balances, now)
                 else {
                     break;
                 };
@@ -150,28 +146,28 @@ impl Balance {
             }
         }
         while self.begun.len() < MEMBERS_AT_ONCE
-            && let Some(found) = self.next_drained(&spots)
+            && let Some(found) = self.next_drained(&views)
         {
-            moves.push(self.begin(&mut spots, found));
+            moves.push(self.begin(&mut views, found));
         }
-        let open_zones = BTreeSet::from_iter(spots.iter().filter(|it| !it.drains).map(|it| it.az));
-        let spreads = sight.spreads && open_zones.len() >= MEMBERS_WANTED;
-        let can_spread = spreads && self.next_crowded(&spots, |_| true).is_some();
-        self.columns[column].is_spread = sight.spreads && !can_spread;
+        let open_zones = BTreeSet::from_iter(views.iter().filter(|it| !it.drains).map(|it| it.az));
+        let spreads = input.spreads && open_zones.len() >= MEMBERS_WANTED;
+        let can_spread = spreads && self.next_crowded(&views, |_| true).is_some();
+        self.columns[column].is_spread = input.spreads && !can_spread;
         while can_spread
             && self.begun.len() < MEMBERS_AT_ONCE
-            && let Some(found) = self.next_crowded(&spots, |to| !to.busy)
+            && let Some(found) = self.next_crowded(&views, |to| !to.busy)
         {
-            moves.push(self.begin(&mut spots, found));
+            moves.push(self.begin(&mut views, found));
         }
         let zones =
-            if sight.balances && self.is_spread() { self.zones_apart(&spots) } else { Vec::new() };
+            if input.balances && self.is_spread() { self.zones_apart(&views) } else { Vec::new() };
         for zone in zones {
             while self.begun.len() < MEMBERS_AT_ONCE
-                && let Some(found) = self.next_balanced(&spots, zone)
+                && let Some(found) = self.next_balanced(&views, zone)
             {
-                self.left.insert((found.0, spots[found.1].peer), now + LEFT_NANOS);
-                moves.push(self.begin(&mut spots, found));
+                self.left.insert((found.0, views[found.1].peer), now + LEFT_NANOS);
+                moves.push(self.begin(&mut views, found));
             }
         }
         self.columns[column].members_at =
@@ -184,47 +180,47 @@ impl Balance {
     }
 
     /// Builds the move, and updates the loads of both shards.
-    fn begin(&mut self, spots: &mut [Spot], (group, from, to): Found) -> Move {
+    fn begin(&mut self, views: &mut [ShardView], (group, from, to): Found) -> Move {
         self.begun.insert(group);
         for (of, weight) in weight(self.load(group)).into_iter().enumerate() {
-            spots[from].load[of] -= weight;
-            spots[to].load[of] += weight;
+            views[from].load[of] -= weight;
+            views[to].load[of] += weight;
         }
-        spots[to].busy = true;
-        Move::Member { group, from: spots[from].peer, to: spots[to].peer }
+        views[to].busy = true;
+        Move::Member { group, from: views[from].peer, to: views[to].peer }
     }
 
     /// The live shards of a column, in ascending order.
-    fn spots(&self, column: usize, sight: &Sight<'_>) -> Vec<Spot> {
+    fn views(&self, column: usize, input: &PassInput<'_>) -> Vec<ShardView> {
         let nodes = self.nodes.iter().enumerate().filter(|(_, node)| node.exists);
         let shards = nodes.flat_map(|(place, node)| {
             (column..usize::from(node.size))
                 .step_by(self.columns.len())
                 .map(move |number| (place, node, number))
         });
-        let spot = |(place, node, number): (usize, &super::Node, usize)| {
+        let view = |(place, node, number): (usize, &super::Node, usize)| {
             let (peer, shard) = (shard_of(place, number as u16), &node.shards[number]);
-            (sight.hears)(peer).then(|| Spot {
+            (input.is_alive)(peer).then(|| ShardView {
                 peer,
                 az: node.az,
                 drains: node.drains,
                 busy: shard.incoming > 0,
-                room_bytes: shard.room_bytes.unwrap_or(u64::MAX),
+                free_bytes: shard.free_bytes.unwrap_or(u64::MAX),
                 load: [shard.bytes, shard.units],
                 lead_units: shard.lead_units,
                 keeps_leads: false,
             })
         };
-        shards.filter_map(spot).collect()
+        shards.filter_map(view).collect()
     }
 
     /// The zones that are balanced separately; None stands for all zones together. With exactly three zones, a group
     /// has one member in each, so members never change their zone.
-    fn zones_apart(&self, spots: &[Spot]) -> Vec<Option<Az>> {
+    fn zones_apart(&self, views: &[ShardView]) -> Vec<Option<Az>> {
         if self.zones != MEMBERS_WANTED {
             return vec![None];
         }
-        let mut zones: Vec<Option<Az>> = spots.iter().map(|spot| Some(spot.az)).collect();
+        let mut zones: Vec<Option<Az>> = views.iter().map(|view| Some(view.az)).collect();
         zones.sort_unstable();
         zones.dedup();
         zones
@@ -239,48 +235,48 @@ impl Balance {
     /// The next leader transfer: away from a draining node, or from the shard with the highest leader load.
     fn next_lead(
         &self,
-        spots: &mut [Spot],
+        views: &mut [ShardView],
         balances: bool,
         now: Nanos,
     ) -> Option<(GroupId, Peer, Peer)> {
-        let least = spots.iter().filter(|spot| !spot.drains).map(|spot| spot.lead_units).min()?;
+        let least = views.iter().filter(|view| !view.drains).map(|view| view.lead_units).min()?;
         let leads = |at: &usize| {
-            let spot = &spots[*at];
-            !spot.keeps_leads && exceeds(spot.lead_units, if spot.drains { 0 } else { least })
+            let view = &views[*at];
+            !view.keeps_leads && exceeds(view.lead_units, if view.drains { 0 } else { least })
         };
-        let mut order: Vec<usize> = (0..spots.len()).filter(leads).collect();
-        order.sort_unstable_by_key(|at| Reverse((spots[*at].drains, spots[*at].lead_units)));
-        let drained = order.iter().filter(|at| spots[**at].drains).count();
+        let mut order: Vec<usize> = (0..views.len()).filter(leads).collect();
+        order.sort_unstable_by_key(|at| Reverse((views[*at].drains, views[*at].lead_units)));
+        let drained = order.iter().filter(|at| views[**at].drains).count();
         let compared = drained + if balances { COMPARED } else { 0 };
         let mut order = order.into_iter().take(compared);
         let (from, (group, to)) =
-            order.find_map(|at| Some((at, self.lead_from(spots, at, least, now)?)))?;
+            order.find_map(|at| Some((at, self.lead_from(views, at, least, now)?)))?;
         let units = self.load(group).units + LEAD_UNITS;
-        spots[from].keeps_leads = !spots[from].drains && units > spots[from].lead_units / LEAD_PART;
-        spots[from].lead_units -= units;
-        spots[to].lead_units += units;
-        Some((group, spots[from].peer, spots[to].peer))
+        views[from].keeps_leads = !views[from].drains && units > views[from].lead_units / LEAD_PART;
+        views[from].lead_units -= units;
+        views[to].lead_units += units;
+        Some((group, views[from].peer, views[to].peer))
     }
 
     /// A group whose leadership should leave the shard `at`, and the index of its new leader's shard. `least` is the
     /// lowest leader load of any shard.
     fn lead_from(
         &self,
-        spots: &[Spot],
+        views: &[ShardView],
         at: usize,
         least: u64,
         now: Nanos,
     ) -> Option<(GroupId, usize)> {
-        let from = spots[at];
+        let from = views[at];
         let mut best: Option<(f64, GroupId, usize)> = None;
-        let mut looked_at = 0;
+        let mut examined = 0;
         for (id, load) in self.members_of(from.peer) {
             let units = load.units + LEAD_UNITS;
             if !from.drains && !pays(from.lead_units, least, units) {
                 continue;
             }
-            looked_at += 1;
-            if looked_at > LOOKED_AT && best.is_some() {
+            examined += 1;
+            if examined > EXAMINED_MAX && best.is_some() {
                 break;
             }
             let group = &self.groups[&id];
@@ -291,14 +287,14 @@ impl Balance {
                 continue;
             }
             for place in group.places().iter().filter(|place| Some(**place) != group.incoming) {
-                let Ok(to) = spots.binary_search_by_key(place, |spot| spot.peer) else { continue };
-                if to == at || spots[to].drains || spots[to].room_bytes < FULL_BYTES {
+                let Ok(to) = views.binary_search_by_key(place, |view| view.peer) else { continue };
+                if to == at || views[to].drains || views[to].free_bytes < FULL_BYTES {
                     continue;
                 }
-                let gain = gain(from.lead_units, spots[to].lead_units, units, 1);
+                let gain = gain(from.lead_units, views[to].lead_units, units, 1);
                 let is_better = best.is_none_or(|(most, ..)| gain > most);
-                let is_due = exceeds(from.lead_units, spots[to].lead_units)
-                    && pays(from.lead_units, spots[to].lead_units, units);
+                let is_due = exceeds(from.lead_units, views[to].lead_units)
+                    && pays(from.lead_units, views[to].lead_units, units);
                 if is_better && (from.drains || is_due) {
                     best = Some((gain, id, to));
                 }
@@ -308,16 +304,16 @@ impl Balance {
     }
 
     /// The next member to leave a draining node, and the least loaded shard that may take it.
-    fn next_drained(&self, spots: &[Spot]) -> Option<Found> {
-        let drained: Vec<usize> = (0..spots.len()).filter(|at| spots[*at].drains).collect();
-        let is_free = |at: &usize| !spots[*at].drains && !spots[*at].busy;
-        let mut free: Vec<usize> = (0..spots.len()).filter(is_free).collect();
-        free.sort_unstable_by_key(|at| (spots[*at].load[BYTES], spots[*at].peer));
+    fn next_drained(&self, views: &[ShardView]) -> Option<Found> {
+        let drained: Vec<usize> = (0..views.len()).filter(|at| views[*at].drains).collect();
+        let is_free = |at: &usize| !views[*at].drains && !views[*at].busy;
+        let mut free: Vec<usize> = (0..views.len()).filter(is_free).collect();
+        free.sort_unstable_by_key(|at| (views[*at].load[BYTES], views[*at].peer));
         for to in free {
             for &from in &drained {
-                let (here, there) = (spots[from].peer, &spots[to]);
+                let (here, there) = (views[from].peer, &views[to]);
                 // With three zones, a member stays in its zone, unless it shares that zone or zones may be shared.
-                let is_abroad = self.zones == MEMBERS_WANTED && spots[from].az != there.az;
+                let is_abroad = self.zones == MEMBERS_WANTED && views[from].az != there.az;
                 if is_abroad && self.crowded.is_empty() && self.zone_rule != ZoneRule::Pairs {
                     continue;
                 }
@@ -332,57 +328,57 @@ impl Balance {
     }
 
     /// The next member that shares its zone with another, and the least loaded shard in a zone without a member.
-    fn next_crowded(&self, spots: &[Spot], is_ready: fn(&Spot) -> bool) -> Option<Found> {
+    fn next_crowded(&self, views: &[ShardView], is_ready: fn(&ShardView) -> bool) -> Option<Found> {
         let waits = self.crowded.iter().filter(|id| !self.begun.contains(*id));
         let here = waits.filter_map(|id| {
             let group = &self.groups[id];
             let place = self.beside_another(group)?;
-            let from = spots.binary_search_by_key(&place, |spot| spot.peer).ok()?;
+            let from = views.binary_search_by_key(&place, |view| view.peer).ok()?;
             Some((*id, from))
         });
-        here.take(LOOKED_AT).find_map(|(id, from)| {
+        here.take(EXAMINED_MAX).find_map(|(id, from)| {
             let free = |at: &usize| {
-                let to = &spots[*at];
-                !to.drains && is_ready(to) && self.may_move(id, spots[from].peer, to)
+                let to = &views[*at];
+                !to.drains && is_ready(to) && self.may_move(id, views[from].peer, to)
             };
-            let free = (0..spots.len()).filter(free);
-            Some((id, from, free.min_by_key(|at| (spots[*at].load[BYTES], spots[*at].peer))?))
+            let free = (0..views.len()).filter(free);
+            Some((id, from, free.min_by_key(|at| (views[*at].load[BYTES], views[*at].peer))?))
         })
     }
 
     /// Whether the group has no move in progress, and its member may move to `to`.
-    fn may_move(&self, id: GroupId, from: Peer, to: &Spot) -> bool {
+    fn may_move(&self, id: GroupId, from: Peer, to: &ShardView) -> bool {
         let group = &self.groups[&id];
-        let has_room = has_room(to.room_bytes, group.load.bytes);
-        self.is_settled(id) && has_room && self.fits(id, group, from, to.peer)
+        let has_space = has_space(to.free_bytes, group.load.bytes);
+        self.is_settled(id) && has_space && self.fits(id, group, from, to.peer)
     }
 
     /// The next member to move from an overloaded shard to a lightly loaded one. Leader transfers and drains have
     /// already been chosen.
-    fn next_balanced(&self, spots: &[Spot], zone: Option<Az>) -> Option<Found> {
-        let is_in = |spot: &Spot| !spot.drains && zone.is_none_or(|zone| zone == spot.az);
-        let all: Vec<usize> = (0..spots.len()).filter(|at| is_in(&spots[*at])).collect();
+    fn next_balanced(&self, views: &[ShardView], zone: Option<Az>) -> Option<Found> {
+        let is_in = |view: &ShardView| !view.drains && zone.is_none_or(|zone| zone == view.az);
+        let all: Vec<usize> = (0..views.len()).filter(|at| is_in(&views[*at])).collect();
         let mean = |of: usize| {
-            all.iter().map(|at| spots[*at].load[of]).sum::<u64>() / (all.len() as u64).max(1)
+            all.iter().map(|at| views[*at].load[of]).sum::<u64>() / (all.len() as u64).max(1)
         };
         let means = [mean(BYTES), mean(UNITS).max(UNITS_MIN)];
         for of in [BYTES, UNITS] {
             let mut order = all.clone();
-            order.sort_unstable_by_key(|at| (spots[*at].load[of], spots[*at].peer));
+            order.sort_unstable_by_key(|at| (views[*at].load[of], views[*at].peer));
             // While the emptiest shards are receiving snapshots, shards above the mean do not take their place.
-            let takes = |spot: &Spot| {
-                !spot.busy && spot.load[of] <= means[of] && has_room(spot.room_bytes, 0)
+            let takes = |view: &ShardView| {
+                !view.busy && view.load[of] <= means[of] && has_space(view.free_bytes, 0)
             };
-            let free = order.iter().copied().filter(|at| takes(&spots[*at]));
+            let free = order.iter().copied().filter(|at| takes(&views[*at]));
             for to in free.take(COMPARED).collect::<Vec<_>>() {
                 for from in order.iter().rev().copied().take(COMPARED) {
                     let least = if of == UNITS { UNITS_MIN } else { 0 };
-                    if !exceeds(spots[from].load[of], spots[to].load[of].max(least)) {
+                    if !exceeds(views[from].load[of], views[to].load[of].max(least)) {
                         break;
                     }
-                    let (here, there) = (&spots[from], &spots[to]);
+                    let (here, there) = (&views[from], &views[to]);
                     let may_move = |id| self.may_move(id, here.peer, there);
-                    let pair = [here, there].map(|spot| (spot.peer, spot.load));
+                    let pair = [here, there].map(|view| (view.peer, view.load));
                     if let Some(group) = self.member_for(pair, of, means, may_move) {
                         return Some((group, from, to));
                     }
@@ -437,6 +433,6 @@ impl Balance {
 
 /// Whether a disk can take a replica. A snapshot transfer needs twice the replica's size, and must not leave the disk
 /// full.
-pub(super) fn has_room(room_bytes: u64, bytes: u64) -> bool {
-    room_bytes / 2 >= bytes.max(FULL_BYTES)
+pub(super) fn has_space(free_bytes: u64, bytes: u64) -> bool {
+    free_bytes / 2 >= bytes.max(FULL_BYTES)
 }

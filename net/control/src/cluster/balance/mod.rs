@@ -47,7 +47,7 @@ use forebay_core::paxos::{Az, MEMBERS_MAX};
 use forebay_core::time::Nanos;
 
 use crate::cluster::nodes::topology::{node_of, peer_of};
-pub(crate) use choose::{Move, Sight};
+pub(crate) use choose::{Move, PassInput};
 pub(crate) use zones::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 
 /// A member's fixed cost on top of its size, so that empty members are spread too.
@@ -88,7 +88,7 @@ struct Group {
     /// The member that has yet to receive the state.
     incoming: Option<Peer>,
     /// Whether all members exist and are reachable. Only then may they move.
-    is_whole: bool,
+    is_intact: bool,
     leader: Option<Peer>,
     load: Load,
     /// Whether the units were reported for the group's current key range.
@@ -116,7 +116,7 @@ struct Shard {
     /// The disk's number. It is equal for the shards of a node that share a disk.
     drive: u16,
     /// The free space on the shard's disk, if known.
-    room_bytes: Option<u64>,
+    free_bytes: Option<u64>,
     /// The size of the shard's disk, if known.
     drive_bytes: Option<u64>,
 }
@@ -215,7 +215,7 @@ impl Balance {
         places: &[Peer],
         incoming: Option<Peer>,
         leader: Option<Peer>,
-        is_whole: bool,
+        is_intact: bool,
     ) -> bool {
         let mut group = self.leave(id).unwrap_or_default();
         group.len = places.len() as u8;
@@ -226,7 +226,7 @@ impl Balance {
         {
             self.columns[column].members_at = Nanos(0);
         }
-        (group.incoming, group.is_whole) = (incoming, is_whole);
+        (group.incoming, group.is_intact) = (incoming, is_intact);
         self.enter(id, group);
         is_led_anew && self.asked.get_mut(&id).is_some_and(|(_, is_open)| std::mem::take(is_open))
     }
@@ -264,13 +264,13 @@ impl Balance {
     }
 
     /// Records the free space on a shard's disk.
-    pub(crate) fn set_room(&mut self, peer: Peer, bytes: Option<u64>) {
-        self.shard_mut(peer).room_bytes = bytes;
+    pub(crate) fn set_free_bytes(&mut self, peer: Peer, bytes: Option<u64>) {
+        self.shard_mut(peer).free_bytes = bytes;
     }
 
     /// Whether the shard's disk is too full for another replica.
     pub fn is_full(&self, peer: Peer) -> bool {
-        let room = self.shard(peer).and_then(|shard| shard.room_bytes);
+        let room = self.shard(peer).and_then(|shard| shard.free_bytes);
         room.is_some_and(|bytes| bytes < FULL_BYTES)
     }
 
@@ -281,7 +281,7 @@ impl Balance {
     }
 
     /// Frees up to `count` groups, so that a large state is dropped in steps. Returns whether more remain.
-    pub fn shed(&mut self, count: usize) -> bool {
+    pub fn free_some(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = self.groups.pop_last());
         let mut shards = self.nodes.iter_mut().flat_map(|node| &mut node.shards);
         let shard = shards.find(|shard| !shard.members.is_empty());

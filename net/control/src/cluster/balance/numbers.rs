@@ -11,7 +11,7 @@
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 
-use super::choose::{BYTES, UNITS, UNITS_MIN, has_room, weight};
+use super::choose::{BYTES, UNITS, UNITS_MIN, has_space, weight};
 use super::{Balance, MEMBER_BYTES, node_of, shard_of};
 
 impl Balance {
@@ -42,9 +42,9 @@ impl Balance {
         self.is_kept(peer) && !self.drains(node_of(peer)) && !self.is_full(peer)
     }
 
-    pub(super) fn has_room_for(&self, peer: Peer, id: GroupId) -> bool {
-        let room_bytes = self.shard(peer).and_then(|shard| shard.room_bytes);
-        room_bytes.is_none_or(|bytes| has_room(bytes, self.load(id).bytes))
+    pub(super) fn has_space_for(&self, peer: Peer, id: GroupId) -> bool {
+        let free_bytes = self.shard(peer).and_then(|shard| shard.free_bytes);
+        free_bytes.is_none_or(|bytes| has_space(bytes, self.load(id).bytes))
     }
 
     /// The shard of the node at `place` that holds the groups with this shard number.

@@ -11,7 +11,7 @@ use forebay_core::paxos::Az;
 use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 
-use super::choose::has_room;
+use super::choose::has_space;
 use super::zones::reserve_bytes;
 use super::{Balance, FILL_PERCENT_MAX, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
@@ -95,25 +95,37 @@ pub enum Refusal {
 
 impl Balance {
     /// Checks whether the node with this index can be drained, as far as the leader knows.
-    pub fn judge(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
+    pub fn check_drain(
+        &self,
+        place: usize,
+        is_alive: &dyn Fn(Peer) -> bool,
+    ) -> Result<(), Refusal> {
         // If the drain would also fail with all nodes up, that reason is reported instead of `Down`.
-        self.judge_among(place, hears)
-            .map_err(|_| self.judge_among(place, &|_| true).err().unwrap_or(Refusal::Down))
+        self.check_drain_among(place, is_alive)
+            .map_err(|_| self.check_drain_among(place, &|_| true).err().unwrap_or(Refusal::Down))
     }
 
     /// Whether the node's remaining shards can take each member of its draining shards.
-    pub fn judge_shards(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
+    pub fn check_shard_drain(
+        &self,
+        place: usize,
+        is_alive: &dyn Fn(Peer) -> bool,
+    ) -> Result<(), Refusal> {
         let Some(node) = self.nodes.get(place) else { return Ok(()) };
         let leaving = node.shards.iter().skip(node.size.into()).flat_map(|shard| &shard.members);
         let Some((id, load)) = leaving.max_by_key(|(_, load)| load.bytes) else { return Ok(()) };
-        match self.kept_shards(place).any(|it| hears(it) && self.has_room_for(it, *id)) {
+        match self.kept_shards(place).any(|it| is_alive(it) && self.has_space_for(it, *id)) {
             true => Ok(()),
             false => Err(Refusal::Shard { group: *id, bytes: ByteSize(load.bytes) }),
         }
     }
 
-    fn judge_among(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
-        let lives = |at: usize| self.kept_shards(at).any(hears);
+    fn check_drain_among(
+        &self,
+        place: usize,
+        is_alive: &dyn Fn(Peer) -> bool,
+    ) -> Result<(), Refusal> {
+        let lives = |at: usize| self.kept_shards(at).any(is_alive);
         let stays = |(at, node): &(usize, &super::Node)| {
             *at != place && node.exists && !node.drains && lives(*at)
         };
@@ -130,8 +142,8 @@ impl Balance {
         }
         let (mut drives, mut reserves) = (BTreeMap::new(), BTreeMap::new());
         for at in others {
-            for shard in self.kept_shards(at).filter(|it| hears(*it)).map(|it| self.shard(it)) {
-                let (drive, bytes) = shard.map_or((0, None), |it| (it.drive, it.room_bytes));
+            for shard in self.kept_shards(at).filter(|it| is_alive(*it)).map(|it| self.shard(it)) {
+                let (drive, bytes) = shard.map_or((0, None), |it| (it.drive, it.free_bytes));
                 let room = drives.entry((at, drive)).or_insert(u64::MAX);
                 *room = bytes.unwrap_or(u64::MAX).min(*room);
                 reserves.insert((at, drive), reserve_bytes(shard.and_then(|it| it.drive_bytes)));
@@ -148,7 +160,7 @@ impl Balance {
                 }
                 let bytes = group.load.bytes;
                 let fits = |(_, (at, _)): &&(u64, (usize, u16))| {
-                    self.fits_node_under(rule, group, (here, hears(here)), *at)
+                    self.fits_node_under(rule, group, (here, is_alive(here)), *at)
                 };
                 let is_within_limit = |(room, at): &&(u64, (usize, u16))| {
                     rule != ZoneRule::Pairs
@@ -163,7 +175,7 @@ impl Balance {
                         (None, _) => Refusal::Place { group: *id },
                     });
                 };
-                if !has_room(room, bytes) {
+                if !has_space(room, bytes) {
                     return Err(Refusal::Room { group: *id, bytes: ByteSize(bytes) });
                 }
                 if room < u64::MAX {

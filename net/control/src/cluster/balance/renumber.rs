@@ -17,10 +17,10 @@ use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 
 use super::choose::{
-    BYTES, COMPARED, LEFT_NANOS, LOOKED_AT, MEMBERS_AT_ONCE, UNITS, UNITS_MIN, exceeds, gain,
+    BYTES, COMPARED, EXAMINED_MAX, LEFT_NANOS, MEMBERS_AT_ONCE, UNITS, UNITS_MIN, exceeds, gain,
     weight,
 };
-use super::{Balance, Move, Sight, node_of, shard_of};
+use super::{Balance, Move, PassInput, node_of, shard_of};
 
 /// The interval between two plans. Each compares the shards of one node.
 const PLAN_NANOS: u64 = 150 * Nanos::PER_MILLI;
@@ -41,7 +41,7 @@ pub(super) struct Renumbering {
 
 /// The shards as they will be when all groups have their new numbers.
 struct Outlook<'a> {
-    hears: &'a dyn Fn(Peer) -> bool,
+    is_alive: &'a dyn Fn(Peer) -> bool,
     means: [u64; 2],
     /// The bytes and units of the shards that gain or lose members.
     loads: BTreeMap<Peer, [u64; 2]>,
@@ -59,7 +59,7 @@ impl Balance {
     /// Whether the group is healthy, and no member is moving.
     fn is_calm(&self, id: GroupId) -> bool {
         let group = &self.groups[&id];
-        group.is_whole && group.incoming.is_none() && !self.begun.contains(&id)
+        group.is_intact && group.incoming.is_none() && !self.begun.contains(&id)
     }
 
     /// Whether the group is healthy, and no member is moving or about to move.
@@ -74,21 +74,22 @@ impl Balance {
     }
 
     /// Appends the next moves between shard numbers.
-    pub(super) fn renumber(&mut self, now: Nanos, sight: &Sight<'_>, moves: &mut Vec<Move>) {
+    pub(super) fn renumber(&mut self, now: Nanos, input: &PassInput<'_>, moves: &mut Vec<Move>) {
         if !self.changes_numbers || now < self.renumbering.plan_at {
             return;
         }
         self.renumbering.plan_at = now + PLAN_NANOS;
         self.renumbering.postponed.retain(|_, until| now < *until);
         let (loads, reserved) = Default::default();
-        let outlook = &mut Outlook { hears: sight.hears, means: self.means(), loads, reserved };
+        let outlook =
+            &mut Outlook { is_alive: input.is_alive, means: self.means(), loads, reserved };
         for (id, number) in std::mem::take(&mut self.renumbering.targets) {
             if self.groups.contains_key(&id) && self.can_reach(outlook, id, number) {
                 self.aim(outlook, id, number);
             }
         }
         self.evacuate(outlook, moves);
-        if sight.balances {
+        if input.balances {
             self.align(outlook);
             self.spread(outlook, now);
         }
@@ -113,7 +114,7 @@ impl Balance {
     }
 
     fn can_take(&self, outlook: &Outlook<'_>, peer: Peer, id: GroupId) -> bool {
-        (outlook.hears)(peer) && self.takes_members(peer) && self.has_room_for(peer, id)
+        (outlook.is_alive)(peer) && self.takes_members(peer) && self.has_space_for(peer, id)
     }
 
     /// Whether the group has yet to move to this number, and the shards allow that.
@@ -121,7 +122,7 @@ impl Balance {
         let is_free = |to: Peer| self.can_take(outlook, to, id) && !outlook.reserved.contains(&to);
         let mut places = self.groups[&id].places().iter();
         self.renumbering.targets.len() < TARGETS_MAX
-            && places.all(|it| (outlook.hears)(*it) && self.is_kept(*it))
+            && places.all(|it| (outlook.is_alive)(*it) && self.is_kept(*it))
             && self.steps(id, number).next().is_some()
             && self.steps(id, number).all(|(_, to)| is_free(to))
     }
@@ -197,7 +198,7 @@ impl Balance {
     /// Gives some misaligned groups the number of one of their members.
     fn align(&mut self, outlook: &mut Outlook<'_>) {
         let mut rest = self.misaligned.range(self.renumbering.next_misaligned..).copied();
-        let some = Vec::from_iter(rest.by_ref().take(LOOKED_AT));
+        let some = Vec::from_iter(rest.by_ref().take(EXAMINED_MAX));
         self.renumbering.next_misaligned = rest.next().unwrap_or_default();
         for id in some {
             let rank = |number| {
@@ -235,7 +236,7 @@ impl Balance {
         place: usize,
         of: usize,
     ) -> Option<(GroupId, u16)> {
-        let live = self.kept_shards(place).filter(|it| (outlook.hears)(*it));
+        let live = self.kept_shards(place).filter(|it| (outlook.is_alive)(*it));
         let mut shards = Vec::from_iter(live.map(|peer| (peer, self.expected(outlook, peer))));
         shards.sort_unstable_by_key(|(peer, load)| (load[of], *peer));
         let mean =

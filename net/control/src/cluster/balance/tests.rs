@@ -8,7 +8,7 @@ use forebay_core::paxos::Az;
 use forebay_core::time::Nanos;
 use forebay_storage::sim_disk::SimRandom;
 
-use super::choose::has_room;
+use super::choose::has_space;
 use super::refusals::Refusal;
 use super::*;
 
@@ -79,7 +79,7 @@ impl Cluster {
         let mut moves = Vec::new();
         self.balance.next(
             self.now,
-            &Sight { hears: &|_| true, balances, spreads: balances },
+            &PassInput { is_alive: &|_| true, balances, spreads: balances },
             &mut moves,
         );
         moves
@@ -98,9 +98,9 @@ impl Cluster {
         let zones: BTreeSet<u16> = nodes.iter().map(|node| self.azs[*node]).collect();
         assert_eq!(nodes.len(), 3, "on three nodes");
         assert!(zones.len() == 3 || all_zones < 3, "in three zones");
-        let looked_at =
+        let examined =
             |place: &&Peer| number_of(**place) == group.0 as usize % usize::from(self.shards);
-        let is_found = held.places.iter().filter(looked_at).count() >= 2;
+        let is_found = held.places.iter().filter(examined).count() >= 2;
         assert!(is_found || self.balance.changes_numbers, "where older releases look");
         self.moved.push((group, from, to));
     }
@@ -215,7 +215,7 @@ fn a_larger_node_fills_all_its_shards_and_can_be_emptied() {
     cluster.balance.set_nodes([2, 2, 2, 4].into_iter().map(|shards| (Az(0), shards)));
     cluster.settle();
     assert!((0..4).all(|number| cluster.weights(shard_of(3, number), bytes_of).len() > 15));
-    assert_eq!(cluster.balance.judge(3, &|_| true), Ok(()));
+    assert_eq!(cluster.balance.check_drain(3, &|_| true), Ok(()));
     cluster.balance.set_drains(&BTreeSet::from([3]));
     cluster.settle();
     assert_eq!(cluster.balance.held_by(3, 0), (0, 0));
@@ -228,7 +228,7 @@ fn a_full_disk_gets_neither_leads_nor_members() {
         cluster.groups[index].places[2] = full;
         cluster.tell(index, None);
     }
-    cluster.balance.set_room(full, Some(1));
+    cluster.balance.set_free_bytes(full, Some(1));
     cluster.settle();
     assert!(cluster.groups.iter().all(|group| group.leader != full));
     assert_eq!(cluster.balance.held_by(3, 0).0, 5);
@@ -289,7 +289,7 @@ fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanw
         let azs: &[u16] =
             [&[0, 1, 2, 1][..], &[0, 0, 0, 0, 0], &[0, 1, 2, 0, 1, 2]][seed as usize % 3];
         let mut cluster = Cluster::new(100 + seed, azs, 2, 40, azs.len());
-        assert_eq!(cluster.balance.judge(1, &|_| true), Ok(()));
+        assert_eq!(cluster.balance.check_drain(1, &|_| true), Ok(()));
         cluster.balance.set_drains(&BTreeSet::from([1]));
         let mut under_way: Vec<(GroupId, Peer, Peer)> = Vec::new();
         for _ in 0..2_000 {
@@ -322,22 +322,26 @@ fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanw
 
 #[test]
 fn what_cannot_be_emptied_is_refused_by_name() {
-    let judge = |azs: &[u16], room: Option<u64>, dead: &[usize]| {
+    let check_drain = |azs: &[u16], room: Option<u64>, dead: &[usize]| {
         let mut cluster = Cluster::new(7, azs, 1, 12, 3);
         for node in 0..azs.len() {
-            cluster.balance.set_room(shard_of(node, 0), room);
+            cluster.balance.set_free_bytes(shard_of(node, 0), room);
         }
-        cluster.balance.judge(1, &|peer| !dead.contains(&node_of(peer)))
+        cluster.balance.check_drain(1, &|peer| !dead.contains(&node_of(peer)))
     };
-    assert_eq!(judge(&[0, 0, 0], None, &[]), Err(Refusal::Nodes { left: 2 }));
-    assert_eq!(judge(&[0, 0, 0, 0], None, &[3]), Err(Refusal::Down));
-    assert_eq!(judge(&[0, 1, 2, 1, 2], None, &[3]), Err(Refusal::Down), "the zone's other node");
-    assert_eq!(judge(&[0, 0, 0], None, &[2]), Err(Refusal::Nodes { left: 2 }));
-    assert_eq!(judge(&[0, 1, 2, 2], None, &[]), Err(Refusal::Zone { az: 1 }));
-    assert_eq!(judge(&[0, 1, 2, 1], None, &[]), Ok(()));
-    assert_eq!(judge(&[0, 1, 2, 1], Some(100 * GIB), &[1]), Ok(()), "it may be dead itself");
-    assert!(matches!(judge(&[0, 1, 2, 1], Some(GIB), &[]), Err(Refusal::Room { .. })));
-    assert!(has_room(2 * GIB, GIB) && !has_room(2 * GIB - 1, GIB));
+    assert_eq!(check_drain(&[0, 0, 0], None, &[]), Err(Refusal::Nodes { left: 2 }));
+    assert_eq!(check_drain(&[0, 0, 0, 0], None, &[3]), Err(Refusal::Down));
+    assert_eq!(
+        check_drain(&[0, 1, 2, 1, 2], None, &[3]),
+        Err(Refusal::Down),
+        "the zone's other node"
+    );
+    assert_eq!(check_drain(&[0, 0, 0], None, &[2]), Err(Refusal::Nodes { left: 2 }));
+    assert_eq!(check_drain(&[0, 1, 2, 2], None, &[]), Err(Refusal::Zone { az: 1 }));
+    assert_eq!(check_drain(&[0, 1, 2, 1], None, &[]), Ok(()));
+    assert_eq!(check_drain(&[0, 1, 2, 1], Some(100 * GIB), &[1]), Ok(()), "it may be dead itself");
+    assert!(matches!(check_drain(&[0, 1, 2, 1], Some(GIB), &[]), Err(Refusal::Room { .. })));
+    assert!(has_space(2 * GIB, GIB) && !has_space(2 * GIB - 1, GIB));
 }
 
 #[test]
@@ -378,7 +382,7 @@ fn a_group_with_two_members_in_a_zone_is_spread_when_there_are_three() {
         let mut moves = Vec::new();
         balance.next(
             Nanos(u64::from(balances) * Nanos::PER_SECOND),
-            &Sight { hears: &|_| true, balances, spreads: balances },
+            &PassInput { is_alive: &|_| true, balances, spreads: balances },
             &mut moves,
         );
         moves.into_iter().find(|next| matches!(next, Move::Member { .. }))

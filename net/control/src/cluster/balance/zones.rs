@@ -128,7 +128,7 @@ impl Balance {
         move |peer| {
             self.shard(peer).is_none_or(|shard| {
                 let needed = queued[&shard.drive] + bytes + reserve_bytes(shard.drive_bytes);
-                shard.room_bytes.is_none_or(|room| room >= needed)
+                shard.free_bytes.is_none_or(|room| room >= needed)
             })
         }
     }

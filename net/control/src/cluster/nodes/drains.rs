@@ -45,7 +45,7 @@ impl Drains {
         placement: &mut Placement,
         node_id: &[u8; 16],
         cancel: bool,
-        hears: &dyn Fn(Peer) -> bool,
+        is_alive: &dyn Fn(Peer) -> bool,
     ) -> Result<bool, String> {
         let topology = context.topology.as_ref().ok_or("this node is in no cluster")?;
         context.require("drain requires", ClusterVersion::MOVES)?;
@@ -56,12 +56,12 @@ impl Drains {
         };
         let mut nodes = self.nodes.clone();
         nodes.retain(is_listed);
-        let is_news = if cancel { nodes.remove(node_id) } else { nodes.insert(*node_id) };
-        if !is_news {
+        let is_changed = if cancel { nodes.remove(node_id) } else { nodes.insert(*node_id) };
+        if !is_changed {
             return Ok(false);
         }
         if !cancel {
-            let judged = placement.balance.judge(place, hears);
+            let judged = placement.balance.check_drain(place, is_alive);
             let name = name_of(place, &topology.nodes[place]);
             judged.map_err(|refusal| format!("{name} cannot be drained: {refusal}"))?;
         }

@@ -69,9 +69,9 @@ pub fn with_newest_version(
         if shown.is_some_and(|shown| shown >= newest) {
             continue;
         }
-        let is_heard = known.peers_of(place).all(|peer| missed(peer) == 0);
+        let is_reachable = known.peers_of(place).all(|peer| missed(peer) == 0);
         let words = match shown {
-            Some(shown) if is_heard => format!(
+            Some(shown) if is_reachable => format!(
                 "runs an older release, which supports only version {shown}: restart it with the new binary"
             ),
             Some(shown) => format!(
@@ -102,23 +102,24 @@ impl Placement {
         creations: &Creations,
         place: usize,
     ) -> Result<(), Rejected> {
-        let held = self.held_by(place).filter(|(group, _)| !creations.is_going(catalog, *group));
-        let (mut told, mut untold) = (0, 0);
-        for (_, is_told) in held {
-            *(if is_told { &mut told } else { &mut untold }) += 1;
+        let held =
+            self.held_by(place).filter(|(group, _)| !creations.is_being_deleted(catalog, *group));
+        let (mut reported, mut unreported) = (0, 0);
+        for (_, is_reported) in held {
+            *(if is_reported { &mut reported } else { &mut unreported }) += 1;
         }
-        match (told, untold) {
+        match (reported, unreported) {
             (0, 0) => Ok(()),
             (0, _) => Err(Rejected::temporary(format!(
                 "may hold members: the leaders of {} have not reported their members yet; try again",
-                counted(untold, "group")
+                counted(unreported, "group")
             ))),
             _ => Err(format!(
                 "holds members of {}. They are replaced automatically if another node can take them: \
                  check `forebay admin moves`, add a node with `forebay admin join` if there are fewer than three \
                  others, and repeat this command. `forebay admin drain` replaces them without waiting for \
                  rebuild_after_seconds. A group without a quorum cannot replace members: run `forebay admin recover`",
-                counted(told, "group")
+                counted(reported, "group")
             ).into()),
         }
     }
@@ -173,11 +174,11 @@ fn check_silence<'a>(
         return running("the leader of the system group reaches it");
     }
     for (other, node) in known.nodes.iter().enumerate().filter(|(other, _)| *other != place) {
-        let hears = |from: Peer| {
+        let reaches_node = |from: Peer| {
             let reaches = see(from).reaches;
             shards.clone().any(|peer| reaches.contains(&peer))
         };
-        if known.peers_of(other).any(hears) {
+        if known.peers_of(other).any(reaches_node) {
             return running(&format!("{} reaches it", name_of(other, node)));
         }
     }

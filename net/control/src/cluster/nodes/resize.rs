@@ -139,7 +139,7 @@ impl Placement {
         nodes.position(|(place, node)| {
             let keeps = node.resize.keeps.filter(|_| !node.resize.is_drained && !node.is_gone());
             keeps.is_some_and(|keeps| {
-                self.is_drained(place, keeps, |it| creations.is_going(catalog, it))
+                self.is_drained(place, keeps, |it| creations.is_being_deleted(catalog, it))
             })
         })
     }

@@ -108,11 +108,11 @@ impl TopologyNode {
     /// The zone that the node names in handshakes. It never changes, because a peer that has missed a change of zone
     /// would otherwise reject the link through which it could learn of that change.
     #[must_use]
-    pub fn greets_from(&self) -> u16 {
+    pub fn handshake_az(&self) -> u16 {
         self.first_az.unwrap_or(self.az)
     }
 
-    fn go(&mut self) {
+    fn remove(&mut self) {
         (self.native, self.peer) = (Vec::new(), Vec::new());
         // The name is free for another node from now on.
         self.certified = None;
@@ -259,7 +259,7 @@ impl Topology {
     pub fn peers(&self) -> impl Iterator<Item = (PeerInfo, Az)> + '_ {
         self.nodes.iter().enumerate().flat_map(|(place, node)| {
             node.peer.iter().enumerate().map(move |(shard, address)| {
-                let (node_id, az, shard) = (node.node_id, node.greets_from(), shard as u16);
+                let (node_id, az, shard) = (node.node_id, node.handshake_az(), shard as u16);
                 let Peer(peer) = peer_of(place, ShardId(shard));
                 let expected = Expected { node_id, peer, shard, az };
                 (PeerInfo { expected, address: *address }, Az(node.az))
@@ -326,7 +326,7 @@ impl Topology {
         }
         let mut new = self.clone();
         if let Some(replaced) = replaces.and_then(|place| new.nodes.get_mut(place)) {
-            replaced.go();
+            replaced.remove();
         }
         new.check_addresses(&node)?;
         new.check_certificate(&node)?;
@@ -367,7 +367,7 @@ impl Topology {
             listed.resize = self.resized_to(shards);
         }
         if self.changes_zone(node) {
-            (listed.first_az, listed.az) = (Some(listed.greets_from()), node.az);
+            (listed.first_az, listed.az) = (Some(listed.handshake_az()), node.az);
         }
         listed.moves += 1;
         Ok(new)
@@ -428,7 +428,7 @@ impl Topology {
             return Err(TopologyError::Gone { node_id });
         };
         node.struck_out = node.native.first().copied();
-        node.go();
+        node.remove();
         if self.version.is_first() {
             if self.nodes.len() >= NODES_MAX {
                 return Err(TopologyError::Full { max: NODES_MAX });
@@ -530,7 +530,7 @@ impl Topology {
         let founder = |(place, node): (usize, &TopologyNode)| {
             // The member id is a hash of two random ids, so every founder computes the same one.
             let id = Digest::of(&self.cluster_id, &node.node_id).0 as u64;
-            (MemberId(id | 1), peer_of(place, ShardId(0)), Az(node.greets_from()))
+            (MemberId(id | 1), peer_of(place, ShardId(0)), Az(node.handshake_az()))
         };
         founders.map(founder).collect()
     }

@@ -109,7 +109,8 @@ impl Placement {
             absences.timers.insert((end, group));
         }
         let ended = absences.timers.extract_if(..=(now, GroupId(u64::MAX)), |_| true);
-        self.sick.extend(ended.map(|(_, group)| group).filter(|id| self.groups.contains_key(id)));
+        self.unchecked
+            .extend(ended.map(|(_, group)| group).filter(|id| self.groups.contains_key(id)));
     }
 
     /// Whether groups wait for this shard's members when it is silent.

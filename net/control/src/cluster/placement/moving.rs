@@ -25,7 +25,7 @@ use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
-use crate::cluster::balance::{Load, Move, Seat, Sight, ZoneRule};
+use crate::cluster::balance::{Load, Move, PassInput, Seat, ZoneRule};
 use crate::cluster::nodes::topology::node_of;
 
 /// How long nodes and links must be stable before members and leaders are rebalanced.
@@ -79,7 +79,7 @@ impl Moving {
 }
 
 /// Whether the group's leader reaches all members, and none of them is lost.
-fn is_well(report: &GroupReport) -> bool {
+fn is_healthy(report: &GroupReport) -> bool {
     let mut places = 0..report.at.configuration.members().len();
     places.all(|place| !report.marks.is_unreached(place) && !report.marks.is_lost(place))
 }
@@ -110,12 +110,12 @@ impl Placement {
         &self,
         place: usize,
         number: u16,
-        is_going: impl Fn(GroupId) -> bool,
+        is_being_deleted: impl Fn(GroupId) -> bool,
     ) -> bool {
         self.members_from(place, number) == 0
             // **Rule (trimming).** Removed replicas stay until their groups are complete.
-            && self.lacking.iter().all(|id| is_going(*id))
-            && self.held_by(place).all(|(id, is_known)| is_known || is_going(id))
+            && self.lacking.iter().all(|id| is_being_deleted(*id))
+            && self.held_by(place).all(|(id, is_known)| is_known || is_being_deleted(id))
     }
 
     /// The number of members on a node's shards from `number` on, and the size of their states.
@@ -133,11 +133,11 @@ impl Placement {
     pub fn weigh(
         &mut self,
         from: Peer,
-        (drive, room_bytes, drive_bytes): (u16, Option<u64>, Option<u64>),
+        (drive, free_bytes, drive_bytes): (u16, Option<u64>, Option<u64>),
         loads: &[GroupLoad],
     ) {
         self.balance.set_drive(from, drive);
-        self.balance.set_room(from, room_bytes);
+        self.balance.set_free_bytes(from, free_bytes);
         self.balance.set_drive_bytes(from, drive_bytes);
         for GroupLoad { group, bytes, units } in loads {
             self.balance.weigh(*group, Load { bytes: *bytes, units: *units });
@@ -174,8 +174,8 @@ impl Placement {
             seats.push(Seat { peer: spare.peer, number: u32::MAX });
             incoming = incoming.or(Some(spare.peer));
         }
-        let is_whole =
-            members.len() == MEMBERS_WANTED && is_well(report) && !report.marks.is_changing();
+        let is_intact =
+            members.len() == MEMBERS_WANTED && is_healthy(report) && !report.marks.is_changing();
         let marks = &report.marks;
         let mut places = members.iter().enumerate();
         let lost = places.find(|(at, _)| marks.is_unreached(*at) || marks.is_lost(*at));
@@ -189,7 +189,7 @@ impl Placement {
             seats.retain(|seat| Some(seat.peer) != leaver);
         }
         let places: Vec<Peer> = seats.iter().map(|seat| seat.peer).collect();
-        let has_moved = self.balance.hold(id, &places, incoming, Some(*leader), is_whole);
+        let has_moved = self.balance.hold(id, &places, incoming, Some(*leader), is_intact);
         self.moving.moved.leads += u64::from(has_moved);
     }
 
@@ -231,13 +231,13 @@ impl Placement {
         let changed_at = *self.moving.changed_at.get_or_insert(now);
         let since = |at: Nanos| now.since(at) * self.moving.haste.max(1);
         let is_calm = since(changed_at) >= CALM_NANOS && since(began_at) >= FIRST_NANOS;
-        let heard = &self.heard;
+        let responsive = &self.responsive;
         let is_settled = is_calm && self.lacking.is_empty();
         let balances = is_settled && self.moving.balances;
         let spreads = balances || (is_settled && self.always_spreads());
-        let sight = Sight { hears: &|peer| heard.contains(&peer), balances, spreads };
+        let input = PassInput { is_alive: &|peer| responsive.contains(&peer), balances, spreads };
         let mut moves = Vec::new();
-        self.balance.next(now, &sight, &mut moves);
+        self.balance.next(now, &input, &mut moves);
         for next in moves {
             match next {
                 Move::Lead { group: id, from, to } => {
@@ -258,7 +258,7 @@ impl Placement {
                     self.set_spare(id, Some(spare));
                     let under_way = UnderWay { from: Some(from), to, since: now };
                     self.moving.under_way.insert(id, under_way);
-                    self.sick.insert(id);
+                    self.unchecked.insert(id);
                 }
             }
         }
@@ -273,12 +273,13 @@ impl Placement {
     }
 
     /// The next action for a group that lacks no member.
-    pub(super) fn next_of_whole(&mut self, id: GroupId, voters: &[Member]) -> Next {
+    pub(super) fn next_of_complete(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
         let (leader, report) = group.report.expect("it was decided by it");
         let (slot, configuration) = (report.at.slot, &report.at.configuration);
-        let is_heard = |member: &&Member| self.heard.contains(&member.peer);
-        let log = voters.iter().find(|member| member.role == MemberRole::Log && is_heard(member));
+        let is_responsive = |member: &&Member| self.responsive.contains(&member.peer);
+        let log =
+            voters.iter().find(|member| member.role == MemberRole::Log && is_responsive(member));
         if let Some(log) = log {
             self.set_spare(id, None);
             return Next::Promote(log.id, log.peer);
@@ -295,7 +296,7 @@ impl Placement {
             if planted::has(Bug::RemoveNeeded) {
                 return self.next_leaver(id, voters);
             }
-            let goes_on = is_well(&report) && self.heard.contains(&learner.peer);
+            let goes_on = is_healthy(&report) && self.responsive.contains(&learner.peer);
             return if goes_on { Next::Promote(learner.id, learner.peer) } else { Next::Nothing };
         }
         if voters.len() > MEMBERS_WANTED {
@@ -306,8 +307,8 @@ impl Placement {
             let mut staying = voters.iter().filter(|member| Some(member.peer) != group.leaves);
             let is_there = staying.any(|member| node_of(member.peer) == node_of(spare.peer));
             let goes = !self.balance.takes_members(spare.peer);
-            let is_free = self.heard.contains(&spare.peer) && !is_there && !goes;
-            spare.moves && is_free && is_well(&report)
+            let is_free = self.responsive.contains(&spare.peer) && !is_there && !goes;
+            spare.moves && is_free && is_healthy(&report)
         });
         self.set_spare(id, spare);
         let Some(Spare { member, peer, az, created, .. }) = spare else {
@@ -331,7 +332,7 @@ impl Placement {
         let planned = group.leaves.filter(|peer| seats.iter().any(|seat| seat.peer == *peer));
         let leaver = planned.or_else(|| self.balance.leaver(id, &seats));
         let leaver = voters.iter().find(|member| Some(member.peer) == leaver);
-        let Some(leaver) = leaver.filter(|_| is_well(&report)) else { return Next::Nothing };
+        let Some(leaver) = leaver.filter(|_| is_healthy(&report)) else { return Next::Nothing };
         let slot = report.at.slot;
         if leaver.peer != leader {
             let order = MemberStep::Remove { group: id, slot, member: leaver.id };

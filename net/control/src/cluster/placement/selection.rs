@@ -264,11 +264,11 @@ mod tests {
 
         report.marks.set_unreached(2);
         placement.reported(a, report);
-        (placement.heard, placement.apart) = ([a, b].into(), [(a, new), (b, new)].into());
+        (placement.responsive, placement.apart) = ([a, b].into(), [(a, new), (b, new)].into());
         assert!(matches!(placement.next(group, &mut || 5), Next::Wait));
 
         placement.reported(a, GroupReport { marks: Marks::default(), ..report });
-        placement.heard.extend([old, new]);
+        placement.responsive.extend([old, new]);
         let next = placement.next(group, &mut || 5);
         assert!(matches!(next, Next::Order(_, MemberStep::Add { member: MemberId(4), .. }, _)));
 

@@ -26,7 +26,7 @@ impl Placement {
 
     /// Whether the shard responds, and can follow a leader.
     pub(super) fn is_working(&self, peer: Peer) -> bool {
-        self.heard.contains(&peer) && !self.is_stalled(peer)
+        self.responsive.contains(&peer) && !self.is_stalled(peer)
     }
 
     /// Whether the group's next member replaces a stalled one that no operator has asked to move. `dead` is the member
@@ -48,7 +48,7 @@ impl Placement {
         let is_limited = id != GroupId::SYSTEM
             && self.replaces_stalled(id, None)
             && self.filling.get(&stand_in) != Some(&id)
-            && self.groups[&id].holders().all(|it| self.heard.contains(&it));
+            && self.groups[&id].holders().all(|it| self.responsive.contains(&it));
         if !is_limited {
             return None;
         }

@@ -683,7 +683,7 @@ fn the_leads_of_new_children_go_where_fewest_are() {
     }
     world.step();
     for group in 0..9 {
-        world.placement.relieve(GroupId(group));
+        world.placement.queue_split_transfer(GroupId(group));
     }
     (0..200).for_each(|_| world.step());
     let mut leads = [0; 3];

@@ -46,7 +46,7 @@ pub(super) struct Zones {
     lost_nodes: BTreeSet<usize>,
     /// When another node last reached each node that this shard cannot reach, by node index.
     reached_at: BTreeMap<usize, Nanos>,
-    first_look_at: Option<Nanos>,
+    first_check_at: Option<Nanos>,
     /// The time between the first liveness check and the last.
     observed_nanos: u64,
     /// Groups that only the disk limit keeps from their third replica.
@@ -121,8 +121,8 @@ impl Placement {
     }
 
     /// Finds the lost nodes, and retries the groups that have found no disk space.
-    pub(super) fn look_at_zones<'a>(&mut self, now: Nanos, see: &impl Fn(Peer) -> Seen<'a>) {
-        self.zones.observed_nanos = now.since(*self.zones.first_look_at.get_or_insert(now));
+    pub(super) fn check_zones<'a>(&mut self, now: Nanos, see: &impl Fn(Peer) -> Seen<'a>) {
+        self.zones.observed_nanos = now.since(*self.zones.first_check_at.get_or_insert(now));
         let delay_nanos = self.absences.rebuild_after_nanos.unwrap_or(0).max(self.dead_after_nanos);
         let delay_nanos = delay_nanos >> u32::from(planted::has(Bug::ShareZoneEarly));
         let listed = || self.nodes.iter().enumerate().filter(|(_, node)| node.shards > 0);
@@ -149,7 +149,7 @@ impl Placement {
         if now >= self.zones.retry_at {
             let groups = self.zones.short_of_space.len() as u64;
             self.zones.retry_at = now + (RETRY_SPACE_NANOS + groups * RETRY_GROUP_NANOS);
-            self.sick.extend(&self.zones.short_of_space);
+            self.unchecked.extend(&self.zones.short_of_space);
         }
     }
 
@@ -175,8 +175,12 @@ impl Placement {
     }
 
     /// What keeps lost replicas from being rebuilt. `is_alive` returns whether a shard has been reachable lately.
-    pub fn obstacle(&self, topology: &Topology, hears: impl Fn(Peer) -> bool) -> Option<Obstacle> {
-        let is_up = |place| topology.peers_of(place).any(|it| hears(it) && !self.is_down(it));
+    pub fn obstacle(
+        &self,
+        topology: &Topology,
+        is_alive: impl Fn(Peer) -> bool,
+    ) -> Option<Obstacle> {
+        let is_up = |place| topology.peers_of(place).any(|it| is_alive(it) && !self.is_down(it));
         if let Some(shortage) = topology.shortage(self.zones.is_sharing_enabled, is_up) {
             return Some(Obstacle::Nodes(shortage));
         }

@@ -322,9 +322,9 @@ impl Catalog {
     /// Raises the group's epoch after a split. Returns whether it has changed.
     pub(crate) fn raise(&mut self, group: GroupId, epoch: u64) -> bool {
         let Some(partition) = self.partition_mut(group) else { return false };
-        let is_news = epoch > partition.record.epoch;
+        let is_changed = epoch > partition.record.epoch;
         partition.record.epoch = epoch.max(partition.record.epoch);
-        is_news
+        is_changed
     }
 
     fn partition_mut(&mut self, group: GroupId) -> Option<&mut Partition> {
@@ -349,7 +349,7 @@ impl Catalog {
     }
 
     /// Frees one slice, because freeing everything would take milliseconds. Returns true while more remains.
-    pub fn shed(&mut self, count: usize) -> bool {
+    pub fn free_some(&mut self, count: usize) -> bool {
         for _ in 0..count {
             self.groups.pop_last();
             match self.tables.last_entry() {
@@ -474,7 +474,7 @@ impl Catalog {
             let record = table.partitions.get(index);
             let peers = record.members.configuration.members().iter().map(|member| member.peer);
             if placement.know(group, record.shard(), peers) {
-                placement.relieve(group);
+                placement.queue_split_transfer(group);
             }
         }
     }

@@ -129,7 +129,7 @@ impl Changes {
     }
 
     /// Frees one slice. Returns true while more may remain.
-    pub fn shed(&mut self) -> bool {
+    pub fn free_some(&mut self) -> bool {
         self.undropped.pop_last().is_some()
             | (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
     }
@@ -484,7 +484,7 @@ impl SystemState {
     fn ask_next(&mut self, id: TableId, now: Nanos) {
         let Some(change) = self.changes.by_table.get_mut(&id) else { return };
         if change.dropping {
-            return self.look_at(id, GroupId::SYSTEM);
+            return self.advance_part(id, GroupId::SYSTEM);
         }
         let Some(table) = self.catalog.get(id) else { return };
         let open = if change.finished { change.parts.len() } else { change.lacking };
@@ -504,7 +504,7 @@ impl SystemState {
         self.changes.due.insert(Due { at: again_at, table: id, part: first });
         self.changes.order(&mut self.context, &self.catalog, id, first);
         self.changes.asking.push_back(id);
-        self.look_at(id, first);
+        self.advance_part(id, first);
     }
 
     fn ask_again(&mut self, due: Due, now: Nanos) {
@@ -527,7 +527,7 @@ impl SystemState {
         }
         self.changes.due.insert(Due { at: part.again_at, ..due });
         self.changes.order(&mut self.context, &self.catalog, table, first);
-        self.look_at(table, first);
+        self.advance_part(table, first);
     }
 
     /// Handles a shard's confirmation of an order. Without `part`, the order was for the entire table.
@@ -541,7 +541,7 @@ impl SystemState {
         let Some(part) = change.parts.get_mut(&first) else { return };
         part.waits_for.retain(|peer| *peer != from);
         self.changes.note_dropped(&mut self.context, id, from);
-        self.look_at(id, first);
+        self.advance_part(id, first);
     }
 
     /// Handles a shard's response that it will never create its members of the part.
@@ -580,7 +580,7 @@ impl SystemState {
     }
 
     /// Advances a table's creation or deletion after one of its parts has changed.
-    fn look_at(&mut self, id: TableId, first: GroupId) {
+    fn advance_part(&mut self, id: TableId, first: GroupId) {
         if self.cancel_if_hopeless(id, first).is_some() {
             return;
         }
@@ -635,10 +635,10 @@ impl SystemState {
         if change.dropping || !is_asked || table.record.status != TableStatus::Active {
             return;
         }
-        let is_news = !std::mem::replace(&mut table.record.founded, true) && !table.is_inline;
+        let is_changed = !std::mem::replace(&mut table.record.founded, true) && !table.is_inline;
         let record = table.record.clone();
         self.changes.by_table.remove(&id);
-        if is_news {
+        if is_changed {
             self.write_table(&record, None);
         }
     }
@@ -656,6 +656,6 @@ impl SystemState {
         let Some((first, part)) = found.map(|(first, part)| (*first, part)) else { return };
         let some = || table.partitions.some(part.at, part.len).flat_map(founders);
         part.waits_for.retain(|peer| some().any(|it| it == *peer));
-        self.look_at(id, first);
+        self.advance_part(id, first);
     }
 }

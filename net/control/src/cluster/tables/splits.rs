@@ -2,9 +2,9 @@
 //! recorded.
 //!
 //! ```text
-//!   every member's shard ── table, range, epoch, members ─► Heard::Later     not yet: report again
-//!                        ◄─ recorded in this epoch ────────┤ Heard::Recorded  the table now lists it
-//!                        ◄─ drop the member ───────────────┘ Heard::Gone      the table was deleted
+//!   every member's shard ── table, range, epoch, members ─► Later     not yet: report again
+//!                        ◄─ recorded in this epoch ────────┤ Recorded  the table now lists it
+//!                        ◄─ drop the member ───────────────┘ Gone      the table was deleted
 //! ```
 //!
 //! **Rule (unknown groups).** A group that names an existing table is recorded, whichever shard reports it
@@ -23,7 +23,7 @@ use crate::cluster::{Chosen, SystemState};
 
 /// The response to a shard's report of a split partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum SplitVerdict {
     /// The partition is not recorded yet, so the shard repeats its report.
     Later,
     /// The partition's record is chosen, with this epoch.
@@ -34,47 +34,53 @@ pub enum Heard {
 
 impl SystemState {
     /// Handles a shard's report of a partition that has split, or that a split has created.
-    pub fn divided(&mut self, told: PartitionRecord) -> Heard {
-        let (group, epoch) = (told.group, told.epoch);
+    pub fn divided(&mut self, reported: PartitionRecord) -> SplitVerdict {
+        let (group, epoch) = (reported.group, reported.epoch);
         let is_new = self.catalog.table_of(group).is_none();
-        let Some(table) = self.catalog.get_mut(told.table) else {
+        let Some(table) = self.catalog.get_mut(reported.table) else {
             let begins =
-                self.creations.queue.iter().any(|creation| creation.record.id == told.table);
-            return if begins { Heard::Later } else { Heard::Gone };
+                self.creations.queue.iter().any(|creation| creation.record.id == reported.table);
+            return if begins { SplitVerdict::Later } else { SplitVerdict::Gone };
         };
         // A table whose item still contains its partitions is migrated first.
         if table.record.status != TableStatus::Active || table.is_inline || epoch == 0 {
-            return Heard::Later;
+            return SplitVerdict::Later;
         }
         if is_new && planted::has(Bug::DropUnrecorded) {
-            return Heard::Gone;
+            return SplitVerdict::Gone;
         }
         if is_new {
-            let rival = table.partitions.beginning_like(&told.range);
+            let rival = table.partitions.beginning_like(&reported.range);
             if rival.is_some_and(|at| table.partitions.get(at).epoch > epoch) {
                 // A recovery has replaced the group. Its shard may now ask whether to drop the member.
-                return Heard::Recorded(epoch);
+                return SplitVerdict::Recorded(epoch);
             }
-            let Some(place) = table.partitions.insert(told.clone()) else { return Heard::Later };
+            let Some(place) = table.partitions.insert(reported.clone()) else {
+                return SplitVerdict::Later;
+            };
             let parent = table.partitions.get(place - 1).clone();
             let child = table.partitions.get(place).clone();
             self.catalog.know(&child);
             self.placement.balance.divided(parent.group);
-            self.changes.make_place(told.table, place);
+            self.changes.make_place(reported.table, place);
             for record in [child, parent] {
                 let then = Chosen::Members(record.group, record.members.slot, record.epoch);
                 self.context.write_partition(&record, Some(then));
             }
-            return Heard::Later;
+            return SplitVerdict::Later;
         }
         if self.catalog.raise(group, epoch) {
             self.catalog.dirty.insert(group);
         }
-        let Some((table, index)) = self.catalog.find(group) else { return Heard::Later };
+        let Some((table, index)) = self.catalog.find(group) else { return SplitVerdict::Later };
         let known = table.partitions.get(index);
         // The shard may then refer clients to the description, which must also list the other half.
-        let is_so = known.epoch > epoch || known.range == told.range;
+        let is_range_recorded = known.epoch > epoch || known.range == reported.range;
         let recorded = self.catalog.recorded(group);
-        if is_so && recorded >= epoch { Heard::Recorded(recorded) } else { Heard::Later }
+        if is_range_recorded && recorded >= epoch {
+            SplitVerdict::Recorded(recorded)
+        } else {
+            SplitVerdict::Later
+        }
     }
 }

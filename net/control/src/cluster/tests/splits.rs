@@ -5,7 +5,7 @@ use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Split;
 
 use super::*;
-use crate::cluster::Heard;
+use crate::cluster::SplitVerdict;
 use crate::cluster::balance::Load;
 
 /// The true state of a table's groups, according to their logs.
@@ -40,9 +40,9 @@ impl World {
     }
 
     /// Sends the report of one shard that has a member of the group.
-    fn tell(&mut self, real: &Real, group: GroupId, from: Peer) -> Heard {
+    fn tell(&mut self, real: &Real, group: GroupId, from: Peer) -> SplitVerdict {
         let heard = self.state.divided(real[&group].clone());
-        if heard == Heard::Gone {
+        if heard == SplitVerdict::Gone {
             self.groups.remove(&(group, from));
         }
         heard
@@ -57,7 +57,7 @@ impl World {
                 break;
             }
             let at = next(open.len());
-            if let Heard::Recorded(epoch) = self.tell(real, open[at], Peer(0)) {
+            if let SplitVerdict::Recorded(epoch) = self.tell(real, open[at], Peer(0)) {
                 assert!(epoch >= real[&open[at]].epoch);
                 open.swap_remove(at);
             }
@@ -175,16 +175,16 @@ fn members_of_a_child_are_left_alone_until_it_is_recorded() {
     let report = GroupReport { group: child, ballot, at, marks };
     let leader = at.configuration.members()[0].peer;
     assert!(!world.state.reported(leader, report), "nobody has told of it");
-    assert_eq!(world.tell(&real, child, leader), Heard::Later);
+    assert_eq!(world.tell(&real, child, leader), SplitVerdict::Later);
     assert!(!world.state.reported(leader, report), "its record is not chosen");
     let stranger = MemberId(77);
     assert!(!world.state.may_drop(child, stranger, Slot(9)));
     world.turn();
     assert!(world.state.reported(leader, report));
-    assert_eq!(world.tell(&real, child, leader), Heard::Recorded(2));
-    assert_eq!(world.tell(&real, parent, leader), Heard::Later, "its epoch is news");
+    assert_eq!(world.tell(&real, child, leader), SplitVerdict::Recorded(2));
+    assert_eq!(world.tell(&real, parent, leader), SplitVerdict::Later, "its epoch is news");
     world.turn();
-    assert_eq!(world.tell(&real, parent, leader), Heard::Recorded(2));
+    assert_eq!(world.tell(&real, parent, leader), SplitVerdict::Recorded(2));
 }
 
 #[test]
@@ -196,14 +196,14 @@ fn a_deletion_covers_groups_that_were_never_recorded_and_spares_a_new_table_of_t
     let elsewhere = peer_of(2, ShardId(9));
     world.groups.insert((never, elsewhere));
     world.state.delete(old);
-    assert_eq!(world.tell(&real, never, elsewhere), Heard::Later, "it may stay");
+    assert_eq!(world.tell(&real, never, elsewhere), SplitVerdict::Later, "it may stay");
     world.settle();
     let new = world.create("table", 3);
     world.settle();
     let left: Vec<_> = world.groups.iter().copied().filter(|(g, _)| real.contains_key(g)).collect();
     assert!(left.contains(&(never, elsewhere)));
     for (group, from) in left {
-        assert_eq!(world.tell(&real, group, from), Heard::Gone);
+        assert_eq!(world.tell(&real, group, from), SplitVerdict::Gone);
     }
     world.check();
     assert!(new != old && world.real(new).len() == 3);

@@ -38,10 +38,10 @@ impl Shell for Teller {
     fn turn(&mut self, links: &mut Links, now: Nanos, _: bool, _: u64) -> Nanos {
         links.set_standing(Standing { incarnation: 7, durable_lsn: now.0 });
         if std::mem::take(&mut self.hushes) {
-            links.hush();
+            links.withhold_position();
         }
         if self.may_speak {
-            links.speak_again(Peer(1));
+            links.resume_position(Peer(1));
         }
         let to = if links.status(Peer(0)).is_some() { Peer(0) } else { Peer(1) };
         let (incarnation, sent_at, claims) = (7, now, Vec::new());

@@ -37,7 +37,7 @@ const SERVED_POLLS: usize = 16;
 const EXCESS_POLLS: usize = 48;
 /// A response is repeated for so long after the last real throttle.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
-/// The bound of [`Throttle::excess`] in both directions, so that it reflects only recent writes.
+/// The bound of [`LastThrottle::excess`] in both directions, so that it reflects only recent writes.
 const EXCESS_MAX: i32 = 64;
 /// The access keys that are remembered for one table.
 const KEYS_MAX: usize = 64;
@@ -55,7 +55,7 @@ pub(super) enum Refusing {
 
 /// A table's last throttling response to the write of a single item.
 #[derive(Debug)]
-struct Throttle {
+struct LastThrottle {
     table_name: String,
     response: Response,
     at: Nanos,
@@ -67,7 +67,7 @@ struct Throttle {
 
 /// The responses that may be repeated, by table id.
 #[derive(Debug, Default)]
-pub(super) struct LastThrottles(IdMap<u64, Throttle>);
+pub(super) struct LastThrottles(IdMap<u64, LastThrottle>);
 
 impl Http {
     /// Queues a connection after an event. It is deferred if it has written, or may be about to write, to a throttled table.
@@ -124,7 +124,7 @@ impl Http {
         let excess = EXCESS_MAX.min(excess + 1);
         self.last_throttles
             .0
-            .insert(table, Throttle { table_name, response, at: now, excess, key_hashes });
+            .insert(table, LastThrottle { table_name, response, at: now, excess, key_hashes });
     }
 
     pub(in crate::router) fn expire_throttles(&mut self, now: Nanos) {

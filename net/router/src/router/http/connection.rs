@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use forebay_core::time::Nanos;
 use forebay_dynamodb::Call;
-use forebay_dynamodb::http::{CONTINUE, Decoder, Event, Framing, Request, Response, Stamp};
+use forebay_dynamodb::http::{CONTINUE, CommonHeaders, Decoder, Event, Framing, Request, Response};
 
 use super::latency::Begun;
 use crate::large_buffers;
@@ -225,7 +225,7 @@ impl Connection {
         &mut self,
         response: Response,
         framing: Framing,
-        stamp: Stamp,
+        stamp: CommonHeaders,
         now: Nanos,
         fx: &mut Effects,
     ) {

@@ -25,7 +25,9 @@ use std::sync::Arc;
 use forebay_core::message::transact::Address;
 use forebay_core::message::{Kind, Report};
 use forebay_core::time::Nanos;
-use forebay_dynamodb::http::{self, Framing, Method, Request, Response, Stamp, cors_headers};
+use forebay_dynamodb::http::{
+    self, CommonHeaders, Framing, Method, Request, Response, cors_headers,
+};
 use forebay_dynamodb::{
     Call, Completion, Faults, NativeReply, NativeRequest, Options, Placement, Step, Task,
 };
@@ -520,7 +522,7 @@ impl Router {
             (u128::from(self.random()) << 64 | u128::from(self.random()), self.now);
         let cors_headers = self.http.get(conn).and_then(|it| it.cors_headers.take());
         let unix_seconds = self.http.unix_micros() / 1_000_000;
-        let stamp = Stamp { request_id, unix_seconds, cors_headers };
+        let stamp = CommonHeaders { request_id, unix_seconds, cors_headers };
         let bytes = response.body.len();
         if self.http.is_large(bytes) {
             self.http.await_worker(conn, bytes);

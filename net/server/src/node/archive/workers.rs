@@ -1,4 +1,5 @@
-//! The threads of the pump and of maintenance. They are separate, because a verification sorts for seconds at a time.
+//! The archive's worker threads. The pump and maintenance have separate threads, because a verification sorts for
+//! seconds at a time.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,25 +28,25 @@ use crate::admin_client::transport::{Nodes, archived_cluster};
 use crate::archive::{block_on, open};
 use crate::exit::Failure;
 
-/// How long the pump goes on after a stop.
+/// How long the pump keeps flushing after a stop.
 const STOP_FLUSH: Duration = Duration::from_secs(5);
-/// Deleted tables that are flushed at once, and the pause between two attempts for one.
+/// The most deleted tables that are flushed at once.
 const FLUSHES_MAX: usize = 16;
 const FLUSH_PAUSE: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a directory is searched for staging files, and their least age.
+/// How often a directory is searched for staging files, and the age at which they are deleted.
 const STAGING_PERIOD: Duration = Duration::from_secs(86_400);
 
-/// What the workers work on.
+/// The archive that the workers write to, and the node that they work for.
 pub(super) struct Target {
     pub(super) archive: ClusterArchive,
-    /// How `bucket` was opened.
+    /// The settings and keys with which `bucket` was opened.
     pub(super) access: Access,
     pub(super) bucket: Bucket,
     pub(super) node_id: [u8; 16],
-    /// For exports and imports.
+    /// The buckets that exports and imports may use.
     pub(super) allowed_buckets: Vec<String>,
-    /// The node's own.
+    /// The client addresses of this node's shards.
     pub(super) shards: Vec<SocketAddr>,
 }
 
@@ -56,17 +57,17 @@ enum Order {
     Finish,
 }
 
-/// Dropping them ends the threads without a flush.
+/// The running worker threads. Dropping this ends them without a flush.
 pub(super) struct Workers {
     target: Arc<Target>,
     report: Arc<Report>,
     orders: mpsc::UnboundedSender<Order>,
     pump_ended: Receiver<()>,
-    /// Dropping them ends the restores, tasks and verifications.
+    /// Stop signals. Dropping them ends the restores, tasks and verifications.
     _jobs: [oneshot::Sender<()>; 2],
-    /// Dropping them ends maintenance and jobs.
+    /// Stop signals, while this node leads the system group. Dropping them ends maintenance and jobs.
     maintenance: Option<[oneshot::Sender<()>; 2]>,
-    /// Deleted tables whose flush was ordered. Dropping a sender ends it.
+    /// Deleted tables whose flush was ordered. Dropping a sender ends that flush.
     flushing: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
@@ -181,7 +182,7 @@ impl Target {
     /// The shards of all nodes that this node reaches, as nodes come and go.
     async fn all_nodes(&self) -> Rc<Shards> {
         let nodes = Nodes::around(self.shards.clone());
-        // After a failure, the own shards stand in until the next refresh.
+        // If the refresh fails, this node's own shards are used until the next one.
         let _ = nodes.refresh().await;
         Rc::new(nodes.into_system_client().shards(self.id()))
     }
@@ -227,7 +228,7 @@ async fn pump(
     report: &Report,
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
-    // Flushes share its claims: a new claimant would first read the entire catalog.
+    // Flushes share this handle's claims, because a new claimant would first read the entire catalog.
     let archive = target.open();
     let pump = Pump::new(archive.clone(), target.own_node(), target.pump_options());
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));
@@ -323,7 +324,7 @@ async fn maintain(
 }
 
 async fn delete_staging_files(target: &Target) {
-    // A search cannot be cancelled, so a leadership that keeps moving must begin none.
+    // A search cannot be cancelled, so the first one waits. A leadership that keeps moving then starts none.
     tokio::time::sleep(STAGING_PERIOD / 24).await;
     loop {
         let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);

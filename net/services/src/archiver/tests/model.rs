@@ -8,7 +8,7 @@ use std::rc::Rc;
 use forebay_archive::{ClusterId, Definition, LocalBoxFuture, Runtime, TableKey};
 use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport, Board};
 use forebay_core::changes::feed::{
-    ArchiveRecord, Base, Feed, Head, RunUpdate, Stamp, StopReason, Times, push_record,
+    ArchiveRecord, Base, Feed, Head, RecordStamp, RunUpdate, StopReason, Times, push_record,
 };
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
@@ -109,11 +109,11 @@ impl Partition {
         }
     }
 
-    fn stamp(&mut self, world: &World) -> Stamp {
+    fn stamp(&mut self, world: &World) -> RecordStamp {
         self.slot += 1;
         let open_since_micros = self.locks.values().map(|lock| lock.prepared_micros).min();
         let times = Times { open_since_micros, commit_micros: None };
-        Stamp { slot: Slot(self.slot), now_micros: world.next_micros(), times }
+        RecordStamp { slot: Slot(self.slot), now_micros: world.next_micros(), times }
     }
 
     /// Returns the time of the write's entry.
@@ -148,7 +148,7 @@ impl Partition {
 
     fn raise(&mut self, world: &World, time_micros: u64) {
         let (stamp, mut bytes) = (self.stamp(world), Vec::new());
-        let stamp = Stamp { now_micros: stamp.now_micros.max(time_micros), ..stamp };
+        let stamp = RecordStamp { now_micros: stamp.now_micros.max(time_micros), ..stamp };
         let tick = self.feed.tick(self.range.clone(), None);
         let tick = RunUpdate { recovered_micros: self.recovered_micros, ..tick };
         self.append(self.feed.control(stamp, &tick, [], &mut bytes));

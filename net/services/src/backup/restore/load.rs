@@ -19,22 +19,23 @@ use crate::backup::system::{Backoff, unexpected};
 use crate::backup::{Result, SystemClient};
 use crate::runtime::{CallError, Reply, Request};
 
-/// A batch ends with the item that reaches this size.
+/// The size at which a batch is complete. The item that reaches it is included.
 const BATCH_BYTES: usize = 128 * 1024;
-/// With items of the largest size they are half of what a shard may hold for waiting requests.
+/// The most batches in flight. With items of the largest size, they are half of what a shard may hold for waiting
+/// requests.
 const BATCHES_IN_FLIGHT: usize = 32;
-/// The same for each of a job's tasks, several of which may load one shard.
+/// The most batches in flight for each task of a job. Several tasks may load one shard.
 const TASK_BATCHES_IN_FLIGHT: usize = 8;
-/// Hash ranges whose digests are read at the same time.
+/// The number of hash ranges whose digests are read concurrently.
 const DIGEST_SEGMENTS: u64 = 16;
 
-/// Consecutive items.
+/// Consecutive items that are loaded together.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     /// Each item's hash, and where it is in `bytes`.
     items: Vec<(u64, std::ops::Range<usize>)>,
-    /// All items of the table up to the last one here.
+    /// The restore's progress once this batch is stored.
     prefix: Prefix,
 }
 
@@ -43,7 +44,7 @@ impl Batch {
         Batch { prefix, ..Batch::default() }
     }
 
-    /// Returns the batch if it is full, and begins the next one.
+    /// Adds an item. If that fills the batch, returns it and begins the next one.
     pub(crate) fn add(&mut self, key: KeyRef<'_>, item: &[u8]) -> Option<Batch> {
         self.items.push((key.hash(), self.bytes.len()..self.bytes.len() + item.len()));
         self.bytes.extend_from_slice(item);
@@ -69,7 +70,7 @@ pub(crate) async fn under_shared_lease<T>(
     }
 }
 
-/// A closed table.
+/// Sends the loads and digest requests of a restore to its closed table.
 pub(crate) struct Loader<'a> {
     cluster: &'a SystemClient,
     lease: &'a Lease<'a>,
@@ -149,7 +150,8 @@ impl<'a> Loader<'a> {
         Ok(prefix)
     }
 
-    /// Pauses after an error. Unless that was a throttle, it reads the description again, since partitions split.
+    /// Pauses after an error. Unless the error was throttling, reads the table's description again, because partitions
+    /// split.
     async fn recover(
         &self,
         error: CallError,
@@ -165,7 +167,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Has the leaders read every item with these hashes, and returns their count and digest.
+    /// Makes the leaders read every item in this hash range, and returns the items' count and digest.
     pub(crate) async fn read_digest(
         &self,
         (first, last): (u64, u64),

@@ -42,15 +42,15 @@ pub use job::{Job, Occupant, Prefix};
 pub use ranges::{Delegated, delegate, withdraw};
 pub use runner::{run_restores, serve_restores};
 
-/// Batches that wait for the loader.
+/// The most batches that wait for the loader.
 const QUEUED_BATCHES: usize = 32;
 
-/// What a restore is doing.
+/// The current step of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It writes the items.
+    /// The restore writes the items.
     Loading,
-    /// The nodes read them back.
+    /// The nodes read the items back.
     Verifying,
 }
 
@@ -91,7 +91,7 @@ pub async fn create_closed(
 
 /// A source's items, which a [`Feeder`] has prepared.
 pub struct Reader {
-    /// Of all items.
+    /// The count, size and digest of all items.
     pub totals: Totals,
     /// Tells the feeder which items to skip.
     start: oneshot::Sender<Prefix>,
@@ -99,8 +99,8 @@ pub struct Reader {
     feeding: Shared<LocalBoxFuture<'static, Result<()>>>,
 }
 
-/// The end of a [`Reader`] that replays the archive. It sorts for a long time without yielding, so a node or a command
-/// runs it on another thread than the restore's lease.
+/// The sending end of a [`Reader`], which replays the archive. It sorts for a long time without yielding, so it must
+/// not run on the thread that renews the restore's lease.
 pub struct Feeder {
     prepared: oneshot::Sender<Totals>,
     started: oneshot::Receiver<Prefix>,
@@ -118,7 +118,7 @@ impl Feeder {
         while let Some(items) = items.next_batch().await.map_err(of_job)? {
             for (key, item) in items.iter() {
                 if let Some(full) = batch.add(KeyRef::trusted(key), item) {
-                    // An error means that the work is about to be cancelled.
+                    // A send fails only if the work is about to be cancelled.
                     let _ = self.batches.send(full).await;
                 }
             }
@@ -169,8 +169,8 @@ impl Reader {
     }
 }
 
-/// Takes over the job of the closed table `name`, loads what is missing, verifies the table and opens it. `reader`
-/// is awaited under the lease. `show` gets the items that the current step has done.
+/// Takes over the job of the closed table `name`, loads what is missing, verifies the table and opens it. `reader` is
+/// awaited under the lease. `show` gets the number of items that the current step has processed.
 pub async fn complete(
     cluster: &SystemClient,
     name: &str,
@@ -213,7 +213,7 @@ fn compare((items, digest): (u64, Digest), archived: Totals) -> Result<()> {
     Err(BackupError::new(BackupFault::Corrupt, message))
 }
 
-/// Keeps the lease while `work` loads and verifies, and until the table may open. It records a failure in the job.
+/// Renews the lease while `work` loads and verifies, and until the table may open. Records a failure in the job.
 async fn conclude(lease: &Lease<'_>, work: impl Future<Output = Result<()>>) -> Result<()> {
     let work = async {
         lease.cluster.unless_reported(work.await).await?;
@@ -233,7 +233,7 @@ async fn conclude(lease: &Lease<'_>, work: impl Future<Output = Result<()>>) -> 
     let may_pass = matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull);
     job.failure = (!may_pass).then_some(message);
     if lease.job.replace(job.clone()) != job {
-        // Without the record, the next run fails in the same way.
+        // If the failure is not stored, the next run only fails in the same way.
         let _ = lease.renew().await;
     }
     Err(error)

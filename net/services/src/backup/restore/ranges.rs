@@ -24,12 +24,12 @@ use crate::backup::tasks::{Coordinator, Task};
 use crate::backup::{Access, Found, Result, Source, SystemClient, of_archive, of_job};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// One process needs too long for a larger source, so the command takes that over only with `--here`.
+/// The largest source that the command takes over from the nodes without `--here`. One process needs too long for more.
 const TAKEOVER_BYTES_MAX: u64 = 16 << 30;
-/// How long the nodes may fail to begin for a cause that can pass.
+/// How long the nodes may fail to begin, for a transient cause, before the command takes over.
 const TAKEOVER_PATIENCE: Duration = Duration::from_secs(180);
 
-/// Has the nodes load and verify the closed table `name`, and opens it.
+/// Coordinates the nodes' loading and verification of the closed table `name`, and opens the table.
 pub(super) async fn coordinate(
     lease: Lease<'_>,
     name: &str,
@@ -87,7 +87,7 @@ pub(super) async fn coordinate(
     lease.open().await
 }
 
-/// Returns the totals of the range's items, and of its part of the snapshot.
+/// Loads one key range. Returns the totals of the range's items, and of its part of the snapshot.
 pub(crate) async fn load(
     archive: &Archive,
     cluster: &SystemClient,
@@ -125,7 +125,7 @@ pub(crate) async fn digest(
     Ok(Totals { items, digest, bytes: 0 })
 }
 
-/// What [`delegate`] has achieved.
+/// The result of [`delegate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delegated {
     /// The table is small, or the nodes cannot read its archive. The caller must restore it.
@@ -134,8 +134,8 @@ pub enum Delegated {
     Restored(Option<u64>),
 }
 
-/// Has the nodes restore a large source to the table `name`, or resume that, and waits. Only a new table needs `found`.
-/// `show` gets the thousandths that are done, and `note` the errors that it outlasts.
+/// Lets the nodes restore a large source to the table `name`, or resume that, and waits. Only a new table needs
+/// `found`. `show` gets the progress in thousandths, and `note` gets the errors that do not end the wait.
 pub async fn delegate(
     cluster: &SystemClient,
     access: &Access,
@@ -176,7 +176,7 @@ pub async fn delegate(
     watch(cluster, name, (source, bytes), show, note).await
 }
 
-/// Waits for the nodes to restore a source of about so many bytes, or takes it away if they cannot begin.
+/// Waits for the nodes to restore a source of about `bytes`, or withdraws the job if they cannot begin.
 pub(crate) async fn watch(
     cluster: &SystemClient,
     name: &str,

@@ -1,4 +1,4 @@
-//! Runs the restores that are left to the nodes. Every node looks for them, and leases decide which one runs which.
+//! Runs the restores that are left to the nodes. Every node polls for them, and a lease decides which node runs each.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -18,14 +18,15 @@ use crate::backup::{Access, Result, Source, SystemClient, UNMARKED};
 use crate::runtime::scheduler::{self, JobKind, JobSet};
 
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
-/// A leader of an older release rejects every list.
+/// The pause after a failed list request. A leader of an older release rejects every one.
 const REJECTED_PAUSE: Duration = Duration::from_secs(10);
-/// A node waits so long for each restore that it has already, so that the least busy node takes the next one.
+/// How long a node waits, for each restore that it already runs, before it takes another. The least busy node thus
+/// takes the next one.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
-/// Lists for which a node keeps a job that has failed, while a lease is on it. The job's stall would never show if
-/// failing nodes passed it round.
+/// The most polls for which a node keeps a failed job that is under a lease. The job's stall would never show if
+/// failing nodes passed it around.
 const LEASED_LISTS_MAX: u32 = 30;
-/// Loading an item takes about so many times as long as verifying it.
+/// The approximate cost of loading an item, relative to verifying it.
 const LOAD_WEIGHT: u64 = 9;
 
 /// Runs a node's restores from a real archive, each replay on a thread of its own. Never returns.
@@ -60,8 +61,8 @@ pub async fn serve_restores(cluster: &SystemClient, own: (&Archive, ClusterId), 
     run_restores(cluster, own, read, report).await;
 }
 
-/// Never returns. `read` replays a small source for a job. `report` gets the new table's name when it opens, and
-/// each failure.
+/// Runs a node's restores, and never returns. `read` replays a small source for a job. `report` gets the new table's
+/// name when it opens, and each failure.
 pub async fn run_restores(
     cluster: &SystemClient,
     (archive, id): (&Archive, ClusterId),
@@ -70,7 +71,7 @@ pub async fn run_restores(
 ) {
     let (set, listed) = (JobSet::default(), RefCell::new(RestoreState::default()));
     let runtime = cluster.runtime();
-    let look = async {
+    let poll = async {
         loop {
             if let Ok(state) = cluster.ask(RestoreCommand::List).await {
                 for stored in &state.jobs {
@@ -98,7 +99,7 @@ pub async fn run_restores(
         };
         let source = lease.job.borrow().source.clone();
         let result = match coordinator {
-            // Maintenance deletes its folder.
+            // Maintenance deletes the job's working folder in the archive.
             Some(coordinator) => {
                 let work = coordinator.work(archive, id, Owner::Restore(lease.table));
                 Box::pin(coordinate(lease, name, coordinator, &work)).await
@@ -142,7 +143,7 @@ pub async fn run_restores(
                 }
             }
         };
-        // The wait for a turn can take hours, during which another node may do the work.
+        // The wait for the scheduler can take hours, during which another node may do the work.
         let while_needed = async {
             let is_needed = |it: Job| has_failed.get() || !is_leased(it);
             while is_stepping.get() || stored(table).is_some_and(is_needed) {
@@ -152,10 +153,11 @@ pub async fn run_restores(
         select(pin!(while_needed), pin!(work)).await;
         taken.update(|count| count - 1);
     };
-    let _: ((), ()) = join(look, set.run(&restore)).await;
+    let _: ((), ()) = join(poll, set.run(&restore)).await;
 }
 
-/// After a lasting failure the table stays closed until an operator acts, so a worker keeps the job in sight.
+/// Whether a node should start a worker for the job. After a permanent failure the table stays closed until an operator
+/// acts, so a worker keeps the job visible.
 fn needs_worker(job: &Job, unix_millis: u64) -> bool {
     job.waits_for_a_node(unix_millis) || job.is_for_nodes && job.failure.is_some()
 }

@@ -31,7 +31,7 @@ use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::message;
 
 type Described = Option<(Recorded, Record)>;
-/// Makes an admin command's record from its table and its detail.
+/// A function that builds an admin command's record from a table name and a detail.
 type About<'a> = &'a dyn Fn(&str, &str) -> Described;
 
 fn routine(action: &str, table: &str, detail: &str) -> Described {
@@ -50,11 +50,11 @@ fn always(action: &str, table: &str, detail: &str) -> Described {
 struct Names<'a> {
     lead: Option<&'a SystemState>,
     groups: &'a Groups,
-    /// Progress reports are no changes when nodes send them.
+    /// Whether a node has sent the request. A node's progress reports are not recorded as changes.
     is_from_node: bool,
 }
 
-/// None if the request is malformed, or no change.
+/// The audit record of a request, and when to record it. None if the request is malformed, or changes nothing.
 pub(super) fn describe(
     kind: Kind,
     payload: &[u8],
@@ -107,7 +107,7 @@ fn table_name(item: &[u8]) -> Option<String> {
     Some(TableRecord::from_item(ItemRef::validate(item).ok()?).ok()?.name)
 }
 
-/// The settings that differ, with their new values. Tags appear without theirs.
+/// The settings that differ, with their new values. Tags are listed by key only.
 fn differences(old: &TableSettings, new: &TableSettings) -> String {
     let shown = |it: &TableSettings| {
         let indexes = Vec::from_iter(it.features.indexes.iter().map(|index| index.name.as_str()));

@@ -33,9 +33,9 @@ const PAGE_RECORDS: usize = 128;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Recorder {
     pub(in crate::shard) is_on: bool,
-    /// Follows the shard's wall clock.
+    /// The Unix time in milliseconds at zero of the shard's clock. It follows corrections of the wall clock.
     pub(in crate::shard) unix_millis_at_zero: u64,
-    /// By log.
+    /// One outbox for each [`Log`].
     outboxes: [Outbox; 2],
     last_id: u64,
     /// The record of the request whose handler is running.
@@ -112,7 +112,7 @@ impl Shard {
             }
             None => self.call_handler(caller, payload, None),
         };
-        // The connection may close while the request waits.
+        // The sender is kept with the waiting request, because its connection may close meanwhile.
         Ok(match outcome.or_else(Outcome::wait_if_temporary)? {
             Outcome::Wait(wait, _) => {
                 Outcome::Wait(wait, Some(Box::new(Progress::Audited(sender))))
@@ -177,7 +177,7 @@ impl System {
         }
     }
 
-    /// Returns whether a shard's batch is chosen.
+    /// Files a shard's batch of records. Returns whether the batch is chosen.
     pub(super) fn take_records(
         &mut self,
         groups: &Groups,
@@ -185,7 +185,7 @@ impl System {
         records: Vec<Record>,
         now: Nanos,
     ) -> bool {
-        // Anyone can cause denials, so they must not use the space that is reserved for deletions.
+        // Any client can cause denials, so their records must not use the space that is reserved for deletions.
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
             && self.group.is_some_and(|group| groups.replica(group).lacks_space(0));
         let lead = self.leader_mut();

@@ -34,7 +34,7 @@ impl Cluster {
             let mut moves = Vec::new();
             self.balance.next(
                 self.now,
-                &Sight { hears: &|it| it != dead, balances, spreads: balances },
+                &PassInput { is_alive: &|it| it != dead, balances, spreads: balances },
                 &mut moves,
             );
             moves.into_iter().for_each(|next| self.carry_out(next));
@@ -138,8 +138,8 @@ fn a_node_drains_to_one_whose_aligned_shard_is_dead() {
 fn a_drain_counts_the_free_space_of_each_drive_once() {
     let mut cluster = Cluster::on_shard_0(&[2; 4], 4);
     (0..4).for_each(|index| cluster.set_load(index, Load { bytes: GIB, units: 0 }));
-    (0..2).for_each(|number| cluster.balance.set_room(shard_of(3, number), Some(3 * GIB)));
-    assert!(matches!(cluster.balance.judge(0, &|_| true), Err(Refusal::Room { .. })));
+    (0..2).for_each(|number| cluster.balance.set_free_bytes(shard_of(3, number), Some(3 * GIB)));
+    assert!(matches!(cluster.balance.check_drain(0, &|_| true), Err(Refusal::Room { .. })));
     cluster.balance.set_drive(shard_of(3, 1), 1);
-    assert_eq!(cluster.balance.judge(0, &|_| true), Ok(()));
+    assert_eq!(cluster.balance.check_drain(0, &|_| true), Ok(()));
 }

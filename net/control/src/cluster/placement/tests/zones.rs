@@ -155,7 +155,7 @@ fn no_zone_is_shared_with_the_setting_off_or_an_older_cluster_version() {
         world.pass_with(3 * DELAY_SECONDS, 1);
         let advice = world.obstacle().unwrap().to_string();
         assert!(advice.contains("add 1 node in another zone"), "{advice}");
-        assert!(world.placement.balance.judge(2, &|_| true).is_err());
+        assert!(world.placement.balance.check_drain(2, &|_| true).is_err());
     }
 }
 
@@ -239,7 +239,7 @@ fn draining_the_last_node_of_a_zone_moves_its_replicas_without_the_delay() {
         let mut world = World::in_zones(1, FIVE, 6);
         world.pass_with(20, 1);
         world.down[2] = is_down.then_some(world.now);
-        assert_eq!(world.placement.balance.judge(2, &|peer| world.is_up(peer)), Ok(()));
+        assert_eq!(world.placement.balance.check_drain(2, &|peer| world.is_up(peer)), Ok(()));
         world.placement.set_drains(&[2].into());
         world.pass_with(20, 2);
         assert!(world.is_whole_with(2) && world.placement.left_on(2, 0) == (0, 0), "{is_down}");
@@ -256,7 +256,7 @@ fn three_voters_never_share_a_zone_even_after_another_zone_was_removed() {
     world.pass_with(30, 2);
     assert!(world.is_whole_with(2));
     // The drained replica would vote beside its successor for a moment.
-    let refusal = world.placement.balance.judge(0, &|_| true).unwrap_err().to_string();
+    let refusal = world.placement.balance.check_drain(0, &|_| true).unwrap_err().to_string();
     assert!(refusal.contains("add a node in another AZ"), "{refusal}");
     world.kill(1);
     world.pass_with(3 * DELAY_SECONDS, 2);
@@ -285,7 +285,7 @@ fn rebuilds_in_a_shared_zone_stop_at_80_percent_of_a_disk_and_resume_with_more_s
     world.report_disks(29);
     world.pass_with(30, 2);
     assert_eq!((incomplete(&world), world.obstacle()), (3, Some(Obstacle::Space(3))));
-    let refusal = world.placement.balance.judge(2, &|peer| world.is_up(peer)).unwrap_err();
+    let refusal = world.placement.balance.check_drain(2, &|peer| world.is_up(peer)).unwrap_err();
     assert!(refusal.to_string().contains("beyond 80 %"), "{refusal}");
     world.report_disks(90);
     world.pass_with(30, 2);

@@ -13,7 +13,7 @@ use forebay_archive::{
     Archive, Entry, Limits, LocalBoxFuture, ObjectError, Objects, Runtime, Scratch,
 };
 use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport, Board};
-use forebay_core::changes::feed::{Base, Feed, RunUpdate, Stamp, Times, push_record};
+use forebay_core::changes::feed::{Base, Feed, RecordStamp, RunUpdate, Times, push_record};
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, ShardId, Slot};
@@ -153,7 +153,7 @@ impl Rig {
         feed: &mut Feed,
         numbers: &[u64],
     ) {
-        let stamp = || Stamp {
+        let stamp = || RecordStamp {
             slot: Slot(self.world.next_micros()),
             now_micros: self.world.now_micros(),
             times: Times::default(),

@@ -24,52 +24,53 @@ use crate::backup::{Result, Source, SystemClient};
 
 const LEASE_MILLIS: u64 = 6_000;
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// Covers the difference between the nodes' clocks.
+/// A margin for the difference between the nodes' clocks.
 const CLOCK_MARGIN_MILLIS: u64 = 1_000;
-/// How long a name may be taken by a table that is being created or deleted.
+/// How long to wait for a name that is taken by a table being created or deleted.
 const NAME_PATIENCE: Duration = Duration::from_secs(10);
 const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a job may be without a runner before a command doubts the nodes.
+/// How long a job may lack a runner before the waiting command reports that no node runs it.
 const NEGLECT_MILLIS: u64 = 30_000;
 
-/// Items in key order, from the first one on.
+/// The first items of a table, in key order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prefix {
-    /// Empty if there is no item.
+    /// The key of the last of these items. Empty if there is none.
     pub last_key: Vec<u8>,
-    /// Their number.
+    /// The number of items.
     pub items: u64,
 }
 
-/// The stored form. Later releases must read it.
+/// A restore job, as the table's settings store it. Later releases must be able to read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// What is restored.
+    /// The table and the time, or the backup, to restore.
     pub source: Source,
-    /// The nodes run it whenever it has no lease. Otherwise only `forebay restore` does.
+    /// Whether any node takes the job when it has no lease. Otherwise only `forebay restore` runs it.
     pub is_for_nodes: bool,
-    /// The items that the table has for certain.
+    /// The items that are certainly loaded.
     pub loaded: Prefix,
     /// Why the last run failed, if another run would fail too. The nodes leave such a job alone.
     pub failure: Option<String>,
-    /// A random number for each run.
+    /// A random id of the current run.
     runner: u64,
     lease_until_unix_millis: u64,
-    /// Tasks may load under the lease. Since cluster version 15, like the next.
+    /// Whether tasks may load under the lease. Since cluster version 15.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_shared: bool,
-    /// All nodes restore it. A command of an earlier release drops this, and loads all items itself.
+    /// The status of a restore that all nodes share. A command of an earlier release drops this, and loads all items
+    /// itself. Since cluster version 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by_ranges: Option<Box<Ranges>>,
 }
 
-/// What a restore by ranges shows to the command that waits for it. Its progress is in the archive.
+/// The status of a restore by ranges, for the command that waits for it. Its resumable progress is in the archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ranges {
     pub(super) permille: u64,
-    /// Once all are loaded.
+    /// The number of items, once all are loaded.
     pub(super) items: Option<u64>,
-    /// Names their verification.
+    /// A random id of the verification of the loaded items.
     pub(super) check: Option<u64>,
     /// Why the last run ended.
     pub(super) error: Option<BackupError>,
@@ -91,13 +92,14 @@ impl Job {
         }
     }
 
-    /// A new job has had no lease, so the caller must also have `watched` it for long enough.
+    /// Whether the job has lacked a runner for too long. A new job has had no lease, so the caller must also have
+    /// `watched` it for that long.
     pub(super) fn is_neglected(&self, unix_millis: u64, watched: Duration) -> bool {
         self.lease_until_unix_millis + NEGLECT_MILLIS < unix_millis
             && watched > Duration::from_millis(NEGLECT_MILLIS)
     }
 
-    /// None if the table is open, or the job is of a later release.
+    /// Decodes a stored job. None if the table is open, or if the job is from a later release.
     pub fn of(stored: &StoredJob) -> Option<Job> {
         serde_json::from_str(stored.job.as_ref()?).ok()
     }
@@ -106,7 +108,7 @@ impl Job {
         serde_json::to_string(self).expect("plain data serializes")
     }
 
-    /// Whether a node should take it, by the system leader's clock.
+    /// Whether a node should take the job. `unix_millis` is the system leader's clock.
     pub fn waits_for_a_node(&self, unix_millis: u64) -> bool {
         let is_free = has_ended(self.lease_until_unix_millis, unix_millis);
         self.is_for_nodes && self.failure.is_none() && is_free
@@ -122,7 +124,7 @@ fn is_far_ahead(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis > now_unix_millis + 2 * LEASE_AHEAD_MILLIS_MAX
 }
 
-/// Until when to wait for the loads under a lease and under all that end before it.
+/// The time until which to wait for loads under this lease, and under all leases that end before it.
 fn awaited_end(until_unix_millis: u64, now_unix_millis: u64) -> u64 {
     match is_far_ahead(until_unix_millis, now_unix_millis) {
         true => now_unix_millis + LEASE_MILLIS,
@@ -130,21 +132,21 @@ fn awaited_end(until_unix_millis: u64, now_unix_millis: u64) -> u64 {
     }
 }
 
-/// The table that has the name which a restore wants.
+/// The table that already has the name of a restore's target.
 #[derive(Debug)]
 pub enum Occupant {
     /// The name is free.
     None,
-    /// A closed table.
+    /// A closed table, whose restore is unfinished.
     Unfinished(Job),
-    /// A complete restore.
+    /// A table whose restore is complete.
     Restored(Restore),
     /// Any other table.
     Other,
 }
 
 impl SystemClient {
-    /// It waits for a creation or deletion to end.
+    /// Finds the table that has this name. Waits a while for a creation or a deletion to end.
     pub async fn occupant(&self, name: &str) -> Result<Occupant> {
         let deadline = self.runtime().elapsed() + NAME_PATIENCE;
         while self.runtime().elapsed() < deadline {
@@ -165,25 +167,25 @@ impl SystemClient {
     }
 }
 
-/// A job that this process runs, or does a task for.
+/// A lease on a job that this process runs, or executes a task for.
 pub(crate) struct Lease<'a> {
     pub(super) cluster: &'a SystemClient,
     pub(crate) table: u64,
     revision: Cell<u64>,
-    /// What the next renewal stores.
+    /// The job as the next renewal will store it.
     pub(crate) job: RefCell<Job>,
-    /// It is a task's view of another process's lease.
+    /// Whether this is a task's view of another process's lease.
     pub(super) is_borrowed: bool,
     /// The end of the stored lease.
     until_unix_millis: Cell<u64>,
-    /// Until then, a load without a known outcome may take effect.
+    /// The time until which a load with an unknown outcome may still take effect.
     in_doubt_until_unix_millis: Cell<u64>,
     /// A reading of the cluster's clock, and when it arrived.
     clock: Cell<(u64, Duration)>,
 }
 
 impl<'a> Lease<'a> {
-    /// Takes the job over. Its previous runner, if it lives, stops at its next renewal.
+    /// Takes the job over. Its previous runner, if still alive, stops at its next renewal.
     pub(crate) async fn take(
         cluster: &'a SystemClient,
         name: &str,
@@ -200,7 +202,7 @@ impl<'a> Lease<'a> {
         Lease::take_if(cluster, name, Job::waits_for_a_node).await
     }
 
-    /// `is_wanted` gets the system leader's time.
+    /// Takes the job if `is_wanted` accepts it. `is_wanted` also gets the system leader's time.
     async fn take_if(
         cluster: &'a SystemClient,
         name: &str,
@@ -275,7 +277,8 @@ impl<'a> Lease<'a> {
         self.renew().await
     }
 
-    /// Ends that with the next renewal. Any task may have a duplicate that still loads.
+    /// Stops sharing the lease at the next renewal. Any task may have a duplicate that still loads, so the lease counts
+    /// as in doubt.
     pub(crate) fn unshare(&self) {
         let job = &mut *self.job.borrow_mut();
         job.is_shared = false;
@@ -352,7 +355,7 @@ impl<'a> Lease<'a> {
             if stored.job == job {
                 return Ok(());
             }
-            // A renewal that was cancelled here may have been stored all the same.
+            // A renewal that was cancelled here may still have been stored.
             if Job::of(stored).is_none_or(|stored| stored.runner != self.job.borrow().runner) {
                 return Err(lost());
             }
