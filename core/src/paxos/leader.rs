@@ -87,7 +87,7 @@ pub enum NotProposed {
     WindowFull {
         /// Slots proposed and not yet chosen.
         slots: u64,
-        /// Their total length.
+        /// The total size of those slots' entries.
         bytes: u64,
     },
 }

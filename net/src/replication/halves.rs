@@ -140,6 +140,6 @@ pub(super) fn absent(
         return Some(origin);
     }
     found.watched.is_absent(member, now);
-    members.is_news(ordinal);
+    members.queue_report(ordinal);
     None
 }

@@ -169,7 +169,7 @@ pub struct Members {
     pub terms: u64,
     /// Senders of messages to members that are not here.
     pub(super) absent: Vec<(Peer, GroupId, MemberId)>,
-    /// The index of the next member that [`Members::relics`] lists in turn, although it has a leader.
+    /// The index of the next member that [`Members::relics`] checks routinely, in rotation.
     pub(super) asked_next: usize,
     random: u64,
 }
@@ -664,7 +664,7 @@ impl Members {
             }
             self.due.extend(due.map(|due| (due, ordinal)));
         }
-        self.is_news(ordinal);
+        self.queue_report(ordinal);
     }
 
     fn carry_out_one(&mut self, store: &mut Store, ordinal: GroupOrdinal, effect: Effect) {

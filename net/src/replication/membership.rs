@@ -59,7 +59,7 @@ pub(super) struct Watched {
     /// It has no leader, or one that tells it nothing, or not what became of a change.
     forgotten_since: Option<Nanos>,
     /// It stands in [`Members::news`].
-    is_news: bool,
+    is_report_queued: bool,
 }
 
 /// What every report depends on besides its member: its recipient, and the shards that are reached or stalled.
@@ -272,9 +272,9 @@ pub enum MemberState {
 
 impl Members {
     /// Marks the group's report as possibly outdated, if it is led here.
-    pub(super) fn is_news(&mut self, ordinal: GroupOrdinal) {
+    pub(super) fn queue_report(&mut self, ordinal: GroupOrdinal) {
         let Some(member) = self.find(ordinal).filter(|member| member.serves) else { return };
-        if !std::mem::replace(&mut member.watched.is_news, true) {
+        if !std::mem::replace(&mut member.watched.is_report_queued, true) {
             self.news.push(ordinal);
         }
     }
@@ -462,15 +462,15 @@ impl Reporting {
         let reporting = Reporting { watcher: Some(watcher), reached, stalled };
         if *self != reporting {
             *self = reporting;
-            (0..members.list.len() as u32).for_each(|it| members.is_news(GroupOrdinal(it)));
+            (0..members.list.len() as u32).for_each(|it| members.queue_report(GroupOrdinal(it)));
         }
         let Members { liveness, conditions, list, news, .. } = members;
         news.retain(|ordinal| {
             let Some(member) = list[ordinal.0 as usize].as_deref_mut() else { return false };
             let waits = reports.len() >= REPORTS_MAX
                 || member.tell_news(me, watcher, (liveness, conditions), now, reports);
-            member.watched.is_news = member.serves && waits;
-            member.watched.is_news
+            member.watched.is_report_queued = member.serves && waits;
+            member.watched.is_report_queued
         });
     }
 }

@@ -163,7 +163,7 @@ impl Members {
     pub(super) fn report_waiting_split(&mut self, group: GroupOrdinal) {
         let Some(member) = self.find(group) else { return };
         member.watched.split_waits_in = member.replica.configuration().map(|it| it.slot);
-        self.is_news(group);
+        self.queue_report(group);
     }
 
     /// Members that the store has made because others passed a split get their replicas.

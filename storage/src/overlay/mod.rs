@@ -207,7 +207,7 @@ impl Generation {
     }
 }
 
-/// One shard's overlay.
+/// One shard's in-memory map of the entries that are not in a tree yet.
 pub struct Overlay {
     config: OverlayConfig,
     pub(crate) dead_runs: dead_runs::DeadRuns,

@@ -3,7 +3,7 @@
 //! | partition key | sort key | item |
 //! |---|---|---|
 //! | the table's name | | a [`TableRecord`] |
-//! | its [`retired_name`] | | the same, of a deleted table that waits for the archive or for an absent node. Since version 13 |
+//! | its [`retired_name`] | | the record of a deleted table that waits for the archive or for an absent node. Since version 13 |
 //! | `/partitions/` and the table's id, 16 hex digits | lowest hash, group, big-endian | `record`: a [`PartitionRecord`] |
 //! | `/nodes` | | `json`: the [list of nodes](Topology) |
 //! | `/drains` | | `json`: the ids of nodes that are being drained. Since cluster version 6 |
@@ -13,8 +13,8 @@
 //! | `/archived` | | `json`: each table's earliest restorable time. Since cluster version 15 |
 //! | `/holds` | | `json`: the [holds](Hold) of unfinished backups and exports. Since cluster version 16 |
 //! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
-//! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13, like the next |
-//! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`] |
+//! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13 |
+//! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`]. Since version 13 |
 //!
 //! Once `/keys` names a cluster key, the secrets and private keys are [wrapped](forebay_core::keyring), with the access
 //! key's id or the region's name as their owner.

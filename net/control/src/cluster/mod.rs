@@ -21,6 +21,10 @@
 //! | `items`, `loading`, `image` | the stored format, and how a new leader and a recovery read it |
 //! | `context` | what all parts share: the nodes, the version, the queued writes and orders, and their audit records |
 //!
+//! **Terms.** A node's *place* is its index in the node list. A group's *founders* are its initial members, and to
+//! *found* a group is to create them. An *order* is an instruction from this state machine to a shard. A table is
+//! *closed* to clients while it is being restored. The glossary in `core/README.md` defines the other terms.
+//!
 //! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So
 //! [`SystemState::work`] handles only a few per call, and [`SystemState::is_busy`] says whether more remain. Items
 //! are logged in order, and chosen slots form a prefix, so a new leader finds only these kinds of interrupted work:

@@ -173,7 +173,7 @@ pub enum TopologyError {
         address: SocketAddr,
         /// The id of the node that has the address.
         node_id: u128,
-        /// That node's index in the list.
+        /// The index of the node that has the address.
         place: usize,
     },
     /// Another node has the same certificate name.

@@ -7,6 +7,8 @@
 //!              └─ the delay ends, or B is in doubt ──► Promote d ─► Remove c ─► {A B D}
 //! ```
 //!
+//! The log replica `d` is the absent member's *stand-in*: it votes, but gets the data only if the delay ends.
+//!
 //! The absent member stays listed as a learner, so the configuration itself says which member the group waits for.
 //! A split needs three storage replicas, so a group whose split waits has no delay.
 //! Without a delay, only members in announced maintenance are awaited. A member whose shard reports that it is
@@ -43,11 +45,11 @@ pub struct Absences {
     delays: BTreeMap<GroupId, (MemberId, Nanos)>,
     /// The ends of the delays that are still running.
     timers: BTreeSet<(Nanos, GroupId)>,
-    /// Since when a second replica of each waiting group is in doubt.
+    /// When a second replica of each waiting group became unreachable or unfit.
     doubts: BTreeMap<GroupId, Nanos>,
     /// The time of the current step.
     now: Nanos,
-    /// Since when, and until when, each shard counts as driveless.
+    /// The start and the end of the period in which each shard counts as driveless.
     driveless: BTreeMap<Peer, (Nanos, Nanos)>,
 }
 
@@ -56,7 +58,7 @@ impl Absences {
         self.driveless.entry(peer).or_insert((now, now)).1 = now + DRIVELESS_NANOS;
     }
 
-    /// For how long the shard has been without a drive; 0 if it has one.
+    /// How long the shard has been without a drive; 0 if it has one.
     pub(super) fn driveless_nanos(&self, peer: Peer) -> u64 {
         self.driveless.get(&peer).map_or(0, |(since, _)| self.now.since(*since))
     }

@@ -72,14 +72,14 @@ pub struct Pairing {
 pub struct Issued {
     /// The CAs that the cluster trusts.
     pub authority: String,
-    /// That region's newest certificate, if the cluster's servers have it.
+    /// The other region's newest certificate, if the cluster's servers have it.
     pub certificate: Option<String>,
 }
 
 /// What another region has issued for this one, in PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionTls {
-    /// That region's CA.
+    /// The other region's CA.
     pub authority: String,
     /// This region's certificate, signed by that CA.
     pub certificate: String,

@@ -1,4 +1,6 @@
 //! Stores the [replicas](forebay_core::global::Replicas) of global tables, and creates those that other regions ask for.
+//!
+//! A [`Greeting`] is the message in which one region's replica describes itself to another.
 
 use forebay_core::global::{Greeting, LOST_TABLE, ReplicaChange, Replicas, Safeguards};
 use forebay_core::ids::TableId;
@@ -162,7 +164,7 @@ impl SystemState {
         greeting: &Greeting,
         arrived_micros: u64,
     ) -> Result<(), NotStored> {
-        // The definitions differ until this region has finished its upgrade.
+        // Vector indexes need a newer cluster version, so the definitions differ until this region is upgraded.
         let is_too_new = sent.features.indexes.iter().any(|it| it.is_vector())
             && self.context.check_version(ClusterVersion::VECTORS).is_err();
         let table = self.changeable(id)?;

@@ -89,7 +89,7 @@ pub struct Credentials {
     pub node: NodeEncryption,
     /// Why no key could be activated at this revision of the access keys.
     failure: Option<(u64, String)>,
-    /// Since when all nodes, except one silent node, have reported this leader's newest key as their newest.
+    /// The time since which all nodes but a silent one have reported the same newest key as this leader.
     one_silent_since: Option<Nanos>,
 }
 

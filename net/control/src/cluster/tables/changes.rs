@@ -150,7 +150,7 @@ impl Changes {
         context.orders.extend(part.waits_for.iter().map(found));
     }
 
-    /// Returns the shard's first incarnation that can have got an order to found the table's groups. The caller is
+    /// Returns the shard's first incarnation that may have received an order to found the table's groups. The caller is
     /// about to send one, and knows that the shard's incarnation is at least `heard`. **Rule (identity).** A shard that
     /// has lost its WAL needs this proof.
     pub fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {

@@ -41,7 +41,7 @@ pub(crate) struct HomeDrain {
     pub due_at: Nanos,
     /// The drained partitions as their leaders have reported them, because the catalog may lack the latest splits.
     drained: BTreeMap<GroupId, KeyRange>,
-    /// Since when every key's partition is drained or lost.
+    /// When every key's partition had become drained or lost.
     complete_at: Option<Nanos>,
 }
 
