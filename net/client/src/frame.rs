@@ -41,25 +41,25 @@ use rkyv::rancor::Failure;
 use rkyv::ser::allocator::ArenaHandle;
 use rkyv::util::AlignedVec;
 
-/// Bytes on their way to a peer. 16-byte alignment lets archives be built in place.
+/// A buffer of outgoing bytes. Its 16-byte alignment lets archives be built in place.
 pub type SendBuf = AlignedVec<16>;
 
-/// Bytes of the header.
+/// The size of a frame's header.
 pub const HEADER_BYTES: usize = 32;
-/// Bytes of the largest payload.
+/// The maximum size of a payload.
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES;
 /// Alignment of headers and frames.
 pub const FRAME_ALIGN: usize = 16;
-/// The protocol version that this program speaks.
+/// The protocol version of this binary.
 pub const PROTOCOL_VERSION: u16 = 1;
 
-/// Correlation of a client's question whether a node lives, and of the answer, which may come unasked.
+/// The correlation id of a client's liveness probe and of its response. A node may also send that response unprompted.
 pub const SIGN_OF_LIFE: u64 = u32::MAX as u64;
 
 const _: () = assert!(HEADER_BYTES.is_multiple_of(FRAME_ALIGN));
 const _: () = assert!(FRAME_BYTES_MAX.is_multiple_of(FRAME_ALIGN));
 
-/// What is wrong with a frame. Every variant ends the connection.
+/// A framing error. Every variant closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The length is below the header's, not a multiple of 16, or above the limit.
@@ -67,29 +67,29 @@ pub enum FrameError {
         "frame length {frame_bytes} is not a multiple of 16 between 32 and {bytes_max}; is this a native port, and not one for HTTP?"
     )]
     Length {
-        /// Length in the header.
+        /// The frame length in the header.
         frame_bytes: u32,
-        /// The limit.
+        /// The maximum frame length.
         bytes_max: usize,
     },
-    /// Bytes changed on the way, or the peer speaks another protocol.
+    /// The checksum does not match: the bytes were corrupted in transit, or the peer uses another protocol.
     #[error("frame checksum {found:#010x} in the header, {expected:#010x} computed")]
     Checksum {
-        /// Computed.
+        /// The computed checksum.
         expected: u32,
-        /// In the header.
+        /// The protocol version in the header.
         found: u32,
     },
-    /// The peer speaks another version.
+    /// The peer uses another protocol version.
     #[error("the peer uses protocol version {version}, and this binary uses {PROTOCOL_VERSION}")]
     Version {
-        /// In the header.
+        /// The payload length in the header.
         version: u16,
     },
     /// Reserved bytes are not zero, the payload's length does not fit the frame's, or a reply's envelope is malformed.
     #[error("frame header has nonzero reserved bytes or a payload length of {payload_bytes}")]
     Header {
-        /// In the header.
+        /// The checksum in the header.
         payload_bytes: u32,
     },
 }
@@ -107,18 +107,18 @@ impl FrameError {
     }
 }
 
-/// One whole frame whose header and checksum are right. The payload is not validated yet.
+/// A complete frame with a valid header and checksum. The payload is not validated yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
-    /// Kind as on the wire.
+    /// The message kind, as its number on the wire.
     pub kind: u16,
-    /// Version of the kind's layout.
+    /// The version of the kind's layout.
     pub message_version: u16,
-    /// Returned in the reply.
+    /// The id that the requester chose, and that the reply repeats.
     pub correlation: u64,
-    /// The archive, and in a released form whatever surrounds it.
+    /// The message, as an rkyv archive. In a released form, the fields that surround the archive are included.
     pub payload: &'a [u8],
-    /// Bytes of the whole frame.
+    /// The size of the frame, with header and padding.
     pub frame_bytes: usize,
 }
 
@@ -168,11 +168,11 @@ impl<'a> Arrival<'a> {
 /// The fields of a header that the sender chooses.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
-    /// Kind as on the wire.
+    /// The message kind, as its number on the wire.
     pub kind: u16,
-    /// Version of the kind's layout.
+    /// The version of the kind's layout.
     pub version: u16,
-    /// Returned in the reply.
+    /// The id that the requester chose, and that the reply repeats.
     pub correlation: u64,
 }
 
@@ -191,7 +191,7 @@ fn checksum(frame: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Takes the first frame off `bytes`: None if it is not all there yet.
+/// Parses the first frame in `bytes`. None if it is still incomplete.
 ///
 /// # Errors
 /// The stream is unusable from here on; close the connection.
@@ -214,7 +214,7 @@ pub fn split_arrival(bytes: &[u8]) -> Result<Option<Arrival<'_>>, FrameError> {
     if !(HEADER_BYTES..=FRAME_BYTES_MAX).contains(&length) || !length.is_multiple_of(FRAME_ALIGN) {
         return Err(FrameError::Length { frame_bytes, bytes_max: FRAME_BYTES_MAX });
     }
-    // The version is looked at before the rest arrives: a later protocol may check differently.
+    // The version is checked before the rest arrives, because a later protocol may use another checksum.
     if bytes.len() >= 10 && u16_at(bytes, 8) != PROTOCOL_VERSION {
         return Err(FrameError::Version { version: u16_at(bytes, 8) });
     }
@@ -258,10 +258,10 @@ where
     append_as(out, M::KIND as u16, M::VERSION, correlation, message);
 }
 
-/// The same, of a message between shards.
+/// Appends a message between shards as one frame.
 ///
 /// # Panics
-/// As [`append`].
+/// Under the same condition as [`append`].
 pub fn append_peer<M>(out: &mut SendBuf, message: &M)
 where
     M: PeerMessage + for<'a> Serialize<FrameSerializer<'a>>,
@@ -272,7 +272,7 @@ where
 /// Appends a request that asks for the consumed capacity if its kind can report it, in the released form.
 ///
 /// # Panics
-/// As [`append`].
+/// Under the same condition as [`append`].
 pub fn append_asking<M>(out: &mut SendBuf, correlation: u64, message: &M)
 where
     M: Message + for<'a> Serialize<FrameSerializer<'a>>,
@@ -287,10 +287,10 @@ where
     );
 }
 
-/// Appends the reply to such a request, in the released form.
+/// Appends a reply with the capacity that its request has consumed, in the released form.
 ///
 /// # Panics
-/// As [`append`].
+/// Under the same condition as [`append`].
 pub fn append_consumed<M>(out: &mut SendBuf, correlation: u64, message: &M, consumed: Units)
 where
     M: Message + for<'a> Serialize<FrameSerializer<'a>>,
@@ -302,7 +302,7 @@ where
 /// Appends `message` and its envelope as one frame, in the connection's encoding.
 ///
 /// # Panics
-/// As [`append`].
+/// Under the same condition as [`append`].
 pub fn append_with<M>(
     out: &mut SendBuf,
     encoding: Encoding,
@@ -319,7 +319,7 @@ pub fn append_with<M>(
 /// Appends an error with its cause, in the connection's encoding.
 ///
 /// # Panics
-/// As [`append`].
+/// Under the same condition as [`append`].
 pub fn append_error(
     out: &mut SendBuf,
     encoding: Encoding,
@@ -332,7 +332,7 @@ pub fn append_error(
 /// Like [`append_with`], for a message that `payload` appends.
 ///
 /// # Panics
-/// As [`append`].
+/// Under the same condition as [`append`].
 #[inline]
 pub fn append_payload(
     out: &mut SendBuf,
@@ -353,7 +353,7 @@ pub fn append_payload(
     seal_payload(out, start, Header { kind, version, correlation }, payload_bytes);
 }
 
-/// The same frames in the released forms, for a sender that has queued them before it knew its peer.
+/// Converts frames to the released forms, for a sender that has queued them before it knew its peer.
 ///
 /// # Panics
 /// Unless this module has made the frames.
@@ -387,7 +387,7 @@ pub fn archive<M>(out: &mut SendBuf, message: &M)
 where
     M: for<'a> Serialize<FrameSerializer<'a>>,
 {
-    // The serializer fails only when its writer does, and a vector's writes do not.
+    // The serializer fails only if its writer does, and writing to a vector cannot fail.
     let written = rkyv::util::with_arena(|arena| {
         rkyv::api::high::to_bytes_in_with_alloc::<_, _, Failure>(message, out, arena.acquire())
             .map(drop)
@@ -395,8 +395,8 @@ where
     written.expect("serializing into memory succeeds");
 }
 
-/// Leaves room for a frame's header at the end of `out`; returns where the frame begins. Put the
-/// payload after it, then [`seal`].
+/// Reserves a frame's header at the end of `out`, and returns the frame's offset. The caller appends the payload, and
+/// then calls [`seal`].
 ///
 /// # Panics
 /// If the length of `out` is not a multiple of 16.
@@ -408,7 +408,7 @@ pub fn begin(out: &mut SendBuf) -> usize {
     start
 }
 
-/// Makes a frame of what `out` holds from `start` on: fills in the header and pads the end.
+/// Completes the frame that begins at `start` in `out`: fills in the header and pads the end.
 ///
 /// **Rule (bounded messages).** Senders bound their messages. If one exceeds the limit nevertheless, an error takes
 /// its place, so that one request fails and not the process.
@@ -449,7 +449,7 @@ fn replace_oversized(out: &mut SendBuf, start: usize, correlation: u64) {
     append(out, correlation, &ErrorReply { code, retry_after_micros: 0, message, item: None });
 }
 
-/// Writes another payload of the same length into the frame that `frame` is.
+/// Replaces the payload of `frame` with another of the same length, and resets its correlation id.
 ///
 /// # Panics
 /// If it is longer than the frame.
@@ -458,7 +458,7 @@ pub fn overwrite(frame: &mut [u8], payload: &[u8]) {
     set_correlation(frame, 0);
 }
 
-/// What a client reads that finds all connections taken.
+/// The error frame for a client that connects when the connection limit is reached.
 pub fn farewell(message: &str) -> SendBuf {
     let code = ErrorCode::Overloaded as u16;
     let mut out = SendBuf::new();
@@ -466,11 +466,11 @@ pub fn farewell(message: &str) -> SendBuf {
     out
 }
 
-/// A message that is sent again and again, serialized once: only the correlation differs.
+/// A message that is serialized once and sent many times. Only the correlation id differs.
 #[derive(Debug)]
 pub struct Template {
     frame: SendBuf,
-    /// What each value of each byte of the correlation changes in the checksum: a CRC is linear.
+    /// The effect on the checksum of each value of each byte of the correlation id. This works because a CRC is linear.
     changes: Box<[[u32; 256]; 8]>,
 }
 
@@ -506,7 +506,7 @@ impl Template {
     }
 }
 
-/// Sets a frame's correlation, and its checksum, which is the last thing to be set.
+/// Sets a frame's correlation id and then its checksum, so the rest of the frame must be complete.
 #[inline]
 fn set_correlation(frame: &mut [u8], correlation: u64) {
     frame[16..24].copy_from_slice(&correlation.to_le_bytes());
@@ -514,23 +514,23 @@ fn set_correlation(frame: &mut [u8], correlation: u64) {
     frame[4..8].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// One connection's received bytes that do not make a whole frame yet.
+/// A connection's received bytes that do not form a complete frame yet.
 #[derive(Debug, Default)]
 pub struct Inbox {
     pending: AlignedVec<16>,
 }
 
-/// An inbox that grew beyond this for one large frame gives the memory back.
+/// The capacity that an inbox keeps. If it grew beyond this for a large frame, it frees the memory afterwards.
 const INBOX_KEEP_BYTES: usize = 64 * 1024;
-/// Up to this, it does not while the next large frame has begun.
+/// The largest frame whose memory an inbox keeps if the next large frame has already begun.
 const INBOX_REUSE_BYTES: usize = 2 * 1024 * 1024;
 
 impl Inbox {
-    /// Hands every whole frame in the stream so far to `on_frame`, in order. Frames are used where
-    /// they arrived if they are aligned there; the rest is copied until it is whole.
+    /// Passes every complete frame received so far to `on_frame`, in order. Aligned frames are used in place. The
+    /// remaining bytes are buffered until their frame is complete.
     ///
     /// # Errors
-    /// The stream is unusable from here on; frames before the bad one were handed out.
+    /// The stream is unusable from here on. The frames before the invalid one were delivered.
     pub fn receive(
         &mut self,
         bytes: &[u8],
@@ -542,11 +542,11 @@ impl Inbox {
         })
     }
 
-    /// The same, but only while `wanted`, which `on_frame` decides anew with each frame. What is not
-    /// wanted stays, whole frames too; hand in no bytes to get it later.
+    /// Like [`Inbox::receive`], but stops when `wanted` is false or `on_frame` returns false. The remaining bytes stay
+    /// buffered, including complete frames. A later call, even with no new bytes, delivers them.
     ///
     /// # Errors
-    /// The stream is unusable from here on; frames before the bad one were handed out.
+    /// The stream is unusable from here on. The frames before the invalid one were delivered.
     pub fn receive_while(
         &mut self,
         bytes: &[u8],
@@ -560,7 +560,7 @@ impl Inbox {
     /// the stream, whereas a request must get an error.
     ///
     /// # Errors
-    /// The stream is unusable from here on; frames before the bad one were handed out.
+    /// The stream is unusable from here on. The frames before the invalid one were delivered.
     pub fn receive_opened(
         &mut self,
         bytes: &[u8],
@@ -584,7 +584,7 @@ impl Inbox {
     /// Like [`Inbox::receive_while`], but keeps the envelopes.
     ///
     /// # Errors
-    /// The stream is unusable from here on; frames before the bad one were handed out.
+    /// The stream is unusable from here on. The frames before the invalid one were delivered.
     pub fn receive_arrivals(
         &mut self,
         bytes: &[u8],
@@ -610,7 +610,7 @@ impl Inbox {
             let left = self.pending.len() - taken;
             self.pending.copy_within(taken.., 0);
             self.pending.resize(left, 0);
-            // The next frame may have to wait for room, and would keep all memory of this one meanwhile.
+            // The next frame may have to wait for memory, and would hold all of this one's meanwhile.
             let has_ended = left < INBOX_KEEP_BYTES || taken > INBOX_REUSE_BYTES;
             if has_ended && self.pending.capacity() > 2 * INBOX_KEEP_BYTES {
                 self.pending.shrink_to_fit();
@@ -619,12 +619,12 @@ impl Inbox {
         Ok(())
     }
 
-    /// Keeps bytes of frames that are not whole yet. Room for all of the first one is made at once: a large
-    /// frame that grew step by step would be copied at each, and take twice its memory.
+    /// Buffers the bytes of incomplete frames. Space for the entire first frame is reserved at once, because a large
+    /// frame that grew in steps would be copied at each step, and take twice its memory.
     fn keep(&mut self, bytes: &[u8]) {
         let head = if self.pending.is_empty() { bytes } else { &self.pending[..] };
         if let Some(length) = head.first_chunk() {
-            // It may not have been checked yet.
+            // The length may not have been validated yet.
             let frame_bytes = (u32::from_le_bytes(*length) as usize).min(FRAME_BYTES_MAX);
             let missing = frame_bytes.saturating_sub(self.pending.len());
             if frame_bytes > INBOX_KEEP_BYTES && missing >= bytes.len() {
@@ -634,15 +634,15 @@ impl Inbox {
         self.pending.extend_from_slice(bytes);
     }
 
-    /// Bytes of the first frame that waits, once its length is known.
+    /// The size of the first buffered frame, once its length field has arrived.
     #[must_use]
     pub fn frame_bytes(&self) -> Option<usize> {
         let length = self.pending.first_chunk()?;
-        // It may not have been checked yet.
+        // The length may not have been validated yet.
         Some((u32::from_le_bytes(*length) as usize).min(FRAME_BYTES_MAX))
     }
 
-    /// Bytes waiting for the rest of their frame.
+    /// The number of buffered bytes.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
         self.pending.len()

@@ -80,9 +80,9 @@ const KEYS_PAUSE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// The limit on lookups in one frame.
 pub const QUESTIONS_MAX: usize = 4096;
 /// How often the shard connections are checked: while the server is incomplete, and once it is complete.
-const LOOK_NANOS: u64 = 20 * Nanos::PER_MILLI;
-const LOOK_NANOS_CALM: u64 = 250 * Nanos::PER_MILLI;
-/// A check visits every shard, so the next one waits a millisecond for each so many shards.
+const CHECK_NANOS: u64 = 20 * Nanos::PER_MILLI;
+const CHECK_NANOS_COMPLETE: u64 = 250 * Nanos::PER_MILLI;
+/// The number of shards for which the pause between checks grows by a millisecond. A check visits every shard.
 const SHARDS_PER_PAUSE_MILLI: usize = 256;
 /// How often the metrics and the status report are updated.
 const REPORT_NANOS: u64 = Nanos::PER_SECOND / 4;
@@ -108,7 +108,7 @@ impl MemdsServer {
         MemdsServer::start_threads(config, 1)
     }
 
-    /// Like [`MemdsServer::start`], with so many threads.
+    /// Like [`MemdsServer::start`], with this many threads.
     pub fn start_threads(config: MemdsConfig, threads: u16) -> Result<MemdsServer, RoleError> {
         let metrics = Arc::new(MemdsMetrics::default());
         let seed = RandomState::new().hash_one(config.listen);
@@ -136,20 +136,20 @@ impl RoleMachine for Memds {
 /// A server's state for each client.
 #[derive(Debug, Default)]
 struct Client {
-    /// The client's certificate is not a node certificate.
+    /// Whether secret keys are denied, because the client's certificate is not a node's.
     denies_secrets: bool,
 }
 
 impl Kept for Client {}
 
-/// What all threads of a server respond from.
+/// The data that all threads of a server share, and respond from.
 #[derive(Debug, Default)]
 struct Known {
     directory: Directory,
-    /// None until a router asks for them.
+    /// The access keys. None until a router asks for them.
     keys: Option<KeyCache>,
     is_complete: bool,
-    /// The guard's generation that all this belongs to.
+    /// The generation of the cluster guard that this data belongs to.
     generation: u64,
 }
 
@@ -170,9 +170,9 @@ impl Shared {
 #[derive(Debug)]
 pub struct Memds {
     clients: Clients<Client>,
-    /// Its parts of the gauges of open and paused connections.
+    /// This thread's parts of the gauges of open and paused connections.
     counted: [u64; 2],
-    /// It is the first thread.
+    /// Whether this is the first thread, which polls the shards.
     polls: bool,
     sources: Sources,
     shared: Shared,
@@ -180,8 +180,8 @@ pub struct Memds {
     report: Arc<Mutex<Vec<ShardReport>>>,
     has_been_complete: bool,
     now: Nanos,
-    look_at: Nanos,
-    /// No check begins before this.
+    check_at: Nanos,
+    /// The earliest time for the next check of the shards.
     paused_until: Nanos,
     report_at: Nanos,
     stop_by: Option<Nanos>,
@@ -202,13 +202,13 @@ impl Memds {
             report: Arc::default(),
             has_been_complete: false,
             now,
-            look_at: now,
+            check_at: now,
             report_at: now,
             stop_by: None,
         }
     }
 
-    /// The list that replaces its configured nodes when it is set.
+    /// The address list that, once set, replaces the server's configured nodes.
     #[must_use]
     pub fn configured(&self) -> Arc<crate::role::AddressList> {
         Arc::clone(&self.sources.updates)
@@ -242,13 +242,14 @@ impl Memds {
         IdentityReply { node, affiliation: self.sources.watch.affiliation.clone() }
     }
 
-    /// Tells the clients of a change of the guard. For another cluster, the first thread to notice starts afresh.
+    /// Notifies the clients of a change of the cluster guard. If the cluster was replaced, the first thread to notice
+    /// clears the shared state.
     fn follow_guard(&mut self) {
         match self.sources.follow_guard(self.now) {
             None => {}
             Some(Change::Updated) => self.clients.announce(&self.identity()),
             Some(Change::Replaced) => {
-                // Their responses of this turn may already come from the new cluster.
+                // The clients' responses of this turn may already come from the new cluster.
                 self.clients.cut_unsent();
                 self.clients.end_all();
                 let (mut known, generation) = (self.shared.write(), self.sources.watch.generation);
@@ -337,7 +338,8 @@ impl Memds {
                 if self.clients.kept(conn).is_none_or(|client| client.denies_secrets) {
                     return Err((ErrorCode::AccessDenied, SECRETS_DENIED));
                 }
-                // Every router thread polls, and a waiting writer would hold up all lookups.
+                // Check under the read lock first. Every router thread polls, and a waiting writer would block all
+                // lookups.
                 if self.shared.read().keys.is_none() {
                     self.shared.write().keys.get_or_insert_default();
                 }
@@ -355,20 +357,20 @@ impl Memds {
 
     fn receive_from_shard(&mut self, at: At, bytes: &[u8]) {
         let mut inbox = self.sources.take_inbox(at);
-        let mut heard = Ok(());
+        let mut handled = Ok(());
         let received = inbox.receive_while(bytes, true, |frame| {
-            heard = self.hear(at, &frame);
-            heard.is_ok()
+            handled = self.handle_response(at, &frame);
+            handled.is_ok()
         });
         // The response may allow the next poll at once.
-        self.look_at = self.now;
-        if !self.sources.restore_inbox(at, inbox, received, heard, self.now) {
+        self.check_at = self.now;
+        if !self.sources.restore_inbox(at, inbox, received, handled, self.now) {
             self.metrics.answers_refused.add(1);
         }
     }
 
     /// Handles a shard's response.
-    fn hear(&mut self, at: At, frame: &Frame<'_>) -> Result<(), Trouble> {
+    fn handle_response(&mut self, at: At, frame: &Frame<'_>) -> Result<(), Trouble> {
         if frame.correlation == SIGN_OF_LIFE {
             return self.sources.identified(at, frame, self.now);
         }
@@ -384,7 +386,7 @@ impl Memds {
                 let reply = frame.message::<ArchivedRoutesReply<'_>>().ok_or(Trouble::Nonsense)?;
                 self.take(at, list, reply)
             }
-            // It led the system group a moment ago.
+            // The shard has just lost the leadership of the system group.
             Kind::NotLeaderReply => {
                 self.sources.get(at).answered(list, now, REFUSED_NANOS.0);
                 Ok(())
@@ -435,14 +437,14 @@ impl Memds {
     }
 
     /// Polls the shards that are due, and updates completeness.
-    fn look(&mut self, fx: &mut Effects) {
+    fn check_shards(&mut self, fx: &mut Effects) {
         let known = self.shared.read();
         let (now, directory, nodes) = (self.now, &known.directory, self.sources.nodes());
         let system_leader = directory.system_leader();
         self.sources.step(now, fx, |source, list, out| {
             let leads_system = source.peer.is_some() && source.peer == system_leader;
             match (list, &known.keys) {
-                // Without trouble, the connection has shown that it leads to this cluster.
+                // A source without trouble has shown that it belongs to this cluster.
                 (KEYS, Some(keys)) if leads_system && source.trouble.is_none() => {
                     let fetch = KeyCommand::Fetch { revision: keys.revision() };
                     AdminCommand::Keys(fetch).append_to(out, KEYS as u64);
@@ -455,22 +457,22 @@ impl Memds {
             }
             true
         });
-        let is_heard = |source: &Source| {
+        let has_reported = |source: &Source| {
             source.peer.is_some_and(|peer| directory.is_whole(peer)) || source.is_missing(now)
         };
         let is_complete = nodes > 0
             && directory.knows_tables()
-            && self.sources.wanted().all(is_heard)
+            && self.sources.wanted().all(has_reported)
             && self.sources.wanted().any(|source| !source.is_missing(now));
         let (was_complete, partitions) = (known.is_complete, directory.partitions());
         drop(known);
         let pause_millis = (self.sources.wanted().count() / SHARDS_PER_PAUSE_MILLI) as u64;
         self.paused_until = now + pause_millis * Nanos::PER_MILLI;
-        self.look_at = now + if is_complete { LOOK_NANOS_CALM } else { LOOK_NANOS };
+        self.check_at = now + if is_complete { CHECK_NANOS_COMPLETE } else { CHECK_NANOS };
         if is_complete != was_complete {
             self.shared.write().is_complete = is_complete;
             match is_complete {
-                // The ready line reports the first time.
+                // The first completion is not logged, because the ready line reports it.
                 true if !std::mem::replace(&mut self.has_been_complete, true) => {}
                 true => {
                     tracing::info!("MemDS is complete again: {}", counted(partitions, "partition"))
@@ -517,10 +519,11 @@ impl Machine for Memds {
             Some(token) => self.sources.connected(token, conn),
             None => self.clients.opened(conn),
         }
-        self.look_at = now;
+        self.check_at = now;
     }
 
-    /// Partitions' boundaries can be items' keys, and this server knows no rights by table.
+    /// Rejects a client's certificate. Partition boundaries can be items' keys, and this server cannot check rights by
+    /// table.
     fn identify(&mut self, conn: ConnId, sender: Sender) {
         if sender.identity.starts_with(Role::Client.prefix()) {
             self.metrics.requests_refused.add_shared(1);
@@ -554,7 +557,7 @@ impl Machine for Memds {
         match self.sources.of(conn) {
             Some(at) => {
                 self.sources.sent(at);
-                self.look_at = now;
+                self.check_at = now;
             }
             None => self.clients.sent(conn, buf),
         }
@@ -576,11 +579,11 @@ impl Machine for Memds {
             self.receive_from_client(conn, &[]);
         }
         self.follow_guard();
-        self.look_at = self.look_at.max(self.paused_until);
+        self.check_at = self.check_at.max(self.paused_until);
         if !self.polls {
-            self.look_at = now + STOP_NANOS_MAX;
-        } else if now >= self.look_at {
-            self.look(fx);
+            self.check_at = now + STOP_NANOS_MAX;
+        } else if now >= self.check_at {
+            self.check_shards(fx);
         }
         let [open, paused] = &mut self.counted;
         self.metrics.connections_open.set_part(open, self.clients.open_count() as u64);
@@ -590,6 +593,6 @@ impl Machine for Memds {
             fx.stop |= !self.clients.has_unsent() || now >= by;
         }
         self.clients.flush(fx);
-        fx.wake_at = Some(fx.wake_at.map_or(self.look_at, |at| at.min(self.look_at)));
+        fx.wake_at = Some(fx.wake_at.map_or(self.check_at, |at| at.min(self.check_at)));
     }
 }

@@ -23,8 +23,8 @@ use super::throttles;
 use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame, Header};
 
-/// The router passes a busy shard's rejection on, because the client knows its own deadline. It searches for a
-/// leader until the request's deadline.
+/// The router's retry policy. It passes a busy shard's rejection on, because the client knows its own deadline. It
+/// searches for a leader until the request's deadline.
 const POLICY: Policy = Policy {
     retries_max: 0,
     redirects_max: u32::MAX,
@@ -39,7 +39,7 @@ const NO_LEADER_NANOS: u64 = 20 * Nanos::PER_MILLI;
 const FULL_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// How long a request waits for a new leader of the system group to load the tables, or for a place in a full queue.
 const HELD_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
-/// A request's MemDS lookups have normally completed this long after its arrival.
+/// The time after a request's arrival by which its MemDS lookups have normally completed.
 const ANSWERED_NANOS: u64 = 3 * BEAT_NANOS;
 
 /// The members of one partition's group, as candidates for a request.
@@ -141,7 +141,7 @@ fn answer(frame: &Frame<'_>, reached: std::net::IpAddr) -> Option<Answer> {
     Some(Answer::Reply)
 }
 
-/// Whether the shard has stopped, after responding to every request that it has read.
+/// Whether the frame announces that the shard has stopped, after responding to every request that it had read.
 pub(super) fn is_stop_notice(frame: &Frame<'_>) -> bool {
     let is_stop =
         |it: &ArchivedErrorReply<'_>| it.code.to_native() == ErrorCode::ShuttingDown as u16;
@@ -188,7 +188,7 @@ impl Router {
         }
     }
 
-    /// Tells the request's token bucket of a shard's final response.
+    /// Updates the request's token bucket from a shard's final response.
     fn update_bucket(&mut self, slot: u32, reply: &Reply<'_>) {
         let is_throttle = reply.envelope.cause().is_throttle();
         if !is_throttle && self.throttles.is_empty() {
@@ -241,8 +241,8 @@ impl Router {
             Origin::Http => !self.http.owns(caller.conn),
             Origin::Detached | Origin::Probe => false,
         };
-        // Otherwise it could take effect long after the client's next requests, and undo them. A transaction goes on,
-        // to release its locks.
+        // An abandoned request could otherwise take effect long after the client's next requests, and undo them. A
+        // transaction continues, to release its locks.
         if is_abandoned && caller.kind != Kind::Transact {
             return self.give_up(slot, &Reason::Timeout);
         }
@@ -346,7 +346,8 @@ impl Router {
         self.refuse(slot, &refusal);
     }
 
-    /// Handles the loss of the connection that the request was queued on. `sent`: it may have reached the shard.
+    /// Handles the loss of the connection that the request was queued on. `sent` is true if the request may have
+    /// reached the shard.
     pub(super) fn connection_ended(&mut self, slot: u32, ended: &Ended, sent: bool) {
         self.context.metrics.interrupted.add(1);
         let event = match ended.was_unopened {
@@ -493,11 +494,12 @@ impl Router {
         }
     }
 
-    /// After how long the router repeats a request whose `Overloaded` error its client should not see.
+    /// The delay after which the router repeats a request whose `Overloaded` error the client should not see. None if
+    /// the error is passed on.
     fn hold_nanos(&mut self, slot: u32, cause: ErrorCause) -> Option<u64> {
         let caller = self.requests.at(slot).caller;
         let nanos = match cause {
-            // That is the end of an election, which clients do not see either.
+            // Loading the tables is the last part of an election, and elections are hidden from clients.
             ErrorCause::TablesLoading => NO_LEADER_NANOS,
             // A shard would slow this client by pausing its connection, which it must not do to a router's.
             ErrorCause::Shed if caller.origin == Origin::Native => FULL_NANOS,
@@ -640,7 +642,7 @@ impl Router {
         self.deliver(&caller, reply);
     }
 
-    /// The one place where replies leave the router.
+    /// Delivers a reply to its client. Every reply leaves the router through this function.
     fn deliver(&mut self, caller: &Caller, reply: &Reply<'_>) {
         let Reply { kind, version, payload, envelope } = *reply;
         let Caller { conn, correlation, .. } = *caller;
@@ -669,7 +671,7 @@ impl Router {
             return;
         };
         self.context.metrics.refused(code);
-        // After these two, the client sends the request again.
+        // These two errors are not counted, because the client sends the request again.
         if !matches!(code, ErrorCode::WrongPartition | ErrorCode::ShuttingDown) {
             let outcome = Outcome::of_cause(code, envelope.cause());
             self.by_table.count(caller.table, caller.kind, outcome);

@@ -70,7 +70,8 @@ impl Router {
         envelope: &Envelope<'_>,
     ) -> Result<(), Refusal> {
         let kind = match caller.kind {
-            // A router's own certificate would lend the last four an operator's rights.
+            // The last four kinds are rejected because the router's own certificate would give them an operator's
+            // rights.
             Kind::ErrorReply
             | Kind::Lookup
             | Kind::Feed
@@ -273,7 +274,8 @@ impl Router {
     fn completeness(&mut self, at: u32, is_complete: bool) {
         let has_been_ready = &self.context.metrics.has_been_ready;
         if is_complete && !self.complete.contains(&true) && has_been_ready.get() > 0 {
-            // The cluster may have been restored from copies meanwhile, and its ballots and epochs would look older.
+            // The cluster may have been restored from backups meanwhile, and its ballots and epochs would then look
+            // older than the cached ones.
             self.routes.forget_ranges();
             self.names = Names::default();
         }

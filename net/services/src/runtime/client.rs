@@ -29,16 +29,16 @@ use crate::runtime::scheduler::{Job, JobSpec, Scheduler};
 use crate::runtime::{CallError, ClusterError, Reply, Request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The link to another region may be slow, and has many batches queued.
+/// The timeout for another region, whose link may be slow and have many batches queued.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a partition has moved, split or throttled.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Rows in one request.
+/// The most rows in one request.
 const ROWS_MAX: usize = 512;
 const ROWS_MIN: usize = 128;
-/// Their bytes, about.
+/// The approximate maximum size of the rows in one request.
 const BYTES_MAX: usize = 1 << 20;
-/// Failures in a row after which an operation gives up, so that its caller reads the configuration again.
+/// The consecutive failures after which an operation gives up, so that its caller reads the configuration again.
 const ATTEMPTS_MAX: u32 = 8;
 
 pub(crate) type Result<T> = std::result::Result<T, ClusterError>;
@@ -46,7 +46,7 @@ pub(crate) type Result<T> = std::result::Result<T, ClusterError>;
 /// Encoded keys and values.
 pub(crate) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// By table and first key, which a split leaves unchanged.
+/// Cached partitions by table and first key. A split leaves the first key unchanged.
 type Routes = BTreeMap<(u64, Vec<u8>), Rc<Partition>>;
 
 /// A row that was read. An absent one has an empty value.
@@ -57,10 +57,10 @@ pub(crate) struct Fetched {
     pub(crate) partition: Rc<Partition>,
 }
 
-/// Where a walk over a table goes on.
+/// The position at which a scan of a table continues.
 #[derive(Default)]
 pub(crate) struct Walk {
-    /// A place in the next partition to ask.
+    /// A key in the next partition to read.
     at: Vec<u8>,
     /// The last key that was read.
     after: Vec<u8>,
@@ -82,16 +82,16 @@ impl Walk {
         Walk { at: key.to_vec(), after }
     }
 
-    /// All keys before this one were read.
+    /// The first key that the walk has not read.
     pub(crate) fn first_unread(&self) -> Vec<u8> {
         if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }
     }
 
-    /// Moves past a slice, and cuts its rows down to the keys that it passes. While a split is proposed, a slice may
-    /// reach beyond its partition. If that split is then dropped, the next slice begins too early.
+    /// Advances past a slice, and removes the rows outside the keys that it passes. While a split is proposed, a slice
+    /// may reach beyond its partition. If that split is then abandoned, the next slice begins too early.
     fn pass(self, partition: &Partition, slice: &mut ChangeReply) -> Option<Walk> {
         let last = slice.next.take();
-        // The partition has split, and the slice is of the wrong half.
+        // The partition has split, and the slice belongs to the wrong half.
         if !partition.contains(&self.at) {
             slice.rows.clear();
             return Some(self);
@@ -110,9 +110,9 @@ pub(crate) struct Client {
     pub(crate) runtime: Rc<dyn Runtime>,
     pub(crate) scheduler: Scheduler,
     routes: RefCell<Routes>,
-    /// Of the groups that are addressed by id.
+    /// The cached leaders of the groups that are addressed by id.
     pub(super) leaders: RefCell<BTreeMap<GroupId, SocketAddr>>,
-    /// Where a search for such a leader begins.
+    /// The shard at which the next search for such a leader begins.
     pub(super) turn: Cell<usize>,
     pub(super) timeout: Duration,
     /// When each shard last sent a response that took more than half of the timeout.
@@ -164,7 +164,7 @@ impl Client {
         }
     }
 
-    /// Sends a request with a journal's cursor.
+    /// Reads a page of a shard's journal. `request` has the cursor.
     pub(crate) async fn read_journal(
         &self,
         shard: SocketAddr,
@@ -187,7 +187,7 @@ impl Client {
         Err(Failure::new(error.code.unwrap_or(ErrorCode::LeadershipLost), error.message))
     }
 
-    /// Returns the reply, and the partition as it is now.
+    /// Sends a request to a partition. Returns the reply, and the partition's current state.
     pub(crate) async fn ask(
         &self,
         partition: &Partition,
@@ -200,14 +200,14 @@ impl Client {
         Ok((reply, now))
     }
 
-    /// The partitions that a shard leads: of these tables, or with none, all that have a queue.
+    /// The partitions of these tables that a shard leads. With no tables, all its partitions that have a queue.
     pub(crate) async fn list(&self, shard: SocketAddr, tables: Vec<u64>) -> Result<Vec<Partition>> {
         let listed = list_queues(tables, |request| self.call(shard, request)).await?;
         Ok(listed.into_iter().map(|it| Partition::new(shard, it)).collect())
     }
 
-    /// Lists the tables on all shards, until `suffices` or all have answered or failed. A dead node delays only those
-    /// who need it.
+    /// Lists the tables' partitions on all shards, until the result `suffices` or every shard has responded or failed.
+    /// A dead node thus delays only the callers that need it.
     pub(crate) async fn survey(
         &self,
         tables: &[u64],
@@ -325,7 +325,7 @@ impl Client {
         Err(error.into())
     }
 
-    /// Reads a table's next slice. Returns it, its partition, and where to go on.
+    /// Reads a table's next slice. Returns the slice, its partition, and where to continue.
     pub(crate) async fn walk(
         &self,
         table: u64,
@@ -347,7 +347,8 @@ impl Client {
         self.store_in_order(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }
 
-    /// The same for several sequences. Those that begin in the same partition share their requests.
+    /// Stores several sequences of rows, each in order. Sequences that begin in the same partition share their
+    /// requests.
     pub(crate) async fn apply_sequences(&self, table: u64, sequences: Vec<Rows>) -> Result<()> {
         let mut by_group = BTreeMap::<u64, Rows>::new();
         for rows in sequences {
@@ -396,12 +397,12 @@ impl Client {
         self.store(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }
 
-    /// The same for a backfill's rows, which have distinct keys.
+    /// Stores a backfill's rows, which have distinct keys, in all partitions at once.
     pub(crate) async fn fill(&self, table: u64, rows: Rows) -> Result<()> {
         self.store(table, rows, &|rows| PartitionRequest::Fill { rows }).await
     }
 
-    /// The same for a replica of a global table, with values from the replica `peer`.
+    /// Stores rows from the replica `peer` in another replica of a global table, in all its partitions at once.
     pub(crate) async fn replicate(&self, peer: u64, table: u64, rows: Rows) -> Result<()> {
         let request =
             |rows| PartitionRequest::Global(Box::new(GlobalRequest::Replicate { peer, rows }));

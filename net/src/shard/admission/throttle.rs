@@ -66,7 +66,7 @@ impl Items {
         if !self.metering.inspects_requests() || needs_leader && !groups.leads(group) {
             return Ok(());
         }
-        // A write that names another term is only looked up. Its router sends it again.
+        // A write that is stamped with another term is only looked up, so it costs nothing. Its router sends it again.
         if caller.is_stamped() && groups.replica(group).leader_term() != Some(self.stamp.term) {
             return Ok(());
         }

@@ -51,7 +51,7 @@ pub(in crate::shard) struct Watch {
     /// The orders of verifications, by group id and target, each with the time at which it lapses.
     pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
     /// When the requests that wait for the queues run again in any case.
-    pub(in crate::shard) look_at: Nanos,
+    pub(in crate::shard) check_at: Nanos,
 }
 
 impl Watch {

@@ -28,19 +28,19 @@ use crate::shard::request::dispatch::{Outcome, Payload, message};
 use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Shard};
 
-/// Larger requests are read by themselves, so that the queue's memory stays small.
+/// The largest request that is coalesced. Larger ones are served individually, so that the queue's memory stays small.
 const PAYLOAD_BYTES_MAX: usize = 4 << 10;
 
-/// A Get whose item is to be read.
+/// A queued Get whose partition is known.
 #[derive(Debug)]
 struct Located {
     caller: Caller,
     group: GroupOrdinal,
-    /// A strongly consistent read, which costs twice as much.
+    /// Whether the read is strongly consistent, which costs twice as much.
     is_strong: bool,
-    /// End of its key in [`CoalescedGets::keys`]; it begins where the one before ends.
+    /// The end of the Get's key in [`CoalescedGets::keys`]. The key begins where the previous one ends.
     key_end: usize,
-    /// End of its payload in [`CoalescedGets::payloads`].
+    /// The end of the Get's payload in [`CoalescedGets::payloads`].
     payload_end: usize,
 }
 
@@ -66,7 +66,7 @@ enum End {
     Answered,
     Wait(PageRef),
     Damaged,
-    /// Earlier replies, large ones, have filled the connection's outbox.
+    /// Large earlier replies have filled the connection's outbox.
     Deferred,
 }
 

@@ -20,18 +20,18 @@ use crate::shard::groups::Groups;
 use crate::shard::groups::watch::News;
 use crate::shard::request::dispatch::Outcome;
 
-/// Bytes of one partition's records in a response on a full disk. A batch is stored twice until all of it is delivered,
-/// so the unfinished batches of a few partitions could hold the whole reserve.
+/// The most bytes of one partition's records in a response while the disk is full. A batch is stored twice until all of
+/// it is delivered, so the unfinished batches of a few partitions could otherwise hold the whole reserve.
 const FULL_READ_BYTES_MAX: usize = 4 << 10;
-/// A response takes no further partition at this size.
+/// The response size at which no further partition is added.
 const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
-/// A smaller response waits for pages, so that a backlog on disk is delivered in batches too.
+/// The response size below which a read waits for missing pages, so that a backlog on disk is delivered in batches too.
 const COLD_BYTES_MIN: usize = 64 << 10;
 /// How long a larger response waits for the pages of a partition with few records in it, which would fall behind.
 const COLD_WAIT_NANOS: u64 = 20 * Nanos::PER_MILLI;
-/// What a page counts for each entry besides its contents, which bounds the work of one turn.
+/// The fixed size that a journal page counts for each entry, on top of its contents. This bounds the work of one turn.
 const ENTRY_BYTES: usize = 128;
-/// How long a follower's request waits for a change.
+/// How long a service's long poll waits for a change.
 const FOLLOW_NANOS: u64 = Nanos::PER_SECOND / 2;
 
 /// Whether a request that has found no change, or lacks a page, may still wait.
@@ -39,7 +39,8 @@ pub(in crate::shard) fn may_wait(groups: &Groups, caller: Caller) -> bool {
     groups.now.since(caller.arrived_at) < FOLLOW_NANOS && !groups.stopping
 }
 
-/// Reads a page of the journal. `visit` gets the group unless it has left, and returns the bytes that it has added.
+/// Reads a page of the journal. `visit` gets each entry's group, unless that has left this shard, and returns the bytes
+/// that it has added.
 fn read_journal(
     groups: &mut Groups,
     cursor: JournalCursor,
@@ -58,7 +59,8 @@ fn read_journal(
     page
 }
 
-/// See [`ChangeRequest::Follow`](forebay_core::message::ChangeRequest::Follow).
+/// Reads the queue statuses that have changed after `cursor`, for
+/// [`ChangeRequest::Follow`](forebay_core::message::ChangeRequest::Follow).
 pub(super) fn follow(
     groups: &mut Groups,
     cursor: JournalCursor,
@@ -76,7 +78,8 @@ pub(super) fn follow(
     })
 }
 
-/// See [`ChangeRequest::ChangedTables`](forebay_core::message::ChangeRequest::ChangedTables).
+/// Lists the tables whose queues have changed after `cursor`, for
+/// [`ChangeRequest::ChangedTables`](forebay_core::message::ChangeRequest::ChangedTables).
 pub(super) fn changed_tables(groups: &mut Groups, cursor: JournalCursor) -> JournalPage {
     let mut page = read_journal(groups, cursor, |groups, _, group, page| {
         page.changed.extend(group.and_then(|it| groups.tables.table_of(it)).map(|it| it.0));
@@ -87,8 +90,8 @@ pub(super) fn changed_tables(groups: &mut Groups, cursor: JournalCursor) -> Jour
     page
 }
 
-/// See [`ChangeRequest::Read`](forebay_core::message::ChangeRequest::Read). Returns a page to wait for, if the response
-/// would be too small without it.
+/// Reads the records for a [`ChangeRequest::Read`](forebay_core::message::ChangeRequest::Read). Returns a page to wait
+/// for, if the response would be too small without it.
 pub(super) fn read_all(
     groups: &mut Groups,
     caller: Caller,
@@ -145,7 +148,7 @@ fn read_one(
     acknowledge(groups, group, wanted.consumer, wanted.delivered)?;
     update_brake(groups, group, wanted, before);
     let (partition, log) = groups.loaded(group);
-    // Acknowledging a record that only logs the cursors would cause another.
+    // A record that only logs the cursors is not delivered, because acknowledging it would cause another such record.
     if partition.queue().behind().all(|it| it != wanted.consumer) {
         partition.is_watched = true;
         // The pump does not know yet that the upgrade has given each consumer its own cursor.
@@ -161,7 +164,7 @@ fn queue_position(groups: &Groups, group: GroupOrdinal, consumer: Consumer) -> u
     groups.queue(group).and_then(|it| it.cursor(consumer)).map_or(0, |it| it.position)
 }
 
-/// Lets an acknowledgement that has moved its cursor from `before` slow the partition's writes, or release them.
+/// Tightens or releases the brake on a partition's writes, after an acknowledgement has moved a cursor from `before`.
 fn update_brake(groups: &mut Groups, group: GroupOrdinal, read: &LogRead, before: u64) {
     let records = queue_position(groups, group, read.consumer) - before;
     let (now_micros, queue) = (groups.unix_micros(), groups.loaded(group).0.queue());

@@ -27,11 +27,11 @@ use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::scheduler::Class;
 
-/// Bytes of records or rows in one response, about. More would make the turn long for clients.
+/// The approximate maximum size of the records or rows in one response. More would make the turn too long for clients.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
-/// Rows that one request reads or writes.
+/// The most rows that one request reads or writes.
 pub(super) const ROWS_MAX: usize = 512;
-/// Keys whose pages are requested at once.
+/// The most keys whose pages are prefetched at once.
 const PREFETCHED_MAX: usize = 64;
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
@@ -92,10 +92,10 @@ impl Items {
         let group = groups.running(id).filter(|it| groups.tables.table_of(*it).is_some());
         let group = group.ok_or_else(Refusal::not_here)?;
         let is_apply = matches!(request, Apply { .. } | Fill { .. });
-        // A status would be most of this response, which crosses the link to another region.
+        // This response omits the status, which would be most of its size on the link to another region.
         let is_sums =
             matches!(request, Global(it) if matches!(it.get(), ArchivedGlobalRequest::Sums { .. }));
-        // These report what entries in flight may have caused.
+        // The responses to these requests depend on entries that may be in flight, so they wait until those are chosen.
         let is_durable = match request {
             Global(it) => matches!(it.get(), ArchivedGlobalRequest::Replicate { .. }),
             it => is_apply || matches!(it, Sweep { .. } | Configure(_)),
@@ -163,7 +163,8 @@ impl Items {
             ArchivedPartitionRequest::Check(json) => {
                 return super::check::serve(groups, group, json, reply);
             }
-            // **Rule (free space).** A lagging consumer keeps each tick from being trimmed.
+            // **Rule (free space).** No tick is logged on a full disk while a consumer lags, because it could not be
+            // trimmed.
             ArchivedPartitionRequest::Tick
                 if groups.replica(group).lacks_space(0)
                     && groups.queue(group).is_some_and(|it| it.behind().next().is_some()) =>
@@ -287,7 +288,8 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
         status.size = Some((stats.items, stats.bytes));
         // A prepared transaction may still commit.
         status.final_position.take_if(|_| partition.locks.count() > 0);
-        // This deletes disabled streams, which one full replica must not do while writes go on.
+        // This flag makes the coordinator delete disabled streams, so one full replica must not set it while writes
+        // continue.
         status.is_disk_full = groups.replica(group).is_disk_full()
             && groups
                 .cluster()
@@ -297,7 +299,7 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
     Some(PartitionQueue { status, ..locate(groups, group)? })
 }
 
-/// The partition without its status.
+/// Describes the partition, without its queue's status.
 fn locate(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
     let (table, range) = (groups.tables.table_of(group)?, groups.replica(group).unfenced_range()?);
     Some(PartitionQueue {

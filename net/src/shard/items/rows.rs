@@ -22,25 +22,27 @@ use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::scheduler::Class;
 
-/// Rows that an overdue elastic batch stores without slack.
+/// The rows that an overdue elastic batch may store although the shard has no spare capacity.
 const OVERDUE_ROWS: usize = 32;
-/// Another region's batch is overdue after half of its sender's timeout, because the rest would cross the link again.
+/// How long another region's batch may wait before it is overdue: half of its sender's timeout, because the rest of the
+/// batch would cross the link again.
 const REMOTE_PATIENCE_NANOS: u64 = 10 * forebay_core::time::Nanos::PER_SECOND;
 
-/// How many of a batch's first rows are stored or outdated. A change of leaders may drop them, so this holds for one term.
+/// The number of a batch's first rows that are stored or outdated. A change of leader may drop them, so the count is
+/// valid for one term.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::shard) struct StoredRows {
     count: usize,
     term: Term,
 }
 
-/// A request's rows.
+/// The rows of one request, and its progress.
 pub(super) struct Batch<'a> {
     pub(super) caller: Caller,
     pub(super) group: GroupOrdinal,
     pub(super) class: Class,
     pub(super) rows: &'a [Archived<(Vec<u8>, Vec<u8>)>],
-    /// None in its first run.
+    /// The progress of earlier runs. None in the request's first run.
     pub(super) stored: Option<StoredRows>,
 }
 
@@ -65,7 +67,7 @@ impl Batch<'_> {
             prefetch(groups, group, class.reader(), rows[at..].iter().map(|it| &it.0[..]))
         };
         let (mut at, mut result) = (first, Ok(()));
-        // Otherwise each cached row before a missing one would be logged on its own.
+        // Prefetch first. Otherwise each cached row before a missing one would be logged on its own.
         if stored.is_none()
             && rows.len() > 1
             && let Some(page) = fetch(groups, 0)

@@ -50,7 +50,8 @@ fn refuse_return_values(wanted: ArchivedReturnValues) -> Result<(), Refusal> {
     }
 }
 
-/// Precedes the read of a write's item: a condition must not fail on what a committed transaction is about to replace.
+/// Checks that a key is not locked or held, before a write reads its item. A condition must not fail on a value that a
+/// committed transaction is about to replace.
 #[inline]
 fn check_unlocked(groups: &mut Groups, group: GroupOrdinal, key: &[u8]) -> Result<(), Blocked> {
     if groups.agenda.holds.has(key) {
@@ -101,7 +102,7 @@ pub(in crate::shard) struct BatchProgress {
     outcomes: Vec<u16>,
     /// The number of operations in the batch.
     operations: usize,
-    /// The keys of the operations that were validated, until all are.
+    /// The keys of the operations validated so far. None once all are validated.
     checked: Option<Vec<Vec<u8>>>,
     /// The capacity that the proposed operations consumed.
     consumed: Units,
@@ -171,7 +172,7 @@ impl BatchProgress {
 /// The state of the current item of `self.key`. If the item exists, `self.old` holds a copy.
 struct CurrentItem {
     exists: bool,
-    /// The state comes from an entry that is not chosen yet.
+    /// Whether the state comes from an entry that is not chosen yet.
     in_flight: bool,
 }
 
@@ -424,8 +425,8 @@ impl Items {
         }
     }
 
-    /// Validates every operation before any is proposed, so an invalid batch writes nothing.
-    /// False if it continues in a later turn, after the operations whose `keys` it has.
+    /// Validates every operation before any is proposed, so an invalid batch writes nothing. Returns false if
+    /// validation must continue in a later turn, after the operations that `keys` already has.
     fn check_batch(
         &mut self,
         groups: &Groups,
@@ -507,8 +508,8 @@ impl Items {
         Ok(Target { table: TableId(id), group })
     }
 
-    /// Reads the current item of `self.key` into `self.old` and evaluates `condition` on it.
-    /// It also pays for the `update` that follows.
+    /// Reads the current item of `self.key` into `self.old` and evaluates `condition` on it. Also charges the turn's
+    /// budget for the `update` that follows.
     fn evaluate(
         &mut self,
         groups: &mut Groups,
@@ -542,7 +543,7 @@ impl Items {
         let bytes = self.old.len();
         let steps = condition.as_ref().map_or(0, |condition| condition.work().steps(bytes));
         if !self.budget.take(pass_steps(bytes) + steps + update.steps(bytes)) {
-            // The item was copied in vain.
+            // The copy of the item is wasted, but still counts against the budget.
             self.budget.charge(pass_steps(bytes));
             return Ok(next_turn(groups, self.evaluation));
         }

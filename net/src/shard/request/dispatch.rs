@@ -74,7 +74,7 @@ impl Outcome {
         }
     }
 
-    /// Continue in a later turn, because this one's budget is spent.
+    /// The outcome that continues the request in a later turn, because this turn's budget is spent.
     pub(in crate::shard) fn next_turn(caller: Caller, progress: Option<Progress>) -> Outcome {
         Outcome::Wait(Wait::Turn(caller.table), progress.map(Box::new))
     }
@@ -93,13 +93,13 @@ impl Outcome {
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "it waits in a box")]
 pub(in crate::shard) enum Progress {
-    /// Query, Scan.
+    /// The page that a Query or a Scan has built so far.
     Page(PageBuilder),
-    /// BatchGet.
+    /// The items that a BatchGet has read so far.
     Gets(Gets),
-    /// BatchWrite.
+    /// The operations that a BatchWrite has proposed so far.
     Writes(BatchProgress),
-    /// Put, Delete, Update.
+    /// The partly evaluated condition of a Put, a Delete or an Update.
     Condition(Evaluation, Option<Hold>),
     /// A step of a transaction.
     Transact(Slices, Extents, Option<Hold>),
@@ -136,7 +136,7 @@ impl Progress {
 
 /// A request's payload, while a handler runs.
 pub(in crate::shard) enum Payload<'a> {
-    /// In the connection's buffer.
+    /// The payload is still in the connection's buffer.
     Arrived(&'a [u8]),
     /// A copy, made when the request had to wait.
     Copied(SendBuf),
@@ -255,7 +255,7 @@ impl Shard {
         };
         if caller.kind == Kind::DescribeNode {
             self.requests.connections.note_offer(conn, frame);
-            // Before admission, because a refusal would make the shard look like an older release's.
+            // A handshake precedes admission, because a refusal would make the shard look like an older release.
             if guard::is_request(frame) {
                 return self.handshake(caller, frame);
             }
@@ -311,7 +311,7 @@ impl Shard {
             {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
-            // Before it can wait for space, so that the audit log gets its sender.
+            // This is rejected before it can wait for space, so that the audit log gets its sender.
             Kind::Restore if !requests.connections.takes_commands(conn) => Err(not_an_operator()),
             _ if requests.recorder.watches(kind, frame.payload) => {
                 let progress = Progress::Audited(requests.connections.sender(conn, tag));
@@ -427,7 +427,7 @@ impl Shard {
         if let Some(Progress::Condition(_, hold) | Progress::Transact(.., hold)) =
             progress.as_deref_mut()
         {
-            // A request does not wait for itself.
+            // The request releases its own hold on keys, so that it does not wait for itself.
             drop(hold.take());
         }
         let table = TableId(table_named(caller, payload)?);
@@ -531,7 +531,7 @@ impl Shard {
                     feed::check_certificate(requests, caller)?;
                 }
                 let request = message::<ArchivedChangeRequest>(payload)?;
-                // Read in place, because a batch of rows may run many times.
+                // The request is read in place, because a batch of rows may run many times.
                 if let ArchivedChangeRequest::Partition(group, request) = request {
                     let request = (GroupId(group.to_native()), request);
                     return items.change_partition(groups, requests, caller, request, progress);

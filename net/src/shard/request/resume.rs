@@ -31,12 +31,13 @@ use crate::shard::scheduler::{Class, Lane};
 use crate::shard::{Caller, Shard};
 
 /// How often the requests that wait for change queues check their deadlines.
-const QUEUES_LOOK_NANOS: u64 = Nanos::PER_SECOND / 4;
+const QUEUES_CHECK_NANOS: u64 = Nanos::PER_SECOND / 4;
 
-/// A page ends early after so long. Many Scans that share a shard would otherwise all reach their timeouts, and none
+/// The time after which a result page ends early. Many Scans that share a shard would otherwise all time out, and none
 /// would finish. The Rust client repeats a read after 2.5 s. For the DynamoDB API, a router joins such pages.
 const PAGE_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
-/// Reads that may wait for outboxes. A connection with thousands of unanswered requests would stay paused for good.
+/// The most reads that may wait for outboxes. A connection with thousands of unanswered requests would stay paused
+/// forever.
 const DEFERRED_MAX: usize = 1_024;
 
 fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
@@ -71,7 +72,7 @@ impl Shard {
                 return self.suspend(Wait::Gate(caller.table), caller, payload, progress);
             }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
-                // The writes of the busiest tables wait for the merge anyway.
+                // The busiest tables' writes get no priority for page reads, because they wait for the merge anyway.
                 let (store, tables) = (&mut self.groups.store, &self.groups.tables);
                 let goes_first = is_read(caller.kind)
                     || caller.table != 0
@@ -306,31 +307,31 @@ impl Shard {
         overdue_at.filter(|_| self.requests.waiting.counts().fence > 0)
     }
 
-    /// Runs the requests that wait for change queues, if there is news or their time may be up. Returns when to look
-    /// again.
+    /// Runs the requests that wait for change queues, if a queue has changed or their deadline may have passed. Returns
+    /// when to check again.
     pub(in crate::shard) fn resume_queue_waits(&mut self) -> Option<Nanos> {
-        let (look_at, now) = (&mut self.groups.watch.look_at, self.groups.now);
+        let (check_at, now) = (&mut self.groups.watch.check_at, self.groups.now);
         let is_due = std::mem::take(&mut self.groups.agenda.has_news)
-            || now >= *look_at
+            || now >= *check_at
             || self.groups.stopping;
         if is_due && self.requests.waiting.counts().queues > 0 {
-            *look_at = now + QUEUES_LOOK_NANOS;
+            *check_at = now + QUEUES_CHECK_NANOS;
             self.resume_all(Wait::Queues);
         }
-        (self.requests.waiting.counts().queues > 0).then_some(self.groups.watch.look_at)
+        (self.requests.waiting.counts().queues > 0).then_some(self.groups.watch.check_at)
     }
 
-    /// Runs the splits and the requests that wait for locks. Returns when to look again.
+    /// Runs the splits and the requests that wait for locks. Returns when to check again.
     pub(in crate::shard) fn resume_lock_waits(&mut self) -> Option<Nanos> {
         self.groups.propose_deferred_splits();
         if self.requests.waiting.counts().locks == 0 {
             return None;
         }
-        let (is_due, look_at) = self.groups.lock_waits.poll(self.groups.now);
+        let (is_due, check_at) = self.groups.lock_waits.poll(self.groups.now);
         if is_due {
             self.resume_all(Wait::Locks);
         }
-        Some(look_at)
+        Some(check_at)
     }
 
     /// Continues the requests that have yielded, until this turn's budget is spent. Tables take turns, and so do the
@@ -355,7 +356,7 @@ impl Shard {
                 continue;
             }
             let before = self.items.metering.admission.served_halves();
-            // It does not queue behind stalled writes, which would cost it this turn's budget.
+            // The request bypasses the queue of stalled writes, which would cost it this turn's budget.
             let outcome = self.dispatch(caller, &payload, progress);
             self.apply_outcome(caller, Payload::Copied(payload), outcome);
             let halves = self.items.metering.admission.served_halves() - before;
@@ -365,7 +366,8 @@ impl Shard {
         self.items.budget.renew();
     }
 
-    /// Responds with what a read has gathered. One that has nothing yet waits until its client reads again.
+    /// Responds with what a read has gathered so far. A read without a result waits until its client reads responses
+    /// again.
     fn end_read(&mut self, caller: Caller, payload: Payload<'_>, progress: Option<Box<Progress>>) {
         let may_wait = self.requests.connections.kept(caller.conn).is_some()
             && self.requests.waiting.counts().outbox < DEFERRED_MAX;

@@ -35,22 +35,22 @@ use crate::shard::Caller;
 use crate::shard::control::table_changes::Step;
 use crate::shard::scheduler::{Class, Lane};
 
-/// Requests that may wait for pages or for space in the store, over all connections.
+/// The most requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
-/// Requests that may wait in the fair queue.
+/// The most requests in the fair queue.
 const SHARING_MAX: usize = 32_768;
-/// Requests that may wait at fences.
+/// The most requests that may wait at fences.
 const FENCED_MAX: usize = 2_048;
-/// Bytes of requests that may wait at fences.
+/// The most bytes of requests that may wait at fences.
 const FENCED_BYTES_MAX: usize = 8 << 20;
-/// Replies that may wait for entries to be chosen before new requests are refused.
+/// The number of replies waiting for chosen entries at which new requests are rejected.
 pub(super) const CHOSEN_MAX: usize = 65_536;
 /// Bytes of payloads and partial responses that may be held, over all connections. Together with
 /// unsent responses, this is most of a shard's fixed memory.
 pub(super) const HELD_BYTES_MAX: usize = 32 << 20;
 /// Payload copies up to this size come from the pool.
 const POOLED_BYTES_MAX: usize = 4 << 10;
-/// Copies that the pool keeps.
+/// The most payload buffers that the pool keeps.
 const POOL_MAX: usize = 1_024;
 
 /// What a request waits for.
@@ -63,7 +63,7 @@ pub(in crate::shard) enum Wait {
     /// Space in the store, or the end of a change of members or leader. The shard queues such a write as
     /// [`Wait::Stalled`].
     Space,
-    /// The same, behind the earlier writes of its lane.
+    /// Space in the store, behind the earlier writes of this lane.
     Stalled(Lane),
     /// Deliveries to this partition's lagging index or stream.
     Brake(GroupOrdinal),
@@ -132,7 +132,7 @@ pub(in crate::shard) enum Then {
     Derived(Box<Derived>),
     /// A pump gets this response to its command.
     Feed(Box<FeedReply>),
-    /// Or this one.
+    /// A service gets this response to its request about a change queue.
     Change(Box<ChangeReply>),
     /// A coordinator gets this response to its step.
     Transact(Box<(TransactReply, StepIndexUnits)>),
@@ -150,12 +150,12 @@ pub(in crate::shard) enum Then {
 pub(in crate::shard) struct Derived {
     pub(in crate::shard) group: GroupOrdinal,
     pub(in crate::shard) key: Box<[u8]>,
-    /// `None` means success: the write changes nothing.
+    /// The error to send. `None` means success: the write changes nothing.
     pub(in crate::shard) refusal: Option<Refusal>,
 }
 
 impl Then {
-    /// Bytes that it holds.
+    /// The memory that the waiting request holds.
     #[inline]
     fn bytes(&self) -> usize {
         match self {
@@ -197,8 +197,8 @@ pub(in crate::shard) struct Counts {
     /// Bytes that count against [`HELD_BYTES_MAX`].
     pub(in crate::shard) held_bytes: usize,
     fence_bytes: usize,
-    /// Counted separately, so that a client that reads no responses takes no memory from others.
-    /// Its connection is paused instead.
+    /// The bytes of requests that wait for outboxes. They are counted separately, so that a client that reads no
+    /// responses takes no memory from others. Its connection is paused instead.
     outbox_bytes: usize,
 }
 
@@ -259,12 +259,12 @@ impl Queue {
 /// All queues. Those on the write path are found without hashing.
 #[derive(Debug, Default)]
 struct Queues {
-    /// None of them is empty.
+    /// The stalled writes, by lane. Empty queues are removed.
     stalled: BTreeMap<Lane, Queue>,
-    /// By table. None of them is empty.
+    /// The writes at gates, by table. Empty queues are removed.
     gates: BTreeMap<u64, Queue>,
     tickets: Queue,
-    /// By group.
+    /// The requests that wait for slots to be chosen, indexed by group.
     slots: Vec<Queue>,
     others: HashMap<Wait, Queue>,
     /// The tables that have a queue for [`Wait::Turn`], which may be empty. The first is served next.
@@ -301,7 +301,7 @@ pub(in crate::shard) struct Waiting {
     free: Vec<u32>,
     queues: Queues,
     counts: Counts,
-    /// By table. None of them is 0.
+    /// The number of sheddable writes that wait for pages, by table. Zero counts are removed.
     reading_writes: IdMap<u64, u32>,
     pool: Vec<SendBuf>,
     /// The time of the current event, at which waits end.
@@ -314,7 +314,7 @@ impl Waiting {
         &self.counts
     }
 
-    /// Pages that requests wait for.
+    /// The number of distinct pages that requests wait for.
     pub(in crate::shard) fn pages(&self) -> usize {
         self.queues.others.keys().filter(|wait| matches!(wait, Wait::Page(_))).count()
     }
@@ -351,7 +351,7 @@ impl Waiting {
         self.queues.gates.keys().copied()
     }
 
-    /// The table's sheddable writes that wait for pages.
+    /// The number of the table's sheddable writes that wait for pages.
     pub(in crate::shard) fn reading_writes(&self, table: u64) -> u32 {
         self.reading_writes.get(&table).copied().unwrap_or(0)
     }
@@ -365,13 +365,13 @@ impl Waiting {
         self.counts.space >= STALLED_MAX / 4 || self.counts.held_bytes >= HELD_BYTES_MAX / 4
     }
 
-    /// Whether one more of a router's writes may join others that wait. The rest of the limits is for other tables, and
+    /// Whether one more write from a router may be stalled. The rest of the limits is reserved for other tables, and
     /// for the results of reads.
     pub(super) fn may_stall_routed(&self) -> bool {
         self.counts.space < STALLED_MAX / 2 && self.counts.held_bytes < HELD_BYTES_MAX / 8 * 3
     }
 
-    /// Whether one more request of so many bytes may wait.
+    /// Whether one more request of this size may wait.
     pub(super) fn can_queue(&self, wait: Wait, bytes: usize) -> bool {
         let counts = &self.counts;
         match wait {

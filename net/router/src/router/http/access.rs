@@ -11,7 +11,7 @@ use crate::admin::{AdminCommand, KeyCommand, KeyList};
 use crate::frame::Frame;
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
-/// The same, until the first list has arrived.
+/// The polling interval until the first list of keys has arrived.
 const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
 /// Marks the correlation id of a poll. The other bits are the time at which it was sent.
 const POLL_BIT: u64 = 1 << 63;
@@ -21,7 +21,7 @@ const POLL_BIT: u64 = 1 << 63;
 pub(in crate::router) struct Access {
     cache: KeyCache,
     verifier: Verifier,
-    /// Read for every request: the wall clock may be set while the router runs.
+    /// The wall clock. It is read for every request, because it may be set while the router runs.
     pub(super) unix_seconds: fn() -> u64,
     pub(super) poll_at: Nanos,
     /// The time of the first poll.
@@ -38,7 +38,7 @@ impl Access {
         self.cache.revision().is_some()
     }
 
-    /// The call of a request that is signed by a key with the necessary rights.
+    /// Verifies a request's signature and its key's rights, and creates its call.
     pub(super) fn call(&mut self, request: Request, options: Options) -> Result<Call, Response> {
         let key = self.verifier.verify(&request, (self.unix_seconds)())?;
         Call::signed(request, options, key)

@@ -10,13 +10,13 @@ use super::latency::Begun;
 use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
 
-/// Longer than the SDKs keep an idle connection, so that the client closes it first.
+/// How long an idle connection stays open. This is longer than the SDKs keep one, so that the client closes it first.
 pub(in crate::router) const IDLE_NANOS: u64 = 300 * Nanos::PER_SECOND;
-/// For a request to arrive from its first byte on, and for a response to leave.
+/// How long a request may take to arrive after its first byte, and a response to be sent.
 pub(in crate::router) const TRANSFER_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// Pipelined input beyond which the connection is not read while it is busy.
+/// The pipelined input that a busy connection buffers before reading pauses.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
-/// A send buffer that grew beyond this is not kept.
+/// The largest send buffer that a connection keeps for reuse.
 const KEEP_BYTES: usize = 32 * 1024;
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ enum State {
         call: Box<Call>,
         framing: Framing,
     },
-    /// The worker thread or the health check makes the response.
+    /// The worker thread or the health check is producing the response.
     Waiting,
     Sending {
         keep_alive: bool,
@@ -43,21 +43,21 @@ pub(super) struct Connection {
     deadline: Nanos,
     decoder: Decoder,
     out: SendBuf,
-    /// An estimate of what the current call or response holds.
+    /// An estimate of the memory that the current call or response holds.
     pub(super) work_bytes: usize,
-    /// For the next response.
+    /// The CORS headers for the next response.
     pub(super) cors_headers: Option<String>,
-    /// What [`super::Http`] has counted for this connection.
+    /// The memory that [`super::Http`] has counted for this connection.
     pub(super) counted_bytes: usize,
     pub(super) has_input_ended: bool,
     pub(super) begun: Option<Begun>,
-    /// The last table that has throttled one of its writes.
+    /// The last table that has throttled one of this connection's writes.
     pub(super) throttled_table: Option<u64>,
-    /// It has sent no request yet.
+    /// Whether the client has sent no request yet.
     pub(super) is_new: bool,
-    /// The hash of the access key id in its first request, unverified.
+    /// The hash of the unverified access key id in the connection's first request.
     pub(super) key_hash: Option<u64>,
-    /// When an event has queued it for its next poll.
+    /// When an event queued the connection for its next poll.
     pub(super) queued_at: Option<Nanos>,
     is_paused: bool,
 }
@@ -112,7 +112,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether the connection has more to do.
+    /// Handles a completed send. Returns whether the connection has more to do.
     pub(super) fn sent(&mut self, mut buf: SendBuf, now: Nanos) -> bool {
         buf.clear();
         match buf.capacity() > KEEP_BYTES {
@@ -128,8 +128,8 @@ impl Connection {
         self.has_input() || self.has_input_ended || self.is_overdue(now)
     }
 
-    /// Does what is due. Returns the next request, or a response that ends the connection. Without `has_memory`,
-    /// large requests are rejected before they are complete.
+    /// Advances the connection. Returns the next request, or an error response that ends the connection. Without
+    /// `has_memory`, large requests are rejected before they are complete.
     pub(super) fn poll(
         &mut self,
         has_memory: bool,
@@ -184,7 +184,7 @@ impl Connection {
         None
     }
 
-    /// Every task of a call has a deadline of its own.
+    /// Begins a call. The connection has no deadline meanwhile, because every task of a call has its own.
     pub(super) fn begin_call(&mut self, call: Call, framing: Framing) {
         (self.state, self.deadline) =
             (State::Calling { call: Box::new(call), framing }, Nanos(u64::MAX));
@@ -213,7 +213,7 @@ impl Connection {
         }
     }
 
-    /// The call of a closed connection, if it must go on.
+    /// The call of a closed connection, if that call must still finish.
     pub(super) fn into_unfinished_call(self) -> Option<Box<Call>> {
         match self.state {
             State::Calling { call, .. } if call.must_finish() => Some(call),

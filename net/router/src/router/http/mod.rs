@@ -44,19 +44,20 @@ use connection::Connection;
 
 /// The index of the HTTP port among a router thread's listeners.
 pub(super) const LISTENER: usize = 1;
-/// The bytes of requests that one turn handles, and again of replies and of the worker's results.
+/// The bytes of requests that one turn handles. Replies and the worker's results each have the same budget.
 const TURN_BYTES: usize = 256 * 1024;
-/// A request to a shard of at most this size never waits for a turn.
+/// The size up to which a request to a shard is never deferred to a later turn.
 const SMALL_BYTES: usize = 4 * 1024;
-/// Requests and responses that one thread holds; beyond this, new work gets status 503.
+/// The most memory that one thread holds in requests and responses. Beyond this, new work gets status 503.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Names of unknown members that one thread logs.
+/// The most names of unknown JSON members that one thread logs.
 const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
 const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
 
-/// **Rule (receipts).** Receipts expire also while `dev` [skips a stall](crate::ring::skip_stalls). A thirtieth of that
-/// time counts for a call, so that a transaction's ten seconds end within half of a receipt's life.
+/// The clock of calls. **Rule (receipts).** Receipts also expire while `dev` [skips a stall](crate::ring::skip_stalls).
+/// A thirtieth of the skipped time counts for a call, so that a transaction's ten seconds end within half of a
+/// receipt's lifetime.
 fn call_time(now: Nanos) -> Nanos {
     now + crate::ring::skipped_nanos() / 30
 }
@@ -65,9 +66,9 @@ fn call_time(now: Nanos) -> Nanos {
 #[derive(Debug, Default)]
 pub(super) struct Http {
     pub(super) options: Options,
-    /// None in `dev`, which accepts any credentials.
+    /// The access keys. None in `dev`, which accepts any credentials.
     pub(super) access: Option<Access>,
-    /// Only `dev` has them. It serves the API on one thread.
+    /// The faults to inject. Only `dev` has them, and it serves the API on one thread.
     pub(super) faults: Option<Faults>,
     /// The wall clock. None while the API is not served.
     pub(super) unix_micros: Option<fn() -> u64>,
@@ -77,9 +78,9 @@ pub(super) struct Http {
     /// New connections beyond the limit.
     refused: Vec<ConnId>,
     pub(super) allowed_origins: Vec<http::Origin>,
-    /// The unknown members of requests that are in the log.
+    /// The unknown JSON members of requests that have already been logged.
     ignored_members: BTreeSet<String>,
-    /// By slot.
+    /// The connections, indexed by slot.
     connections: Vec<Option<Box<Connection>>>,
     /// Transactions whose connections have closed, each with the bytes that are counted for it.
     orphans: Vec<(ConnId, Box<Call>, usize)>,
@@ -87,26 +88,26 @@ pub(super) struct Http {
     stale_calls: HashSet<ConnId>,
     /// Connections to poll in this turn.
     ready: VecDeque<ConnId>,
-    /// Those that [go last](backlog), because they have been writing to a throttled table.
+    /// Connections that are [polled last](backlog), because they have been writing to a throttled table.
     deferred: VecDeque<ConnId>,
     refusing: backlog::Refusing,
     /// The calls that their clients have abandoned since the last check of the deadlines.
     hangups: u32,
-    /// Until then, [stale] requests are refused.
+    /// The time until which [stale] requests are rejected.
     sheds_until: Nanos,
-    /// Each with its task's index.
+    /// The results of calls' tasks, each with its connection and its task's index.
     completions: VecDeque<(ConnId, usize, Completion)>,
-    /// Large requests to shards that exceed their turn's bytes, each with its caller.
+    /// Large requests to shards that exceeded their turn's budget, each with its caller.
     unsent: VecDeque<(Caller, NativeRequest)>,
     sleeps: Vec<(Nanos, ConnId, usize)>,
     held_bytes: usize,
-    /// None while the API is not served.
+    /// The worker thread for large bodies. None while the API is not served.
     pub(super) worker: Option<worker::Worker>,
     /// The calls on the worker, each with the bytes that are counted for it after its connection has closed.
     offloaded: HashMap<ConnId, usize>,
-    /// What the worker's jobs hold. They outlive their connections.
+    /// The memory that the worker's jobs hold. Jobs can outlive their connections.
     job_bytes: usize,
-    /// Counts towards [`TURN_BYTES`].
+    /// The bytes handled so far, which count towards [`TURN_BYTES`].
     turn_bytes: usize,
     sweep_at: Nanos,
     slow: SlowLog<latency::SlowCall>,
@@ -161,7 +162,8 @@ impl Http {
         }
     }
 
-    /// True for an HTTP connection: it still gets the responses to what it has sent.
+    /// Handles the end of a connection's input. Returns true for an HTTP connection, which still gets the responses to
+    /// its requests.
     pub(super) fn input_ended(&mut self, conn: ConnId, now: Nanos) -> bool {
         self.note_hangup(conn, now);
         let ended = self.update(conn, |connection| connection.has_input_ended = true);
@@ -245,7 +247,8 @@ impl Http {
         );
     }
 
-    /// When there is work without an event. Deadlines need no timer: a router thread wakes every second.
+    /// The next time at which there is work without an event. Deadlines need no timer, because a router thread wakes
+    /// every second.
     pub(super) fn wake_at(&self, now: Nanos) -> Option<Nanos> {
         let poll_at = self.access.as_ref().map(|access| access.poll_at);
         let timer = self
@@ -274,7 +277,7 @@ impl Http {
     }
 }
 
-/// A signature covers the compressed body, so both forms are held.
+/// The memory of a request's body. A signature covers the compressed body, so both forms are held.
 fn body_bytes(request: &Request) -> usize {
     request.body.len() + request.compressed_body.as_ref().map_or(0, Vec::len)
 }
@@ -423,7 +426,7 @@ impl Router {
                 Task::Send(query) if query.kind == Kind::Lookup => {
                     self.find_boundaries(caller, &query.payload)
                 }
-                // A change does not wait, because its sender is known only while the connection is open.
+                // An audited request is never deferred, because its sender is known only while the connection is open.
                 Task::Send(request)
                     if !super::senders::is_audited(request.kind)
                         && self.http.turn_bytes >= TURN_BYTES
@@ -446,7 +449,7 @@ impl Router {
         }
     }
 
-    /// Sends a turn's bytes of the requests that have waited.
+    /// Sends the deferred requests, up to one turn's budget.
     fn send_unsent(&mut self) {
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES

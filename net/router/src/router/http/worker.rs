@@ -5,8 +5,8 @@
 //!              ◄─ what to do with the result ──┘
 //! ```
 //!
-//! Parsers and compressors cannot yield, and 16 MB of JSON would hold up the thread's other clients. Jobs run in
-//! order. A call that has moved to the worker stays there. If its client disconnects, it goes on only to release locks.
+//! Parsers and compressors cannot yield, and 16 MB of JSON would hold up the thread's other clients. Jobs run in order.
+//! A call that has moved to the worker stays there. If its client disconnects, it continues only to release locks.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -21,7 +21,7 @@ use super::{Http, TURN_BYTES};
 use crate::lane::Waker;
 use crate::machine::{ConnId, Effects};
 
-/// Work on more bytes than this goes to the worker.
+/// The body size above which work goes to the worker.
 const LARGE_BYTES: usize = 128 * 1024;
 
 type Job = Box<dyn FnOnce(&mut State) -> Continuation + Send>;
@@ -34,14 +34,14 @@ pub(super) struct State {
     pub(super) verifier: Verifier,
 }
 
-/// The event loop's end. Each job travels with the bytes that it holds.
+/// The event loop's end of the worker's channels. Each job is sent with the number of bytes that it holds.
 #[derive(Debug)]
 pub(in crate::router) struct Worker {
     jobs: Sender<(Job, usize)>,
     results: Receiver<(Continuation, usize)>,
 }
 
-/// The worker's end.
+/// The worker thread's end of the channels, and its state.
 pub(in crate::router) struct Jobs {
     jobs: Receiver<(Job, usize)>,
     results: Sender<(Continuation, usize)>,
@@ -57,7 +57,7 @@ impl Worker {
         )
     }
 
-    /// Starts the thread, which ends when the result is dropped.
+    /// Starts the thread, which ends when the returned `Worker` is dropped.
     pub(in crate::router) fn spawn(name: String, waker: Waker) -> std::io::Result<Worker> {
         let (worker, mut jobs) = Worker::new();
         std::thread::Builder::new().name(name).spawn(move || {
@@ -76,7 +76,7 @@ impl Jobs {
         let _ = self.results.send((job(&mut self.state), bytes));
     }
 
-    /// Returns whether there was a job.
+    /// Runs the next queued job. Returns whether there was one.
     #[cfg(test)]
     pub(in crate::router) fn run_next(&mut self) -> bool {
         self.jobs.try_recv().map(|job| self.run(job)).is_ok()
@@ -88,7 +88,7 @@ impl Http {
         bytes > LARGE_BYTES && self.worker.is_some()
     }
 
-    /// Runs `job`, which holds so many bytes, on the worker. The event loop then runs `then` with its result.
+    /// Runs `job` on the worker, and counts `bytes` as held by it. The event loop then runs `then` with the result.
     pub(super) fn offload<T: Send + 'static>(
         &mut self,
         bytes: usize,
@@ -104,7 +104,7 @@ impl Http {
         self.job_bytes += bytes;
     }
 
-    /// Keeps the connection from reading its next request while the worker has so many bytes of this one.
+    /// Keeps the connection from reading its next request while the worker holds `bytes` of this one.
     pub(super) fn await_worker(&mut self, conn: ConnId, bytes: usize) {
         self.update(conn, |connection| {
             connection.await_response();
@@ -178,13 +178,13 @@ impl Router {
             if must_finish || router.http.owns(conn) {
                 return router.take_step(conn, step, framing, fx);
             }
-            // A write that is sent now could undo the client's next requests.
+            // The call is dropped, because a write that is sent now could undo the client's next requests.
             router.http.end_orphan(conn);
             router.http.offload(0, move |state| drop(state.calls.remove(&conn)), |_, (), _| {});
         });
     }
 
-    /// Acts on the worker's results, until they have sent a turn's bytes to the shards.
+    /// Handles the worker's results, until they have used this turn's budget for requests to the shards.
     pub(super) fn take_results(&mut self, fx: &mut Effects) {
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES {
