@@ -164,6 +164,14 @@ bugs! {
         PassWithoutChild,
         /// A shard that has missed two splits reports its member of the second child as lost.
         IgnoreEarlierAncestor,
+        /// A shard counts on its own lease duration, whatever the acknowledgement grants.
+        AssumeOwnLease,
+        /// A shorter lease duration cuts short the support that was granted before.
+        ShortenGrantedLease,
+        /// A restarted shard waits only for the default lease.
+        ForgetLongestLease,
+        /// Leadership returns to the leading zone as soon as its node responds again.
+        ReturnLeadersAtOnce,
         /// Partitions are divided whatever checkpoints the members have.
         SplitAnyTime,
         /// A state that was just divided may be dropped or replaced.

@@ -101,6 +101,8 @@ impl ClusterVersion {
     pub const RETRY_IDS: ClusterVersion = ClusterVersion(17);
     /// A split's child may split again before an absent member has created its member of that child.
     pub const SPLITS_WITHOUT_ALL: ClusterVersion = ClusterVersion(17);
+    /// The node list may set the lease and the leading zones, and acknowledgements may grant a longer lease.
+    pub const LEADERSHIP: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;
 

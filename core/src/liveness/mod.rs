@@ -38,6 +38,10 @@
 //! **Rule (dropped peers).** Heartbeats with a peer end when no group needs them, and may start
 //! again. Its support still lasts until it expires, and its epoch and incarnation are kept.
 //!
+//! **Rule (lease changes).** Shards may use different lease durations while an operator changes the cluster's. So each
+//! acknowledgement carries the duration that it grants, a shorter duration ends no earlier support, and a restarted shard
+//! waits for the longest duration that it may ever have granted.
+//!
 //! Invariants, asserted where the state changes:
 //! * an epoch that was sent to a peer never decreases;
 //! * `granted.until` ends before the supporter's `until`, if the drift is within the bound.
@@ -92,7 +96,7 @@ pub const SHARDS_PER_NODE: u32 = 256;
 /// the quartz's own drift.
 pub const DRIFT_PER_MILLE_MAX: u64 = 102;
 
-/// Lease and heartbeat durations. They must be the same on all nodes of a cluster.
+/// Lease and heartbeat durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LivenessSettings {
     /// How long one heartbeat extends the support, on the supporter's clock.
@@ -114,7 +118,7 @@ impl LivenessSettings {
     /// supporter's.
     #[must_use]
     pub const fn usable_nanos(&self) -> u64 {
-        self.lease_nanos / (1000 + DRIFT_PER_MILLE_MAX) * (1000 - DRIFT_PER_MILLE_MAX)
+        usable_nanos(self.lease_nanos)
     }
 
     /// How long a restarted supporter waits. By then all its earlier supports have expired, and on
@@ -124,6 +128,15 @@ impl LivenessSettings {
         self.lease_nanos
     }
 }
+
+/// [`LivenessSettings::usable_nanos`] for a lease of this duration.
+#[must_use]
+pub const fn usable_nanos(lease_nanos: u64) -> u64 {
+    lease_nanos / (1000 + DRIFT_PER_MILLE_MAX) * (1000 - DRIFT_PER_MILLE_MAX)
+}
+
+/// The longest lease that a cluster may have. A dead leader's groups serve nothing for as long.
+pub const LEASE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
 const _: () = {
     let settings = LivenessSettings::DEFAULT;
@@ -162,6 +175,8 @@ pub enum PairMessage {
         echo: Nanos,
         /// The epoch under which the heartbeat's sender is supported.
         epoch: Epoch,
+        /// How long that support lasts from the heartbeat's arrival, on the supporter's clock.
+        lease_nanos: u64,
     },
     /// Asks whether the receiver hears `about`, which the sender does not. Repeated with every
     /// heartbeat while that lasts.
@@ -217,6 +232,8 @@ struct Link {
     claims: Vec<Peer>,
     // The support that this shard holds from the peer.
     granted: Option<(Epoch, Nanos)>,
+    /// The send time of the newest heartbeat that the peer has acknowledged under that epoch.
+    answered_at: Nanos,
     // What other shards report about the peer while this shard does not hear it.
     lost_at: Option<Nanos>,
     ask_at: Nanos,
@@ -229,7 +246,10 @@ pub struct Liveness {
     me: Peer,
     incarnation: u64,
     settings: LivenessSettings,
+    /// The time of this start, if an earlier one may have given support.
+    restarted_at: Option<Nanos>,
     promises_from: Nanos,
+    round_trip_nanos: u64,
     links: Vec<Link>,
     /// Peers without heartbeats.
     dropped: BTreeMap<Peer, Link>,
@@ -255,7 +275,9 @@ impl Liveness {
             me,
             incarnation,
             settings,
+            restarted_at: (!first).then_some(now),
             promises_from,
+            round_trip_nanos: 0,
             links: Vec::new(),
             dropped: BTreeMap::new(),
             heartbeat_at: now,
@@ -279,6 +301,29 @@ impl Liveness {
     #[must_use]
     pub fn settings(&self) -> &LivenessSettings {
         &self.settings
+    }
+
+    /// Sets the duration that this shard grants from now on. `longest_nanos` is the longest that it has granted in
+    /// any start, this duration included. The caller has stored that durably, and passes it again after a restart,
+    /// before any message arrives (**Rule (lease changes)**).
+    pub fn set_lease(&mut self, lease_nanos: u64, longest_nanos: u64) {
+        assert!(lease_nanos <= longest_nanos, "a longer lease is stored before it is granted");
+        self.settings.lease_nanos = lease_nanos;
+        if let Some(at) = self.restarted_at.filter(|_| !planted::has(Bug::ForgetLongestLease)) {
+            self.promises_from = self.promises_from.max(at + longest_nanos);
+        }
+    }
+
+    /// The round trip to the farthest peer; 0 within a data centre. Timeouts that wait for peers add it.
+    #[inline]
+    #[must_use]
+    pub fn round_trip_nanos(&self) -> u64 {
+        self.round_trip_nanos
+    }
+
+    /// Sets the result of [`Liveness::round_trip_nanos`], which the shell measures.
+    pub fn set_round_trip(&mut self, nanos: u64) {
+        self.round_trip_nanos = nanos;
     }
 
     /// Starts exchanging heartbeats with `peer`. Call this for every shard that shares a group with
@@ -363,15 +408,17 @@ impl Liveness {
     /// time on this shard's clock.
     #[must_use]
     pub fn answered(&self, peer: Peer) -> Option<(u64, Nanos)> {
-        let (epoch, until) = self.granted(peer)?;
-        Some((epoch.incarnation, Nanos(until.0 - self.usable_nanos())))
+        let link = self.link_or_dropped(peer)?;
+        Some((link.granted?.0.incarnation, link.answered_at))
     }
 
-    fn usable_nanos(&self) -> u64 {
-        match planted::has(Bug::TrustClocks) {
-            true => self.settings.lease_nanos / 1000 * 980,
-            false => self.settings.usable_nanos(),
+    /// How long this shard may rely on an acknowledgement that grants `lease_nanos`.
+    fn usable_of(&self, lease_nanos: u64) -> u64 {
+        if planted::has(Bug::TrustClocks) {
+            return lease_nanos / 1000 * 980;
         }
+        let is_own = planted::has(Bug::AssumeOwnLease);
+        usable_nanos(if is_own { self.settings.lease_nanos } else { lease_nanos })
     }
 
     /// Whether `peer` has responded recently, so that sending to it is worthwhile.
@@ -425,8 +472,11 @@ impl Liveness {
             PairMessage::Heartbeat { incarnation, sent_at, claims } => {
                 self.heartbeat(from, *incarnation, *sent_at, claims, now, effects);
             }
-            PairMessage::Ack { incarnation, echo, epoch } => {
-                self.ack(from, *incarnation, *echo, *epoch, now, effects);
+            // Any other acknowledgement is for an earlier incarnation, or (from a faulty peer) for a future heartbeat.
+            PairMessage::Ack { incarnation, echo, epoch, lease_nanos } => {
+                if *incarnation == self.incarnation && *echo <= now {
+                    self.ack(from, *echo, *epoch, *lease_nanos, now, effects);
+                }
             }
             PairMessage::Ask { about } => {
                 let hears = self.supports(*about, now).is_some();
@@ -449,8 +499,7 @@ impl Liveness {
         now: Nanos,
         effects: &mut Vec<PairEffect>,
     ) {
-        let until = now + self.settings.lease_nanos;
-        let my_incarnation = self.incarnation;
+        let (lease_nanos, my_incarnation) = (self.settings.lease_nanos, self.incarnation);
         let returns = planted::has(Bug::EndedEpochReturns);
         let link = self.link_mut(from).expect("the caller looked");
         if incarnation < link.heard_incarnation {
@@ -463,7 +512,10 @@ impl Liveness {
             link.count += 1;
         }
         link.heard_incarnation = incarnation;
-        assert!(link.supported_until.is_none_or(|old| until >= old), "this clock went back");
+        let until = match planted::has(Bug::ShortenGrantedLease) {
+            true => now + lease_nanos,
+            false => link.supported_until.unwrap_or(now).max(now + lease_nanos),
+        };
         link.supported_until = Some(until);
         link.missed_from = until;
         link.claims.clear();
@@ -471,7 +523,7 @@ impl Liveness {
         link.lost_at = None;
         link.answers.clear();
         let epoch = Epoch { incarnation: my_incarnation, count: link.count };
-        let message = PairMessage::Ack { incarnation, echo: sent_at, epoch };
+        let message = PairMessage::Ack { incarnation, echo: sent_at, epoch, lease_nanos };
         effects.push(PairEffect::Send { to: from, message });
         if restarted || lapsed {
             effects.push(PairEffect::Changed { peer: from });
@@ -481,28 +533,25 @@ impl Liveness {
     fn ack(
         &mut self,
         from: Peer,
-        incarnation: u64,
         echo: Nanos,
         epoch: Epoch,
+        lease_nanos: u64,
         now: Nanos,
         effects: &mut Vec<PairEffect>,
     ) {
-        // The acknowledgement is for an earlier incarnation, or (from a faulty peer) for a future
-        // heartbeat.
-        if incarnation != self.incarnation || echo > now {
-            return;
-        }
-        let until = echo + self.usable_nanos();
+        let until = echo + self.usable_of(lease_nanos.min(LEASE_NANOS_MAX));
         let link = self.link_mut(from).expect("the caller looked");
         let changed = match &mut link.granted {
             Some((held, held_until)) if *held == epoch => {
                 let was_over = now >= *held_until;
                 *held_until = until.max(*held_until);
+                link.answered_at = link.answered_at.max(echo);
                 was_over
             }
             Some((held, _)) if *held > epoch => false,
             granted => {
                 *granted = Some((epoch, until));
+                link.answered_at = echo;
                 true
             }
         };

@@ -114,7 +114,12 @@ fn messages_of_an_earlier_start_count_for_nothing() {
         shards[1].receive(Peer(0), &message, Nanos(20), &mut Vec::new());
     }
     assert_eq!(shards[1].supports(Peer(0), Nanos(20)), epoch);
-    let ack = PairMessage::Ack { incarnation: 1, echo: Nanos(10), epoch: Epoch::default() };
+    let ack = PairMessage::Ack {
+        incarnation: 1,
+        echo: Nanos(10),
+        epoch: Epoch::default(),
+        lease_nanos: LEASE,
+    };
     let before = shards[0].granted(Peer(1));
     shards[0].receive(Peer(1), &ack, Nanos(30), &mut Vec::new());
     assert_eq!(shards[0].granted(Peer(1)), before);
@@ -253,4 +258,51 @@ proptest! {
             }
         }
     }
+}
+
+/// Whether shard 1 supports shard 0 for as long as that relies on it.
+fn support_outlasts_reliance(shards: &[Liveness]) -> bool {
+    let (epoch, until) = shards[0].granted(Peer(1)).expect("a heartbeat was acknowledged");
+    shards[1].supports(Peer(0), until) == Some(epoch)
+}
+
+#[test]
+fn a_shard_relies_on_the_duration_that_its_supporter_grants_whichever_has_missed_a_change() {
+    for changed in 0..2 {
+        let mut shards = [shard(0, 1, 0), shard(1, 1, 0)];
+        shards[changed].set_lease(10 * LEASE, 10 * LEASE);
+        beat(&mut shards, 0, BEAT, &|_, _| true);
+        assert!(support_outlasts_reliance(&shards));
+        assert_eq!(shards[0].reaches(Peer(1), Nanos(5 * LEASE)), changed == 1);
+        assert_eq!(shards[0].answered(Peer(1)), Some((1, Nanos(BEAT))));
+    }
+}
+
+#[test]
+fn a_shorter_lease_ends_no_support_that_was_granted_before() {
+    let mut shards = [shard(0, 1, 0), shard(1, 1, 0)];
+    shards[1].set_lease(10 * LEASE, 10 * LEASE);
+    beat(&mut shards, 0, BEAT, &|_, _| true);
+    shards[1].set_lease(LEASE, 10 * LEASE);
+    beat(&mut shards, 0, 2 * BEAT, &|_, _| true);
+    assert!(support_outlasts_reliance(&shards));
+    assert_eq!(shards[0].answered(Peer(1)), Some((1, Nanos(2 * BEAT))));
+    beat(&mut shards, 0, 10 * LEASE, &|_, _| true);
+    assert!(support_outlasts_reliance(&shards));
+    assert_eq!(shards[1].supports(Peer(0), Nanos(11 * LEASE)), None, "the change takes effect");
+}
+
+#[test]
+fn a_restarted_shard_waits_for_the_longest_lease_that_it_may_have_granted() {
+    for (incarnation, waits_nanos) in [(1, 0), (2, 10 * LEASE)] {
+        let mut shard = shard(1, incarnation, BEAT);
+        shard.set_lease(LEASE, 10 * LEASE);
+        assert_eq!(shard.promises_from(), Nanos(BEAT + waits_nanos));
+    }
+}
+
+crate::catches! {
+    AssumeOwnLease => a_shard_relies_on_the_duration_that_its_supporter_grants_whichever_has_missed_a_change,
+    ShortenGrantedLease => a_shorter_lease_ends_no_support_that_was_granted_before,
+    ForgetLongestLease => a_restarted_shard_waits_for_the_longest_lease_that_it_may_have_granted,
 }

@@ -5,6 +5,7 @@
 //!          ◄─ Welcome, or HelloRefused ──              then, in both directions:
 //!          ── Probe ─────────────────────►             first, to show that full-size packets arrive
 //!          ── Heartbeat Ack Ask Answer ──►             core::liveness, one message each
+//!          ── TimedAck ──────────────────►             an Ack that grants a longer lease
 //!          ── EarlyAck ──────────────────►             an Ack that overtakes queued messages
 //!          ── Remembered ────────────────►             the last known durable position of the receiver's WAL
 //!          ── Standing GroupBatch ───────►             the sender's durable position; a turn's Paxos messages
@@ -78,7 +79,7 @@ pub use member::{ArchivedMemberFrame, DiskFault, GroupReport, MemberFrame, Membe
 pub use mesh::{Absence, MeshStep, Relay, ShardReport};
 pub use pair::{
     Ack, Answer, ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive,
-    Ask, CLAIMS_MAX, EarlyAck, Heartbeat, KeepAlive, Probe,
+    Ask, CLAIMS_MAX, EarlyAck, Heartbeat, KeepAlive, Probe, TimedAck,
 };
 pub use ranges::{Differences, RangeRequest, RangeResponse, Ranges};
 pub use snapshot::{
@@ -153,6 +154,8 @@ crate::listed_enum! {
         Probe = 0x4005,
         /// [`EarlyAck`]
         EarlyAck = 0x4015,
+        /// [`TimedAck`]
+        TimedAck = 0x4016,
     }
 }
 
@@ -187,7 +190,8 @@ macro_rules! peer_messages {
 
 peer_messages! { Hello, Welcome, HelloRefused, KeepAlive, Heartbeat<'a>, Ack, Ask, Answer<'a>,
 TableStep<'a>, SnapshotAsk<'a>, SnapshotPart<'a>, SnapshotNote, DigestStep, Standing, Remembered,
-LeaveStep, ClockStep, MeshStep, RangeRequest<'a>, RangeResponse<'a>, Probe<'a>, EarlyAck, }
+LeaveStep, ClockStep, MeshStep, RangeRequest<'a>, RangeResponse<'a>, Probe<'a>, EarlyAck,
+TimedAck, }
 
 impl PeerMessage for MemberFrame<'_> {
     const KIND: PeerKind = PeerKind::MemberStep;

@@ -112,8 +112,9 @@ impl Replica {
         self.stretch = factor;
     }
 
-    pub(super) fn stretched(&self, nanos: u64) -> u64 {
-        nanos.saturating_mul(self.stretch.into())
+    /// The timeout for other members' responses, given the one for a calm shard within a data centre.
+    pub(super) fn stretched(&self, nanos: u64, at: At<'_>) -> u64 {
+        nanos.saturating_mul(self.stretch.into()) + at.liveness.round_trip_nanos() * 3 / 2
     }
 
     /// Its part in an election now.
@@ -147,8 +148,14 @@ impl Replica {
 
     /// Delays this member's election, so that the successor of a leader transfer goes first.
     pub(super) fn yield_to_successor(&mut self, successor: MemberId, at: At<'_>) {
-        self.handed = Some((successor, at.now + self.settings.hand_over_nanos));
-        self.election_at = Some(at.now + 2 * self.settings.election_retry_nanos);
+        self.handed = Some((successor, at.now + self.hand_over_nanos(at)));
+        let retry_nanos = self.settings.election_retry_nanos + at.liveness.round_trip_nanos();
+        self.election_at = Some(at.now + 2 * retry_nanos);
+    }
+
+    /// The timeout of a leader transfer, which takes up to three round trips.
+    pub(super) fn hand_over_nanos(&self, at: At<'_>) -> u64 {
+        self.settings.hand_over_nanos + 3 * at.liveness.round_trip_nanos()
     }
 
     /// Whether this member believes that the group has no working leader.
@@ -240,8 +247,10 @@ impl Replica {
     /// Counts an attempt, and returns how long to wait for its responses; see [`backoff`].
     fn next_attempt(&mut self, at: At<'_>) -> u64 {
         self.attempts = backoff::count(self.attempts);
-        let nanos =
-            backoff::wait_nanos(self.stretched(self.settings.election_retry_nanos), self.attempts);
+        let nanos = backoff::wait_nanos(
+            self.stretched(self.settings.election_retry_nanos, at),
+            self.attempts,
+        );
         nanos + self.spread(at, nanos)
     }
 
@@ -301,7 +310,7 @@ impl Replica {
         let message = Message::Canvass { ballot, last, configuration_slot };
         self.ask_all(&message, &[], effects);
         let retry_at = at.now + self.next_attempt(at);
-        let give_up_at = at.now + self.settings.give_up_nanos;
+        let give_up_at = at.now + self.settings.give_up_nanos + at.liveness.round_trip_nanos();
         self.role = Role::Canvassing(Canvass { ballot, yes: vec![self.id], retry_at, give_up_at });
     }
 
@@ -399,14 +408,14 @@ impl Replica {
         self.highest_seen = ballot;
         self.own(self.id, at.liveness.me(), at);
         self.promise_due = Some((ballot, self.id));
-        let retry_nanos = self.stretched(self.settings.election_retry_nanos);
+        let retry_nanos = self.stretched(self.settings.election_retry_nanos, at);
         self.role = Role::Preparing(Candidacy {
             ballot,
             promises: Vec::new(),
             asked: Vec::new(),
             retry_at: at.now + retry_nanos,
             give_up_at: at.now
-                + self.stretched(self.settings.give_up_nanos)
+                + self.stretched(self.settings.give_up_nanos, at)
                 + self.spread(at, retry_nanos),
         });
         if planted::has(Bug::PrepareUndurableBallot) {
@@ -490,7 +499,7 @@ impl Replica {
         // preempt it.
         let spread = self.spread(at, self.settings.election_spread_nanos);
         self.election_at =
-            Some(at.now + self.stretched(self.settings.election_retry_nanos) + spread);
+            Some(at.now + self.stretched(self.settings.election_retry_nanos, at) + spread);
     }
 
     /// Sends the promise that has become durable, or counts it if this member is the candidate.

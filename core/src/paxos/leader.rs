@@ -362,7 +362,7 @@ impl Replica {
             return Err(NotBegun::CannotLead { id: to.0 });
         };
         let next = self.ballot_for(successor.number);
-        let until = at.now + self.settings.hand_over_nanos;
+        let until = at.now + self.hand_over_nanos(at);
         let Role::Leading(leadership) = &mut self.role else { unreachable!("just looked") };
         leadership.handing_over = Some((to, until));
         let ballot = leadership.ballot;
@@ -524,7 +524,7 @@ impl Replica {
     /// Relinquishes leadership after too long without a lease.
     fn settle_lease(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
         let held = self.forced.is_some() || self.holds_lease(at);
-        let give_up_nanos = self.stretched(self.settings.give_up_nanos);
+        let give_up_nanos = self.stretched(self.settings.give_up_nanos, at);
         let Role::Leading(leadership) = &mut self.role else { return };
         if held {
             leadership.lease_lost_at = None;

@@ -57,7 +57,7 @@ impl Replica {
             last,
             fetching: false,
             retry_at: at.now,
-            give_up_at: at.now + self.stretched(self.settings.give_up_nanos),
+            give_up_at: at.now + self.stretched(self.settings.give_up_nanos, at),
         });
     }
 
@@ -164,7 +164,7 @@ impl Replica {
                     let last = last.min(Slot(slot.0 + self.settings.catch_up_slots - 1));
                     let message = Message::Fetch { ballot, first: slot, last };
                     effects.push(Effect::Send { to: id, message, last: Slot(0) });
-                    let retry_at = at.now + self.stretched(self.settings.resend_nanos);
+                    let retry_at = at.now + self.stretched(self.settings.resend_nanos, at);
                     if let Role::Learning(learning) = &mut self.role {
                         (learning.fetching, learning.retry_at) = (true, retry_at);
                     }

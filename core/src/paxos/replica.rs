@@ -620,7 +620,7 @@ impl Replica {
             Message::Trimmed { ballot, base, configuration, .. } => {
                 self.on_trimmed(from, peer, *ballot, *base, **configuration, at, effects);
             }
-            Message::Accepted { .. } => self.on_accepted(from, message, at.now),
+            Message::Accepted { .. } => self.on_accepted(from, message, at),
             Message::Reserve { ballot, next } => self.on_reserve(from, *ballot, *next, effects),
             Message::Relinquish { ballot, successor } => {
                 self.on_relinquish(from, *ballot, *successor, at);

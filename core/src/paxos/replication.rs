@@ -248,7 +248,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_accepted(&mut self, from: MemberId, message: &Message, now: Nanos) {
+    pub(super) fn on_accepted(&mut self, from: MemberId, message: &Message, at: At<'_>) {
         let &Message::Accepted {
             ballot,
             held,
@@ -265,7 +265,7 @@ impl Replica {
         };
         let last = self.acceptor.stream_slot();
         let stale = !planted::has(Bug::CountStaleAcknowledgement);
-        let resend_nanos = self.settings.resend_nanos;
+        let resend_nanos = self.settings.resend_nanos + at.liveness.round_trip_nanos() * 3 / 2;
         let Role::Leading(leadership) = &mut self.role else { return };
         if ballot > leadership.ballot || (ballot < leadership.ballot && stale) {
             return;
@@ -281,7 +281,7 @@ impl Replica {
             progress.probed = true;
             // The member may have been probed more than once, and then repeats this response.
             let older_answers = progress.in_flight_messages.saturating_sub(1);
-            let until = now + resend_nanos;
+            let until = at.now + resend_nanos;
             progress.missed = Some(Missed { after: held, older_answers, until });
             progress.send_from(held);
         }
@@ -296,7 +296,7 @@ impl Replica {
             // The entries were lost in transit, or the member's log was corrupted after it
             // acknowledged them. Its lower claim now counts. If this message is merely late, the
             // member acknowledges the entries again.
-            progress.send_missed(held, now, resend_nanos);
+            progress.send_missed(held, at.now, resend_nanos);
             progress.durable = progress.durable.min(held);
         }
         progress.chosen = progress.chosen.max(chosen);
@@ -450,7 +450,7 @@ impl Replica {
             let is_patient = only_told || (inquires && self.stretch > 1);
             let attempts = if is_patient { backoff::SLOWEST } else { progress.resends };
             let wait_nanos = backoff::wait_nanos(self.settings.resend_nanos, attempts);
-            progress.resend_at = Some(at.now + self.stretched(wait_nanos));
+            progress.resend_at = Some(at.now + self.stretched(wait_nanos, at));
         }
     }
 

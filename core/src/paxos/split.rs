@@ -259,7 +259,7 @@ impl Replica {
     /// leadership, and leave the outcome of its first writes unknown.
     pub fn await_first_leader(&mut self, at: At<'_>) {
         let spread = self.spread(at, self.settings.election_spread_nanos);
-        self.election_at = Some(at.now + self.settings.hand_over_nanos + spread);
+        self.election_at = Some(at.now + self.hand_over_nanos(at) + spread);
     }
 
     /// Limits the checkpoint that this member reports to `upto`. Up to that slot, the shard has

@@ -19,6 +19,7 @@ mod partition;
 mod refusal_log;
 mod tables;
 mod timings;
+mod zones;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -35,6 +36,7 @@ pub use refusal_log::{Line, ShardsLog};
 pub use tables::{TableCounter, table_of};
 pub use timings::{ApiLatency, Stage, Timings};
 pub use timings::{SlowLog, Slowest};
+pub use zones::ZonesStatus;
 
 use crate::admin::CopyStatus;
 use crate::admin::{MovesStatus, TableHeat};
@@ -208,6 +210,7 @@ macro_rules! shard_metrics {
             risks: Mutex<Vec<RiskNote>>,
             nodes_down: Mutex<Vec<[u8; 16]>>,
             conditions: Mutex<Vec<ConditionNote>>,
+            zones: Mutex<Option<ZonesStatus>>,
             heat: Mutex<Vec<TableHeat>>,
             jobs_json: Mutex<String>,
             /// Where the node serves these metrics. That port opens after the shards have started.
@@ -241,6 +244,7 @@ macro_rules! shard_metrics {
                     risks: Mutex::new(Vec::new()),
                     nodes_down: Mutex::default(),
                     conditions: Mutex::default(),
+                    zones: Mutex::default(),
                     heat: Mutex::default(),
                     jobs_json: Mutex::default(),
                     http_addr: Default::default(),

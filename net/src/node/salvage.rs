@@ -573,7 +573,14 @@ fn list_of_nodes(
         },
     };
     let (cluster_id, version) = (plan.cluster_id.to_be_bytes(), ClusterVersion::NEWEST);
-    let topology = Topology { cluster_id, version, secured: false, lineage, nodes: vec![node] };
+    let topology = Topology {
+        cluster_id,
+        version,
+        secured: false,
+        leadership: Default::default(),
+        lineage,
+        nodes: vec![node],
+    };
     let known = serde_json::json!({
         "topology": topology, "bootstrapped": true, "recovered": true, "former": former,
     });

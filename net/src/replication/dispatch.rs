@@ -85,7 +85,12 @@ struct Arrival<'a> {
 
 impl Sink for Arrival<'_> {
     fn pair(&mut self, from: Peer, message: &PairMessage) {
-        let Members { liveness, pair_effects, ignored, .. } = &mut *self.members;
+        let Members { liveness, pair_effects, ignored, round_trips, .. } = &mut *self.members;
+        if let PairMessage::Ack { incarnation, echo, .. } = *message
+            && incarnation == liveness.incarnation()
+        {
+            round_trips.record(liveness, from, echo, self.now);
+        }
         ignored.look_at(liveness, from, message);
         liveness.receive(from, message, self.now, pair_effects);
     }

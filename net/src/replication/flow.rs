@@ -259,9 +259,11 @@ impl Flow {
         self.room_bytes == 0
     }
 
-    /// Whether every WAL keeps up so well that elastic work may write.
-    pub(super) fn has_slack(&self) -> bool {
-        self.ahead_bytes < SLACK_BYTES.min(self.window_bytes / OTHERS_PART)
+    /// Whether every WAL keeps up so well that elastic work may write. What a WAL in a far zone lacks is mostly on the
+    /// wire, where no client's write queues behind it.
+    pub(super) fn has_slack(&self, is_far: bool) -> bool {
+        self.ahead_bytes < self.window_bytes / OTHERS_PART
+            && (is_far || self.ahead_bytes < SLACK_BYTES)
     }
 
     /// Whether a group that has borrowed so much may write although the window is full.

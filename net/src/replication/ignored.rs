@@ -132,6 +132,7 @@ mod tests {
         let heartbeat =
             |incarnation| PairMessage::Heartbeat { incarnation, sent_at: now, claims: vec![] };
         let ack = |incarnation, epoch_of, count| PairMessage::Ack {
+            lease_nanos: settings.lease_nanos,
             incarnation,
             echo: now,
             epoch: Epoch { incarnation: epoch_of, count },

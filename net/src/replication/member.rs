@@ -36,6 +36,7 @@ use super::outbox::Outbox;
 use super::partners::Partners;
 use super::reachability::Reachability;
 use super::risks::ChosenEarlier;
+use super::round_trips::RoundTrips;
 use super::staleness::Staleness;
 use super::state_transfer::{Progress, Want};
 use super::trim::Trimming;
@@ -147,6 +148,8 @@ pub struct Members {
     pub(super) yield_at: Nanos,
     /// The evidence of which shards are stalled.
     pub conditions: Conditions,
+    /// The measured distances to the peers.
+    pub round_trips: RoundTrips,
     /// For each peer, the last [heartbeat](crate::link::Sink::caught_up) before which all its messages have arrived.
     pub(super) caught_up_at: BTreeMap<Peer, Nanos>,
     /// The peers with full disks.
@@ -214,6 +217,7 @@ impl Members {
             looked_at: Nanos(0),
             yield_at: Nanos(0),
             conditions: Conditions::default(),
+            round_trips: RoundTrips::default(),
             caught_up_at: BTreeMap::new(),
             full_disks: FullDisks::default(),
             reachability: Reachability::default(),

@@ -16,7 +16,7 @@
 //!
 //! | part | job | modules |
 //! |---|---|---|
-//! | `Members` | steps the Paxos replicas | `member`, `outbox`, `arrivals`, `elections`, `trim` |
+//! | `Members` | steps the Paxos replicas | `member`, `outbox`, `arrivals`, `elections`, `round_trips`, `trim` |
 //! | | slow, stalled and unreachable shards | `conditions`, `flow`, `followers`, `full_disks`, `reachability` |
 //! | | membership changes and splits | `membership`, `splitting`, `halves` |
 //! | `Mesh` | the topology, and which shards have links | `mesh`, `partners`, `roster`, `compat` |
@@ -88,6 +88,7 @@ mod repair;
 mod requests;
 mod risks;
 mod roster;
+mod round_trips;
 mod shutdown;
 mod splitting;
 mod staleness;
@@ -137,8 +138,8 @@ pub use status::MemberStatus;
 
 // The node list, from which replication learns its peers.
 pub use crate::cluster::{
-    DEAD_AFTER_NANOS, Joined, Lineage, Location, MEMBERS_WANTED, Resize, Topology, TopologyError,
-    TopologyNode, peer_of,
+    DEAD_AFTER_NANOS, Joined, Leadership, LeadershipChange, Lineage, Location, MEMBERS_WANTED,
+    Resize, Topology, TopologyError, TopologyNode, peer_of,
 };
 
 /// The most store reports in one turn. At a few microseconds each, a turn stays far shorter than the heartbeat
@@ -256,6 +257,8 @@ impl Replication {
     pub fn set_topology(&mut self, topology: Arc<Topology>, now: Nanos) {
         let Replication { members, mesh, wal_check, .. } = self;
         let had_wal_check = mesh.features.wal_check;
+        let (lease_nanos, longest_nanos) = topology.leadership.leases_nanos();
+        members.liveness.set_lease(lease_nanos, longest_nanos);
         mesh.set_topology(members, topology, now);
         self.transfers.features = mesh.features;
         wal_check.list_observers(members, mesh);

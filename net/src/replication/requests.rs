@@ -65,7 +65,13 @@ impl Replication {
     /// Whether the WALs of all members keep up so well that elastic work may write.
     #[must_use]
     pub fn has_slack(&self) -> bool {
-        self.members.flow.has_slack()
+        self.members.flow.has_slack(self.round_trip_nanos() > 0)
+    }
+
+    /// See [`Liveness::round_trip_nanos`](forebay_core::liveness::Liveness::round_trip_nanos).
+    #[must_use]
+    pub fn round_trip_nanos(&self) -> u64 {
+        self.members.liveness.round_trip_nanos()
     }
 
     /// The bytes of all entries that the leaders here have proposed.

@@ -88,6 +88,7 @@ fn topology() -> Topology {
         cluster_id: [9; 16],
         version,
         secured: false,
+        leadership: Default::default(),
         lineage: Default::default(),
         nodes: (0..NODES).map(node).collect(),
     }

@@ -14,6 +14,7 @@ use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 use super::groups::Groups;
 use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::admin::NodeDescription;
+use crate::cluster::LeadershipChange;
 use crate::machine::ConnId;
 use crate::recover::Drive;
 use crate::replication::state_transfer::CopyBudget;
@@ -89,6 +90,15 @@ impl Shard {
     pub fn finish_upgrade(&mut self) -> Result<(), String> {
         let Shard { control, groups, requests, .. } = self;
         control.system.finish_upgrade(groups, requests).map_err(|it| it.message)
+    }
+
+    /// Changes the cluster's lease or leading zones, once the system group has recorded that.
+    ///
+    /// # Errors
+    /// Why nothing was changed.
+    pub fn change_leadership(&mut self, change: &LeadershipChange) -> Result<(), String> {
+        let Shard { control, groups, requests, .. } = self;
+        control.system.change_leadership(groups, requests, change).map_err(|it| it.message)
     }
 
     /// Removes a node that is permanently gone and holds no replicas.

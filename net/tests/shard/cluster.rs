@@ -147,6 +147,7 @@ impl Cluster {
             cluster_id: [0x5e; 16],
             version,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         };

@@ -39,6 +39,7 @@ mod feeds;
 mod full_disks;
 mod healing;
 mod in_flight;
+mod leading_zones;
 mod lifecycle;
 mod lists;
 mod long_turns;

@@ -134,6 +134,7 @@ impl World {
         }
         self.look_who_serves();
         self.look_at_leaders();
+        self.look_at_far_zones();
         self.note_splits();
         self.split_passing();
         self.stats.lapsed += leases::lapsed(&self.nodes, self.now);
@@ -188,6 +189,7 @@ impl World {
             .or_else(|| self.what_stays_linked())
             .or_else(unserved)
             .or_else(nobodys)
+            .or_else(|| self.far_zones.as_ref()?.what_is_left(self.now))
             .or_else(|| self.what_has_not_moved())
             .or_else(|| self.what_is_not_resized())
     }
@@ -218,12 +220,12 @@ impl World {
     }
 
     pub(super) fn stage(&mut self) {
-        let end = self.options.nanos;
+        let (set_up, end) = (self.options.setup_nanos_max(), self.options.nanos);
         match self.now {
-            SETUP_NANOS_MAX if self.work.table.is_none() => {
+            now if now == set_up && self.work.table.is_none() => {
                 self.fail(FailureKind::Liveness, "no table could be made before the first fault");
             }
-            SETUP_NANOS_MAX => {
+            now if now == set_up => {
                 self.elections_before = self.options.gray.then_some(self.leases.elections);
             }
             now if now == self.healed_at + LIVENESS_NANOS => {

@@ -236,6 +236,12 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// Lengthens the timeouts, for nodes that are far away.
+    pub(super) fn extend_patience(&mut self, nanos: u64) {
+        self.patience_nanos += nanos;
+        self.silence_nanos += nanos;
+    }
+
     pub(super) fn new(
         number: usize,
         hosts: Vec<Host>,

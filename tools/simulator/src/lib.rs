@@ -24,6 +24,7 @@
 //! | `rebuilds` | replica rebuilds that outlast the WALs, and faults during them |
 //! | `drives` | drives that fail, return or are replaced; reboots |
 //! | `losses` | quorums that are lost for good, and their recovery |
+//! | `far_zones` | zones up to 200 ms apart, with changes of the lease and the leading zones |
 //! | `sick_node` | every operation on tables, nodes and keys, during every fault of one node |
 //! | `identities` | two clusters that swap addresses, clones, and replaced clusters that return |
 //! | `world`, `connections`, `queue` | the event loop |
@@ -104,6 +105,7 @@
 //! | a write is only in the cluster that its client addressed; a clone displaces no reachable node; a replaced cluster stops | runs with `--identities`, each entry that is applied, and in the end | `identities` |
 //! | a recovery touches only ranges without a quorum, and loses only what it reports; the index then equals the table, and every restore equals the model or lies in a loss's gap, whatever the lost nodes upload | runs with `--losses`, after each | `losses` |
 //! | each operation on tables, nodes and keys ends within 30 s while one node is down or stalled; with a spare node, groups return to three replicas meanwhile | runs with `--sick-node` | `sick_node` |
+//! | after the faults, all leaders reach the leading zone, and no election follows | runs with `--far-zones`, five times a second | `far_zones` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
@@ -135,6 +137,7 @@ mod connections;
 mod disk;
 mod disk_faults;
 mod drives;
+mod far_zones;
 mod faults;
 mod heavy;
 mod history;
@@ -251,6 +254,8 @@ pub struct Options {
     pub losses: bool,
     /// One node has one lasting fault, and every operation must end meanwhile. The run has a length of its own.
     pub sick_node: bool,
+    /// Three zones are up to 200 ms apart, and the lease and the leading zones change during faults of the nodes.
+    pub far_zones: bool,
     /// Clusters take over each other's addresses, a node is cloned, or a replaced cluster returns. The run has a size and
     /// a length of its own.
     pub identities: bool,
@@ -307,6 +312,7 @@ impl Options {
             forks: false,
             losses: false,
             sick_node: false,
+            far_zones: false,
             identities: false,
             routers: false,
             retries: false,
@@ -332,6 +338,11 @@ impl Options {
         self.shard_counts.iter().copied().cycle().nth(node).unwrap_or(self.shards)
     }
 
+    /// The time by which the clients' table must exist.
+    fn setup_nanos_max(&self) -> u64 {
+        if self.far_zones { far_zones::SETUP_NANOS } else { checks::SETUP_NANOS_MAX }
+    }
+
     fn has_indexers(&self) -> bool {
         self.indexes || self.regions || self.full_disks
     }
@@ -339,7 +350,9 @@ impl Options {
     /// The plan that the run follows.
     #[must_use]
     pub fn plan(&self) -> Plan {
-        if self.retries {
+        if self.far_zones {
+            Plan::draw_far_zones(self)
+        } else if self.retries {
             Options { retries: false, ..self.clone() }.plan().with_retries(self)
         } else if self.heavy || self.forks || self.identities || self.losses || self.sick_node {
             Plan { faults: Vec::new() }
@@ -450,6 +463,8 @@ pub struct Stats {
     pub digests_compared: u64,
     /// Slots that a second node, or a second start of one, had the same entry in.
     pub entries_compared: u64,
+    /// Changes of the lease or the leading zones that the system group's leader accepted.
+    pub leadership_changes: u64,
     /// Changes of groups' members that a leader told of.
     pub changes: u64,
     /// Snapshots that were installed.

@@ -161,6 +161,8 @@ pub(super) struct Network {
     cuts: Vec<Vec<u32>>,
     /// The directions that lose large packets.
     loses_large: Vec<Vec<bool>>,
+    /// The delays between far zones, which last for the whole run.
+    distances: Vec<Vec<u64>>,
     /// Added to each delivery.
     slow: Vec<Vec<u64>>,
     /// One delivery in so many breaks its connection; 0: none does.
@@ -180,6 +182,7 @@ impl Network {
             random: SimRandom::new(seed),
             cuts: vec![vec![0; places]; places],
             loses_large: vec![vec![false; places]; places],
+            distances: vec![vec![0; places]; places],
             slow: vec![vec![0; places]; places],
             flaky: vec![vec![0; places]; places],
             garbled: vec![vec![false; places]; places],
@@ -240,6 +243,11 @@ impl Network {
         self.slow[from][to] = nanos;
     }
 
+    /// Deliveries in this direction always take so much longer, and up to a tenth more as jitter.
+    pub(super) fn set_distance(&mut self, from: Place, to: Place, nanos: u64) {
+        self.distances[from][to] = nanos;
+    }
+
     /// One delivery in so many between these two breaks its connection.
     pub(super) fn set_flaky(&mut self, a: Place, b: Place, one_in: usize) {
         (self.flaky[a][b], self.flaky[b][a]) = (one_in, one_in);
@@ -258,7 +266,9 @@ impl Network {
     }
 
     fn latency(&mut self, from: Place, to: Place) -> u64 {
-        self.slow[from][to] + between(&mut self.random, 20 * MICRO, 120 * MICRO)
+        let distance = self.distances[from][to];
+        let jitter = between(&mut self.random, 20 * MICRO, 120 * MICRO + distance / 10);
+        self.slow[from][to] + distance + jitter
     }
 
     /// Begins a dial.

@@ -73,7 +73,7 @@ pub(super) struct Variant {
     /// who was away for longer needs a snapshot; a large one holds most of a run.
     pub(super) segment_bytes: u64,
     /// The fourth node shares the first one's zone.
-    shares_zone: bool,
+    pub(super) shares_zone: bool,
     /// The nodes take turns in three zones.
     pub(super) has_three_zones: bool,
     /// See [`StoreConfig::marker_nanos`]: nearly every write's batch gets a marker, or few do.
@@ -230,6 +230,7 @@ pub(super) fn topology(
         cluster_id: [0x5e; 16],
         version,
         secured: false,
+        leadership: Default::default(),
         lineage: Default::default(),
         nodes: (0..nodes).map(node).collect(),
     };

@@ -190,6 +190,14 @@ impl Role {
         self.stale_before + metrics.stale_reads.get()
     }
 
+    /// The node whose process runs this service.
+    pub(super) fn node(&self) -> Option<usize> {
+        match self.duty {
+            Duty::Pump(node) | Duty::Indexer(node) | Duty::Recovery(node) => Some(node),
+            _ => None,
+        }
+    }
+
     /// All of a run.
     pub(super) fn all(options: &Options) -> Vec<Role> {
         let servers = DUTIES.into_iter().filter(|_| options.routers);

@@ -48,6 +48,7 @@ impl Upgrade {
             && !options.forks
             && !options.losses
             && !options.sick_node
+            && !options.far_zones
             && !options.idle
             && !options.clocks;
         // Transactions and global tables need a recent version.

@@ -20,6 +20,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::version::ClusterVersion;
 use forebay_net::machine::{CloseReason, Machine};
+use forebay_net::replication::MEMBERS_WANTED;
 use forebay_net::shard::{Envelope, Siblings};
 use forebay_storage::notice;
 use forebay_storage::sim_disk::SimRandom;
@@ -27,10 +28,11 @@ use forebay_storage::sim_disk::SimRandom;
 use super::agreement::Agreement;
 use super::archive::Archiving;
 use super::at_most_once::Once;
-use super::checks::{INSPECT_NANOS, LIVENESS_NANOS, SETUP_NANOS_MAX};
+use super::checks::{INSPECT_NANOS, LIVENESS_NANOS};
 use super::client::{Client, READER};
 use super::clock::Clock;
 use super::drives::{self, Drives};
+use super::far_zones::FarZones;
 use super::identities::Oracle;
 use super::indexes::{Indexing, regions};
 use super::leases::{self, Leases};
@@ -85,6 +87,7 @@ pub(super) struct World {
     pub(super) indexing: Option<Indexing>,
     pub(super) transacting: Option<Transacting>,
     pub(super) retrying: Option<Retrying>,
+    pub(super) far_zones: Option<FarZones>,
     /// In a world with several clusters, it replaces the checkers that assume one.
     pub(super) oracle: Option<Rc<RefCell<Oracle>>>,
     /// MemDS servers may have to wait for something else until then.
@@ -143,7 +146,9 @@ impl World {
         variant.moves_pages = options.page_moves;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
         variant.balances = options.shard_moves;
-        variant.has_three_zones = options.loses_zone();
+        variant.has_three_zones = options.loses_zone() || options.far_zones;
+        // Beside the sick node, a healthy node's drain needs a destination in a zone that its groups do not use.
+        variant.shares_zone &= !(options.sick_node && options.nodes > MEMBERS_WANTED + 1);
         if options.rebuilds {
             variant.segment_bytes = rebuilds::SEGMENT_BYTES;
         }
@@ -152,7 +157,10 @@ impl World {
             Some(upgrade) => upgrade.version,
             None => ClusterVersion::NEWEST,
         };
+        let far_zones = options.far_zones.then(|| FarZones::draw(options));
         let topology = super::node::topology(options, variant, version);
+        let topology =
+            topology.map(|list| far_zones.iter().fold(list, |it, far| far.with_lease(it)));
         let clocks: Vec<Clock> = (0..options.nodes)
             .map(|_| {
                 let ppm = between(&mut random, 0, 400) as i64 - 200;
@@ -205,6 +213,7 @@ impl World {
             indexing: options.has_indexers().then(|| Indexing::draw(options)),
             transacting: options.transactions.then(|| Transacting::draw(options)),
             retrying: options.retries.then(|| Retrying::new(options)),
+            far_zones,
             oracle: None,
             memds_disturbed_until: 0,
             clients,
@@ -263,6 +272,7 @@ impl World {
 
     fn begin(&mut self) {
         self.is_due_again();
+        self.spread_over_zones();
         for node in 0..self.options.nodes {
             self.start(node);
         }
@@ -275,7 +285,7 @@ impl World {
             self.queue.push(at, What::Fault);
         }
         self.queue.push(INSPECT_NANOS, What::Inspect);
-        self.queue.push(SETUP_NANOS_MAX, What::Stage);
+        self.queue.push(self.options.setup_nanos_max(), What::Stage);
         self.queue.push(self.healed_at + LIVENESS_NANOS, What::Stage);
         self.queue.push(self.options.nanos, What::Stage);
     }

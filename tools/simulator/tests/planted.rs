@@ -78,6 +78,7 @@ forebay_core::catches! {
     Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
     Bug::DeletionAwaitsAll => by_seed(sick_node, 0, "does not end"),
+    Bug::ForgetLongestLease => by_seed(far_zones, 0, "hold the lease"),
     Bug::IgnoreInFlight => by_seed(mixed, 0, "no order of the operations"),
     Bug::RepeatLostWrite => by_seed(mixed, 4, "ledger entry"),
     Bug::ForgetAccepted => by_seed(mixed, 1, "holds another entry to be chosen"),

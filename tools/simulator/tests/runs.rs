@@ -36,6 +36,12 @@ pub(crate) fn drives(seed: u64) -> Options {
     Options { drives: true, shards: 2, nodes: 3 + seed as usize % 2, ..half_minute(seed) }
 }
 
+pub(crate) fn far_zones(seed: u64) -> Options {
+    let (routers, transactions) = (seed % 4 != 0, seed % 4 == 3);
+    let retries = seed % 4 == 2;
+    Options { far_zones: true, routers, retries, transactions, ..Options::new(seed, 3) }
+}
+
 pub(crate) fn sick_node(seed: u64) -> Options {
     Options { sick_node: true, ..Options::new(seed, 5) }
 }

@@ -64,6 +64,15 @@ fn every_operation_ends_while_one_node_is_sick() {
 }
 
 #[test]
+fn leaders_of_far_zones_never_overlap_and_settle_in_the_leading_zone() {
+    // The quick seeds have 70 and 200 ms.
+    for seed in 1..or_soak(3, 25) {
+        let stats = clean(&runs::far_zones(seed));
+        assert!(stats.leadership_changes > 2 && stats.acknowledged_entries > 50, "{stats:?}");
+    }
+}
+
+#[test]
 fn a_recovery_of_lost_quorums_loses_only_the_writes_that_it_reports() {
     let (mut recovered, mut refilled, mut lost) = (0, 0, 0);
     for seed in 0..40 {

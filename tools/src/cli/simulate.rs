@@ -138,6 +138,11 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["damage", "gray", "outage", "heavy", "disks", "restarts", "splits", "routers", "retries", "identities", "losses"])]
     #[arg(conflicts_with_all = ["moves", "shard_moves", "rebuilds", "drives", "forks", "full_disks", "page_moves", "archive", "clocks", "indexes", "transactions", "regions"])]
     sick_node: bool,
+    /// Put 2, 70 or 200 ms between three zones, and change the lease and the leading zones during faults of the nodes;
+    /// combines with --routers, --retries, --indexes and --transactions
+    #[arg(long, conflicts_with_all = ["damage", "gray", "outage", "heavy", "disks", "restarts", "splits", "identities", "losses", "sick_node"])]
+    #[arg(conflicts_with_all = ["moves", "shard_moves", "rebuilds", "drives", "forks", "full_disks", "page_moves", "archive", "clocks", "regions"])]
+    far_zones: bool,
     /// Fill the disks, and with odd seeds crash nodes; deleting items, a stream, an index and a table
     /// must each free space; combines with --archive and --transactions
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds"])]
@@ -237,6 +242,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.drives, "--drives"),
         (args.losses, "--losses"),
         (args.sick_node, "--sick-node"),
+        (args.far_zones, "--far-zones"),
         (args.restarts, "--restarts"),
         (args.routers, "--routers"),
         (args.retries, "--retries"),
@@ -279,6 +285,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.forks, ", forks only"),
         (args.losses, ", lost quorums only"),
         (args.sick_node, ", one sick node only"),
+        (args.far_zones, ", with far zones"),
         (args.archive, ", with an archive"),
         (args.clocks, ", with clock steps"),
         (args.indexes, ", with indexes"),
@@ -392,6 +399,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         forks: args.forks,
         losses: args.losses,
         sick_node: args.sick_node,
+        far_zones: args.far_zones,
         identities: args.identities,
         restores: args.restores,
         archive: args.archive || args.clocks,
@@ -506,6 +514,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.forks, " --forks"),
         (args.losses, " --losses"),
         (args.sick_node, " --sick-node"),
+        (args.far_zones, " --far-zones"),
         (args.routers, " --routers"),
     ];
     let additions = [

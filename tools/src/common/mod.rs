@@ -2,6 +2,7 @@
 
 mod archive;
 pub(crate) mod certs;
+pub(crate) mod leadership;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

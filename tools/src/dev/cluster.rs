@@ -226,6 +226,7 @@ impl Cluster {
             cluster_id: self.cluster_id,
             version,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         });

@@ -395,6 +395,7 @@ impl Nodes {
             cluster_id: [0xc1; 16],
             version,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         };

@@ -26,7 +26,7 @@ const IGNORED_MAX: usize = 16;
 /// for replicas, and a condition. Other unread members are ignored, as DynamoDB ignores those that it does not know.
 const NEVER_IGNORED: &str = "BillingMode DeletionProtectionEnabled Disassociate DisassociationProtectionEnabled Expected \
     GlobalSecondaryIndexes GlobalSecondaryIndexUpdates GlobalTableSettingsReplicationMode GlobalTableSourceArn \
-    GlobalTableWitnessUpdates KMSMasterKeyId MultiRegionConsistency OnDemandThroughput OnDemandThroughputOverride \
+    GlobalTableWitnessUpdates KMSMasterKeyId OnDemandThroughput OnDemandThroughputOverride \
     ProvisionedThroughput ProvisionedThroughputOverride ResourcePolicy SSESpecification SSEType StreamSpecification \
     TableClass TableClassOverride Update VectorIndexes VectorIndexOverride VectorIndexUpdates WarmThroughput";
 
@@ -262,6 +262,12 @@ impl<'a> Params<'a> {
     /// Fails if no code has read a member that is [`NEVER_IGNORED`]. Notes the other unread members.
     pub(crate) fn reject_unread(&self) -> Result<()> {
         for (name, _) in self.members.iter().filter(|(_, raw)| raw.get() != "null") {
+            if name == "MultiRegionConsistency" {
+                return Err(Error::unsupported(
+                    "the parameter MultiRegionConsistency. For strong consistency across regions, run one cluster \
+                     with a zone in each region: see tools/docs/operate/far-zones.md",
+                ));
+            }
             if NEVER_IGNORED.split(' ').any(|it| it == name) {
                 return Err(Error::unsupported(format_args!("the parameter {name}")));
             }

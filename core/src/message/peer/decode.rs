@@ -18,8 +18,8 @@ use super::leave::{ArchivedLeaveStep, LeaveMessage};
 use super::member::{ArchivedMemberFrame, MemberStep};
 use super::mesh::{ArchivedMeshStep, MeshStep, Relay};
 use super::pair::{
-    ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedEarlyAck, ArchivedHeartbeat,
-    ArchivedKeepAlive, ArchivedProbe,
+    Ack, ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedEarlyAck, ArchivedHeartbeat,
+    ArchivedKeepAlive, ArchivedProbe, ArchivedTimedAck,
 };
 use super::ranges::{ArchivedRangeRequest, ArchivedRangeResponse};
 use super::snapshot::{
@@ -129,7 +129,10 @@ pub fn decode(kind: u16, version: u16, payload: &[u8]) -> Result<PeerFrame<'_>, 
         PeerKind::Heartbeat => {
             PeerFrame::Pair(payload.access::<ArchivedHeartbeat<'_>>()?.to_message()?)
         }
-        PeerKind::Ack => PeerFrame::Pair(payload.access::<ArchivedAck>()?.to_message()),
+        PeerKind::Ack => {
+            PeerFrame::Pair(payload.access::<ArchivedAck>()?.granting(Ack::LEASE_NANOS))
+        }
+        PeerKind::TimedAck => PeerFrame::Pair(payload.access::<ArchivedTimedAck>()?.to_message()),
         PeerKind::EarlyAck => {
             PeerFrame::EarlyAck(payload.access::<ArchivedEarlyAck>()?.0.to_message())
         }

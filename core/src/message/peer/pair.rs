@@ -42,7 +42,7 @@ pub struct Heartbeat<'a> {
     pub claims: &'a [u32],
 }
 
-/// [`PairMessage::Ack`]
+/// A [`PairMessage::Ack`] that grants [`Ack::LEASE_NANOS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
 pub struct Ack {
     /// The heartbeat's incarnation.
@@ -55,9 +55,23 @@ pub struct Ack {
     pub epoch_count: u32,
 }
 
-/// An [`Ack`] that overtakes queued messages. The same `Ack` follows behind those messages.
+impl Ack {
+    /// The lease of all releases that have no setting for it.
+    pub const LEASE_NANOS: u64 = 400 * Nanos::PER_MILLI;
+}
+
+/// A [`PairMessage::Ack`] that grants any duration. Since cluster version 17.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
-pub struct EarlyAck(pub Ack);
+pub struct TimedAck {
+    /// The other fields.
+    pub ack: Ack,
+    /// The granted duration.
+    pub lease_nanos: u64,
+}
+
+/// An acknowledgement that overtakes queued messages. The same one follows behind those messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
+pub struct EarlyAck(pub TimedAck);
 
 /// [`PairMessage::Ask`]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
@@ -96,9 +110,16 @@ impl ArchivedHeartbeat<'_> {
     }
 }
 
-impl ArchivedAck {
+impl ArchivedTimedAck {
     pub(super) fn to_message(&self) -> PairMessage {
+        self.ack.granting(self.lease_nanos.to_native())
+    }
+}
+
+impl ArchivedAck {
+    pub(super) fn granting(&self, lease_nanos: u64) -> PairMessage {
         PairMessage::Ack {
+            lease_nanos,
             incarnation: self.incarnation.to_native(),
             echo: Nanos(self.echo.to_native()),
             epoch: Epoch {

@@ -620,7 +620,8 @@ proptest! {
         let bytes = bytes_of!(&ack);
         let Ok(PeerFrame::Pair(message)) = read(PeerKind::Ack, &bytes) else { panic!() };
         let epoch = Epoch { incarnation: c, count: d };
-        prop_assert_eq!(message, PairMessage::Ack { incarnation: a, echo: Nanos(b), epoch });
+        let lease_nanos = Ack::LEASE_NANOS;
+        prop_assert_eq!(message, PairMessage::Ack { incarnation: a, echo: Nanos(b), epoch, lease_nanos });
         let bytes = bytes_of!(&Ask { about: d });
         let Ok(PeerFrame::Pair(message)) = read(PeerKind::Ask, &bytes) else { panic!() };
         prop_assert_eq!(message, PairMessage::Ask { about: Peer(d) });

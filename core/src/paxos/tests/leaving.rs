@@ -179,7 +179,12 @@ impl Lead {
     /// The shard of `peer` answers a heartbeat of this moment.
     fn granted_by(&mut self, peer: u32) {
         let epoch = Epoch { incarnation: 1, count: 1 };
-        let ack = PairMessage::Ack { incarnation: 1, echo: Nanos(self.now), epoch };
+        let ack = PairMessage::Ack {
+            incarnation: 1,
+            echo: Nanos(self.now),
+            epoch,
+            lease_nanos: self.liveness.settings().lease_nanos,
+        };
         self.liveness.receive(Peer(peer), &ack, Nanos(self.now), &mut Vec::new());
     }
 

@@ -18,7 +18,12 @@ pub(super) fn supported() -> Liveness {
     for peer in [1, 2].map(Peer) {
         liveness.add_peer(peer, Nanos(0));
         let epoch = Epoch { incarnation: 1, count: 1 };
-        let ack = PairMessage::Ack { incarnation: 1, echo: Nanos(0), epoch };
+        let ack = PairMessage::Ack {
+            incarnation: 1,
+            echo: Nanos(0),
+            epoch,
+            lease_nanos: LivenessSettings::DEFAULT.lease_nanos,
+        };
         liveness.receive(peer, &ack, Nanos(0), &mut Vec::new());
     }
     liveness

@@ -56,7 +56,12 @@ impl Lead {
         let echo = Nanos(self.now);
         for peer in [1, 2].map(Peer) {
             let epoch = Epoch { incarnation: 1, count };
-            let ack = PairMessage::Ack { incarnation: 1, echo, epoch };
+            let ack = PairMessage::Ack {
+                incarnation: 1,
+                echo,
+                epoch,
+                lease_nanos: crate::liveness::LivenessSettings::DEFAULT.lease_nanos,
+            };
             self.liveness.receive(peer, &ack, echo, &mut Vec::new());
         }
     }

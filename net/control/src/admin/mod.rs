@@ -24,7 +24,7 @@ use forebay_dynamodb::backup::{BackupCall, BackupResult};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{AuditCommand, Record};
-use crate::cluster::{Topology, TopologyNode};
+use crate::cluster::{LeadershipChange, Topology, TopologyNode};
 use crate::frame::{self, Frame, SendBuf};
 use crate::recover::{RecoverAnswer, RecoverCommand};
 use crate::rights::{Policy, RightsCommand};
@@ -163,6 +163,8 @@ pub enum AdminCommand {
     Audit(AuditCommand),
     /// A part of `forebay admin recover`.
     Recover(Box<RecoverCommand>),
+    /// Changes the lease or the leading zones. Since cluster version 17.
+    Leadership(LeadershipChange),
 }
 
 impl AdminCommand {

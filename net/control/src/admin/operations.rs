@@ -7,6 +7,7 @@ use forebay_dynamodb::transfer::{Direction, TransferAction};
 use super::{AdminAnswer, AdminCommand, HoldCommand, KeyCommand, SECRETS_DENIED};
 use super::{ArchiveCommand as Arch, RegionCommand as Reg, RestoreCommand as Res};
 use crate::audit::AuditCommand;
+use crate::cluster::LeadershipChange;
 use crate::recover::{RecoverCommand as Rec, RecoverStep};
 use crate::rights::{Limit, RightsCommand};
 use Right::{Operator, Region};
@@ -87,6 +88,8 @@ impl AdminCommand {
             DrainShards { keeps: Some(_), .. }       => row!(Operator, SHARD_MOVES,      [Accepted], Change "DrainNode"),
             DrainShards { keeps: None, .. }          => row!(Operator, SHARD_MOVES,      [Accepted], Change "CancelDrain"),
             Maintenance { .. }                       => row!(Operator, MAINTENANCE,      [Accepted], Change "SetMaintenance"),
+            Leadership(LeadershipChange::Lease(_))   => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLease"),
+            Leadership(_)                            => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLeadingZones"),
             // The upgrade's log entry may precede the cluster version that has the audit log.
             FinishUpgrade                            => row!(Operator, FIRST,            [Accepted], Always "FinishUpgrade"),
             EndPlainText                             => row!(Operator, FIRST,            [Accepted], Change "EndPlainText"),

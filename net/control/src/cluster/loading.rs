@@ -125,6 +125,7 @@ impl SystemState {
                 }
                 self.loading = None;
                 self.context.file_carried();
+                self.apply_leading_zones();
                 return Ok(true);
             };
             let mut partitions = loading.partitions.remove(&id).unwrap_or_default();

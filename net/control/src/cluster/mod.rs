@@ -71,6 +71,7 @@ pub use items::{
 pub use loading::Malformed;
 use loading::{Leftovers, Loading};
 use nodes::drains::Drains;
+pub use nodes::leadership::{Leadership, LeadershipChange};
 pub use nodes::lineage::Lineage;
 pub use nodes::lineage::standalone_identity;
 pub use nodes::location::Location;
@@ -304,6 +305,7 @@ impl SystemState {
         self.context.topology = Some(topology);
         self.drains.apply(&self.context, &mut self.placement);
         self.maintenance.apply(&self.context, &mut self.placement);
+        self.apply_leading_zones();
     }
 
     /// Does one slice of the pending work.

@@ -32,6 +32,8 @@
 //! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
 //! those moves, after all lost replicas are replaced.
 //!
+//! **Leaders** go to the zones that an operator prefers (module `leading_zones`).
+//!
 //! **Members on an absent node** are rebuilt elsewhere only after a delay: see module `absence`. So are those on a
 //! shard with a full or hung disk: see module `stalls`.
 //!
@@ -40,6 +42,7 @@
 
 mod absence;
 mod after_split;
+mod leading_zones;
 mod maintenance;
 mod moving;
 mod selection;
@@ -49,7 +52,7 @@ mod zones;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_core::ids::{GroupId, ShardId, Slot};
+use forebay_core::ids::{GroupId, ShardId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{DiskFault, GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
@@ -60,6 +63,7 @@ use forebay_core::version::ClusterVersion;
 use super::balance::Balance;
 use crate::cluster::nodes::topology::{Topology, TopologyNode, node_of, peer_of};
 use after_split::SplitTransfers;
+pub(crate) use leading_zones::LeadingZones;
 use moving::Moving;
 pub use moving::UnderWay;
 
@@ -102,6 +106,8 @@ pub struct Spare {
 #[derive(Clone, Debug)]
 struct Group {
     shard: ShardId,
+    /// None for the system group.
+    table: Option<TableId>,
     /// The members' shards according to the catalog, used until the first report.
     peers: Vec<Peer>,
     /// The leader, and its latest report.
@@ -175,6 +181,8 @@ pub struct Placement {
     pub balance: Balance,
     moving: Moving,
     zones: zones::Zones,
+    leading_zones: LeadingZones,
+    failures: leading_zones::Failures,
 }
 
 /// The liveness of a shard, as the system group's leader currently sees it.
@@ -258,6 +266,8 @@ impl Placement {
             balance: Balance::default(),
             moving: Moving::default(),
             zones: zones::Zones::default(),
+            leading_zones: LeadingZones::default(),
+            failures: Default::default(),
         }
     }
 
@@ -288,7 +298,7 @@ impl Placement {
     ) -> bool {
         let Entry::Vacant(place) = self.groups.entry(group) else { return false };
         let (peers, report, spare, leaves) = (peers.collect(), None, None, None);
-        let new = Group { shard, peers, report, spare, leaves, retry_at: Nanos(0) };
+        let new = Group { shard, table: None, peers, report, spare, leaves, retry_at: Nanos(0) };
         count(&mut self.load, place.insert(new), 1);
         self.settle(group);
         true
@@ -398,7 +408,10 @@ impl Placement {
         }
         self.unchecked.insert(report.group);
         *self.leads.entry(from).or_default() += 1;
-        before.into_iter().for_each(|leader| self.uncount_leader(leader));
+        if let Some(leader) = before {
+            self.uncount_leader(leader);
+            self.note_new_leader(report.group, leader, from);
+        }
         let members = report.at.configuration.members().iter();
         let storage = members.filter(|member| member.role == MemberRole::Storage).count();
         if storage < MEMBERS_WANTED {
@@ -477,7 +490,10 @@ impl Placement {
         self.next_unchecked = last.map_or(GroupId(0), |last| GroupId(last.0.wrapping_add(1)));
         for id in some {
             self.zones.short_of_space.remove(&id);
-            let next = self.next(id, &mut random);
+            let next = match self.next(id, &mut random) {
+                idle @ (Next::Nothing | Next::Wait) => self.next_leader(id).unwrap_or(idle),
+                next => next,
+            };
             self.filling.retain(|_, filled| *filled != id);
             let group = self.groups.get_mut(&id).expect("sick groups are known");
             let due = now >= group.retry_at;
@@ -582,6 +598,7 @@ impl Placement {
             self.all_from = Some(GroupId(0));
             self.moving.changed_at = Some(now);
         }
+        self.time_failures(shards.iter().map(|(peer, _)| *peer), now);
     }
 
     /// Whether `lost` has been stalled for the timeout, or every other storage replica among `members` has been unable to

@@ -46,6 +46,7 @@ fn topology(version: ClusterVersion) -> Arc<Topology> {
         cluster_id: [7; 16],
         version,
         secured: false,
+        leadership: Default::default(),
         lineage: Default::default(),
         nodes: (0..NODES).map(node).collect(),
     })

@@ -89,6 +89,7 @@ impl ControlSource for NodeSource {
             refuses: self.outages(),
             unhealthy: unhealthy_nodes(self.shards.iter().map(|(_, metrics)| &**metrics), now),
             clock_problems: self.clock_problems(),
+            zones: self.shards.first().and_then(|(_, metrics)| metrics.zones()),
             shards: shards.map(|(at, m)| ShardStatus::of_metrics(at.to_string(), m, now)).collect(),
         }
     }

@@ -10,8 +10,8 @@ use super::outages::Outage;
 use crate::admin::CopyStatus;
 use crate::admin::MovesStatus;
 use crate::link::{hello_refusal_names, link_refusal_names};
-pub use crate::metrics::PartitionStatus;
 use crate::metrics::{Counter, LatencyHistogram, RiskNote, ShardMetrics, ShardPhase};
+pub use crate::metrics::{PartitionStatus, ZonesStatus};
 
 /// Whether a server can serve requests, as `/health` reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +97,9 @@ pub struct NodeStatus {
     /// Problems with the node's wall clock, in words for operators.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clock_problems: Vec<String>,
+    /// The round trips to the cluster's zones, and the lease; absent on a standalone node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zones: Option<ZonesStatus>,
     /// The status of each shard, in order.
     pub shards: Vec<ShardStatus>,
 }

@@ -2,7 +2,9 @@
 
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::{PairMessage, Peer};
-use forebay_core::message::peer::{Ack, Answer, Ask, EarlyAck, Heartbeat, PeerMessage, Route};
+use forebay_core::message::peer::{
+    Ack, Answer, Ask, EarlyAck, Heartbeat, PeerMessage, Route, TimedAck,
+};
 use forebay_core::paxos::{EntryKind, Message};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
@@ -39,19 +41,23 @@ impl Links {
                     &settings,
                 )
             }
-            PairMessage::Ack { incarnation, echo, epoch } => {
+            PairMessage::Ack { incarnation, echo, epoch, lease_nanos } => {
                 let ack = Ack {
                     incarnation: *incarnation,
                     echo: echo.0,
                     epoch_incarnation: epoch.incarnation,
                     epoch_count: epoch.count,
                 };
-                if !marks_early_acks || !outbox.has_queue() {
-                    return outbox.push_urgent(&ack, &settings);
+                let timed = TimedAck { ack, lease_nanos: *lease_nanos };
+                if marks_early_acks && outbox.has_queue() {
+                    // The lease needs the acknowledgement at once, but a follower's staleness bound needs it in order.
+                    outbox.push_large(|out| frame::append_peer(out, &timed), &settings);
+                    outbox.push_urgent(&EarlyAck(timed), &settings)
+                } else if *lease_nanos == Ack::LEASE_NANOS {
+                    outbox.push_urgent(&ack, &settings)
+                } else {
+                    outbox.push_urgent(&timed, &settings)
                 }
-                // The lease needs the acknowledgement at once, but a follower's staleness bound needs it in order.
-                outbox.push_large(|out| frame::append_peer(out, &ack), &settings);
-                outbox.push_urgent(&EarlyAck(ack), &settings)
             }
             PairMessage::Ask { about } => outbox.push_urgent(&Ask { about: about.0 }, &settings),
             PairMessage::Answer { about, hears, .. } => outbox

@@ -50,7 +50,7 @@ impl Router {
         let logged = guard.with(|it| it.mismatch_at(address));
         match guard.admit(address, shown) {
             Ok(pass) => {
-                self.upstreams.open(at, pass, guard::agreed_encoding(envelope));
+                self.upstreams.open(at, pass, guard::agreed_encoding(envelope), self.now);
                 return true;
             }
             Err(Mismatch::Unjoined) => return false,

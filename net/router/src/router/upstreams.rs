@@ -10,7 +10,7 @@
 //! A connection carries requests only after the server has shown its cluster. That also excludes a stopped process,
 //! for which the kernel accepts connections. Later, if requests are in flight and nothing arrives, the router
 //! probes again after half of [`SILENCE_NANOS`], and closes the connection after all of it. Only time in which the
-//! router itself keeps up counts.
+//! router itself keeps up counts, and the probe gets the round trip that the connection's opening has shown on top.
 //!
 //! **Which requests were sent.** Frames are numbered as they are appended. Those up to `flushed` may have reached
 //! the other side. Later ones are dropped with the connection, and are never sent.
@@ -76,6 +76,8 @@ struct Upstream {
     flushed: u64,
     under_way: u32,
     silent_since: Nanos,
+    /// The shorter of the times that the dial and the greeting have taken.
+    round_trip_nanos: u64,
     probed: bool,
     failures: u32,
     wanted_at: Nanos,
@@ -156,6 +158,7 @@ impl Upstreams {
             flushed: 0,
             under_way: 0,
             silent_since: Nanos(0),
+            round_trip_nanos: 0,
             probed: false,
             failures: 0,
             wanted_at: Nanos(0),
@@ -280,10 +283,11 @@ impl Upstreams {
     pub(super) fn connected(&mut self, token: u64, conn: ConnId, now: Nanos) {
         let (at, attempt) = (token as u32, (token >> 32) as u32);
         let dial = &mut self.all[at as usize];
-        if dial.attempt != attempt || !matches!(dial.phase, Phase::Connecting { .. }) {
+        let (Phase::Connecting { since }, true) = (dial.phase, dial.attempt == attempt) else {
             // This attempt has already timed out.
             return self.closing.push(conn);
-        }
+        };
+        dial.round_trip_nanos = now.since(since);
         dial.conn = Some(conn);
         (dial.sending, dial.silent_since, dial.probed) = (false, now, false);
         dial.phase = Phase::Greeting { since: now };
@@ -382,10 +386,11 @@ impl Upstreams {
     }
 
     /// Lets a connection carry requests, because its server was admitted.
-    pub(super) fn open(&mut self, at: At, pass: Pass, agreed: Encoding) {
+    pub(super) fn open(&mut self, at: At, pass: Pass, agreed: Encoding, now: Nanos) {
         let dial = &mut self.all[at as usize];
         dial.pass = Some(pass);
-        if let Phase::Greeting { .. } = dial.phase {
+        if let Phase::Greeting { since } = dial.phase {
+            dial.round_trip_nanos = dial.round_trip_nanos.min(now.since(since));
             (dial.phase, dial.failures, dial.encoding) = (Phase::Open, 0, agreed);
             if agreed == Encoding::Released {
                 dial.out = frame::to_released(&dial.out);
@@ -428,7 +433,8 @@ impl Upstreams {
                     now.since(since) >= CONNECT_NANOS_MAX
                 }
                 Phase::Open => {
-                    dial.under_way > 0 && silence >= SILENCE_NANOS + self.extra_silence_nanos
+                    let allowed_nanos = SILENCE_NANOS + dial.round_trip_nanos;
+                    dial.under_way > 0 && silence >= allowed_nanos + self.extra_silence_nanos
                 }
                 Phase::Resting { until } => {
                     let is_wanted = !dial.is_shard || now.since(dial.wanted_at) < WANTED_NANOS;

@@ -179,6 +179,7 @@ impl Bench {
             cluster_id: [0x5e; 16],
             version,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         };

@@ -180,6 +180,7 @@ mod tests {
             cluster_id: [id; 16],
             version: ClusterVersion::NEWEST,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         }

@@ -269,6 +269,9 @@ impl Control {
                 accepted(self.system.grow(groups, requests, node, replaces))
             }
             AdminCommand::FinishUpgrade => accepted(self.system.finish_upgrade(groups, requests)),
+            AdminCommand::Leadership(change) => {
+                accepted(self.system.change_leadership(groups, requests, &change))
+            }
             AdminCommand::EndPlainText => {
                 accepted(self.system.end_plain_text(&self.settings, groups, requests))
             }

@@ -29,7 +29,7 @@ use super::System;
 use super::table_changes::Step;
 use crate::admin::AdminAnswer;
 use crate::cluster::{
-    Joined, NODES_KEY, Rejected, Topology, TopologyNode, nodes_item, system_key,
+    Joined, LeadershipChange, NODES_KEY, Rejected, Topology, TopologyNode, nodes_item, system_key,
     with_newest_version, with_node,
 };
 use crate::shard::groups::Groups;
@@ -165,6 +165,30 @@ impl System {
         let missed = |peer| replication.missed_nanos(peer, groups.now);
         let list = with_newest_version(&known, |place| replication.mesh.shown(place), missed);
         list?.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
+    }
+
+    /// See [`Shard::change_leadership`](crate::shard::Shard::change_leadership).
+    pub(in crate::shard) fn change_leadership(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        change: &LeadershipChange,
+    ) -> Result<(), Rejected> {
+        let known = self.nodes_to_change(groups)?;
+        if !groups.grows() {
+            return Err(
+                "a cluster of `forebay dev` has neither leading zones nor another lease".into()
+            );
+        }
+        if let LeadershipChange::TableZones(name, Some(_)) = change {
+            self.leader()
+                .expect("it leads the system group")
+                .catalog
+                .check_has_own_leaders(name)?;
+        }
+        known
+            .with_leadership(change)?
+            .map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
     }
 
     /// See [`Shard::strike_out`](crate::shard::Shard::strike_out).

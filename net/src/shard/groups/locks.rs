@@ -10,11 +10,14 @@ use super::Groups;
 use crate::partition::LOCK_RETRY_NANOS;
 
 /// How long a plain write or a transactional read waits for a lock.
-pub(in crate::shard) const LOCK_WAIT_NANOS: u64 = 50 * Nanos::PER_MILLI;
+const LOCK_WAIT_NANOS: u64 = 50 * Nanos::PER_MILLI;
 /// How long a split waits for a moment without locks.
 const SPLIT_WAIT_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// For this part of each second of that wait, new transactions wait too. A lock that stays costs them no more.
+/// For this long at a time, new transactions wait too, and in all for a fifth of that wait. A lock that stays costs
+/// them no more.
 const DRAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
+/// A transaction holds its locks for about this many round trips. Between far zones, both waits add them.
+const LOCKED_ROUND_TRIPS: u64 = 4;
 
 /// What waits for locks to be removed.
 #[derive(Debug, Default)]
@@ -40,12 +43,6 @@ impl LockWaits {
         }
     }
 
-    /// Whether new locks must wait for a split.
-    pub(in crate::shard) fn is_draining(&self, now: Nanos, group: GroupOrdinal) -> bool {
-        let drains = |since: Nanos| now.since(since) % Nanos::PER_SECOND < DRAIN_NANOS;
-        self.splits.iter().any(|(other, _, since)| *other == group && drains(*since))
-    }
-
     /// Whether the requests that wait for locks should run now, and when to ask again.
     pub(in crate::shard) fn poll(&mut self, now: Nanos) -> (bool, Nanos) {
         let is_due = std::mem::take(&mut self.has_news) || now >= self.look_at;
@@ -57,6 +54,23 @@ impl LockWaits {
 }
 
 impl Groups {
+    fn locked_nanos(&self) -> u64 {
+        LOCKED_ROUND_TRIPS * self.replication.as_deref().map_or(0, |it| it.round_trip_nanos())
+    }
+
+    /// Whether a request that arrived at this time may still wait for a lock.
+    pub(in crate::shard) fn may_await_lock(&self, arrived_at: Nanos) -> bool {
+        self.now.since(arrived_at) < LOCK_WAIT_NANOS + self.locked_nanos()
+    }
+
+    /// Whether the group's new locks must wait for a split.
+    pub(in crate::shard) fn is_draining_locks(&self, group: GroupOrdinal) -> bool {
+        self.lock_waits.splits.iter().any(|(other, _, since)| {
+            let drain_nanos = DRAIN_NANOS + self.locked_nanos();
+            *other == group && self.now.since(*since) % (5 * drain_nanos) < drain_nanos
+        })
+    }
+
     /// Proposes the splits whose partitions have no more locks. One that fails is ordered again, like one that a new
     /// leader has lost.
     pub(in crate::shard) fn propose_deferred_splits(&mut self) {

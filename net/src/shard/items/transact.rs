@@ -29,7 +29,6 @@ use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
-use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::groups::tables::Position;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Progress};
@@ -413,7 +412,7 @@ impl Leader for Leading<'_> {
 
     fn conflict(&mut self, key: &[u8], may_wait: bool) -> Result<(), NotLogged> {
         self.groups.visit(self.target.group, |it, log| it.contention.note(key, log.now));
-        let has_time = self.groups.now.since(self.caller.arrived_at) < LOCK_WAIT_NANOS;
+        let has_time = self.groups.may_await_lock(self.caller.arrived_at);
         if may_wait && has_time { Err(WAITS_FOR_LOCKS) } else { Ok(()) }
     }
 
@@ -448,9 +447,7 @@ impl Leader for Leading<'_> {
 
     fn admit(&mut self, demand: Demand<'_>) -> Result<Result<(), Failure>, NotLogged> {
         let (target, count) = (self.target, demand.costs.len());
-        if demand.begins_to_hold
-            && self.groups.lock_waits.is_draining(self.groups.now, target.group)
-        {
+        if demand.begins_to_hold && self.groups.is_draining_locks(target.group) {
             return Err(WAITS_FOR_LOCKS);
         }
         let (cost, operation, limits) = match demand.is_write {

@@ -4,6 +4,7 @@
 mod conditions;
 mod latency;
 mod outages;
+mod zones;
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::{ErrorCode, Kind};
@@ -106,6 +107,7 @@ pub(super) struct Observer {
     /// The risks to groups that have already been logged.
     risks_told: Vec<(Cause, Option<Peer>)>,
     conditions: conditions::LoggedConditions,
+    lease_warning: zones::LeaseWarning,
     failed_reported: bool,
     pub(super) unserved: Unserved,
     pub(super) wal: latency::WalTimer,
@@ -163,6 +165,7 @@ impl Shard {
                 observe_risks(metrics, replication, told, shares_zones, self.groups.now);
             }
             self.observer.conditions.observe(metrics, replication, self.groups.now);
+            self.observer.lease_warning.observe(metrics, replication);
             observe_links(metrics, &replication.mesh.links);
             if replication.me().peer.is_first_shard() {
                 metrics.publish_nodes_down(replication.nodes_down(self.groups.now));

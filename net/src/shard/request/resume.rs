@@ -25,7 +25,6 @@ use super::dispatch::{Outcome, Payload, Progress};
 use super::waiting::{Request, Then, Wait};
 use crate::partition::Mark;
 use crate::refusal::Refusal;
-use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::items::query::Continuation;
 use crate::shard::scheduler::{Class, Lane};
 use crate::shard::{Caller, Shard};
@@ -94,7 +93,7 @@ impl Shard {
                 );
             }
             Err(refusal) if refusal.detail.cause == ErrorCause::Conflict => {
-                if self.groups.now.since(caller.arrived_at) < LOCK_WAIT_NANOS {
+                if self.groups.may_await_lock(caller.arrived_at) {
                     return self.suspend(Wait::Locks, caller, payload, None);
                 }
                 self.groups.context.metrics.transaction_conflicts.add(1);

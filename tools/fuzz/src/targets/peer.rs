@@ -265,6 +265,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             frames.push(out);
         })*};
     }
+    let ack = Ack { incarnation: 1, echo: 2, epoch_incarnation: 3, epoch_count: 4 };
     let hello = identity(2).hello(&expected(1), 3);
     add!(
         hello,
@@ -280,8 +281,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         Remembered { incarnation: 1, durable_lsn: 2 },
         ClockStep { sent_at: 1, system_millis: 2, steady_millis: 3 },
         Heartbeat { incarnation: 1, sent_at: 2, claims: &[1, 2, 3] },
-        Ack { incarnation: 1, echo: 2, epoch_incarnation: 3, epoch_count: 4 },
-        EarlyAck(Ack { incarnation: 1, echo: 2, epoch_incarnation: 3, epoch_count: 4 }),
+        ack,
+        TimedAck { ack, lease_nanos: 5 },
+        EarlyAck(TimedAck { ack, lease_nanos: 5 }),
         Probe { padding: &[0; 16] },
         Ask { about: 3 },
         Answer { about: 3, hears: true, claims: &[1] },

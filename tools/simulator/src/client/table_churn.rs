@@ -49,7 +49,8 @@ impl Passing {
 impl Client {
     /// Whether the last client of a run does this instead of reading ranges. A new table has elections.
     pub(in super::super) fn draws_tables(options: &Options) -> bool {
-        options.moves || (mixed(options.seed, PART).is_multiple_of(RUNS_ONE_IN) && !options.gray)
+        let is_calm = options.gray || options.far_zones;
+        options.moves || (mixed(options.seed, PART).is_multiple_of(RUNS_ONE_IN) && !is_calm)
     }
 
     /// The next request.

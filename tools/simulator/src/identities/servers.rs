@@ -120,7 +120,14 @@ impl Servers<'_> {
 
     fn list(&self, cluster_id: [u8; 16], lineage: Lineage, servers: Range<usize>) -> Arc<Topology> {
         let (version, nodes) = (ClusterVersion::NEWEST, servers.map(|it| self.named(it)).collect());
-        Arc::new(Topology { cluster_id, version, secured: false, lineage, nodes })
+        Arc::new(Topology {
+            cluster_id,
+            version,
+            secured: false,
+            leadership: Default::default(),
+            lineage,
+            nodes,
+        })
     }
 
     /// `forebay admin init`

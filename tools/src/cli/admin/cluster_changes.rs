@@ -41,7 +41,7 @@ pub(super) fn list_of(address: SocketAddr, node: &NodeDescription) -> Result<&To
 
 /// Sends the command to the leader until its node list satisfies `is_done`. Returns that list, and
 /// whether this call changed anything.
-fn request_change(
+pub(super) fn request_change(
     cluster: SocketAddr,
     command: &AdminCommand,
     is_done: impl Fn(&Topology) -> bool,
@@ -133,7 +133,7 @@ pub(super) fn end_plain_text(name: &str) -> Result<(), Failure> {
 
 /// Waits until the reachable nodes have recorded the change. Returns their number, and that of all
 /// nodes.
-fn follow(
+pub(super) fn follow(
     list: &Topology,
     is_done: impl Fn(&Topology) -> bool,
     what: &str,

@@ -322,6 +322,7 @@ mod tests {
             cluster_id: [9; 16],
             version: ClusterVersion::NEWEST,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         };

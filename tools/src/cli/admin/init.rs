@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, NodeDescription};
-use forebay_net::replication::{Lineage, Topology, TopologyNode};
+use forebay_net::replication::{LeadershipChange, Lineage, Topology, TopologyNode};
 use forebay_server::address::{host_name, is_localhost};
 use forebay_server::admin_client::{
     ask, describe, describe_any, join, node_of, resolve, unexpected,
@@ -25,6 +25,7 @@ use forebay_server::admin_client::{
 use forebay_server::exit::{Exit, Failure};
 use forebay_server::{console, identity};
 
+use crate::common::leadership::LeadershipArgs;
 use crate::common::new_cluster_id;
 
 /// How long a new cluster may take to elect the first leader.
@@ -32,7 +33,7 @@ const INIT_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Makes a cluster of the nodes at `names`.
-pub(super) fn init(names: &[String]) -> Result<(), Failure> {
+pub(super) fn init(names: &[String], leadership: &LeadershipArgs) -> Result<(), Failure> {
     let addresses: Vec<SocketAddr> =
         names.iter().map(|name| resolve(name)).collect::<Result<_, _>>()?;
     let nodes: Vec<NodeDescription> =
@@ -89,23 +90,42 @@ pub(super) fn init(names: &[String]) -> Result<(), Failure> {
             ));
         }
     }
+    let planned = with_leadership(fresh(names, &addresses, &nodes)?, leadership.changes())?;
     if let Some(first) = first_of(&addresses, &nodes)? {
-        return grow(names, &addresses, &nodes, first);
+        grow(names, &addresses, &nodes, first, leadership)?;
+        return apply_leadership(addresses[first], leadership);
     }
     let begun = begun(&addresses, &nodes).map_err(|(address, words)| refuse(&address, &words))?;
     let is_new = begun.is_none();
-    let topology = begun.map_or_else(|| fresh(names, &addresses, &nodes), Ok)?;
+    let topology = begun.unwrap_or(planned);
     let id = u128::from_be_bytes(topology.cluster_id);
     for (address, _) in addresses.iter().zip(&nodes).filter(|(_, node)| node.topology.is_none()) {
         found(*address, &topology)?;
     }
     let leader = wait_for_leader(&addresses)?;
+    if !is_new {
+        apply_leadership(addresses[0], leadership)?;
+    }
     let (joined, begun) =
         (addresses.len(), if is_new { "" } else { ", started by an earlier call" });
     console::print(&format!(
         "cluster {id:032x} of {joined} nodes{begun}; shard {leader} leads its system group\n"
     ));
     Ok(())
+}
+
+/// The list of a new cluster, with these settings.
+fn with_leadership(
+    list: Topology,
+    mut changes: impl Iterator<Item = LeadershipChange>,
+) -> Result<Topology, Failure> {
+    let changed = changes.try_fold(list, |list, it| Ok(list.with_leadership(&it)?.unwrap_or(list)));
+    changed.map_err(|why: String| Failure::new(Exit::Usage, format!("{why}; nothing was changed")))
+}
+
+/// Gives an existing cluster these settings.
+fn apply_leadership(node: SocketAddr, leadership: &LeadershipArgs) -> Result<(), Failure> {
+    leadership.changes().try_for_each(|it| super::leadership::apply(node, it).map(drop))
 }
 
 /// Sends a node the node list of its new cluster.
@@ -155,6 +175,7 @@ fn grow(
     addresses: &[SocketAddr],
     nodes: &[NodeDescription],
     first: usize,
+    leadership: &LeadershipArgs,
 ) -> Result<(), Failure> {
     let own = addresses[first];
     if nodes[first].topology.is_none() {
@@ -166,7 +187,10 @@ fn grow(
             );
             return Err(Failure::new(Exit::Usage, message));
         }
-        found(own, &fresh(&names[first..=first], &[own], &nodes[first..=first])?)?;
+        // The other nodes need the lease to join, but their zones exist only afterwards.
+        let lease = leadership.changes().filter(|it| matches!(it, LeadershipChange::Lease(_)));
+        let alone = fresh(&names[first..=first], &[own], &nodes[first..=first])?;
+        found(own, &with_leadership(alone, lease)?)?;
     }
     let leader = wait_for_leader(&[own])?;
     for (name, address) in names.iter().zip(addresses).filter(|(_, address)| **address != own) {
@@ -224,7 +248,14 @@ fn fresh(
         join::named(node_of(*address, node), host.as_deref(), node)
     });
     let nodes: Vec<TopologyNode> = nodes.collect();
-    Ok(Topology { cluster_id, version, secured: false, lineage, nodes })
+    Ok(Topology {
+        cluster_id,
+        version,
+        secured: false,
+        leadership: Default::default(),
+        lineage,
+        nodes,
+    })
 }
 
 /// Waits until every node has joined and the system group has a leader, and returns that shard.

@@ -10,6 +10,7 @@
 //! | `table`, `heat` | a table's capacity; its load |
 //! | `rebuild_index`, `replace_transactions` | `rebuild-index`; `replace-transactions` |
 //! | `drain`, `maintenance`, `can_stop` | `drain`, `moves`; `maintenance`; `can-stop` |
+//! | `leadership` | `lease`, `leading-zones` |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `rights` | the rights of certificates |
 //! | `regions` | the pairings with other regions |
@@ -25,6 +26,7 @@ pub(super) mod heat;
 mod id;
 mod init;
 mod keys;
+mod leadership;
 mod maintenance;
 mod nodes;
 mod rebuild_index;
@@ -43,12 +45,14 @@ use forebay_server::exit::Failure;
 
 use crate::cli::connection::{Connection, NodeArgument, TableArgument};
 use crate::cli::help::Groups;
+use crate::common::leadership::LeadershipArgs;
 
 pub(crate) const GROUPS: &Groups = &[
     ("Inspect", &["nodes", "groups", "moves", "routes", "heat", "encryption", "id"]),
     ("Add and remove nodes", &["init", "join", "drain", "forget"]),
     ("Maintain and upgrade", &["can-stop", "maintenance", "move-leader", "finish-upgrade"]),
     ("Tables and regions", &["table", "split", "rebuild-index", "regions"]),
+    ("Zones far apart", &["leading-zones", "lease"]),
     ("Security", &["keys", "rights", "end-plain-text"]),
     ("After a loss", &["recover", "replace-transactions"]),
 ];
@@ -181,6 +185,8 @@ enum Command {
         #[arg(required = true, num_args = 1.., value_name = "HOST:PORT", value_delimiter = ',')]
         #[arg(conflicts_with = "node")]
         nodes: Vec<String>,
+        #[command(flatten)]
+        leadership: LeadershipArgs,
     },
     /// Add a running, empty node to a cluster, which then rebalances data onto it
     #[command(after_help = JOIN_EXAMPLES)]
@@ -255,6 +261,8 @@ enum Command {
         end: bool,
     },
     CanStop(can_stop::Args),
+    LeadingZones(leadership::ZonesArgs),
+    Lease(leadership::LeaseArgs),
     Keys(keys::Args),
     Rights(rights::Args),
     Regions(regions::Args),
@@ -349,7 +357,7 @@ enum Command {
 pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
     connection.use_operator_certificate()?;
     match command {
-        Command::Init { nodes } => init::init(nodes),
+        Command::Init { nodes, leadership } => init::init(nodes, leadership),
         Command::Join { subject, replace } => {
             cluster_changes::join(subject, connection.named_node()?, replace.as_deref())
         }
@@ -395,6 +403,8 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
             groups::move_leader(connection.with(at).any_node(), *group, to)
         }
         Command::CanStop(args) => can_stop::run(args, connection),
+        Command::LeadingZones(args) => leadership::leading_zones(args, connection),
+        Command::Lease(args) => leadership::lease(args, connection),
         Command::Keys(args) => keys::run(args, connection),
         Command::Rights(args) => rights::run(args, connection),
         Command::Regions(args) => regions::run(args, connection),

@@ -23,6 +23,7 @@ use forebay_server::exit::{Exit, Failure};
 use forebay_server::key_file;
 
 use crate::common::certs::folders::{CLIENT, FILE, OPERATOR};
+use crate::common::leadership::LeadershipArgs;
 use crate::common::{ArchiveArgs, certs, new_cluster_id};
 
 const ENVIRONMENT: &str = "operator.env";
@@ -44,6 +45,8 @@ pub(super) struct Args {
     size: Size,
     #[command(flatten)]
     archive: ArchiveArgs,
+    #[command(flatten)]
+    leadership: LeadershipArgs,
 }
 
 /// How much of its server a node takes.
@@ -102,6 +105,12 @@ pub(super) struct Server<'a> {
 pub(super) fn write(args: &Args) -> Result<String, Failure> {
     let servers = servers(&args.hosts, args.ipv6 || needs_ipv6(&args.hosts))?;
     args.size.validate()?;
+    let is_empty = |zone: &&u16| servers.iter().all(|it| it.az != usize::from(**zone));
+    if let Some(zone) = args.leadership.leading_zones.iter().find(is_empty) {
+        let message =
+            format!("no host is in zone {zone}: the hosts go to zones 1, 2 and 3 in turn");
+        return Err(Failure::new(Exit::Usage, message));
+    }
     let id = ClusterId(new_cluster_id()?);
     let failed = |error: std::io::Error| {
         Failure::new(Exit::Other, format!("{}: {error}", args.out.display()))
@@ -355,7 +364,7 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
     text.extend(servers.iter().map(|server| server.start_commands(&out)));
     let (tls, first) = (format!("--certificates {out}/{OPERATOR}"), bracketed(servers[0].host));
     text + &format!(
-        "forebay admin init {} {tls}\n\
+        "forebay admin init {}{} {tls}\n\
          # Applications may use the tables app-*; change the patterns to suit. Only the operator creates tables.\n\
          forebay admin rights restrict client.{APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls}\n\
          forebay admin keys create {APP} --read 'app-*' --write 'app-*' --node {first}:4700 {tls} \
@@ -364,7 +373,8 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
          # DynamoDB clients use the key in aws.env, AWS_ENDPOINT_URL_DYNAMODB=https://{first}:8000 and \
          AWS_CA_BUNDLE={out}/{CLIENT}/authority.pem\n\
          # Native clients use the certificates and the cluster-id in {out}/{CLIENT}, and port 4700 (nodes) or 4500 (routers).\n",
-        addresses(servers).join(" ")
+        addresses(servers).join(" "),
+        args.leadership.to_flags()
     )
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use forebay_net::operator::outages::Outage;
 use forebay_net::operator::status::{DamageStatus, NodeStatus, ShardStatus};
 
+use crate::common::leadership::zone_list;
 use forebay_core::size::{ByteSize, duration};
 
 /// Everything, as text. `summary` describes the health if the node names no obstacle.
@@ -32,6 +33,20 @@ pub(super) fn render(status: &NodeStatus, summary: &str) -> String {
         let plural = if node.shards.len() == 1 { "" } else { "s" };
         let _ =
             writeln!(text, "{condition:9} {} (shard{plural} {shards}, for {seconds})", node.reason);
+    }
+    if let Some(zones) = &status.zones {
+        let _ = write!(text, "zone      {}, lease {} ms", zones.zone, zones.lease_milliseconds);
+        if !zones.leading_zones.is_empty() {
+            let _ = write!(text, ", leaders in {}", zone_list(&zones.leading_zones));
+        }
+        for (index, (zone, millis)) in zones.round_trip_milliseconds.iter().enumerate() {
+            let before = if index == 0 { "; round trip" } else { "," };
+            let _ = write!(text, "{before} to zone {zone} {millis:.1} ms");
+        }
+        text.push('\n');
+        if let Some(warning) = &zones.warning {
+            let _ = writeln!(text, "LEASE     {warning}");
+        }
     }
     for problem in &status.clock_problems {
         let _ = writeln!(text, "CLOCK     {problem}");

@@ -66,6 +66,8 @@ pub(crate) enum Move {
 pub(crate) struct PassInput<'a> {
     /// Whether a shard is alive.
     pub(crate) is_alive: &'a dyn Fn(Peer) -> bool,
+    /// The zone's position among those that should lead the group. Leaders are balanced only within one position.
+    pub(crate) rank: &'a dyn Fn(GroupId, Az) -> usize,
     /// Whether members and leaders are rebalanced: no replica is lost, nothing has changed for a while, and the setting
     /// is on. Drains proceed in any case.
     pub balances: bool,
@@ -137,8 +139,7 @@ impl Balance {
         if now >= self.columns[column].leads_at {
             self.columns[column].leads_at = now + LEADS_NANOS;
             for _ in 0..LEADS_AT_ONCE {
-                let Some((group, from, to)) = self.next_lead(&mut views, input.balances, now)
-                else {
+                let Some((group, from, to)) = self.next_lead(&mut views, input, now) else {
                     break;
                 };
                 self.asked.insert(group, (now, true));
@@ -236,7 +237,7 @@ impl Balance {
     fn next_lead(
         &self,
         views: &mut [ShardView],
-        balances: bool,
+        input: &PassInput<'_>,
         now: Nanos,
     ) -> Option<(GroupId, Peer, Peer)> {
         let least = views.iter().filter(|view| !view.drains).map(|view| view.lead_units).min()?;
@@ -247,10 +248,10 @@ impl Balance {
         let mut order: Vec<usize> = (0..views.len()).filter(leads).collect();
         order.sort_unstable_by_key(|at| Reverse((views[*at].drains, views[*at].lead_units)));
         let drained = order.iter().filter(|at| views[**at].drains).count();
-        let compared = drained + if balances { COMPARED } else { 0 };
+        let compared = drained + if input.balances { COMPARED } else { 0 };
         let mut order = order.into_iter().take(compared);
         let (from, (group, to)) =
-            order.find_map(|at| Some((at, self.lead_from(views, at, least, now)?)))?;
+            order.find_map(|at| Some((at, self.lead_from(views, at, least, input, now)?)))?;
         let units = self.load(group).units + LEAD_UNITS;
         views[from].keeps_leads = !views[from].drains && units > views[from].lead_units / LEAD_PART;
         views[from].lead_units -= units;
@@ -265,6 +266,7 @@ impl Balance {
         views: &[ShardView],
         at: usize,
         least: u64,
+        input: &PassInput<'_>,
         now: Nanos,
     ) -> Option<(GroupId, usize)> {
         let from = views[at];
@@ -294,7 +296,8 @@ impl Balance {
                 let gain = gain(from.lead_units, views[to].lead_units, units, 1);
                 let is_better = best.is_none_or(|(most, ..)| gain > most);
                 let is_due = exceeds(from.lead_units, views[to].lead_units)
-                    && pays(from.lead_units, views[to].lead_units, units);
+                    && pays(from.lead_units, views[to].lead_units, units)
+                    && (input.rank)(id, views[to].az) == (input.rank)(id, from.az);
                 if is_better && (from.drains || is_due) {
                     best = Some((gain, id, to));
                 }

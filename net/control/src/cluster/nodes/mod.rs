@@ -3,6 +3,7 @@
 //! Each function returns the new list, None if nothing needs to change, or an error message for the operator.
 
 pub(super) mod drains;
+pub(super) mod leadership;
 pub(super) mod lineage;
 pub(super) mod location;
 pub(super) mod maintenance;

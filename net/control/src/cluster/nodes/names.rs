@@ -109,6 +109,7 @@ mod tests {
             cluster_id: [9; 16],
             version,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         }

@@ -171,6 +171,7 @@ mod tests {
             cluster_id: [7; 16],
             version,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes,
         }

@@ -35,9 +35,9 @@ use forebay_core::plural::counted;
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Lineage;
 use crate::cluster::nodes::location::Location;
 use crate::cluster::nodes::resize::Resize;
+use crate::cluster::{Leadership, Lineage};
 use crate::link::PeerInfo;
 
 /// The number of nodes that hold the system group's initial members, each on its shard 0.
@@ -134,6 +134,9 @@ pub struct Topology {
     /// The cluster's alias and predecessors.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub lineage: Lineage,
+    /// The lease and the leading zones. Since cluster version 17.
+    #[serde(default, skip_serializing_if = "Leadership::is_default")]
+    pub leadership: Leadership,
     /// The node list. A node's index, also called its *place*, is never reused.
     pub nodes: Vec<TopologyNode>,
 }
@@ -468,6 +471,7 @@ impl Topology {
             secured: self.secured || other.secured,
             // An older binary's `admin join` drops the lineage from the list that it gives a new node.
             lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
+            leadership: self.leadership.later(&other.leadership),
             nodes: later.chain(rest.iter().cloned()).collect(),
         })
     }
@@ -560,6 +564,7 @@ mod tests {
             cluster_id: [7; 16],
             version: ClusterVersion::NEWEST,
             secured: false,
+            leadership: Default::default(),
             lineage: Default::default(),
             nodes: azs.iter().enumerate().map(node).collect(),
         }

@@ -49,6 +49,8 @@ impl Placement {
         let members = report.at.configuration.members().iter();
         let able = members.filter(|member| member.role == MemberRole::Storage);
         let able = able.map(|member| member.peer).filter(|peer| self.responsive.contains(peer));
+        let rank = |peer| self.leader_rank(report.group, peer);
+        let able = able.filter(|peer| rank(*peer) == rank(leader));
         let idlest = able.min_by_key(|peer| (leads(*peer), *peer))?;
         (leads(idlest) + 1 < leads(leader)).then_some(idlest)
     }

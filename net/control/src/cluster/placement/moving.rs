@@ -105,6 +105,11 @@ impl Placement {
         self.moving.haste = factor;
     }
 
+    /// The factor of [`Placement::hasten`].
+    pub(super) fn haste(&self) -> u64 {
+        self.moving.haste.max(1)
+    }
+
     /// Whether a node's shards from this number on hold nothing that a group needs, or may be about to get.
     pub fn is_drained(
         &self,
@@ -229,13 +234,16 @@ impl Placement {
             return;
         }
         let changed_at = *self.moving.changed_at.get_or_insert(now);
-        let since = |at: Nanos| now.since(at) * self.moving.haste.max(1);
+        let since = |at: Nanos| now.since(at) * self.haste();
         let is_calm = since(changed_at) >= CALM_NANOS && since(began_at) >= FIRST_NANOS;
         let responsive = &self.responsive;
         let is_settled = is_calm && self.lacking.is_empty();
         let balances = is_settled && self.moving.balances;
         let spreads = balances || (is_settled && self.always_spreads());
-        let input = PassInput { is_alive: &|peer| responsive.contains(&peer), balances, spreads };
+        let (groups, leading_zones) = (&self.groups, &self.leading_zones);
+        let rank = &|id, az| leading_zones.rank(groups.get(&id).and_then(|it| it.table), az);
+        let input =
+            PassInput { is_alive: &|peer| responsive.contains(&peer), rank, balances, spreads };
         let mut moves = Vec::new();
         self.balance.next(now, &input, &mut moves);
         for next in moves {
@@ -340,7 +348,8 @@ impl Placement {
         }
         let leads = |member: &&Member| {
             let leads = self.leads.get(&member.peer).copied().unwrap_or(0);
-            (self.balance.drains(node_of(member.peer)), leads, member.peer)
+            let rank = self.leader_rank(id, member.peer);
+            (self.balance.drains(node_of(member.peer)), rank, leads, member.peer)
         };
         let heirs = voters.iter().filter(|member| member.peer != leader);
         let heir = heirs.min_by_key(leads).expect("there are four");

@@ -41,6 +41,7 @@ fn topology(azs: &[u16]) -> Topology {
         cluster_id: [7; 16],
         version,
         secured: false,
+        leadership: Default::default(),
         lineage: Default::default(),
         nodes: azs.iter().enumerate().map(node).collect(),
     }

@@ -444,6 +444,7 @@ impl Catalog {
         self.know(record);
         let peers = record.members.configuration.members().iter().map(|member| member.peer);
         placement.know(record.group, record.shard(), peers);
+        placement.set_table(record.group, record.table);
     }
 
     /// The throughput settings of the index that a derived table holds.
@@ -474,6 +475,7 @@ impl Catalog {
             let record = table.partitions.get(index);
             let peers = record.members.configuration.members().iter().map(|member| member.peer);
             if placement.know(group, record.shard(), peers) {
+                placement.set_table(group, record.table);
                 placement.queue_split_transfer(group);
             }
         }

@@ -346,6 +346,7 @@ impl SystemState {
         let logged = record.status;
         let table = Table { record: record.clone(), settings, partitions, logged, is_inline };
         self.catalog.insert(table);
+        self.apply_leading_zones();
         if is_inline {
             self.catalog.inline.insert(id);
         }

@@ -9,6 +9,7 @@ use forebay_core::table::{
 use forebay_core::vector::{Distance, VectorSchema};
 
 use super::*;
+use crate::cluster::LeadershipChange::{TableZones, Zones};
 
 const DECLARED: Capacity = Capacity::Provisioned { read_units: 3, write_units: 4 };
 
@@ -247,4 +248,27 @@ fn only_the_derived_table_of_a_disabled_stream_can_be_deleted() {
     world.declare(shop, features("price"), None);
     world.settle_derived();
     assert_ne!(streams(&world).unwrap(), old);
+}
+
+#[test]
+fn indexes_and_streams_follow_their_tables_leading_zones_also_under_the_next_leader() {
+    let (mut world, _) = World::with_index();
+    world.create("other", 1);
+    let mut list = Topology::clone(&topology(ClusterVersion::NEWEST));
+    for change in [Zones(vec![1]), TableZones("shop".into(), Some(vec![2]))] {
+        list = list.with_leadership(&change).unwrap().unwrap();
+    }
+    let names = [index_table_name("shop", "by-key"), stream_table_name("shop"), "other".into()];
+    for _ in 0..2 {
+        world.state.set_nodes(Arc::new(list.clone()));
+        let first_zones = names.each_ref().map(|name| {
+            let table = world.state.catalog.named(name).unwrap().id;
+            let group = world.groups_of(table).next().unwrap();
+            (0..3).find(|node| {
+                world.state.placement.leader_rank(group, peer_of(*node, ShardId(0))) == 0
+            })
+        });
+        assert_eq!(first_zones, [Some(2), Some(2), Some(1)]);
+        world.lead_anew();
+    }
 }

@@ -64,7 +64,12 @@ impl Shell for Recorder {
             let route = Route { group: GroupId(1), from: MemberId(1), to: MemberId(2) };
             let message = Message::CanvassAnswer { ballot: Ballot(1 << 20 | 1) };
             (0..count).for_each(|_| assert!(links.send(Peer(1), route, &message)));
-            let ack = PairMessage::Ack { incarnation: 1, echo: Nanos(7), epoch: Epoch::default() };
+            let ack = PairMessage::Ack {
+                incarnation: 1,
+                echo: Nanos(7),
+                epoch: Epoch::default(),
+                lease_nanos: 700_000_000,
+            };
             links.send_pair(Peer(1), &ack);
         }
         links.take_waiting(now, self);

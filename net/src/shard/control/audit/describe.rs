@@ -23,6 +23,7 @@ use crate::admin::{
     RestoreCommand,
 };
 use crate::audit::{Record, Sender};
+use crate::cluster::LeadershipChange;
 use crate::cluster::{SystemState, TopologyNode};
 use crate::recover::{RecoverCommand, RecoverStep};
 use crate::rights::{Limit, RightsCommand, is_revocable};
@@ -235,6 +236,13 @@ impl Names<'_> {
             AdminCommand::Maintenance { node_id, seconds } => {
                 about("", &format!("{}, for {seconds} s", self.node(node_id)))
             }
+            AdminCommand::Leadership(change) => match change {
+                LeadershipChange::Lease(millis) => about("", &format!("{millis} ms")),
+                LeadershipChange::Zones(zones) => about("", &format!("{zones:?}")),
+                LeadershipChange::TableZones(name, zones) => {
+                    about(&name, &zones.map_or("as the cluster".to_owned(), |it| format!("{it:?}")))
+                }
+            },
             AdminCommand::Table { name, capacity } => about(&name, &format!("{:?}", capacity?)),
             AdminCommand::MoveLeader { group, to } => {
                 let address = self.groups.cluster().and_then(|it| it.topology()?.native(Peer(to)));

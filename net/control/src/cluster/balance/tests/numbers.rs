@@ -34,7 +34,12 @@ impl Cluster {
             let mut moves = Vec::new();
             self.balance.next(
                 self.now,
-                &PassInput { is_alive: &|it| it != dead, balances, spreads: balances },
+                &PassInput {
+                    rank: &|_, _| 0,
+                    is_alive: &|it| it != dead,
+                    balances,
+                    spreads: balances,
+                },
                 &mut moves,
             );
             moves.into_iter().for_each(|next| self.carry_out(next));

@@ -1,0 +1,144 @@
+//! Moves each group's leadership to the first of its leading zones that has a steady member.
+//!
+//! A shard is *unsteady* while it is unreachable or stalled, and for a wait afterwards. Giving up a leadership to a less
+//! preferred zone, as a slow shard does, starts that wait too. The wait doubles with each relapse, so leaders do not
+//! follow a node that keeps failing.
+//!
+//! The system group's leadership is not moved, because a new leader would forget those waits.
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::liveness::Peer;
+use forebay_core::message::peer::MemberStep;
+use forebay_core::paxos::{Az, MemberRole};
+use forebay_core::planted::{self, Bug};
+use forebay_core::time::Nanos;
+
+use super::{Next, Placement, node_of};
+
+/// The first wait, and the longest.
+const WAIT_NANOS: (u64, u64) = (10 * Nanos::PER_SECOND, 320 * Nanos::PER_SECOND);
+/// A shard that has been steady for this long starts with the first wait again.
+const FORGIVEN_NANOS: u64 = 600 * Nanos::PER_SECOND;
+/// The interval between two orders to a leader that has not handed over.
+const RETRY_NANOS: u64 = 2 * Nanos::PER_SECOND;
+
+/// The zones that should lead, the preferred one first.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct LeadingZones {
+    pub(crate) cluster: Vec<Az>,
+    /// The tables that do not follow the cluster's zones.
+    pub(crate) tables: BTreeMap<TableId, Vec<Az>>,
+}
+
+impl LeadingZones {
+    /// The zone's position in the table's order. All zones that are not listed share the last one.
+    pub(super) fn rank(&self, table: Option<TableId>, az: Az) -> usize {
+        let zones = table.map_or(&[][..], |it| self.tables.get(&it).unwrap_or(&self.cluster));
+        zones.iter().position(|it| *it == az).unwrap_or(zones.len())
+    }
+}
+
+/// A shard's latest failure.
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    seen_at: Nanos,
+    wait_nanos: u64,
+    is_over: bool,
+}
+
+/// The shards that have failed recently.
+#[derive(Debug, Default)]
+pub(super) struct Failures(BTreeMap<Peer, Failure>);
+
+impl Failures {
+    fn note(&mut self, peer: Peer, now: Nanos) {
+        let wait_nanos = match self.0.get(&peer) {
+            None => WAIT_NANOS.0,
+            Some(last) if last.is_over => WAIT_NANOS.1.min(2 * last.wait_nanos),
+            Some(last) => last.wait_nanos,
+        };
+        self.0.insert(peer, Failure { seen_at: now, wait_nanos, is_over: false });
+    }
+
+    fn is_steady(&self, peer: Peer) -> bool {
+        self.0.get(&peer).is_none_or(|it| it.is_over) || planted::has(Bug::ReturnLeadersAtOnce)
+    }
+}
+
+impl Placement {
+    pub(crate) fn set_leading_zones(&mut self, zones: LeadingZones) {
+        if zones != self.leading_zones {
+            self.leading_zones = zones;
+            self.all_from = Some(GroupId(0));
+        }
+    }
+
+    /// Sets the table whose leading zones apply to the group.
+    pub(crate) fn set_table(&mut self, group: GroupId, table: TableId) {
+        self.groups.entry(group).and_modify(|it| it.table = Some(table));
+    }
+
+    /// How far the shard's zone is from the first that should lead the group.
+    pub(crate) fn leader_rank(&self, id: GroupId, peer: Peer) -> usize {
+        let az = self.nodes.get(node_of(peer)).map(|node| node.az).unwrap_or_default();
+        self.leading_zones.rank(self.groups.get(&id).and_then(|it| it.table), az)
+    }
+
+    /// Starts and ends the shards' waits, after a check of their liveness.
+    pub(super) fn time_failures(&mut self, shards: impl Iterator<Item = Peer>, now: Nanos) {
+        for peer in shards {
+            if !self.is_working(peer) {
+                self.failures.note(peer, now);
+            }
+        }
+        let haste = self.haste();
+        self.failures.0.retain(|_, it| now.since(it.seen_at) < it.wait_nanos + FORGIVEN_NANOS);
+        for failure in self.failures.0.values_mut().filter(|it| !it.is_over) {
+            if now.since(failure.seen_at) * haste >= failure.wait_nanos {
+                failure.is_over = true;
+                self.all_from = Some(GroupId(0));
+            }
+        }
+    }
+
+    /// Notes that the group's leadership has passed from one shard to another.
+    pub(super) fn note_new_leader(&mut self, id: GroupId, from: Peer, to: Peer) {
+        if let Some(now) = self.checked_at
+            && self.leader_rank(id, to) > self.leader_rank(id, from)
+        {
+            self.failures.note(from, now);
+        }
+    }
+
+    /// The order that moves the group's leadership to a more preferred zone, if a member there can lead.
+    pub(super) fn next_leader(&self, id: GroupId) -> Option<Next> {
+        let (leader, report) = self.groups[&id].report.as_ref()?;
+        let rank = self.leader_rank(id, *leader);
+        if rank == 0 || report.marks.is_changing() || self.is_dead(*leader) {
+            return None;
+        }
+        let configuration = &report.at.configuration;
+        let members = configuration.members().iter().enumerate();
+        let current = members.filter(|(place, member)| {
+            member.role == MemberRole::Storage
+                && !configuration.is_learner(member.id)
+                && !report.marks.is_unreached(*place)
+                && !report.marks.is_lost(*place)
+        });
+        let to = current
+            .map(|(_, member)| member.peer)
+            .filter(|peer| self.leader_rank(id, *peer) < rank && self.is_fit_to_lead(*peer))
+            .min_by_key(|peer| (self.leader_rank(id, *peer), self.leads.get(peer), *peer))?;
+        let order = MemberStep::HandOver { group: id, slot: report.at.slot, to };
+        Some(Next::Order(*leader, order, RETRY_NANOS))
+    }
+
+    fn is_fit_to_lead(&self, peer: Peer) -> bool {
+        self.is_working(peer)
+            && self.failures.is_steady(peer)
+            && self.balance.takes_members(peer)
+            && !self.is_in_maintenance(peer)
+    }
+}
