@@ -106,7 +106,7 @@ pub struct Spare {
 #[derive(Clone, Debug)]
 struct Group {
     shard: ShardId,
-    /// None for the system group.
+    /// The group's table. None for the system group.
     table: Option<TableId>,
     /// The members' shards according to the catalog, used until the first report.
     peers: Vec<Peer>,

@@ -15,13 +15,13 @@ use crate::cluster::Leadership;
 pub struct ZonesStatus {
     /// The node's own zone.
     pub zone: u16,
-    /// By zone: the round trip of heartbeats to its farthest node that responds, without queueing.
+    /// The heartbeat round trip to each zone's farthest responding node, without queueing.
     pub round_trip_milliseconds: BTreeMap<u16, f64>,
     /// The cluster's lease.
     pub lease_milliseconds: u32,
     /// The zones that should lead, the preferred one first.
     pub leading_zones: Vec<u16>,
-    /// Says that the lease is too short for a round trip, and what to do.
+    /// A warning with advice, if the lease is too short for a round trip.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

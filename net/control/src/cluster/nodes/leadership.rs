@@ -69,7 +69,7 @@ impl Leadership {
         self.revision == 0
     }
 
-    /// The lease, and the longest one so far, in nanoseconds. A value from a damaged list is brought into range.
+    /// The lease, and the longest one so far, in nanoseconds. A value from a corrupt list is clamped.
     #[must_use]
     pub fn leases_nanos(&self) -> (u64, u64) {
         let nanos = |millis: u32| {
@@ -113,7 +113,7 @@ impl Leadership {
 }
 
 impl Topology {
-    /// The list after the change; None if that has been made already.
+    /// The node list after the change. None if the settings already have that value.
     ///
     /// # Errors
     /// Why the change is invalid, for the operator.

@@ -17,7 +17,7 @@ use forebay_core::time::Nanos;
 
 use super::{Next, Placement, node_of};
 
-/// The first wait, and the longest.
+/// The first and the longest wait before a recovered shard counts as steady.
 const WAIT_NANOS: (u64, u64) = (10 * Nanos::PER_SECOND, 320 * Nanos::PER_SECOND);
 /// A shard that has been steady for this long starts with the first wait again.
 const FORGIVEN_NANOS: u64 = 600 * Nanos::PER_SECOND;
