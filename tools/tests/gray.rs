@@ -1,5 +1,5 @@
-//! Links between real processes that are broken in one direction, in both, or slow: while others hear
-//! the leader there is no election, and clients notice nothing.
+//! Links between real processes that are cut. While others hear the leader there is no election, and clients
+//! notice nothing. `forebay simulate --gray` breaks single links in more ways.
 //!
 //! A machine that lets a process wait for longer than a lease causes elections of its own. What a broken
 //! link causes, it causes each time: so a case that was disturbed is tried again, and must go well once.
@@ -19,13 +19,12 @@ use crate::support::writers::{Load, Written, check, create, longest_gap};
 /// Long enough for every lease to run out, for the suspicion after it, and for a link to be given up as
 /// silent.
 const BROKEN: Duration = Duration::from_millis(1600);
+const _: () = assert!(BROKEN.as_nanos() > 3 * LivenessSettings::DEFAULT.lease_nanos as u128);
 /// What clients may notice: nothing stops, but a machine may be busy.
 const GAP_MAX: Duration = Duration::from_secs(1);
 
 /// Times that a case may be disturbed by something else.
 const TRIES: usize = 3;
-/// In the cases' lists, beside the numbers of its followers.
-const LEADER: usize = 9;
 
 async fn cluster(dir: &std::path::Path) -> Nodes {
     let nodes = Layout::of(3).relayed().start(dir);
@@ -57,45 +56,6 @@ async fn calm(
     let after = (nodes.lead("ledger"), nodes.elections());
     eprintln!("clients noticed nothing: {calm}; {before:?}, {elections} elections; then {after:?}");
     calm && (before, elections) == after
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(quick, ignore = "slow")]
-async fn a_broken_link_never_causes_an_election_while_others_hear_the_leader() {
-    let Some(dir) = scratch() else { return };
-    let nodes = cluster(dir.path()).await;
-    let client = nodes.connect().await;
-    let table = create(&client, "ledger", 1).await;
-    nodes.wait_until_whole(3);
-    assert!(BROKEN > 3 * Duration::from_nanos(LivenessSettings::DEFAULT.lease_nanos));
-    let late = Way::Late(Duration::from_millis(150));
-    // What is broken between the leader and its followers, 0 and 1.
-    let (hold, discard) = (Way::Hold, Way::Discard);
-    type Broken = Vec<(usize, usize, Way)>;
-    let cases: [(&str, Broken); 6] = [
-        ("a follower hears nothing from the leader", vec![(LEADER, 0, hold)]),
-        ("the leader hears nothing from a follower", vec![(0, LEADER, hold)]),
-        ("neither hears the other", vec![(LEADER, 0, hold), (0, LEADER, hold)]),
-        ("what the leader says is garbled", vec![(LEADER, 0, discard)]),
-        ("the two followers are apart", vec![(0, 1, hold), (1, 0, hold)]),
-        ("the leader is slow for one", vec![(LEADER, 0, late), (0, LEADER, late)]),
-    ];
-    let mut all = Vec::new();
-    for (what, broken) in cases {
-        let mut tries = 0..TRIES;
-        loop {
-            assert!(tries.next().is_some(), "{what}, and each time somebody is elected, or stops");
-            let leader = nodes.lead("ledger").0;
-            let node = |role| if role == LEADER { leader } else { (leader + 1 + role) % 3 };
-            let broken = broken.iter().map(|(from, to, way)| (node(*from), node(*to), *way));
-            if calm(&nodes, &table, &mut all, &broken.collect::<Vec<_>>()).await {
-                break;
-            }
-        }
-    }
-    nodes.wait_until_equal();
-    check(&table, &all).await;
-    nodes.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

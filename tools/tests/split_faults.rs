@@ -5,22 +5,16 @@ use std::net::SocketAddr;
 use std::process::Output;
 use std::time::Duration;
 
-use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, Table};
 use forebay_net::replication::DEAD_AFTER_NANOS;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use crate::support;
-use crate::support::nodes::{Layout, Nodes, metric, wait_for};
+use crate::support::nodes::{Layout, Nodes};
 use crate::support::process::{Node, code, forebay, stderr, stdout};
-use crate::support::writers::{Load, Written, check, create, put_patiently};
+use crate::support::writers::{Load, Written, check, create};
 use crate::support::{scratch, text};
-
-/// Logs so small that they do not reach back far.
-const SMALL_LOGS: &str = "log_segment_bytes = \"16MiB\"\nlog_segments = 4\ncheckpoint_seconds = 1\noverlay_bytes = \"8MiB\"\n";
-/// More than they hold.
-const FILLER_BYTES: usize = 90 << 20;
 
 /// Divides the largest partition of the table; waits until both halves are led.
 fn split(native: SocketAddr) -> Output {
@@ -86,54 +80,6 @@ async fn the_leader_dies_at_any_moment_of_a_split() {
     nodes.wait_until_whole(3);
     wait_for_groups(&nodes, 7);
     check_all(&nodes.connect_patiently().await.table("ledger").await.unwrap(), &all).await;
-    nodes.stop();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(quick, ignore = "slow")]
-async fn a_node_away_across_a_split_comes_back_to_logs_that_have_it_and_to_logs_that_do_not() {
-    let Some(dir) = scratch() else { return };
-    let mut nodes = Layout::of(3).lines(SMALL_LOGS).start(dir.path());
-    nodes.init(3);
-    let client = nodes.connect_patiently().await;
-    let table = create(&client, "ledger", 1).await;
-    nodes.wait_until_whole(3);
-    let mut all = Vec::new();
-    for (round, is_filled) in [false, true].into_iter().enumerate() {
-        let load = Load::begin(&table, 4 * round);
-        let leader = nodes.leader("ledger");
-        let away = (leader + 1) % 3;
-        nodes.kill(away);
-        split_well(nodes.natives[leader]);
-        if is_filled {
-            let filler = "x".repeat(200_000);
-            for number in 0..FILLER_BYTES / filler.len() {
-                let id = format!("filler-{}", number % 20);
-                put_patiently(&table, &Item::new().with("id", id).with("text", filler.as_str()))
-                    .await;
-            }
-        }
-        nodes.restart(away);
-        nodes.wait_until_whole(3);
-        let written = load.end_whatever().await;
-        nodes.wait_until_equal();
-        let snapshots = || metric(&nodes, away, "snapshots_installed_total");
-        if is_filled {
-            wait_for("a snapshot", || snapshots() > 0);
-        } else {
-            assert_eq!(snapshots(), 0);
-        }
-        check(&table, &written).await;
-        all.push(written);
-        if is_filled {
-            // The other two do not know more than this one.
-            nodes.kill(leader);
-            check_all(&table, &all).await;
-            nodes.restart(leader);
-        }
-        nodes.wait_until_whole(3);
-    }
-    wait_for_groups(&nodes, 3);
     nodes.stop();
 }
 

@@ -34,8 +34,6 @@ pub enum Way {
     Pass,
     /// They wait until the fault ends, as during TCP retransmission. A close waits too.
     Hold,
-    /// They are lost, which corrupts the rest of the stream.
-    Discard,
     /// They arrive so much later, at full bandwidth.
     Late(Duration),
 }
@@ -210,7 +208,6 @@ impl Direction {
             while let Ok(count @ 1..) = source.read(&mut chunk) {
                 self.bytes.fetch_add(count as u64, Relaxed);
                 let delay = match self.released() {
-                    Way::Discard => continue,
                     Way::Late(delay) => delay,
                     // These bytes must not overtake delayed ones.
                     _ if queue.is_some() => Duration::ZERO,
@@ -288,9 +285,8 @@ mod tests {
         relay.set(0, 1, Way::Hold);
         dialer.shutdown(Shutdown::Write).unwrap();
         assert_eq!(receive(&node, 4, 200), None);
-        relay.set_both(0, 1, Way::Discard);
+        relay.heal();
         assert_eq!(receive(&node, 4, 60_000).unwrap(), "");
-        node.write_all(b"lost").unwrap();
         drop(node);
         assert_eq!(receive(&dialer, 4, 60_000).unwrap(), "");
     }
