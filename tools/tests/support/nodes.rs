@@ -35,8 +35,13 @@ use super::text;
 
 /// What nothing in a test of clusters may take longer than, on a machine however busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks.
+/// The shortest time between two polls.
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// Sleeps between two polls, for longer the longer the wait has lasted, because most polls start a process.
+fn pause_since(begun: Instant) {
+    std::thread::sleep((PAUSE + begun.elapsed() / 8).min(10 * PAUSE));
+}
 
 /// The members of each group that answer: the place of the node, and what its shard says.
 pub type Members = BTreeMap<u64, Vec<(usize, serde_json::Value)>>;
@@ -463,14 +468,14 @@ impl Nodes {
 
     /// Looks until `check` finds what it looks for in the members of all groups.
     pub fn wait_for<T>(&self, what: &str, mut check: impl FnMut(&Members) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+        let begun = Instant::now();
         loop {
             let groups = self.members();
             if let Some(found) = check(&groups) {
                 return found;
             }
-            assert!(Instant::now() < deadline, "not {what}: {groups:#?}");
-            std::thread::sleep(PAUSE);
+            assert!(begun.elapsed() < PATIENCE, "not {what}: {groups:#?}");
+            pause_since(begun);
         }
     }
 
@@ -585,7 +590,7 @@ pub fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < PATIENCE, "not {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        pause_since(begun);
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{KeySchema, KeyType};
+use forebay_core::testing::or_soak;
 use forebay_launcher::ledger::{Key, number_of, verify};
 use forebay_net::client::{Client, ClientError, Table};
 
@@ -18,6 +19,10 @@ use super::nodes::PATIENCE;
 const KEYS: u64 = 100;
 /// Writers of a load.
 const WRITERS: usize = 4;
+/// How long a load runs at full speed. Most tests inject their first fault within this time, and then mostly wait.
+const FULL_SPEED: Duration = Duration::from_secs(1);
+/// A writer's pause between two writes after [`FULL_SPEED`]. The soak's writers never pause.
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// Repeats an operation while its outcome is unknown: on a busy machine a leader may lose its lease at any time.
 pub async fn repeat<T, F>(mut act: impl FnMut() -> F) -> Result<T, ClientError>
@@ -117,7 +122,11 @@ async fn write(table: Table, writer: usize, reads: bool, stop: Arc<AtomicBool>) 
         gap: Duration::ZERO,
     };
     let (mut number, mut last) = (0, Instant::now());
+    let slow_from = or_soak(Some(last + FULL_SPEED), None);
     while !stop.load(Relaxed) {
+        if slow_from.is_some_and(|from| Instant::now() > from) {
+            tokio::time::sleep(PAUSE).await;
+        }
         number += 1;
         let id = format!("w{writer}-{}", number % KEYS);
         let item = Item::new().with("id", id.as_str()).with("number", number);
