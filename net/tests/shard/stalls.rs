@@ -4,6 +4,7 @@ use forebay_core::message::peer::DiskFault;
 use forebay_core::message::{
     ArchivedErrorReply, DeleteTableRequest, ErrorCode, Eventual, GetRequest, Kind,
 };
+use forebay_core::testing::or_soak;
 use forebay_core::time::Nanos;
 use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, GroupDescription};
 use forebay_net::frame::SendBuf;
@@ -87,8 +88,9 @@ fn places_with(members: &Members, role: &str) -> Vec<u32> {
 #[test]
 fn a_stalled_node_gets_a_log_replica_at_once_and_a_copy_after_the_delay_also_in_idle_groups() {
     for (seed, fault) in (0..).zip([HUNG, FULL, Stall::LargePackets]) {
-        // The first node leads the system group.
-        for (victim, others) in [(0, [1, 2, 3]), (3, [0, 1, 2])] {
+        // The first node leads the system group. The soak combines each fault with both victims.
+        let victims = [(0, [1, 2, 3]), (3, [0, 1, 2])].into_iter().cycle();
+        for (victim, others) in victims.skip(seed as usize).take(or_soak(1, 2)) {
             let (mut cluster, table) = start(seed, &[0, 1, 2, 0]);
             stall(&mut cluster, table, victim, fault);
             let began = cluster.now;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use forebay_core::testing::or_soak;
 use forebay_simulator::{Options, Outcome, Stats, run};
 
 /// The statistics of a run that must not fail. Equal options run only once.
@@ -13,6 +14,29 @@ pub(crate) fn clean(options: &Options) -> Stats {
     let outcome = shared.get_or_init(|| run(options));
     assert_eq!(outcome.failure, None, "{options:?}");
     outcome.stats
+}
+
+/// Runs clusters without a bug until their statistics show that the tested situations have occurred. At least `few`
+/// of them run, and in the soak `many`.
+#[track_caller]
+pub(crate) fn clean_until(
+    (few, many): (usize, usize),
+    runs: impl IntoIterator<Item = Options>,
+    have_occurred: impl Fn(&[Stats]) -> bool,
+) -> Vec<Stats> {
+    let mut all = Vec::new();
+    for options in runs {
+        all.push(clean(&options));
+        if all.len() >= or_soak(few, many) && have_occurred(&all) {
+            return all;
+        }
+    }
+    panic!("these runs lack a situation that the test needs: {all:?}");
+}
+
+/// One statistic, summed over runs.
+pub(crate) fn sum(all: &[Stats], statistic: fn(&Stats) -> u64) -> u64 {
+    all.iter().map(statistic).sum()
 }
 
 fn half_minute(seed: u64) -> Options {

@@ -13,7 +13,7 @@ use forebay_core::testing::or_soak;
 use forebay_simulator::{
     Bug, Case, FailureKind, Fault, NANOS_MIN, NodeFault, Operation, Options, Outcome, minimise, run,
 };
-use runs::clean;
+use runs::{clean, clean_until, sum};
 
 fn short(seed: u64, nodes: usize) -> Options {
     Options { nanos: NANOS_MIN, ..Options::new(seed, nodes) }
@@ -21,21 +21,20 @@ fn short(seed: u64, nodes: usize) -> Options {
 
 #[test]
 fn drives_fail_return_and_are_replaced_without_a_lost_write() {
-    let all = [0, 1, 5].map(|seed| clean(&runs::drives(seed)));
-    assert!(all.iter().any(|it| it.drives_replaced > 0));
-    assert!(all.iter().any(|it| it.drives_failed > it.drives_replaced));
+    clean_until((1, 4), [8, 0, 1, 5].map(runs::drives), |all| {
+        all.iter().any(|it| it.drives_replaced > 0)
+            && all.iter().any(|it| it.drives_failed > it.drives_replaced)
+    });
 }
 
 #[test]
 fn no_restore_mixes_the_histories_of_a_cluster_and_its_copies() {
-    let (mut pinned_restores, mut splits) = (0, 0);
-    for (seed, nodes, shards) in [(0, 1, 1), (1, 1, 1), (2, 3, 1), (3, 4, 2)] {
-        let stats = clean(&Options { nodes, shards, ..runs::forks(seed) });
-        assert!(stats.put_back == 3 && stats.restores > 50, "{stats:?}");
-        pinned_restores += stats.pinned_restores;
-        splits += stats.splits;
-    }
-    assert!(pinned_restores > 0 && splits > 0);
+    let runs = [(0, 1, 1), (2, 3, 1), (1, 1, 1), (3, 4, 2)];
+    let runs = runs.map(|(seed, nodes, shards)| Options { nodes, shards, ..runs::forks(seed) });
+    let all = clean_until((2, 4), runs, |all| {
+        sum(all, |it| it.pinned_restores) > 0 && sum(all, |it| it.splits) > 0
+    });
+    assert!(all.iter().all(|it| it.put_back == 3 && it.restores > 50), "{all:?}");
 }
 
 #[test]
@@ -74,18 +73,13 @@ fn leaders_of_far_zones_never_overlap_and_settle_in_the_leading_zone() {
 
 #[test]
 fn a_recovery_of_lost_quorums_loses_only_the_writes_that_it_reports() {
-    let (mut recovered, mut refilled, mut lost) = (0, 0, 0);
-    for seed in 0..40 {
-        let stats = clean(&runs::losses(seed));
-        recovered += stats.recovered_ranges;
-        refilled += stats.refilled_ranges;
-        lost += stats.lost_writes;
-        // Only about every second run needs the archive.
-        if seed >= or_soak(3, 39) && refilled > 0 && lost > 0 {
-            break;
-        }
-    }
-    assert!(recovered > refilled && refilled > 0 && lost > 0, "{recovered} {refilled} {lost}");
+    // Seed 1 loses a zone. Only some runs refill a range from the archive.
+    clean_until((2, 40), [4, 1, 0, 2, 3].into_iter().chain(5..40).map(runs::losses), |all| {
+        let refilled = sum(all, |it| it.refilled_ranges);
+        sum(all, |it| it.recovered_ranges) > refilled
+            && refilled > 0
+            && sum(all, |it| it.lost_writes) > 0
+    });
 }
 
 #[test]
@@ -123,7 +117,7 @@ fn a_run_of_a_minute_has_what_it_is_for() {
 
 #[test]
 fn seeds_that_have_found_a_fault_are_clean() {
-    for (seed, what) in [
+    let seeds = [
         (163_733_491_161, "power is cut after the end of a log is lost"),
         (163_733_492_163, "a follower is read while a new leader sends what it has inherited"),
         (163_733_493_460, "entries wait for room until their leader has started again"),
@@ -133,8 +127,27 @@ fn seeds_that_have_found_a_fault_are_clean() {
         (183_757_248_131, "a split makes a member that its group has removed"),
         (194_328_913_624, "a member follows a ballot, and loses power before its log has it"),
         (208_055_465_044, "a WAL that was put back has a split whose child had a member already"),
-    ] {
+    ];
+    for (seed, what) in seeds.into_iter().take(or_soak(1, usize::MAX)) {
         assert_eq!(run(&Options::new(seed, 3)).failure, None, "{what}");
+    }
+}
+
+#[test]
+fn seeds_that_have_found_a_fault_amid_corruption_are_clean() {
+    let seeds = [
+        (
+            797_350_450_792,
+            "both halves of a deleted table are in one corrupt page, which blocks checkpoints",
+        ),
+        (8087, "a rebuild waits for a checkpoint that has skipped its state"),
+        (
+            1_030_291_523_068,
+            "the second reading of all keys begins 0.2 s before the first one's deadline",
+        ),
+    ];
+    for (seed, what) in seeds.into_iter().take(or_soak(1, usize::MAX)) {
+        assert_eq!(run(&Options { damage: true, ..Options::new(seed, 3) }).failure, None, "{what}");
     }
 }
 
@@ -168,45 +181,38 @@ fn a_demoted_replica_that_has_skipped_a_split_claims_no_state_after_a_crash() {
 }
 
 #[test]
-fn a_rebuild_waits_for_a_checkpoint_that_has_skipped_its_state() {
-    assert_eq!(run(&Options { damage: true, ..Options::new(8087, 3) }).failure, None);
-}
-
-#[test]
 fn members_are_replaced_data_deleted_and_nodes_taken_in_again() {
     let (mut changes, mut snapshots, mut deletions, mut taken_in) = (0, 0, 0, 0);
-    let mut hand_overs: u64 =
-        [0, 1, 4, 5].map(|seed| clean(&runs::mixed(seed)).hand_overs).iter().sum();
     for seed in 0..or_soak(1, 3) {
         let outcome = run(&Options::new(seed, 4));
         assert_eq!(outcome.failure, None, "seed {seed}");
         changes += outcome.stats.changes;
         snapshots += outcome.stats.snapshots;
-        hand_overs += outcome.stats.hand_overs;
         deletions += outcome.stats.deletions;
         taken_in += outcome.stats.taken_in;
         assert!(outcome.stats.ages_checked > 100);
     }
     assert!(changes > 0 && snapshots > 0, "{changes} changes, {snapshots} snapshots");
-    assert!(hand_overs > 0);
+    let runs = [0, 1, 4, 5].map(runs::mixed).into_iter().chain([Options::new(0, 4)]);
+    clean_until((1, 4), runs, |all| sum(all, |it| it.hand_overs) > 0);
     assert!(deletions == 0 || taken_in > 0, "{deletions} deleted, {taken_in} taken in");
 }
 
 #[test]
 fn nodes_are_emptied_whatever_happens_meanwhile() {
-    let mut moved = clean(&runs::moves(0)).moves;
-    // In the last one, another node's change of zone leaves nowhere to go.
-    for seed in (0..or_soak(0, 4)).chain([228_748_702_155]) {
-        moved += clean(&Options { moves: true, ..Options::new(seed, 4) }).moves;
-    }
-    assert!(moved > or_soak(4, 20), "{moved}");
+    // In the first of these, another node's change of zone leaves nowhere to go.
+    let more =
+        [228_748_702_155, 0, 1, 2, 3].map(|seed| Options { moves: true, ..Options::new(seed, 4) });
+    clean_until((1, 6), [runs::moves(0)].into_iter().chain(more), |all| {
+        sum(all, |it| it.moves) > or_soak(4, 20)
+    });
 }
 
 #[test]
 fn nodes_change_their_shard_counts_whatever_happens_meanwhile() {
-    let all = (0..or_soak(2, 8)).map(|seed| clean(&runs::shard_moves(seed)));
-    let (moves, resizes) = all.fold((0, 0), |sum, it| (sum.0 + it.shard_moves, sum.1 + it.resizes));
-    assert!(moves > 5 && resizes > 0, "{moves} moves, {resizes} changed counts");
+    clean_until((1, 8), (0..8).map(runs::shard_moves), |all| {
+        sum(all, |it| it.shard_moves) > 5 && sum(all, |it| it.resizes) > 0
+    });
 }
 
 #[test]
@@ -253,21 +259,6 @@ fn what_a_disk_damages_is_made_good_by_the_other_nodes() {
 }
 
 #[test]
-fn a_deleted_table_keeps_no_checkpoint_waiting_for_damage() {
-    // Its partition has just been divided, both halves are in one damaged page, and only one of them has a leader to
-    // get another state by. Without checkpoints the shard's log would fill.
-    let outcome = run(&Options { damage: true, ..Options::new(797_350_450_792, 3) });
-    assert_eq!(outcome.failure, None);
-}
-
-#[test]
-fn the_second_reading_of_all_keys_has_a_deadline_of_its_own() {
-    // It begins 0.2 s before the first reading's deadline.
-    let outcome = run(&Options { damage: true, ..Options::new(1_030_291_523_068, 3) });
-    assert_eq!(outcome.failure, None);
-}
-
-#[test]
 fn one_broken_link_at_a_time_never_changes_a_leader() {
     for seed in 0..or_soak(2, 10) {
         let outcome = run(&Options { gray: true, ..short(seed, 3) });
@@ -279,7 +270,7 @@ fn one_broken_link_at_a_time_never_changes_a_leader() {
 
 #[test]
 fn beside_sixteen_expensive_scans_no_leader_changes_and_no_put_fails() {
-    for seed in 0..or_soak(2, 20) {
+    for seed in 0..or_soak(1, 20) {
         assert_eq!(clean(&runs::heavy(seed)).elections, 4, "one for each group, seed {seed}");
     }
 }
@@ -358,61 +349,52 @@ fn a_call_that_routers_and_the_sdk_retry_is_one_operation() {
 
 #[test]
 fn a_backup_and_all_tables_are_restored_into_a_cluster_with_faults() {
-    for options in [runs::restores(0), Options { splits: true, ..runs::restores(1) }] {
+    let runs = [runs::restores(0), Options { splits: true, ..runs::restores(1) }];
+    for options in runs.into_iter().take(or_soak(1, 2)) {
         assert_eq!(clean(&options).restored_tables, 3, "{options:?}");
     }
 }
 
 #[test]
 fn restores_equal_the_chosen_history_whatever_happens_meanwhile() {
-    let (mut restores, mut gaps, mut compared) = (0, 0, 0);
     let archived = |seed, nodes| Options { nodes, ..runs::archive(seed) };
     let runs = [
-        archived(0, 1),
         archived(0, 3),
-        archived(2, 4),
         // A backlog that exceeds its budget, and disks that fill.
         archived(4, 3),
         archived(13, 3),
+        archived(1, 3),
+        archived(0, 1),
+        archived(2, 4),
         Options { shards: 2, ..archived(3, 3) },
         Options { splits: true, ..archived(4, 3) },
         Options { rebuilds: true, ..archived(5, 3) },
         Options { damage: true, ..archived(6, 3) },
         Options { moves: true, ..archived(7, 4) },
     ];
-    let more = or_soak(vec![], vec![archived(1, 3)]);
-    for options in runs.into_iter().chain(more) {
-        let stats = clean(&options);
-        restores += stats.restores;
-        gaps += stats.archive_gaps;
-        compared += stats.references_compared;
-    }
     // A run compares nothing unless a checkpoint follows its last snapshot, and any change of timing can shift that.
-    for seed in 20..40 {
-        if compared <= 8 {
-            compared += clean(&archived(seed, 3)).references_compared;
-        }
-    }
-    assert!(
-        restores > or_soak(50, 60) && gaps > 0 && compared > 8,
-        "{restores} restores, {gaps} gaps, {compared} compared"
-    );
+    let spares = (20..40).map(|seed| archived(seed, 3));
+    clean_until((3, runs.len()), runs.into_iter().chain(spares), |all| {
+        sum(all, |it| it.restores) > or_soak(15, 60)
+            && sum(all, |it| it.archive_gaps) > 0
+            && sum(all, |it| it.references_compared) > or_soak(0, 8)
+    });
 }
 
 #[test]
 fn indexes_equal_their_table_and_the_stream_has_each_change_once() {
     let indexed = |seed, nodes| Options { nodes, ..runs::indexes(seed) };
     let runs = [
-        indexed(0, 1),
         indexed(0, 3),
         runs::indexes_and_splits(0),
+        indexed(0, 1),
         Options { shards: 2, ..indexed(3, 3) },
         Options { moves: true, ..indexed(5, 4) },
         indexed(1, 3),
         Options { archive: true, ..indexed(2, 3) },
         Options { splits: true, ..indexed(4, 3) },
     ];
-    for options in runs.into_iter().take(or_soak(3, 8)) {
+    for options in runs.into_iter().take(or_soak(2, 8)) {
         let stats = clean(&options);
         assert!(stats.index_rows > 100 && stats.stream_records > 100, "{stats:?}");
         assert!(stats.expired_items > 0 && stats.strong_index_reads > 0, "{stats:?}");
@@ -438,19 +420,21 @@ fn a_forged_item_lies_within_its_partition_so_that_a_split_keeps_it() {
 fn transactions_are_serializable_and_whole_in_every_restore() {
     let transacting = |seed, nodes| Options { nodes, ..runs::transactions(seed) };
     let runs = [
+        runs::transactions(0),
+        runs::transactions_and_archive(1),
         Options { nanos: 60_000_000_000, ..transacting(0, 1) },
         Options { routers: true, ..transacting(1, 3) },
         Options { archive: true, indexes: true, ..transacting(100, 3) },
-        runs::transactions(0),
         Options { shards: 2, splits: true, ..transacting(3, 3) },
     ];
-    let mut sum = forebay_simulator::Transactions::default();
-    for options in runs {
-        let stats = clean(&options);
+    let all = clean_until((2, runs.len()), runs, |all| {
+        sum(all, |it| it.transactions.replayed) > 0
+            && sum(all, |it| it.transactions.abandoned) > 0
+            && sum(all, |it| it.transactions.expired_receipts) > 0
+    });
+    for stats in all {
         assert!(stats.transactions.committed > 10 && stats.transactions.reads > 10, "{stats:?}");
-        sum.add(&stats.transactions);
     }
-    assert!(sum.replayed > 0 && sum.abandoned > 0 && sum.expired_receipts > 0, "{sum:?}");
 }
 
 #[test]
@@ -545,24 +529,23 @@ fn a_disk_that_lies_about_durability_is_caught_and_the_trace_is_small() {
 
 #[test]
 fn regions_converge() {
-    let mut total = clean(&runs::regions(0)).regions;
-    for seed in 0..or_soak(2, 6) {
-        total.add(&clean(&runs::departures(seed)).regions);
-    }
-    for seed in 0..or_soak(2, 12) {
-        let nodes = if seed % 4 == 0 { 3 } else { 1 };
-        total.add(&clean(&Options { nodes, ..runs::regions(seed) }).regions);
-    }
-    assert!(
-        total.items > or_soak(250, 1_000) && total.verifications > or_soak(25, 100),
-        "{total:?}"
-    );
-    assert!(total.resyncs > 0 && total.lost > 0 && total.drained_writes > 50, "{total:?}");
+    let regions =
+        |seed| Options { nodes: if seed % 4 == 0 { 3 } else { 1 }, ..runs::regions(seed) };
+    let first = [runs::regions(0), runs::departures(0), runs::departures(1), regions(1)];
+    let runs = first.into_iter().chain([0].into_iter().chain(2..12).map(regions));
+    clean_until((2, 19), runs.chain((2..6).map(runs::departures)), |all| {
+        sum(all, |it| it.regions.items) > or_soak(100, 1_000)
+            && sum(all, |it| it.regions.verifications) > or_soak(10, 100)
+            && sum(all, |it| it.regions.resyncs) > 0
+            && sum(all, |it| it.regions.lost) > 0
+            && sum(all, |it| it.regions.drained_writes) > or_soak(0, 50)
+    });
 }
 
 #[test]
 fn verification_raises_no_false_alarm_at_the_end_of_a_partition() {
-    for (seed, nodes, seconds) in [(62_010_001, 1, 20), (61_000_038, 3, 30), (61_000_049, 3, 30)] {
+    let runs = [(62_010_001, 1, 20), (61_000_038, 3, 30), (61_000_049, 3, 30)];
+    for (seed, nodes, seconds) in runs.into_iter().take(or_soak(1, 3)) {
         let options =
             Options { regions: true, nanos: seconds * 1_000_000_000, ..Options::new(seed, nodes) };
         assert_eq!(run(&options).failure, None, "seed {seed}");

@@ -307,7 +307,7 @@ fn longest_wait(seed: u64, log_fill_percent: u8) -> f64 {
 
 #[test]
 fn at_any_speed_a_write_waits_at_most_for_what_the_device_has_in_flight() {
-    let waits = (0..or_soak(2, 14)).map(|seed| longest_wait(seed, [25, 50][seed as usize % 2]));
+    let waits = (0..or_soak(1, 14)).map(|seed| longest_wait(seed, [25, 50][seed as usize % 2]));
     let longest = waits.fold(0.0, f64::max);
     println!("longest wait: {longest:.2} of what may be in flight");
     assert!(longest <= 1.0);
@@ -316,7 +316,8 @@ fn at_any_speed_a_write_waits_at_most_for_what_the_device_has_in_flight() {
 /// Then there is little room to spread the writes over that come meanwhile.
 #[test]
 fn checkpoints_that_begin_in_a_nearly_full_log_make_writes_wait_longer_but_nothing_is_stuck() {
-    let longest = [23, 36, 57].map(|seed| longest_wait(seed, 90)).into_iter().fold(0.0, f64::max);
+    let seeds = [23, 36, 57].into_iter().take(or_soak(1, 3));
+    let longest = seeds.map(|seed| longest_wait(seed, 90)).fold(0.0, f64::max);
     println!("longest wait: {longest:.2} of what may be in flight");
     assert!(longest < 4.0);
 }

@@ -2,6 +2,7 @@
 
 use forebay_archive::{micros, timeout};
 use forebay_core::changes::feed::StopReason;
+use forebay_core::planted::{Bug, plant};
 use futures_util::future::{join, join4};
 
 use super::world::START_MICROS;
@@ -166,7 +167,7 @@ async fn check_restores(setup: &Setup) {
 fn restores_equal_the_model_through_splits_faults_and_retention() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("FOREBAY_SEED", 0);
-    (first..first + number("FOREBAY_ARCHIVE_SEEDS", 8)).for_each(|seed| drop(history(seed)));
+    (first..first + number("FOREBAY_ARCHIVE_SEEDS", 3)).for_each(|seed| drop(history(seed)));
 }
 
 #[test]
@@ -174,10 +175,18 @@ fn a_seed_repeats_its_history() {
     assert_eq!(history(5), history(5));
 }
 
+/// Whether one of the first histories fails with the bug. The soak runs them all without it.
+fn by_histories(bug: Bug, count: u64) -> bool {
+    plant(Some(bug));
+    let is_caught = (0..count).any(|seed| std::panic::catch_unwind(|| history(seed)).is_err());
+    plant(None);
+    is_caught
+}
+
 forebay_core::catches! {
-    AdvanceBeforeUpload => restores_equal_the_model_through_splits_faults_and_retention,
-    IgnoreUncovered => restores_equal_the_model_through_splits_faults_and_retention,
-    RestoreIncomplete => restores_equal_the_model_through_splits_faults_and_retention,
-    ExpireNeeded => restores_equal_the_model_through_splits_faults_and_retention,
-    ChildWithoutBase => restores_equal_the_model_through_splits_faults_and_retention,
+    Bug::AdvanceBeforeUpload => by_histories(8),
+    Bug::IgnoreUncovered => by_histories(8),
+    Bug::RestoreIncomplete => by_histories(8),
+    Bug::ExpireNeeded => by_histories(8),
+    Bug::ChildWithoutBase => by_histories(8),
 }
