@@ -24,8 +24,8 @@ pub enum PageContent {
     /// page begins has acknowledged. A Query waits for the local indexes.
     /// The read must be strongly consistent, and it charges no capacity.
     Delivered = 3,
-    /// The rows of a vector index that are nearest to the [probe](crate::vector::Probe) before the archive. The page has
-    /// [its own size](crate::vector::Search::is_full). Since cluster version 15.
+    /// The rows of a vector index that are nearest to the [probe](crate::vector::Probe) before the archive. The page
+    /// has [its own size](crate::vector::Search::is_full). Since cluster version 15.
     Nearest = 4,
 }
 

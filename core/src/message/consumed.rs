@@ -1,4 +1,5 @@
-//! The capacity that a write has consumed of its table's indexes. A reply's [`Envelope`](super::Envelope) has it as JSON.
+//! The capacity that a write has consumed of its table's indexes. A reply's [`Envelope`](super::Envelope) has it as
+//! JSON.
 
 use serde::{Deserialize, Serialize};
 

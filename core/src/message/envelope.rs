@@ -17,7 +17,7 @@
 //! | 9 | 8 | `bytes_read` | a reply |
 //! | 10 | string | `index_units` | a reply |
 //! | 11 | 24 | `absent`: see [`Absent`] | a reply |
-//! | 12 | 2 + string | `error`: the [`ErrorCause`], the [`ExceededLimit`] or 0, and the index's name or nothing | a reply |
+//! | 12 | 2 + string | `error`: [`ErrorCause`], [`ExceededLimit`] or 0, the index's name or nothing | a reply |
 //!
 //! **Adding a field.** Take the lowest unused bit. A reader ignores the bits that it does not know, and their values
 //! come after all that it knows. So a hint such as a deadline or a rate needs no new agreement. A field that the
@@ -65,7 +65,8 @@ pub enum Report {
     Nothing,
     /// The table's units.
     Table,
-    /// The table's units, and a write's [`IndexUnits`](super::IndexUnits). A transaction's step reports only the latter.
+    /// The table's units, and a write's [`IndexUnits`](super::IndexUnits). A transaction's step reports only the
+    /// latter.
     Indexes,
 }
 
@@ -124,8 +125,8 @@ pub struct Envelope<'a> {
     pub consumed: Option<Units>,
     /// The item bytes that were read for a page with a budget.
     pub bytes_read: Option<u64>,
-    /// The JSON of a write's [`IndexUnits`](super::IndexUnits) or of a step's [`StepIndexUnits`](super::StepIndexUnits),
-    /// unless no index has changed.
+    /// The JSON of a write's [`IndexUnits`](super::IndexUnits) or of a step's
+    /// [`StepIndexUnits`](super::StepIndexUnits), unless no index has changed.
     pub index_units: Option<&'a [u8]>,
     /// The leader has not executed the stamped write. Such a reply has no payload.
     pub absent: Option<Absent>,

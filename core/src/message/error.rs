@@ -108,8 +108,8 @@ impl From<&ItemError> for ErrorCode {
 
 /// What an error means beyond its [`ErrorCode`]. Code decides by this, and never by an error's message.
 ///
-/// A cause travels in the [`Envelope`](super::Envelope) as its position in this list, so add new ones at the end. Released
-/// binaries know only the causes that have a phrase in [`compat::cause_of`](super::compat::cause_of).
+/// A cause travels in the [`Envelope`](super::Envelope) as its position in this list, so add new ones at the end.
+/// Released binaries know only the causes that have a phrase in [`compat::cause_of`](super::compat::cause_of).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorCause {
@@ -188,7 +188,8 @@ impl From<&ExpressionError> for ErrorCause {
 
 /// The limit that a throttled request has exceeded.
 ///
-/// Its byte in an envelope has bit 0 set, bit 1 for a table's limit, bit 2 for writes, and bit 3 for an on-demand maximum.
+/// Its byte in an envelope has bit 0 set, bit 1 for a table's limit, bit 2 for writes, and bit 3 for an on-demand
+/// maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ExceededLimit {
     /// Whether the limit is the partition's or the table's.

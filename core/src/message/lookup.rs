@@ -8,9 +8,9 @@
 //! An unchanged route has the same bytes, so a router checks its cache with one comparison.
 //!
 //! # References
-//! If a request's envelope has [`takes_references`](super::Envelope::takes_references), the reply carries each record once.
-//! A later result has two bytes in its place: the little-endian index of the first result with that record. No record
-//! is so short. An older server ignores the field, and an older router never sets it.
+//! If a request's envelope has [`takes_references`](super::Envelope::takes_references), the reply carries each record
+//! once. A later result has two bytes in its place: the little-endian index of the first result with that record. No
+//! record is so short. An older server ignores the field, and an older router never sets it.
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};

@@ -556,8 +556,8 @@ impl Inbox {
         self.receive_arrivals(bytes, wanted, |arrival| on_frame(arrival.frame))
     }
 
-    /// Like [`Inbox::receive`], but [opens](Arrival::open) each frame. It suits replies, because a malformed envelope ends
-    /// the stream, whereas a request must get an error.
+    /// Like [`Inbox::receive`], but [opens](Arrival::open) each frame. It suits replies, because a malformed envelope
+    /// ends the stream, whereas a request must get an error.
     ///
     /// # Errors
     /// The stream is unusable from here on. The frames before the invalid one were delivered.

@@ -39,7 +39,8 @@ impl Partition {
         {
             let (words, detail) = index.throttle(queue.config());
             let words = format!(
-                "{words}; the disk is full, so if this lasts, add disk space, disable the stream, or delete an index or a table"
+                "{words}; the disk is full, so if this lasts, add disk space, disable the stream, or delete an index \
+                 or a table"
             );
             return Err(Refusal::throttled(words, detail).retry_after(50 * Nanos::PER_MILLI));
         }

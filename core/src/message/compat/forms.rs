@@ -28,7 +28,8 @@ use crate::retry::{Absent, Stamp};
 
 /// The bit of the message version that marks a stamp.
 pub const STAMPED: u16 = 1 << 14;
-/// The bit of the message version that marks a tag. A node before cluster version 13 responds with `UnsupportedVersion`.
+/// The bit of the message version that marks a tag. A node before cluster version 13 responds with
+/// `UnsupportedVersion`.
 pub const TAGGED: u16 = 1 << 15;
 /// The bit of the correlation id that marks a router's sheddable request.
 pub const SHEDDABLE: u64 = 1 << 31;

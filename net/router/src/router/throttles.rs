@@ -5,7 +5,8 @@
 //! The router answers the other requests with the shard's last throttling error.
 //!
 //! This is the adaptive throttling of Beyer et al., "Site Reliability Engineering", chapter 21. It applies only to
-//! [sheddable](forebay_core::message::Envelope::is_sheddable) requests, because native clients obey the shard's retry delays.
+//! [sheddable](forebay_core::message::Envelope::is_sheddable) requests, because native clients obey the shard's retry
+//! delays.
 
 use forebay_core::ids::{GroupId, IdMap};
 use forebay_core::message::{Kind, PageBudget};

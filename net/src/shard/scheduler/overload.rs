@@ -5,8 +5,8 @@
 //! in flight keep growing beyond what the shard completes in the target time. Further writes are then refused on arrival.
 //! A queued write is refused once too little of the target is left for its page reads and its quorum.
 //!
-//! This applies only to the writes that a router [marks](forebay_core::message::Envelope::is_sheddable). An election or a pause of the
-//! process is no overload, because the queue shrinks as soon as the shard serves again.
+//! This applies only to the writes that a router [marks](forebay_core::message::Envelope::is_sheddable). An election or
+//! a pause of the process is no overload, because the queue shrinks as soon as the shard serves again.
 
 use std::ops::Range;
 
