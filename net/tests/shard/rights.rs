@@ -85,8 +85,9 @@ impl Row {
         let envelope = Envelope { tag: tag.as_deref().map(Tag), ..Envelope::EMPTY };
         let header =
             frame::Header { kind: self.kind as u16, version: self.version, correlation: 1 };
-        // Both encodings, each for some of the rows.
-        let encoding = [Encoding::Released, Encoding::Fields][usize::from(header.kind % 2)];
+        // Both encodings, each for some of the rows. Version 3 is a released form itself.
+        let is_released = header.kind.is_multiple_of(2) || self.version == 3;
+        let encoding = if is_released { Encoding::Released } else { Encoding::Fields };
         frame::append_payload(&mut out, encoding, header, &envelope, |out| {
             out.extend_from_slice(&self.payload)
         });
