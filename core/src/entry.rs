@@ -9,20 +9,20 @@
 //! | 12 | split | [`Split::to_bytes`](crate::split::Split::to_bytes) |
 //! | 14 | compound | a [`ArchiveRecord`] of the group's change feed, from which [all its rows](crate::changes::rows) follow |
 //! | 15 | queued | a [record](changes::Record) of the group's change queue, likewise |
-//! | 16 | enveloped | an [`Envelope`], then the kind byte and the payload of an entry of kind 1, 2, 14 or 15 |
+//! | 16 | retriable | a [`RetryRecord`], then the kind byte and the payload of an entry of kind 1, 2, 14 or 15 |
 //!
 //! A WAL record has the kind byte in its header; other kind bytes denote records that are not
 //! entries. A message carries the same payload with an [`EntryKind`], which does not distinguish
 //! puts from deletes. In a message, a delete therefore also has `key_bytes`, with the highest bit
 //! set, and a compound entry begins with two bytes of all ones, a queued one with FE FF.
-//! FD FF and an envelope may precede any of these.
+//! FD FF and a retry record may precede any of these.
 //! The checksum of the record or frame covers the payload.
 
 use crate::changes;
 use crate::changes::feed::ArchiveRecord;
 use crate::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 use crate::paxos::EntryKind;
-use crate::retry::Envelope;
+use crate::retry::RetryRecord;
 
 /// Kind byte of a put.
 pub const PUT: u8 = 1;
@@ -38,8 +38,8 @@ pub const SPLIT: u8 = 12;
 pub const COMPOUND: u8 = 14;
 /// Kind byte of a change queue's record.
 pub const QUEUED: u8 = 15;
-/// Kind byte of an entry with an envelope. Since cluster version 16.
-pub const ENVELOPED: u8 = 16;
+/// Kind byte of an entry with a retry record. Since cluster version 16.
+pub const WITH_RETRY_RECORD: u8 = 16;
 
 /// The bit in a message's `key_bytes` that marks a delete.
 const DELETES: u16 = 1 << 15;
@@ -47,10 +47,10 @@ const DELETES: u16 = 1 << 15;
 const COMPOUND_HEAD: u16 = u16::MAX;
 /// The value that replaces `key_bytes` before a queued entry in a message.
 const QUEUED_HEAD: u16 = u16::MAX - 1;
-/// The value that replaces `key_bytes` before an envelope in a message.
-const ENVELOPE_HEAD: u16 = u16::MAX - 2;
+/// The value that replaces `key_bytes` before a retry record in a message.
+const RETRY_RECORD_HEAD: u16 = u16::MAX - 2;
 
-const _: () = assert!(ENCODED_KEY_BYTES_MAX < (ENVELOPE_HEAD & !DELETES) as usize);
+const _: () = assert!(ENCODED_KEY_BYTES_MAX < (RETRY_RECORD_HEAD & !DELETES) as usize);
 
 /// A put or a delete. Conditions and updates are already evaluated, so the item's bytes are final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub enum Entry<'a> {
 #[must_use]
 pub fn kind_of(kind_byte: u8) -> Option<EntryKind> {
     match kind_byte {
-        PUT | DELETE | COMPOUND | QUEUED | ENVELOPED => Some(EntryKind::Data),
+        PUT | DELETE | COMPOUND | QUEUED | WITH_RETRY_RECORD => Some(EntryKind::Data),
         NO_OP => Some(EntryKind::NoOp),
         CONFIGURATION => Some(EntryKind::Configuration),
         SPLIT => Some(EntryKind::Split),
@@ -128,7 +128,7 @@ impl<'a> Entry<'a> {
         self.encode(|_, parts| parts.iter().map(|part| part.len()).sum())
     }
 
-    /// Decodes a WAL record's payload; None if it is not a valid entry, or [has an envelope](Enveloped::decode).
+    /// Decodes a WAL record's payload; None if it is not a valid entry, or [has a retry record](LoggedEntry::decode).
     #[inline]
     #[must_use]
     pub fn decode(kind_byte: u8, payload: &'a [u8]) -> Option<Entry<'a>> {
@@ -196,59 +196,62 @@ impl<'a> Entry<'a> {
 
 /// An entry as members log and send it. Only the entry itself reaches trees, change logs and the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Enveloped<'a> {
-    /// The envelope by which a retry is recognised. Only a write of the DynamoDB API has one.
-    pub envelope: Option<Envelope<'a>>,
-    /// The entry without its envelope.
+pub struct LoggedEntry<'a> {
+    /// The retry record by which a retry is recognised. Only a write of the DynamoDB API has one.
+    pub retry_record: Option<RetryRecord<'a>>,
+    /// The entry without its retry record.
     pub entry: Entry<'a>,
 }
 
-impl<'a> Enveloped<'a> {
+impl<'a> LoggedEntry<'a> {
     /// Passes the kind byte and the payload's parts to `take`, like [`Entry::encode`].
     #[inline]
     pub fn encode<T>(self, take: impl FnOnce(u8, &[&[u8]]) -> T) -> T {
         self.entry.encode(|kind_byte, parts| {
-            let Some(envelope) = self.envelope else { return take(kind_byte, parts) };
-            let mut all: [&[u8]; 5] = [envelope.bytes(), &[kind_byte], &[], &[], &[]];
+            let Some(retry_record) = self.retry_record else { return take(kind_byte, parts) };
+            let mut all: [&[u8]; 5] = [retry_record.bytes(), &[kind_byte], &[], &[], &[]];
             all[2..][..parts.len()].copy_from_slice(parts);
-            take(ENVELOPED, &all[..2 + parts.len()])
+            take(WITH_RETRY_RECORD, &all[..2 + parts.len()])
         })
     }
 
     /// Decodes a WAL record's payload; None if it is not a valid entry.
     #[inline]
     #[must_use]
-    pub fn decode(kind_byte: u8, payload: &'a [u8]) -> Option<Enveloped<'a>> {
-        if kind_byte != ENVELOPED {
-            return Some(Enveloped { envelope: None, entry: Entry::decode(kind_byte, payload)? });
+    pub fn decode(kind_byte: u8, payload: &'a [u8]) -> Option<LoggedEntry<'a>> {
+        if kind_byte != WITH_RETRY_RECORD {
+            return Some(LoggedEntry {
+                retry_record: None,
+                entry: Entry::decode(kind_byte, payload)?,
+            });
         }
-        let (envelope, rest) = Envelope::split(payload)?;
+        let (retry_record, rest) = RetryRecord::split(payload)?;
         let (kind_byte, payload) = rest.split_first()?;
         let entry = Entry::decode(*kind_byte, payload).filter(|it| it.kind() == EntryKind::Data)?;
-        Some(Enveloped { envelope: Some(envelope), entry })
+        Some(LoggedEntry { retry_record: Some(retry_record), entry })
     }
 
-    /// Appends the envelope, if there is one, and the entry in the encoding of messages.
+    /// Appends the retry record, if there is one, and the entry in the encoding of messages.
     #[inline]
     pub fn append_to_message(self, to: &mut Vec<u8>) {
-        if let Some(envelope) = self.envelope {
-            to.extend_from_slice(&ENVELOPE_HEAD.to_le_bytes());
-            to.extend_from_slice(envelope.bytes());
+        if let Some(retry_record) = self.retry_record {
+            to.extend_from_slice(&RETRY_RECORD_HEAD.to_le_bytes());
+            to.extend_from_slice(retry_record.bytes());
         }
         self.entry.append_to_message(to);
     }
 
-    /// Decodes an entry and its envelope from a message; None if the bytes are invalid.
+    /// Decodes an entry and its retry record from a message; None if the bytes are invalid.
     #[inline]
     #[must_use]
-    pub fn from_message(kind: EntryKind, bytes: &'a [u8]) -> Option<Enveloped<'a>> {
-        let (envelope, bytes) = match bytes.strip_prefix(&ENVELOPE_HEAD.to_le_bytes()) {
+    pub fn from_message(kind: EntryKind, bytes: &'a [u8]) -> Option<LoggedEntry<'a>> {
+        let (retry_record, bytes) = match bytes.strip_prefix(&RETRY_RECORD_HEAD.to_le_bytes()) {
             Some(rest) if kind == EntryKind::Data => {
-                Envelope::split(rest).map(|(it, rest)| (Some(it), rest))?
+                RetryRecord::split(rest).map(|(it, rest)| (Some(it), rest))?
             }
             _ => (None, bytes),
         };
-        Some(Enveloped { envelope, entry: Entry::from_message(kind, bytes)? })
+        Some(LoggedEntry { retry_record, entry: Entry::from_message(kind, bytes)? })
     }
 }
 

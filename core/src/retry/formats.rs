@@ -1,6 +1,6 @@
-//! The bytes of a request's [`Stamp`], of the response [`Absent`], and of a log entry's [`Envelope`].
+//! The bytes of a request's [`Stamp`], of the response [`Absent`], and of a log entry's [`RetryRecord`].
 //!
-//! All exist since cluster version 16, and their numbers are little-endian. A stamp and an envelope begin alike:
+//! All exist since cluster version 16, and their numbers are little-endian. A stamp and a retry record begin alike:
 //!
 //! | offset | bytes | field of the [`WriteAttempt`] |
 //! |---|---|---|
@@ -13,7 +13,7 @@ use crate::admission::Units;
 use crate::digest::Digest;
 use crate::ids::Ballot;
 
-/// The most bytes of returned attributes that an envelope holds.
+/// The most bytes of returned attributes that a retry record holds.
 pub const RETURNED_BYTES_MAX: usize = 1024;
 
 #[inline]
@@ -22,7 +22,7 @@ fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
 }
 
 impl WriteAttempt {
-    /// The start of a stamp or an envelope, followed by zeros.
+    /// The start of a stamp or a retry record, followed by zeros.
     #[inline]
     fn to_bytes<const N: usize>(self) -> [u8; N] {
         let mut bytes = [0; N];
@@ -148,7 +148,7 @@ impl<'a> Returned<'a> {
     }
 }
 
-/// A write's id and its response, which travel with its [log entry](crate::entry::Enveloped).
+/// A write's id and its response, which travel with its [log entry](crate::entry::LoggedEntry).
 ///
 /// | offset | bytes | field |
 /// |---|---|---|
@@ -157,27 +157,27 @@ impl<'a> Returned<'a> {
 /// | 24 | 2 | n |
 /// | 26 | n | the attributes, or the digest |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Envelope<'a>(&'a [u8]);
+pub struct RetryRecord<'a>(&'a [u8]);
 
-impl<'a> Envelope<'a> {
+impl<'a> RetryRecord<'a> {
     /// The length of one that returns nothing.
     pub(super) const HEADER_BYTES: usize = 26;
 
-    /// Encodes an envelope into `buffer`.
+    /// Encodes a retry record into `buffer`.
     #[inline]
     pub fn new(
         attempt: WriteAttempt,
         consumed: Units,
         returned: Returned<'_>,
         buffer: &'a mut Vec<u8>,
-    ) -> Envelope<'a> {
+    ) -> RetryRecord<'a> {
         let (variant, rest): (u8, &[u8]) = match returned {
             Returned::Nothing => (0, &[]),
             Returned::Attributes(bytes) => (1, bytes),
             Returned::FromItem(digest) => (2, &digest.to_bytes()),
         };
         assert!(rest.len() <= RETURNED_BYTES_MAX);
-        let mut header: [u8; Envelope::HEADER_BYTES] = attempt.to_bytes();
+        let mut header: [u8; RetryRecord::HEADER_BYTES] = attempt.to_bytes();
         header[21] = variant;
         header[22..24]
             .copy_from_slice(&u16::try_from(consumed.halves).unwrap_or(u16::MAX).to_le_bytes());
@@ -185,25 +185,25 @@ impl<'a> Envelope<'a> {
         buffer.clear();
         buffer.extend_from_slice(&header);
         buffer.extend_from_slice(rest);
-        Envelope(buffer)
+        RetryRecord(buffer)
     }
 
-    /// The envelope at the start of `bytes`, and what follows it; None if there is no valid one.
+    /// The retry record at the start of `bytes`, and what follows it; None if there is no valid one.
     #[inline]
     #[must_use]
-    pub fn split(bytes: &'a [u8]) -> Option<(Envelope<'a>, &'a [u8])> {
-        let header: &[u8; Envelope::HEADER_BYTES] = bytes.first_chunk()?;
+    pub fn split(bytes: &'a [u8]) -> Option<(RetryRecord<'a>, &'a [u8])> {
+        let header: &[u8; RetryRecord::HEADER_BYTES] = bytes.first_chunk()?;
         let length = usize::from(u16::from_le_bytes(field(header, 24)));
         let (own, rest) = bytes.split_at_checked(header.len() + length)?;
         matches!((header[21], length), (0, 0) | (1, ..=RETURNED_BYTES_MAX) | (2, 16))
-            .then_some((Envelope(own), rest))
+            .then_some((RetryRecord(own), rest))
     }
 
-    /// From a copy of [`Envelope::bytes`].
+    /// From a copy of [`RetryRecord::bytes`].
     #[inline]
     #[must_use]
-    pub fn trusted(bytes: &'a [u8]) -> Envelope<'a> {
-        Envelope(bytes)
+    pub fn trusted(bytes: &'a [u8]) -> RetryRecord<'a> {
+        RetryRecord(bytes)
     }
 
     /// Its encoding.
@@ -229,7 +229,7 @@ impl<'a> Envelope<'a> {
     /// What it has returned.
     #[must_use]
     pub fn returned(self) -> Returned<'a> {
-        let rest = &self.0[Envelope::HEADER_BYTES..];
+        let rest = &self.0[RetryRecord::HEADER_BYTES..];
         match self.0[21] {
             0 => Returned::Nothing,
             1 => Returned::Attributes(rest),

@@ -1,7 +1,7 @@
 //! Retried writes: how a write of the DynamoDB API takes effect once, although a router or an SDK sends it again.
 //!
 //! ```text
-//!   router ── write, id 7, term 3 ──► leader ── entry, envelope with id 7 ──► every replica's RecentWrites
+//!   router ── write, id 7, term 3 ──► leader ── entry, retry record with id 7 ──► every replica's RecentWrites
 //!      │                                 † dies
 //!      ├───── id 7, no term ────────► next leader ─┬─ has id 7 ─► the first attempt's response
 //!      │                                           └─ lacks it ─► Absent: term 4, has all ids of the last 90 s
@@ -41,7 +41,7 @@ use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::ids::Ballot;
 
-pub use formats::{Absent, Envelope, RETURNED_BYTES_MAX, Returned, Stamp};
+pub use formats::{Absent, RETURNED_BYTES_MAX, RetryRecord, Returned, Stamp};
 pub use recent::{Found, RecentWrites};
 pub use routed::RoutedWrite;
 

@@ -1,4 +1,4 @@
-//! [`RecentWrites`]: the envelopes of a shard's latest writes, in a ring of fixed size.
+//! [`RecentWrites`]: the retry records of a shard's latest writes, in a ring of fixed size.
 //!
 //! ```text
 //!   buckets[id % n] ─────────────────────────────┐
@@ -11,12 +11,12 @@
 
 use std::collections::VecDeque;
 
-use super::{Envelope, RETURNED_BYTES_MAX, WriteAttempt};
+use super::{RETURNED_BYTES_MAX, RetryRecord, WriteAttempt};
 use crate::time::Nanos;
 
-/// A record is the position of the previous one, followed by an envelope.
+/// A record of the ring is the position of the previous one, followed by a [`RetryRecord`].
 const LINK_BYTES: usize = 8;
-const RECORD_BYTES_MAX: usize = LINK_BYTES + Envelope::HEADER_BYTES + RETURNED_BYTES_MAX;
+const RECORD_BYTES_MAX: usize = LINK_BYTES + RetryRecord::HEADER_BYTES + RETURNED_BYTES_MAX;
 /// About two of the smallest records.
 const BYTES_PER_BUCKET: u64 = 64;
 /// A lookup visits at most so many records. Only a client that reuses its ids makes a chain so long.
@@ -29,8 +29,8 @@ const CAPACITY_BYTES_MAX: usize = 16 << 20;
 /// What a shard remembers of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Found<'a> {
-    /// The latest of its envelopes.
-    pub envelope: Option<Envelope<'a>>,
+    /// The latest of its retry records.
+    pub retry_record: Option<RetryRecord<'a>>,
     /// The highest number among its attempts; 0 if there are none.
     pub latest_number: u8,
     /// The lookup has ended early, so it proves no absence.
@@ -64,13 +64,13 @@ impl RecentWrites {
         RecentWrites { capacity_bytes, ring, buckets, end, last_retry: 0, times }
     }
 
-    /// Remembers an envelope, in place of the oldest.
-    pub fn append(&mut self, envelope: Envelope<'_>) {
+    /// Remembers a retry record, in place of the oldest.
+    pub fn append(&mut self, retry_record: RetryRecord<'_>) {
         if self.ring.is_empty() {
             self.ring = vec![0; self.capacity_bytes as usize + RECORD_BYTES_MAX];
             self.buckets = vec![0; (self.capacity_bytes / BYTES_PER_BUCKET) as usize];
         }
-        let (attempt, bytes) = (envelope.attempt(), envelope.bytes());
+        let (attempt, bytes) = (retry_record.attempt(), retry_record.bytes());
         let (bucket, offset) = (self.bucket_of(attempt), self.offset_of(self.end));
         let link = std::mem::replace(&mut self.buckets[bucket], self.end);
         let record = &mut self.ring[offset..][..LINK_BYTES + bytes.len()];
@@ -120,10 +120,10 @@ impl RecentWrites {
             }
             let record = self.ring[self.offset_of(position)..].split_first_chunk();
             let (link, rest) = record.expect("a record begins here");
-            let (envelope, _) = Envelope::split(rest).expect("a record has an envelope");
-            if envelope.attempt().is_same_write(attempt) {
-                found.latest_number = found.latest_number.max(envelope.attempt().number);
-                found.envelope = found.envelope.or(Some(envelope));
+            let (retry_record, _) = RetryRecord::split(rest).expect("the ring holds whole records");
+            if retry_record.attempt().is_same_write(attempt) {
+                found.latest_number = found.latest_number.max(retry_record.attempt().number);
+                found.retry_record = found.retry_record.or(Some(retry_record));
             }
             position = u64::from_le_bytes(*link);
         }

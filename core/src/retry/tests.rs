@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::admission::Units;
-use crate::entry::{Entry, Enveloped, Write};
+use crate::entry::{Entry, LoggedEntry, Write};
 use crate::paxos::EntryKind;
 use crate::random;
 use crate::time::Nanos;
@@ -18,7 +18,7 @@ fn attempt(id: u128, nonce: u32, number: u8) -> WriteAttempt {
 }
 
 fn choose(recent: &mut RecentWrites, attempt: WriteAttempt, returned: &[u8]) {
-    recent.append(Envelope::new(
+    recent.append(RetryRecord::new(
         attempt,
         Units::ZERO,
         Returned::Attributes(returned),
@@ -27,7 +27,7 @@ fn choose(recent: &mut RecentWrites, attempt: WriteAttempt, returned: &[u8]) {
 }
 
 #[test]
-fn stamps_responses_and_enveloped_entries_have_their_golden_bytes() {
+fn stamps_responses_and_entries_with_retry_records_have_their_golden_bytes() {
     let start = [&[1][..], &[0; 15], &[2, 0, 0, 0, 3]].concat();
     let numbers = [4_u64, 5, 6].map(u64::to_le_bytes).concat();
     let stamp = Stamp { attempt: attempt(1, 2, 3), term: term(4, 5) };
@@ -38,21 +38,29 @@ fn stamps_responses_and_enveloped_entries_have_their_golden_bytes() {
     assert_eq!(Absent::from_bytes(&absent.to_bytes()), absent);
 
     let (mut buffer, mut message) = (Vec::new(), Vec::new());
-    let envelope =
-        Envelope::new(stamp.attempt, Units { halves: 8 }, Returned::Attributes(b"r"), &mut buffer);
+    let retry_record = RetryRecord::new(
+        stamp.attempt,
+        Units { halves: 8 },
+        Returned::Attributes(b"r"),
+        &mut buffer,
+    );
     let golden = [&start[..], b"\x01\x08\0\x01\0r"].concat();
     let entry = Entry::Write(Write { key: b"ab", item: None });
-    let enveloped = Enveloped { envelope: Some(envelope), entry };
-    let (kind, logged) = enveloped.encode(|kind, parts| (kind, parts.concat()));
+    let logged_entry = LoggedEntry { retry_record: Some(retry_record), entry };
+    let (kind, logged) = logged_entry.encode(|kind, parts| (kind, parts.concat()));
     assert_eq!((kind, &logged), (16, &[&golden[..], b"\x02ab"].concat()));
-    assert_eq!(Enveloped::decode(kind, &logged), Some(enveloped));
-    assert_eq!(Enveloped::decode(kind, &[&golden[..], b"\x07"].concat()), None, "a no-op");
-    assert_eq!(Enveloped::decode(kind, &[&golden[..], b"\x10", &logged].concat()), None, "nested");
-    enveloped.append_to_message(&mut message);
+    assert_eq!(LoggedEntry::decode(kind, &logged), Some(logged_entry));
+    assert_eq!(LoggedEntry::decode(kind, &[&golden[..], b"\x07"].concat()), None, "a no-op");
+    assert_eq!(
+        LoggedEntry::decode(kind, &[&golden[..], b"\x10", &logged].concat()),
+        None,
+        "nested"
+    );
+    logged_entry.append_to_message(&mut message);
     assert_eq!(message, [b"\xfd\xff", &golden[..], b"\x02\x80ab"].concat());
     for length in 0..=message.len() {
-        let decoded = Enveloped::from_message(EntryKind::Data, &message[..length]);
-        assert_eq!(decoded, (length == message.len()).then_some(enveloped));
+        let decoded = LoggedEntry::from_message(EntryKind::Data, &message[..length]);
+        assert_eq!(decoded, (length == message.len()).then_some(logged_entry));
     }
 }
 
@@ -71,7 +79,7 @@ fn the_ring_has_every_write_since_the_time_that_it_reports() {
         let since = recent.complete_since().unwrap();
         assert!(since == Nanos(0) || now.since(since) > 10, "it vouches for most of what it has");
         for (at, id, returned) in writes.iter().rev().take(150) {
-            match recent.find(attempt((*id).into(), 0, 1)).envelope {
+            match recent.find(attempt((*id).into(), 0, 1)).retry_record {
                 Some(found) => assert_eq!(found.returned(), Returned::Attributes(returned)),
                 None => assert!(*at <= since, "{at:?} is missing"),
             }
@@ -84,7 +92,7 @@ fn the_ring_has_every_write_since_the_time_that_it_reports() {
 fn two_first_attempts_with_one_id_are_different_writes_and_a_retry_matches_either() {
     let mut recent = RecentWrites::new(0);
     choose(&mut recent, attempt(7, 1, 1), b"");
-    let is_found = |it| recent.find(it).envelope.is_some();
+    let is_found = |it| recent.find(it).retry_record.is_some();
     let asked =
         [attempt(7, 1, 1), attempt(7, 2, 1), attempt(7, 2, 2), attempt(7 + (1 << 64), 1, 2)];
     assert_eq!(asked.map(is_found), [true, false, true, false]);

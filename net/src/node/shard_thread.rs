@@ -34,9 +34,7 @@ use crate::operator::boottime_nanos;
 use crate::replication::Joined;
 use crate::replication::state_transfer::CopyBudget;
 use crate::ring::{self, Driver, RingConfig, since_boot, skipped_nanos};
-use crate::shard::{
-    Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,
-};
+use crate::shard::{Clock, ClusterContext, Mail, PEER_LISTENER, Shard, ShardContext, ShardMessage};
 use crate::tls::{Arrival, Dial, NodeTls};
 
 /// An idle WAL gets its marker after this long.
@@ -475,7 +473,7 @@ struct Hosted {
     incoming: Incoming,
     wakers: Vec<Waker>,
     /// Messages to other shards that did not fit in their queue.
-    unsent: VecDeque<Envelope>,
+    unsent: VecDeque<Mail>,
     stop: Arc<AtomicBool>,
     counters: Arc<ring::RingCounters>,
     metrics: Arc<ShardMetrics>,
@@ -506,13 +504,13 @@ impl Hosted {
 
     fn send_messages(&mut self, fx: &mut Effects) {
         self.unsent.extend(self.shard.take_messages());
-        while let Some(Envelope { to, message }) = self.unsent.pop_front() {
+        while let Some(Mail { to, message }) = self.unsent.pop_front() {
             let index = usize::from(to.0);
             let queue = self.outgoing[index].as_mut().expect("no shard writes to itself");
             match queue.try_send(message) {
                 Ok(()) => self.wakers[index].wake(),
                 Err(full) => {
-                    self.unsent.push_front(Envelope { to, message: full.0 });
+                    self.unsent.push_front(Mail { to, message: full.0 });
                     fx.run_again = true;
                     break;
                 }

@@ -2,7 +2,7 @@
 
 use forebay_core::ids::Slot;
 use forebay_core::message::ErrorCode;
-use forebay_core::retry::Envelope;
+use forebay_core::retry::RetryRecord;
 use forebay_core::time::Nanos;
 use forebay_core::trim::TRIM_BYTES_MAX;
 use forebay_storage::store::{ChangeLogReader, GroupOrdinal, RangeEnd, Refused, Store, Ticket};
@@ -109,15 +109,15 @@ impl Log<'_> {
     /// Gives the entry the group's next slot.
     #[inline(always)]
     pub(crate) fn append(&mut self, entry: Proposal<'_>) -> Result<Mark, Blocked> {
-        self.append_enveloped(entry, None)
+        self.append_with_retry_record(entry, None)
     }
 
-    /// Like [`Log::append`], for an entry that may have an envelope.
+    /// Like [`Log::append`], for an entry that may have a retry record.
     #[inline(always)]
-    pub(crate) fn append_enveloped(
+    pub(crate) fn append_with_retry_record(
         &mut self,
         entry: Proposal<'_>,
-        envelope: Option<Envelope<'_>>,
+        retry_record: Option<RetryRecord<'_>>,
     ) -> Result<Mark, Blocked> {
         let (group, holds) = (self.group, &self.agenda.holds);
         if self.replication.holds_writes_of(self.store, group) && !self.is_trimming {
@@ -129,7 +129,7 @@ impl Log<'_> {
         if self.replication.followers_reject(self.store, group, entry, self.now) {
             return Err(space::followers_full().into());
         }
-        match self.replication.propose_enveloped(self.store, group, entry, envelope) {
+        match self.replication.propose_with_retry_record(self.store, group, entry, retry_record) {
             Ok(slot) => Ok(Mark::Slot(group, slot, self.term)),
             Err(reason) => Err(self.explain(reason, entry)),
         }

@@ -8,7 +8,7 @@ use forebay_core::global::item_of;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::Envelope;
+use forebay_core::retry::RetryRecord;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, Read};
@@ -27,13 +27,18 @@ pub(crate) struct ItemWrite<'a> {
     pub(crate) cause: Cause,
     /// Whether the client has asked for the capacity that the write consumes in each index.
     pub(crate) wants_index_units: bool,
-    pub(crate) envelope: Option<Envelope<'a>>,
+    pub(crate) retry_record: Option<RetryRecord<'a>>,
 }
 
 impl<'a> ItemWrite<'a> {
     #[inline(always)]
     pub(crate) fn new(key: &'a [u8], item: Option<&'a [u8]>, cause: Cause) -> ItemWrite<'a> {
-        ItemWrite { write: Write { key, item }, cause, wants_index_units: false, envelope: None }
+        ItemWrite {
+            write: Write { key, item },
+            cause,
+            wants_index_units: false,
+            retry_record: None,
+        }
     }
 
     /// Whether the write deletes an item. Another region's delete arrives as a tombstone.
@@ -67,7 +72,7 @@ impl Partition {
         request: ItemWrite<'_>,
     ) -> Result<Proposed, Blocked> {
         self.admit(log, request)?;
-        let ItemWrite { write, cause, wants_index_units, envelope } = request;
+        let ItemWrite { write, cause, wants_index_units, retry_record } = request;
         let mut buffers = std::mem::take(&mut log.agenda.buffers);
         let proposed = self.read_old(log, write.key, &mut buffers.old).and_then(|stored| {
             let stamp = self.changes.feed.is_running().then(|| self.stamp(log, cause));
@@ -85,8 +90,8 @@ impl Partition {
             };
             let record = self.changes.record_of(input, &mut buffers.record);
             let mark = match record {
-                Some(record) => self.append_enveloped(log, record, envelope)?,
-                None => log.append_enveloped(Proposal::Write(write), envelope)?,
+                Some(record) => self.append_with_retry_record(log, record, retry_record)?,
+                None => log.append_with_retry_record(Proposal::Write(write), retry_record)?,
             };
             self.note_for_sweeps(log, write, record);
             let base = self.changes.base().filter(|_| wants_index_units);
@@ -204,26 +209,28 @@ impl Partition {
         log: &mut Log<'_>,
         record: Compound<'_>,
     ) -> Result<Mark, Blocked> {
-        self.append_enveloped(log, record, None)
+        self.append_with_retry_record(log, record, None)
     }
 
-    fn append_enveloped(
+    fn append_with_retry_record(
         &mut self,
         log: &mut Log<'_>,
         record: Compound<'_>,
-        envelope: Option<Envelope<'_>>,
+        retry_record: Option<RetryRecord<'_>>,
     ) -> Result<Mark, Blocked> {
         let mark = match record {
-            Compound::Queue(record) => log.append_enveloped(Proposal::Queued(record), envelope)?,
-            Compound::Feed(record) => {
-                log.append_enveloped(Proposal::Record(record), envelope).inspect(|mark| {
+            Compound::Queue(record) => {
+                log.append_with_retry_record(Proposal::Queued(record), retry_record)?
+            }
+            Compound::Feed(record) => log
+                .append_with_retry_record(Proposal::Record(record), retry_record)
+                .inspect(|mark| {
                     assert_eq!(
                         *mark,
                         Mark::Slot(log.group, record.slot(), log.term),
                         "a record names its slot"
                     );
-                })?
-            }
+                })?,
         };
         if self.changes.proposed(record, log.unix_micros) {
             log.agenda.feed_news.note(log.group, log.now);

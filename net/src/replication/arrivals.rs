@@ -231,7 +231,7 @@ impl Members {
             let mut handle = Handle::NONE;
             if arrived.kind.is_staged() && index as u64 >= known {
                 let mut stage = |store: &mut Store| {
-                    let decoded = entry::Enveloped::from_message(arrived.kind, arrived.bytes)?;
+                    let decoded = entry::LoggedEntry::from_message(arrived.kind, arrived.bytes)?;
                     let proposal = match decoded.entry {
                         entry::Entry::Split(split) => {
                             return Some(store.stage_split(ordinal, split));
@@ -244,7 +244,7 @@ impl Members {
                     let units = Units::write(0, proposal.item_bytes().unwrap_or(0));
                     Some(
                         proposal
-                            .stage(store, ordinal, decoded.envelope)
+                            .stage(store, ordinal, decoded.retry_record)
                             .inspect(|_| self.arrivals.count_staged(arrived.bytes.len(), units)),
                     )
                 };

@@ -16,7 +16,7 @@ use forebay_core::paxos::{
     At, Campaign, Effect, Input, MemberId, MemberRole, Message, NotProposed as Unready, Offered,
     PersistId, Refusal, Replica,
 };
-use forebay_core::retry::Envelope;
+use forebay_core::retry::RetryRecord;
 use forebay_core::space::Claim;
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
@@ -497,7 +497,7 @@ impl Members {
         store: &mut Store,
         ordinal: GroupOrdinal,
         proposal: super::Proposal<'_>,
-        envelope: Option<Envelope<'_>>,
+        retry_record: Option<RetryRecord<'_>>,
     ) -> Result<Slot, NotProposed> {
         let member = self.find(ordinal).ok_or(NotProposed::NotLeading)?;
         if !member.serves {
@@ -506,8 +506,8 @@ impl Members {
         if proposal.has_key(|key| member.replica.is_fenced(key)) {
             return Err(NotProposed::Changing);
         }
-        let handle = proposal.stage(store, ordinal, envelope).map_err(NotProposed::Refused)?;
-        let bytes = proposal.bytes() + envelope.map_or(0, |it| it.bytes().len());
+        let handle = proposal.stage(store, ordinal, retry_record).map_err(NotProposed::Refused)?;
+        let bytes = proposal.bytes() + retry_record.map_or(0, |it| it.bytes().len());
         match member.replica.propose(handle, bytes as u32) {
             Ok(slot) => {
                 store.memtable.propose(handle, slot);

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
-use forebay_core::entry::Enveloped;
+use forebay_core::entry::LoggedEntry;
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::Route;
@@ -189,10 +189,10 @@ impl Outbox {
             match held.kind {
                 EntryKind::NoOp => {}
                 EntryKind::Data | EntryKind::Split => {
-                    let envelope = store.memtable.staged_envelope(held.handle);
+                    let retry_record = store.memtable.staged_retry_record(held.handle);
                     match store.memtable.staged_entry(held.kind, held.handle) {
                         Some(entry) => {
-                            Enveloped { envelope, entry }.append_to_message(&mut self.bytes)
+                            LoggedEntry { retry_record, entry }.append_to_message(&mut self.bytes)
                         }
                         None => break,
                     }
@@ -277,7 +277,7 @@ impl Outbox {
         let mut slot = first;
         while slot.0 < found
             && slot <= wanted
-            && let (Some(logged), Some(origin)) = (past.enveloped(slot), past.origin(slot))
+            && let (Some(logged), Some(origin)) = (past.logged_entry(slot), past.origin(slot))
         {
             let from = self.bytes.len();
             logged.append_to_message(&mut self.bytes);

@@ -5,7 +5,7 @@ use forebay_core::changes::feed::ArchiveRecord;
 use forebay_core::changes::rows::Compound;
 use forebay_core::entry::Write;
 use forebay_core::paxos::Handle;
-use forebay_core::retry::Envelope;
+use forebay_core::retry::RetryRecord;
 use forebay_core::space::Claim;
 use forebay_storage::space::Runs;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
@@ -80,15 +80,15 @@ impl Proposal<'_> {
         self,
         store: &mut Store,
         group: GroupOrdinal,
-        envelope: Option<Envelope<'_>>,
+        retry_record: Option<RetryRecord<'_>>,
     ) -> Result<Handle, Refused> {
         let handle = match self {
             Proposal::Write(Write { key, item }) => store.stage(group, key, item),
             Proposal::Record(record) => store.stage_record(group, Compound::Feed(record)),
             Proposal::Queued(record) => store.stage_record(group, Compound::Queue(record)),
         }?;
-        let added =
-            envelope.map_or(Ok(()), |it| store.memtable.stage_envelope(handle, it, &store.wal));
+        let added = retry_record
+            .map_or(Ok(()), |it| store.memtable.stage_retry_record(handle, it, &store.wal));
         added.map(|()| handle).inspect_err(|_| store.discard(handle))
     }
 }

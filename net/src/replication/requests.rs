@@ -5,7 +5,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::Lag;
 use forebay_core::paxos::{At, ConfigurationAt, Member, NotServed};
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::{Envelope, WriteAttempt};
+use forebay_core::retry::{RetryRecord, WriteAttempt};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
@@ -22,19 +22,19 @@ impl Replication {
         group: GroupOrdinal,
         proposal: Proposal<'_>,
     ) -> Result<Slot, NotProposed> {
-        self.propose_enveloped(store, group, proposal, None)
+        self.propose_with_retry_record(store, group, proposal, None)
     }
 
-    /// Like [`Replication::propose`], for an entry that may have an envelope.
+    /// Like [`Replication::propose`], for an entry that may have a retry record.
     #[inline]
-    pub(crate) fn propose_enveloped(
+    pub(crate) fn propose_with_retry_record(
         &mut self,
         store: &mut Store,
         group: GroupOrdinal,
         proposal: Proposal<'_>,
-        envelope: Option<Envelope<'_>>,
+        retry_record: Option<RetryRecord<'_>>,
     ) -> Result<Slot, NotProposed> {
-        self.members.propose(store, group, proposal, envelope)
+        self.members.propose(store, group, proposal, retry_record)
     }
 
     /// Whether the leader here has proposed this write, and has not applied it yet.
@@ -46,8 +46,8 @@ impl Replication {
     ) -> bool {
         let replica = &self.members.get(group).replica;
         (store.groups.applied_slot(group).0 + 1..=self.last_slot(group).0)
-            .filter_map(|slot| store.memtable.staged_envelope(replica.held(Slot(slot))?.handle))
-            .any(|envelope| envelope.attempt().is_same_write(attempt))
+            .filter_map(|slot| store.memtable.staged_retry_record(replica.held(Slot(slot))?.handle))
+            .any(|retry_record| retry_record.attempt().is_same_write(attempt))
     }
 
     /// The ballot of the member here, if it is the group's serving leader.

@@ -12,7 +12,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
 use super::groups::Groups;
-use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
+use super::{Mail, Shard, ShardMessage, Siblings, Unreadable};
 use crate::admin::NodeDescription;
 use crate::cluster::LeadershipChange;
 use crate::machine::ConnId;
@@ -275,7 +275,7 @@ impl Shard {
     }
 
     /// Messages for other shards of the node, in order.
-    pub fn take_messages(&mut self) -> std::vec::Drain<'_, Envelope> {
+    pub fn take_messages(&mut self) -> std::vec::Drain<'_, Mail> {
         self.control.outbox.drain(..)
     }
 

@@ -13,7 +13,7 @@ use crate::rights::Policy;
 
 /// A message to another shard of the node.
 #[derive(Debug)]
-pub struct Envelope {
+pub struct Mail {
     /// The recipient.
     pub to: ShardId,
     /// The message.

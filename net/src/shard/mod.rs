@@ -47,7 +47,7 @@ use forebay_storage::store::{PageId, Store};
 
 pub use crate::cluster::CapacityNotice;
 pub use groups::siblings::Siblings;
-pub use message::{Envelope, ShardMessage};
+pub use message::{Mail, ShardMessage};
 pub use observe::METRIC_NAMES;
 pub(crate) use scheduler::overload::TARGET_MILLIS as WRITE_QUEUE_MILLIS;
 

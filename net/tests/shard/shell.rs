@@ -82,7 +82,7 @@ pub(crate) struct Sim {
     next_generation: u32,
     /// Messages between shards are held back.
     pub(crate) hold_mail: bool,
-    mail: Vec<forebay_net::shard::Envelope>,
+    mail: Vec<forebay_net::shard::Mail>,
 }
 
 /// Sizes of a simulated shard.

@@ -171,7 +171,7 @@ impl RecordKind {
     /// A record of a change queue; see [`entry`].
     pub const QUEUED: RecordKind = RecordKind(entry::QUEUED);
     /// An entry with the id of its write; see [`entry`].
-    pub const ENVELOPED: RecordKind = RecordKind(entry::ENVELOPED);
+    pub const WITH_RETRY_RECORD: RecordKind = RecordKind(entry::WITH_RETRY_RECORD);
 
     /// Whether records of this kind are accepted entries.
     #[must_use]

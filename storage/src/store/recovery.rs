@@ -452,7 +452,7 @@ impl Opening {
             | RecordKind::SPLIT
             | RecordKind::COMPOUND
             | RecordKind::QUEUED
-            | RecordKind::ENVELOPED
+            | RecordKind::WITH_RETRY_RECORD
             | RecordKind::BIRTH
             | RecordKind::MEMBER_CREATE => return self.replay_member(record, batch),
             _ => return Err(undecodable(record)),

@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 
-use forebay_core::entry::{Entry, Enveloped};
+use forebay_core::entry::{Entry, LoggedEntry};
 use forebay_core::ids::{Ballot, Lsn, Slot};
 use forebay_core::paxos::{Configuration, ConfigurationAt, EntryKind, Handle, PersistId};
 use forebay_core::split::Lineage;
@@ -272,7 +272,7 @@ impl Wal {
                     }
                     EntryKind::Unknown => unreachable!("nobody accepts what nobody knows"),
                 };
-                Enveloped { envelope: memtable.staged_envelope(*handle), entry }.encode(
+                LoggedEntry { retry_record: memtable.staged_retry_record(*handle), entry }.encode(
                     |kind, payload| {
                         let header = RecordHeader {
                             kind: RecordKind(kind),
@@ -314,9 +314,9 @@ impl Wal {
         let batch = self.log.batch_lsn();
         let payload_bytes = match kind {
             EntryKind::Data => {
-                let envelope_bytes =
-                    memtable.staged_envelope(*handle).map_or(0, |it| it.bytes().len() + 1);
-                memtable.staged().get(*handle).bytes as usize + 2 + envelope_bytes
+                let retry_record_bytes =
+                    memtable.staged_retry_record(*handle).map_or(0, |it| it.bytes().len() + 1);
+                memtable.staged().get(*handle).bytes as usize + 2 + retry_record_bytes
             }
             EntryKind::Split => memtable.staged().get(*handle).bytes as usize,
             _ => configuration.as_deref().map_or(0, Configuration::encoded_bytes),

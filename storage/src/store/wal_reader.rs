@@ -21,7 +21,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use forebay_core::entry::{Entry, Enveloped};
+use forebay_core::entry::{Entry, LoggedEntry};
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 
 use super::disk_queue::DiskQueue;
@@ -58,15 +58,15 @@ impl PastEntries {
     /// The entry of a slot, if it was found.
     #[must_use]
     pub fn get(&self, slot: Slot) -> Option<Entry<'_>> {
-        self.enveloped(slot).map(|it| it.entry)
+        self.logged_entry(slot).map(|it| it.entry)
     }
 
-    /// The same with its envelope.
+    /// The same with its retry record.
     #[must_use]
-    pub fn enveloped(&self, slot: Slot) -> Option<Enveloped<'_>> {
+    pub fn logged_entry(&self, slot: Slot) -> Option<LoggedEntry<'_>> {
         let index = slot.0.checked_sub(self.first.0)?;
         let (kind, _, at) = self.found.get(usize::try_from(index).ok()?)?;
-        Enveloped::decode(kind.0, &self.bytes[at.clone()])
+        LoggedEntry::decode(kind.0, &self.bytes[at.clone()])
     }
 
     /// Under which the entry of a slot that was found was proposed for the first time.

@@ -21,7 +21,7 @@ use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::version::ClusterVersion;
 use forebay_net::machine::{CloseReason, Machine};
 use forebay_net::replication::MEMBERS_WANTED;
-use forebay_net::shard::{Envelope, Siblings};
+use forebay_net::shard::{Mail, Siblings};
 use forebay_storage::notice;
 use forebay_storage::sim_disk::SimRandom;
 
@@ -601,7 +601,7 @@ impl World {
         shard.turn(local, &mut node.shell.fx);
         let steps = shard.work_steps();
         let steps = steps.saturating_sub(std::mem::replace(&mut node.work_steps, steps));
-        let mail: Vec<Envelope> = shard.take_messages().collect();
+        let mail: Vec<Mail> = shard.take_messages().collect();
         let (mut differs, mut repeats, mut misdated) = (None, None, None);
         let applied: Vec<_> = shard.take_watched().filter(|_| !node.is_lost).collect();
         for entry in applied {
@@ -700,7 +700,7 @@ impl World {
     }
 
     /// A shard writes to another one of its node.
-    fn post(&mut self, number: usize, mail: Envelope) {
+    fn post(&mut self, number: usize, mail: Mail) {
         let to = self.beside(number).nth(mail.to.0.into()).expect("shards know how many there are");
         let (now, node) = (self.now, &mut self.nodes[to]);
         let local = node.shell.clock.local(now);

@@ -73,7 +73,7 @@ use crate::rights::Policy;
 use crate::shard::groups::{Groups, create};
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
-use crate::shard::{Envelope, Unreadable};
+use crate::shard::{Mail, Unreadable};
 use moves::Loads;
 use nodes::NodeList;
 use replacement::ReplacementTimers;
@@ -106,7 +106,7 @@ pub(super) struct Control {
     pub(super) node_list: NodeList,
     orders: TableOrders,
     /// Messages for other shards of the node.
-    pub(super) outbox: Vec<Envelope>,
+    pub(super) outbox: Vec<Mail>,
     /// Capacity changes that admission control has yet to apply.
     pub(super) capacities: Vec<(TableId, CapacityNotice)>,
     pub(super) settings: ReplicationSettings,
@@ -202,7 +202,7 @@ impl Control {
         }
         let Some(replication) = groups.cluster_mut() else {
             let to = ShardId(to.0 as u16);
-            return self.outbox.push(Envelope { to, message });
+            return self.outbox.push(Mail { to, message });
         };
         let (step, table, body) = match message {
             ShardMessage::CreatePartitions {

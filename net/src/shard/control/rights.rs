@@ -17,7 +17,7 @@ use crate::rights::{Limit, Policy, REVOKED, RightsCommand};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
-use crate::shard::{Caller, Envelope, ShardMessage};
+use crate::shard::{Caller, Mail, ShardMessage};
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The other shards poll too, because they keep serving after shard 0 has failed.
@@ -103,11 +103,9 @@ impl Control {
             requests.apply_policy(requests.connections.at(slot));
         }
         if groups.context.shard == ShardId(0) {
-            let envelope = |to| Envelope {
-                to: ShardId(to),
-                message: ShardMessage::Policy(Arc::clone(policy)),
-            };
-            self.outbox.extend((1..groups.context.ports.len() as u16).map(envelope));
+            let mail =
+                |to| Mail { to: ShardId(to), message: ShardMessage::Policy(Arc::clone(policy)) };
+            self.outbox.extend((1..groups.context.ports.len() as u16).map(mail));
         }
     }
 }

@@ -83,7 +83,7 @@ impl Groups {
             let entry = Proposal::Write(request.write);
             let mark = self
                 .log(group)
-                .and_then(|(mut log, _)| log.append_enveloped(entry, request.envelope));
+                .and_then(|(mut log, _)| log.append_with_retry_record(entry, request.retry_record));
             mark.map(|mark| Proposed { mark, index_units: Vec::new() })
         };
         proposed.map_err(|blocked| self.on_blocked(group, blocked, Some(request)))

@@ -59,8 +59,8 @@ pub(super) struct Items {
     pub(super) key: KeyBuf,
     /// The current request's stamp, if its caller [has one](crate::shard::Caller::is_stamped).
     pub(super) stamp: Stamp,
-    /// The envelope of the current write.
-    envelope: Vec<u8>,
+    /// The retry record of the current write.
+    retry_record: Vec<u8>,
     /// The SDKs' retries that have arrived, whose earlier attempts are refused. They have a ring of their own, so that a
     /// throttled table's retries do not overwrite the ids of chosen writes.
     retries: RecentWrites,
@@ -83,13 +83,13 @@ impl Items {
         let (coalesced, old, scratch, pages, budget, evaluation, slices, extents) =
             Default::default();
         let (metering, key) = (Metering::new(now), KeyBuf::with_room_for_any_key());
-        let (stamp, envelope) = Default::default();
+        let (stamp, retry_record) = Default::default();
         Items {
             metering,
             coalesced,
             key,
             stamp,
-            envelope,
+            retry_record,
             retries: RecentWrites::new(retry::RETRIES_BYTES),
             old,
             scratch,

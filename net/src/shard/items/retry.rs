@@ -7,7 +7,7 @@ use forebay_core::digest::Digest;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{self, ErrorCode, Kind, Message as _, WriteReply};
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::{Absent, Envelope, LeaderTerm, RecentWrites, Returned, Stamp};
+use forebay_core::retry::{Absent, LeaderTerm, RecentWrites, RetryRecord, Returned, Stamp};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal};
 
@@ -51,7 +51,8 @@ impl Items {
     /// The usual case: a first attempt in the right term, which no retry has overtaken.
     fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
         let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
-        let lacks = |it: &RecentWrites| !it.has_retries() || it.find(attempt).envelope.is_none();
+        let lacks =
+            |it: &RecentWrites| !it.has_retries() || it.find(attempt).retry_record.is_none();
         !attempt.is_retry()
             && (replica.leader_term() == Some(term)
                 || planted::has(Bug::ExecuteInAnyTerm) && term != LeaderTerm::NONE)
@@ -88,15 +89,15 @@ impl Items {
             return Ok(Some(Outcome::Wait(Wait::Chosen(groups.last_mark(group)), None)));
         }
         let found = groups.store.memtable.recent.find(attempt);
-        let is_absent = found.envelope.is_none() && !found.is_cut_short;
+        let is_absent = found.retry_record.is_none() && !found.is_cut_short;
         let latest_number = found.latest_number.max(self.retries.find(attempt).latest_number);
-        if let Some(bytes) = found.envelope.map(|it| it.bytes().to_vec())
+        if let Some(bytes) = found.retry_record.map(|it| it.bytes().to_vec())
             && let outcome @ Some(_) = self.repeat_response(
                 groups,
                 requests,
                 caller,
                 group,
-                Envelope::trusted(&bytes),
+                RetryRecord::trusted(&bytes),
                 select,
             )?
         {
@@ -108,28 +109,28 @@ impl Items {
         let since =
             groups.store.memtable.ids_since(group, &groups.store.groups).filter(|_| is_absent);
         if attempt.is_retry() && attempt.number > latest_number {
-            self.retries.append(Envelope::new(
+            self.retries.append(RetryRecord::new(
                 attempt,
                 Units::ZERO,
                 Returned::Nothing,
-                &mut self.envelope,
+                &mut self.retry_record,
             ));
         }
         let absent = Absent { term, complete_nanos: since.map_or(0, |at| groups.now.since(at)) };
         Ok((self.stamp.term != term).then(|| respond_absent(requests, caller, absent)))
     }
 
-    /// Responds as the envelope's write did. None if its returned values are gone.
+    /// Responds as the retry record's write did. None if its returned values are gone.
     fn repeat_response(
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
         caller: Caller,
         group: GroupOrdinal,
-        envelope: Envelope<'_>,
+        retry_record: RetryRecord<'_>,
         select: Select<'_>,
     ) -> Result<Option<Outcome>, Refusal> {
-        let attributes = match envelope.returned() {
+        let attributes = match retry_record.returned() {
             Returned::Nothing => None,
             Returned::Attributes(bytes) => Some(bytes.to_vec()),
             Returned::FromItem(digest) => {
@@ -149,7 +150,7 @@ impl Items {
         // An applied entry stays chosen, whichever member leads.
         groups.has_checked_lease = false;
         let reply = WriteReply { attributes: attributes.as_deref() };
-        requests.connections.answer(caller.consumed(envelope.consumed()), &reply);
+        requests.connections.answer(caller.consumed(retry_record.consumed()), &reply);
         requests.answered(caller);
         Ok(Some(Outcome::Done))
     }

@@ -17,7 +17,7 @@ use forebay_core::message::{
     ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode, IndexUnits, Kind, Report,
 };
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::{Envelope, Returned};
+use forebay_core::retry::{RetryRecord, Returned};
 use forebay_core::table::to_json;
 use forebay_storage::store::{Current, GroupOrdinal, Ticket};
 use rkyv::option::ArchivedOption;
@@ -672,8 +672,12 @@ impl Items {
         let new_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
         if caller.is_stamped() {
             let consumed = Units::write(old_bytes, new_bytes);
-            write.envelope =
-                Some(Envelope::new(self.stamp.attempt, consumed, returned, &mut self.envelope));
+            write.retry_record = Some(RetryRecord::new(
+                self.stamp.attempt,
+                consumed,
+                returned,
+                &mut self.retry_record,
+            ));
         }
         let proposed = groups.propose(group, write)?;
         if old_bytes > new_bytes {

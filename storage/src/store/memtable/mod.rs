@@ -26,7 +26,7 @@ use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::{EntryKind, Handle};
 use forebay_core::planted::{self, Bug};
-use forebay_core::retry::{Envelope, RecentWrites};
+use forebay_core::retry::{RecentWrites, RetryRecord};
 use forebay_core::space::Claim;
 use forebay_core::split::Split;
 use forebay_core::time::Nanos;
@@ -48,7 +48,7 @@ pub(super) use staged::{Chain, Part, StagedEntries, StagedEntry};
 
 /// A shard's entries in memory: the staged ones and the overlay.
 pub struct Memtable {
-    /// The envelopes of the latest chosen entries.
+    /// The retry records of the latest chosen entries.
     pub recent: RecentWrites,
     overlay: Overlay,
     in_flight: InFlight,
@@ -223,33 +223,33 @@ impl Memtable {
         Some(entry_at(&self.overlay, kind, self.staged.find(handle)?))
     }
 
-    /// Adds an envelope to the entry that was just staged.
+    /// Adds a retry record to the entry that was just staged.
     ///
     /// # Errors
     /// Both together exceed a WAL record, so the caller must discard the entry.
     #[inline]
-    pub fn stage_envelope(
+    pub fn stage_retry_record(
         &mut self,
         handle: Handle,
-        envelope: Envelope<'_>,
+        retry_record: RetryRecord<'_>,
         wal: &super::Wal,
     ) -> Result<(), Refused> {
         // With the entry's kind byte, and the record's padding.
-        let added_bytes = (envelope.bytes().len() + 1).next_multiple_of(8);
+        let added_bytes = (retry_record.bytes().len() + 1).next_multiple_of(8);
         let bytes = self.staged.get(handle).unlogged_bytes as usize + added_bytes;
         if bytes > wal.log().config().record_bytes_max as usize {
             return Err(Refused::TooLarge { bytes });
         }
         // The entry's admission has left a batch's space in the WAL, and the next admission counts these bytes.
-        self.staged.set_envelope(handle, envelope, added_bytes as u32);
+        self.staged.set_retry_record(handle, retry_record, added_bytes as u32);
         Ok(())
     }
 
-    /// The staged entry's envelope, if it has one.
+    /// The staged entry's retry record, if it has one.
     #[inline]
     #[must_use]
-    pub fn staged_envelope(&self, handle: Handle) -> Option<Envelope<'_>> {
-        self.staged.envelope(handle)
+    pub fn staged_retry_record(&self, handle: Handle) -> Option<RetryRecord<'_>> {
+        self.staged.retry_record(handle)
     }
 
     /// [`Memtable::recent`] has the id of every write that was sent after this time, and that the group's member has
@@ -347,8 +347,8 @@ impl Memtable {
                 let entry = self.staged_entry(accepted.kind, accepted.handle);
                 watched.push(ChosenEntry::of(id, slot, accepted.kind, entry));
             }
-            if let Some(envelope) = self.staged.envelope(accepted.handle) {
-                self.recent.append(envelope);
+            if let Some(retry_record) = self.staged.retry_record(accepted.handle) {
+                self.recent.append(retry_record);
             }
             for row in self.staged.remove(accepted.handle) {
                 let StagedEntry { staged, hash, in_flight, queued, runs, is_reserved, .. } = row;

@@ -7,7 +7,7 @@
 
 use forebay_core::changes::rows;
 use forebay_core::paxos::Handle;
-use forebay_core::retry::Envelope;
+use forebay_core::retry::RetryRecord;
 
 use crate::overlay::{EntryRef, KeyHash, Overlay, Staged};
 use crate::space::Runs;
@@ -101,7 +101,7 @@ struct Place {
     generation: u32,
     entry: Option<StagedEntry>,
     /// Empty if the entry has none.
-    envelope: Vec<u8>,
+    retry_record: Vec<u8>,
 }
 
 /// The entries that are admitted but not applied yet.
@@ -112,7 +112,7 @@ pub(in crate::store) struct StagedEntries {
     unlogged_bytes: u64,
 }
 
-/// A free place keeps an envelope's buffer up to this size.
+/// A free place keeps a retry record's buffer up to this size.
 const KEPT_BYTES_MAX: usize = 128;
 
 const GONE: &str = "a handle is used while its entry is held";
@@ -147,26 +147,26 @@ impl StagedEntries {
         self.find(handle).expect(GONE)
     }
 
-    /// Gives an entry its envelope, which adds `unlogged_bytes` to its record.
+    /// Gives an entry its retry record, which adds `unlogged_bytes` to its record.
     #[inline]
-    pub(in crate::store) fn set_envelope(
+    pub(in crate::store) fn set_retry_record(
         &mut self,
         handle: Handle,
-        envelope: Envelope<'_>,
+        retry_record: RetryRecord<'_>,
         unlogged_bytes: u32,
     ) {
         let index = self.place(handle).expect(GONE);
         let place = &mut self.places[index];
-        place.envelope.extend_from_slice(envelope.bytes());
+        place.retry_record.extend_from_slice(retry_record.bytes());
         place.entry.as_mut().expect(GONE).unlogged_bytes += unlogged_bytes;
         self.unlogged_bytes += u64::from(unlogged_bytes);
     }
 
-    /// The entry's envelope, if it is still held and has one.
+    /// The entry's retry record, if it is still held and has one.
     #[inline]
-    pub(in crate::store) fn envelope(&self, handle: Handle) -> Option<Envelope<'_>> {
-        let bytes = &self.places[self.place(handle)?].envelope;
-        (!bytes.is_empty()).then(|| Envelope::trusted(bytes))
+    pub(in crate::store) fn retry_record(&self, handle: Handle) -> Option<RetryRecord<'_>> {
+        let bytes = &self.places[self.place(handle)?].retry_record;
+        (!bytes.is_empty()).then(|| RetryRecord::trusted(bytes))
     }
 
     /// Where a staged entry's bytes are in the overlay.
@@ -195,8 +195,8 @@ impl StagedEntries {
             let index = (handle != Handle::NONE).then(|| self.place(handle).expect(GONE))?;
             let place = &mut self.places[index];
             let entry = place.entry.take().expect(GONE);
-            place.envelope.clear();
-            place.envelope.shrink_to(KEPT_BYTES_MAX);
+            place.retry_record.clear();
+            place.retry_record.shrink_to(KEPT_BYTES_MAX);
             self.free.push(index as u32);
             self.unlogged_bytes -= u64::from(entry.unlogged_bytes);
             handle = entry.next;

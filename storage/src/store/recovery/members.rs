@@ -242,7 +242,7 @@ impl Opening {
         match kind {
             EntryKind::Data => {
                 let keeps_state = member.keeps_state();
-                let decoded = entry::Enveloped::decode(header.kind.0, record.payload);
+                let decoded = entry::LoggedEntry::decode(header.kind.0, record.payload);
                 handle = match decoded.map(|it| it.entry) {
                     Some(Entry::Write(Write { key, item })) => {
                         self.stage_replayed(group, header.slot, key, item, keeps_state)?
@@ -259,8 +259,8 @@ impl Opening {
                     }
                     _ => return Err(undecodable(record)),
                 };
-                if let Some(envelope) = decoded.and_then(|it| it.envelope) {
-                    self.staged.set_envelope(handle, envelope, 0);
+                if let Some(retry_record) = decoded.and_then(|it| it.retry_record) {
+                    self.staged.set_retry_record(handle, retry_record, 0);
                 }
             }
             EntryKind::Split => {
@@ -312,8 +312,8 @@ impl Opening {
         loop {
             let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
             let Some((slot, accepted, follows)) = member.pop_chosen() else { return };
-            if let Some(envelope) = self.staged.envelope(accepted.handle) {
-                self.recent.append(envelope);
+            if let Some(retry_record) = self.staged.retry_record(accepted.handle) {
+                self.recent.append(retry_record);
             }
             let mut split = None;
             for row in self.staged.remove(accepted.handle) {

@@ -21,7 +21,7 @@ pub fn run(data: &[u8]) {
     if let Some(put) = Entry::decode(entry::PUT, data) {
         assert_eq!(put.encode(|_, parts| parts.concat()), data);
     }
-    if let Some(write) = entry::Enveloped::from_message(EntryKind::Data, data) {
+    if let Some(write) = entry::LoggedEntry::from_message(EntryKind::Data, data) {
         let mut again = Vec::new();
         write.append_to_message(&mut again);
         assert_eq!(again, data);

@@ -176,8 +176,8 @@ fn show_records(shard: &ShardDir, batch: &Found, out: &mut dyn Write) -> io::Res
 
 fn show_record(record: &LogRecord<'_>, out: &mut dyn Write) -> io::Result<()> {
     let header = &record.header;
-    if let Some(entry::Enveloped { envelope: Some(_), entry }) =
-        entry::Enveloped::decode(header.kind.0, record.payload)
+    if let Some(entry::LoggedEntry { retry_record: Some(_), entry }) =
+        entry::LoggedEntry::decode(header.kind.0, record.payload)
     {
         let (kind, payload) = entry.encode(|kind, parts| (RecordKind(kind), parts.concat()));
         let mut inner = LogRecord { payload: &payload, ..*record };

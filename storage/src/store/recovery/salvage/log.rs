@@ -275,7 +275,7 @@ impl Salvage {
             split = Split::from_bytes(record.payload).map(Box::new);
             self.strays += u64::from(split.is_none());
         }
-        match entry::Enveloped::decode(header.kind.0, record.payload).map(|it| it.entry) {
+        match entry::LoggedEntry::decode(header.kind.0, record.payload).map(|it| it.entry) {
             Some(entry::Entry::Write(write)) => {
                 self.opening.groups.get_mut(found.ordinal).has_reserved |=
                     forebay_core::changes::rows::is_reserved(write.key);
