@@ -50,7 +50,9 @@ fn leaders_fall_back_to_the_next_zone_and_return_later_after_each_failure() {
     let (mut cluster, _, [first, second, _]) = start(1);
     for wait_seconds in [10, 20] {
         cluster.kill(first);
-        assert!(await_leaders(&mut cluster, "ledger", &[second]) < 2);
+        // The election's winner may be ordered to hand over before it can, and the order is repeated after 2 s.
+        let seconds = await_leaders(&mut cluster, "ledger", &[second]);
+        assert!(seconds < 4, "{seconds}");
         cluster.start(first);
         cluster.millis(1_000 * (wait_seconds - 1));
         assert_eq!(leaders(&cluster.members(), "ledger"), [second]);

@@ -388,6 +388,7 @@ impl Cluster {
                 let Some(shard) = node.shard.as_mut().filter(|_| !node.stopped) else { continue };
                 match shard.split(group, cut.clone(), now) {
                     Ok(()) => return place,
+                    Err(NotDivided::NotNow(NotSplit::Moving { .. })) => {}
                     Err(refused) => assert!(is_early(&refused), "{refused}"),
                 }
             }

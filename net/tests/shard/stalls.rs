@@ -7,7 +7,7 @@ use forebay_core::message::{
 use forebay_core::testing::or_soak;
 use forebay_core::time::Nanos;
 use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, GroupDescription};
-use forebay_net::frame::SendBuf;
+use forebay_net::frame::{self, SendBuf};
 use forebay_net::replication::{Condition, Stall};
 
 use super::cluster::Cluster;
@@ -224,11 +224,11 @@ fn an_archived_table_frees_its_name_although_the_system_groups_leader_cannot_rea
     let started = cluster.admin(leader, &AdminCommand::Archive(Box::new(start)));
     assert!(matches!(started, Some(AdminAnswer::Archive(_))), "{started:?}");
     cluster.broken_link = Some([leader, far]);
-    let began = cluster.now;
-    let (kind, _) = cluster.ask(leader, &DeleteTableRequest { name: "ledger" }).unwrap();
-    assert_eq!(kind, Kind::TableReply);
-    // That is the wait for the archive, and less than the wait for a leader transfer.
-    assert!(cluster.now.since(began) < 4 * Nanos::PER_SECOND);
+    let mut request = SendBuf::new();
+    frame::append(&mut request, 1, &DeleteTableRequest { name: "ledger" });
+    // With the usual 2 s, that is longer than the wait for the archive, and shorter than the one for a leader transfer.
+    let reply = cluster.send_and(leader, &request, |it| it.millis(1_900));
+    assert_eq!(reply.map(|it| it.0), Some(Kind::TableReply));
 }
 
 #[test]

@@ -343,6 +343,11 @@ impl Options {
         if self.far_zones { far_zones::SETUP_NANOS } else { checks::SETUP_NANOS_MAX }
     }
 
+    /// The capacity limit of a table, in the runs that have one. Its checker needs nodes that do not restart.
+    fn limited(&self) -> Option<node::Limited> {
+        roles::limits(self.seed).filter(|_| self.routers && !self.retries)
+    }
+
     fn has_indexers(&self) -> bool {
         self.indexes || self.regions || self.full_disks
     }
@@ -350,7 +355,9 @@ impl Options {
     /// The plan that the run follows.
     #[must_use]
     pub fn plan(&self) -> Plan {
-        if self.far_zones {
+        if self.far_zones && self.limited().is_some() {
+            Plan { faults: Vec::new() }
+        } else if self.far_zones {
             Plan::draw_far_zones(self)
         } else if self.retries {
             Options { retries: false, ..self.clone() }.plan().with_retries(self)

@@ -140,7 +140,7 @@ impl World {
         let lies = options.planted == Some(Bug::LyingDisk);
         let shape = Shape { nodes: options.nodes, shards: options.shards };
         let mut variant = Variant::draw(shape, &mut random);
-        variant.limited = roles::limits(seed).filter(|_| options.routers && !options.retries);
+        variant.limited = options.limited();
         variant.keeps_few_ids = options.retries && seed.is_multiple_of(4);
         variant.moves = options.moves;
         variant.moves_pages = options.page_moves;

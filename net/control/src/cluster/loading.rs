@@ -14,6 +14,7 @@ use forebay_core::time::Nanos;
 
 use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::items::{Known, read};
+use crate::cluster::nodes::leadership;
 use crate::cluster::tables::catalog::{Partitions, Table};
 use crate::cluster::tables::changes::Change;
 use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, SystemState, Topology};
@@ -125,7 +126,7 @@ impl SystemState {
                 }
                 self.loading = None;
                 self.context.file_carried();
-                self.apply_leading_zones();
+                leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
                 return Ok(true);
             };
             let mut partitions = loading.partitions.remove(&id).unwrap_or_default();

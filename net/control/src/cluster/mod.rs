@@ -305,7 +305,7 @@ impl SystemState {
         self.context.topology = Some(topology);
         self.drains.apply(&self.context, &mut self.placement);
         self.maintenance.apply(&self.context, &mut self.placement);
-        self.apply_leading_zones();
+        nodes::leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
     }
 
     /// Does one slice of the pending work.

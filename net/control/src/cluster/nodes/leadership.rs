@@ -15,7 +15,7 @@ use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::placement::LeadingZones;
-use crate::cluster::{Catalog, SystemState, Topology};
+use crate::cluster::{Catalog, Context, Placement, Topology};
 
 const LEASE_MILLIS_MIN: u32 = (LivenessSettings::DEFAULT.lease_nanos / Nanos::PER_MILLI) as u32;
 const LEASE_MILLIS_MAX: u32 = (LEASE_NANOS_MAX / Nanos::PER_MILLI) as u32;
@@ -181,11 +181,13 @@ impl Catalog {
     }
 }
 
-impl SystemState {
-    /// Passes the leading zones to placement, after they or the tables have changed.
-    pub(crate) fn apply_leading_zones(&mut self) {
-        if let Some(topology) = &self.context.topology {
-            self.placement.set_leading_zones(topology.leadership.resolve(&self.catalog));
-        }
+/// Passes the leading zones to placement, after they or the tables have changed.
+pub(in crate::cluster) fn apply_zones(
+    context: &Context,
+    catalog: &Catalog,
+    placement: &mut Placement,
+) {
+    if let Some(topology) = &context.topology {
+        placement.set_leading_zones(topology.leadership.resolve(catalog));
     }
 }

@@ -28,6 +28,7 @@ use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
+use crate::cluster::nodes::leadership;
 use crate::cluster::tables::catalog::{Catalog, Table};
 use crate::cluster::tables::creations::Creation;
 use crate::cluster::{
@@ -346,7 +347,7 @@ impl SystemState {
         let logged = record.status;
         let table = Table { record: record.clone(), settings, partitions, logged, is_inline };
         self.catalog.insert(table);
-        self.apply_leading_zones();
+        leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
         if is_inline {
             self.catalog.inline.insert(id);
         }
