@@ -39,7 +39,7 @@ pub(crate) struct Refusal {
     pub(crate) message: Cow<'static, str>,
     pub(crate) retry_after_micros: u64,
     /// The current item, when a failed condition was asked to return it.
-    pub(crate) item: Option<Vec<u8>>,
+    pub(crate) item: Option<Box<[u8]>>,
     /// With [`ErrorCode::NotLeader`]: where the leader serves clients, if that is known.
     pub(crate) leader: Option<SocketAddr>,
     /// This replica is about to become the leader, so the request can wait instead of failing.

@@ -46,6 +46,7 @@ pub use change::{
     ArchivedPartitionRequest, CatalogRequest, ChangeReply, ChangeRequest, GlobalRequest,
     PartitionQueue, PartitionRequest,
 };
+pub use compat::split_consumed;
 pub use consumed::{IndexUnits, StepIndexUnits};
 pub use delivery::{JournalCursor, JournalPage, LogRead, ReadOutcome};
 pub use envelope::{Encoding, Envelope, OwnedEnvelope, Report, Tag};

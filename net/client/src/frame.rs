@@ -19,7 +19,8 @@
 //! The [`Envelope`] has what travels beside the message. Released binaries reject a frame with
 //! fields, so a sender writes them only after the connection's [handshake](crate::guard) has shown
 //! that the peer reads them. Until then, [`append_with`] converts them to the released forms.
-//! [`Arrival::open`] reads both, so no other code sees the difference.
+//! [`Arrival::open`] reads both, so no other code sees the difference. It takes a frame without
+//! fields for a released one, so the correlation bits that those forms use stay reserved.
 //!
 //! All integers are little-endian. The header and the frame are multiples of 16 bytes, so an
 //! archive in a 16-aligned buffer is itself aligned and can be used in place. An invalid header

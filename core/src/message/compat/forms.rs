@@ -108,6 +108,16 @@ pub fn read(
     }
 }
 
+/// A reply's archive, and the consumed capacity if its version reports that. None if the reply is too short.
+///
+/// Programs that send raw frames with `append_asking` read their replies with this.
+#[must_use]
+pub fn split_consumed(version: u16, payload: &[u8]) -> Option<(&[u8], Option<Units>)> {
+    let kind = if version == INDEX_UNITS_VERSION { Kind::WriteReply } else { Kind::PageReply };
+    read(kind as u16, version, 0, payload)
+        .map(|(_, archive, envelope)| (archive, envelope.consumed))
+}
+
 fn error_in(kind: u16, payload: &[u8]) -> Option<ErrorDetail<&str>> {
     if kind == Kind::ErrorReply as u16 {
         let reply = rkyv::access::<ArchivedErrorReply<'_>, Failure>(payload).ok()?;

@@ -7,6 +7,6 @@ mod phrases;
 
 pub use forms::{
     ROUTER_PROTOCOL_VERSION, SHEDDABLE, STAMPED, TAGGED, TAKES_REFERENCES, is_plain_request,
-    marks_of, read, unmarked, unsupported, write,
+    marks_of, read, split_consumed, unmarked, unsupported, write,
 };
 pub use phrases::{INDEX_THROTTLE, TABLES_LOADING, UNDECODABLE, cause_of, detail_of};

@@ -1,5 +1,7 @@
 //! Finds the cause of a released binary's error. Its replies have no field for the cause, so a phrase in the message
 //! carries it. Released binaries match the same phrases, which therefore never change.
+//!
+//! `forebay_client::Error::Refused` has no field for a cause either, so its methods match the phrases too.
 
 use crate::admission::{Cause, OVERLOAD_THROTTLE, Operation};
 use crate::global::{LOST_TABLE, OTHER_TABLE};

@@ -62,7 +62,8 @@ fn every_field_has_its_golden_bytes() {
 
 #[test]
 fn every_subset_of_the_fields_has_its_own_bits() {
-    let pairs: [(u32, fn(&mut Envelope<'static>)); 12] = [
+    type Set = fn(&mut Envelope<'static>);
+    let pairs: [(u32, Set); 12] = [
         (0, |it| it.is_sheddable = true),
         (1, |it| it.report = FULL.report),
         (3, |it| it.takes_references = true),

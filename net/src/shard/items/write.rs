@@ -557,7 +557,7 @@ impl Items {
             Ok(Some(false)) => {
                 self.metering.wrote(group, old.map_or(0, |old| old.size_bytes()), 0);
                 Refusal {
-                    item: (return_old_on_failure && current.exists).then(|| self.old.clone()),
+                    item: (return_old_on_failure && current.exists).then(|| self.old[..].into()),
                     ..Refusal::constant(ErrorCode::ConditionFailed, "the condition does not hold")
                 }
             }

@@ -175,7 +175,7 @@ impl Then {
             Then::Batch(outcomes, _) => 2 * outcomes.len(),
             Then::Derived(derived) => {
                 let item = derived.refusal.as_ref().and_then(|refusal| refusal.item.as_ref());
-                derived.key.len() + item.map_or(0, Vec::len)
+                derived.key.len() + item.map_or(0, |it| it.len())
             }
         }
     }
