@@ -103,7 +103,7 @@ pub enum Completion {
     Partition(Option<Separator>),
 }
 
-/// What the router does next for a call.
+/// The router's next action for a call.
 #[derive(Debug)]
 pub enum Step {
     /// Start these tasks, and pass each one's index and result to [`Call::complete`], in any order.
@@ -278,7 +278,7 @@ impl Call {
             if std::mem::take(&mut injection.delay_nanos) > 0 {
                 return self.begin();
             }
-            // A batch pauses only in place of a withheld request.
+            // A batch sleeps only in place of a request that fault injection has withheld.
             if let Some(reply) = injection.unprocessed.as_ref().map(|it| it.reply.clone()) {
                 return self.complete(index, Completion::Reply(reply));
             }

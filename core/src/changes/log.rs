@@ -12,16 +12,16 @@ use crate::entry::Write;
 use crate::global::{Content, Version, Versioned, item_of};
 use crate::planted::{self, Bug};
 
-/// The factor by which a full disk divides the archive's budget. The shared rows that the archive holds never exceed
-/// the reduced budget.
+/// The factor by which a full disk divides the archive's backlog budget. The rows that the archive shares with other
+/// consumers, and keeps from being trimmed, never exceed the reduced budget.
 pub const FULL_DISK_BUDGET_PART: u64 = 16;
 
 /// Why a write is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A client, a pump or a restore has requested the write.
+    /// A client, a delivery to a derived table, or a restore has requested the write.
     Client,
-    /// A sweep has found the row expired.
+    /// A sweep for expired rows deletes the row.
     Expiry,
     /// Another region has sent the write, as a versioned value.
     Remote,
@@ -35,18 +35,18 @@ pub enum QueuePhase {
     /// The leader has not read the queue's rows yet.
     #[default]
     Unloaded,
-    /// The partition has no configuration.
+    /// The partition has no configuration of its consumers.
     Unconfigured {
-        /// The place after which `forebay recover` has left records.
+        /// The position up to which the log is trimmed. Any later records were left in place by `forebay recover`.
         trimmed: Place,
-        /// The last of those records.
+        /// The last of those leftover records.
         tail: Tail,
         /// Whether writes must wait, because they would miss the stream and the other regions.
         is_held: bool,
     },
     /// The partition is a split's child that has not found its parent's configuration yet. It accepts no writes.
     Heir,
-    /// The partition has a configuration.
+    /// The partition has a configuration of its consumers, and records writes for them.
     Running(Box<Queue>),
 }
 
@@ -70,7 +70,7 @@ pub struct LeaderWrite<'a> {
     pub cause: Cause,
     /// The wall clock, in microseconds since 1970.
     pub now_micros: u64,
-    /// The slot and the time for the archive's record. None unless the feed runs.
+    /// The slot and the time for the archive's record. None unless the partition is being archived.
     pub stamp: Option<RecordStamp>,
     /// Whether the archive may share the other consumers' row instead of getting its own.
     pub may_share: bool,
@@ -81,7 +81,7 @@ pub struct LeaderWrite<'a> {
 /// The head of a partition's change log and its consumers' cursors, as the leader has proposed them.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
-    /// The archive's run and cursor.
+    /// The change feed: the state of archiving, and the archive's cursor.
     pub feed: Feed,
     /// The queue of the other consumers: indexes, the stream and other regions.
     pub phase: QueuePhase,
@@ -170,7 +170,8 @@ fn change_of<'a>(
         changed_indexes: None,
     };
     let origin = queue.config().base().and_then(BaseConfig::origin);
-    // An expired value that is no item is a tombstone, and other regions purge their own.
+    // An expired value that is not an item is a tombstone. Its purge gets no version, because other regions purge their
+    // own.
     let Some(origin) = origin.filter(|_| !is_remote && (old.is_some() || !is_expiry)) else {
         return (is_remote || old != write.item).then_some((change, now_micros));
     };

@@ -57,7 +57,7 @@ pub fn bounds(group: GroupId) -> (RowKey, RowKey) {
     (key(group, 0, 0), key(group, u8::MAX, u64::MAX))
 }
 
-/// The key of the group's [`State`](super::feed::RunState).
+/// The key of the [state](super::feed::RunState) of the group's change feed, which the archive reads.
 #[must_use]
 pub fn state_key(group: GroupId) -> RowKey {
     key(group, STATE, 0)
@@ -120,9 +120,9 @@ pub fn queue_key(group: GroupId, position: u64) -> RowKey {
 pub enum TransactionRow {
     /// The partition's floor: no transaction that began at or before this time can commit.
     Floor,
-    /// A lock, or an unfinished commit.
+    /// The row of a transaction attempt: a lock, or an unfinished commit.
     Attempt(u64),
-    /// The receipt of this token.
+    /// The receipt that proves the commit of the transaction with this request token.
     Receipt(u64),
 }
 
@@ -201,7 +201,7 @@ impl<'a> Compound<'a> {
     /// **Rule (atomic records).** Every path that applies such an entry gets its rows from here.
     ///
     /// # Errors
-    /// The visitor's first.
+    /// Stops at the first error that `visit` returns, and returns it.
     #[inline]
     pub fn for_each<E>(
         self,
@@ -246,7 +246,7 @@ impl<'a> Compound<'a> {
 /// Visits every row that a feed's record writes: see [`Compound::for_each`].
 ///
 /// # Errors
-/// The visitor's first.
+/// Stops at the first error that `visit` returns, and returns it.
 #[inline]
 pub fn for_each<E>(
     group: GroupId,

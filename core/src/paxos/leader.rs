@@ -46,7 +46,7 @@ use crate::time::Nanos;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leadership {
     pub(super) ballot: Ballot,
-    /// The slot of this leader's first own entry. All earlier entries were learned.
+    /// The slot of this leader's first own entry. All earlier entries come from previous leaders.
     pub(super) no_op: Option<Slot>,
     /// Whether the no-op is chosen and applied.
     pub(super) serving: bool,
@@ -57,7 +57,7 @@ pub(super) struct Leadership {
     pub(super) known_slot: Slot,
     /// Bytes proposed and not yet chosen.
     pub(super) unchosen_bytes: u64,
-    /// The newest split that was proposed under this ballot.
+    /// The fence of the newest split that was proposed under this ballot. It blocks requests for the upper half.
     pub(super) fence: Option<Fence>,
     handing_over: Option<(MemberId, Nanos)>,
     lease_lost_at: Option<Nanos>,
@@ -70,7 +70,7 @@ pub enum NotProposed {
     /// Redirect the request to the leader, if one is known.
     #[error("this member does not lead")]
     NotLeading,
-    /// Retry shortly: the entries that the leader learned are not yet chosen and applied.
+    /// Retry shortly: the entries taken over from previous leaders are not yet chosen and applied.
     #[error("the leader does not serve yet")]
     NotYet,
     /// Retry after a round trip: a membership change is in progress.
@@ -122,7 +122,7 @@ pub enum NotBegun {
     },
 }
 
-/// What a leader knows of another member.
+/// Another member's replication progress, as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
     /// The last slot that the member has acknowledged under this leader's ballot.
@@ -157,8 +157,7 @@ impl Leadership {
 }
 
 impl Replica {
-    /// What this leader knows of another member. None if this member is not the leader, or `id` is
-    /// unknown.
+    /// Another member's replication progress. None if this member is not the leader, or `id` is unknown.
     #[must_use]
     pub fn progress_of(&self, id: MemberId) -> Option<PeerProgress> {
         let Role::Leading(leadership) = &self.role else { return None };

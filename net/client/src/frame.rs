@@ -16,11 +16,11 @@
 //!              envelope         the values of its fields, then zeros up to frame_bytes
 //! ```
 //!
-//! The [`Envelope`] has what travels beside the message. Released binaries reject a frame with
-//! fields, so a sender writes them only after the connection's [handshake](crate::guard) has shown
-//! that the peer reads them. Until then, [`append_with`] converts them to the released forms.
-//! [`Arrival::open`] reads both, so no other code sees the difference. It takes a frame without
-//! fields for a released one, so the correlation bits that those forms use stay reserved.
+//! The [`Envelope`] has the fields that travel beside the message. Released binaries reject a frame with fields, so a
+//! sender writes them only after the connection's [handshake](crate::guard) has shown that the peer reads them. Until
+//! then, [`append_with`] converts them to the *released forms*, which those binaries read. [`Arrival::open`] reads
+//! both, so no other code sees the difference. It takes a frame without fields for a released one, so the correlation
+//! bits of those forms stay reserved.
 //!
 //! All integers are little-endian. The header and the frame are multiples of 16 bytes, so an
 //! archive in a 16-aligned buffer is itself aligned and can be used in place. An invalid header
@@ -78,19 +78,19 @@ pub enum FrameError {
     Checksum {
         /// The computed checksum.
         expected: u32,
-        /// The protocol version in the header.
+        /// The checksum in the header.
         found: u32,
     },
     /// The peer uses another protocol version.
     #[error("the peer uses protocol version {version}, and this binary uses {PROTOCOL_VERSION}")]
     Version {
-        /// The payload length in the header.
+        /// The protocol version in the header.
         version: u16,
     },
     /// Reserved bytes are not zero, the payload's length does not fit the frame's, or a reply's envelope is malformed.
     #[error("frame header has nonzero reserved bytes or a payload length of {payload_bytes}")]
     Header {
-        /// The checksum in the header.
+        /// The payload length in the header.
         payload_bytes: u32,
     },
 }
@@ -117,7 +117,7 @@ pub struct Frame<'a> {
     pub message_version: u16,
     /// The id that the requester chose, and that the reply repeats.
     pub correlation: u64,
-    /// The message, as an rkyv archive. In a released form, the fields that surround the archive are included.
+    /// The message, as an rkyv archive. In the form of older releases, it includes the fields around the archive.
     pub payload: &'a [u8],
     /// The size of the frame, with header and padding.
     pub frame_bytes: usize,
@@ -136,7 +136,7 @@ impl<'a> Frame<'a> {
 /// A frame as it has arrived, with its envelope still encoded.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival<'a> {
-    /// The frame, which may have a released form.
+    /// The frame, which may be in the form of older releases.
     pub frame: Frame<'a>,
     fields: u32,
     /// The bytes after the payload.
@@ -152,7 +152,7 @@ impl<'a> Arrival<'a> {
             && compat::is_plain_request(self.frame.message_version, self.frame.correlation)
     }
 
-    /// The frame with only its layout's version and its message, and the envelope. None if the envelope is malformed.
+    /// Separates the frame from its envelope, in either encoding. None if the envelope is malformed.
     #[inline]
     #[must_use]
     pub fn open(&self) -> Option<(Frame<'a>, Envelope<'a>)> {
@@ -204,7 +204,7 @@ pub fn split(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
 /// Like [`split`], but keeps the envelope.
 ///
 /// # Errors
-/// As [`split`].
+/// The same as for [`split`].
 #[inline]
 pub fn split_arrival(bytes: &[u8]) -> Result<Option<Arrival<'_>>, FrameError> {
     if bytes.len() < 4 {
@@ -251,7 +251,7 @@ pub type FrameSerializer<'a> = HighSerializer<&'a mut SendBuf, ArenaHandle<'a>, 
 /// Appends `message` as one frame to `out`, whose length must be a multiple of 16.
 ///
 /// # Panics
-/// If `out` is not aligned so.
+/// If the length of `out` is not a multiple of 16.
 pub fn append<M>(out: &mut SendBuf, correlation: u64, message: &M)
 where
     M: Message + for<'a> Serialize<FrameSerializer<'a>>,
@@ -270,7 +270,7 @@ where
     append_as(out, M::KIND as u16, M::KIND.version(), 0, message);
 }
 
-/// Appends a request that asks for the consumed capacity if its kind can report it, in the released form.
+/// Appends a request that asks for the consumed capacity if its kind can report it, in the form of older releases.
 ///
 /// # Panics
 /// Under the same condition as [`append`].
@@ -288,7 +288,7 @@ where
     );
 }
 
-/// Appends a reply with the capacity that its request has consumed, in the released form.
+/// Appends a reply with the capacity that its request has consumed, in the form of older releases.
 ///
 /// # Panics
 /// Under the same condition as [`append`].
@@ -354,10 +354,10 @@ pub fn append_payload(
     seal_payload(out, start, Header { kind, version, correlation }, payload_bytes);
 }
 
-/// Converts frames to the released forms, for a sender that has queued them before it knew its peer.
+/// Converts frames to the forms of older releases, for a sender that queued them before it knew its peer's release.
 ///
 /// # Panics
-/// Unless this module has made the frames.
+/// If `frames` holds an invalid frame. Frames that this module has built are valid.
 #[must_use]
 pub fn to_released(mut frames: &[u8]) -> SendBuf {
     let mut out = SendBuf::with_capacity(frames.len());
@@ -453,7 +453,7 @@ fn replace_oversized(out: &mut SendBuf, start: usize, correlation: u64) {
 /// Replaces the payload of `frame` with another of the same length, and resets its correlation id.
 ///
 /// # Panics
-/// If it is longer than the frame.
+/// If `payload` does not fit in the frame.
 pub fn overwrite(frame: &mut [u8], payload: &[u8]) {
     frame[HEADER_BYTES..HEADER_BYTES + payload.len()].copy_from_slice(payload);
     set_correlation(frame, 0);
@@ -611,7 +611,8 @@ impl Inbox {
             let left = self.pending.len() - taken;
             self.pending.copy_within(taken.., 0);
             self.pending.resize(left, 0);
-            // The next frame may have to wait for memory, and would hold all of this one's meanwhile.
+            // Shrink the buffer. Otherwise the next frame would hold all of this one's memory while it waits for its
+            // own.
             let has_ended = left < INBOX_KEEP_BYTES || taken > INBOX_REUSE_BYTES;
             if has_ended && self.pending.capacity() > 2 * INBOX_KEEP_BYTES {
                 self.pending.shrink_to_fit();

@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::machine::{ANONYMOUS, Sender};
-/// The identity of a record that only counts what a full queue has left out.
+/// The sender identity of a record that only counts the records that a full queue has dropped.
 const OMITTED: &str = "omitted";
 /// The longest text in a record. A table's name fits.
 const TEXT_BYTES_MAX: usize = 512;

@@ -42,7 +42,7 @@ impl Condition {
         }
     }
 
-    /// What is wrong with a member on such a shard.
+    /// The problem of a member whose shard has this condition. None if the shard is healthy.
     #[must_use]
     pub fn cause(self) -> Option<Cause> {
         Some(match self {
@@ -58,7 +58,7 @@ impl Condition {
 }
 
 forebay_core::listed_enum! {
-    /// What is wrong with a member.
+    /// The problem that keeps a member from being a healthy replica.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Cause {
         /// The member's heartbeats fail in at least one direction.

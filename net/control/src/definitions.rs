@@ -32,7 +32,7 @@ impl Definitions {
     /// Replaces the file.
     ///
     /// # Errors
-    /// The old file stays.
+    /// The file could not be written. The old file is unchanged.
     pub fn write(&self, directory: &DataDirectory) -> Result<(), DirectoryError> {
         let bytes = serde_json::to_vec(self).expect("plain data serializes");
         directory.set_file(DEFINITIONS, Some(&bytes))

@@ -45,7 +45,7 @@ use crate::link::handshake::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::rejections::RefusalDetails;
 
-/// A number that only grows. One writer.
+/// A number that only grows. Only one thread writes it.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -75,7 +75,7 @@ impl Counter {
     }
 }
 
-/// A number that goes up and down. One writer.
+/// A number that goes up and down. Only one thread writes it.
 ///
 /// A reader that sees a value, such as the phase, also sees what was set before it. On x86 that costs nothing.
 #[derive(Debug, Default)]
@@ -179,7 +179,7 @@ pub struct Sample {
 
 macro_rules! shard_metrics {
     ($( #[doc = $help:literal] $kind:ident $field:ident; )*) => {
-        /// Everything one shard counts. The shard writes, the control lane reads.
+        /// All metrics of one shard. The shard writes them, and the threads of the operator's HTTP port read them.
         #[derive(Debug)]
         pub struct ShardMetrics {
             shard: ShardId,

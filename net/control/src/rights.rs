@@ -21,7 +21,7 @@ pub const REVOKED: &str = "the certificate is revoked; ask an operator for one w
 /// The maximum length of a certificate name, which is that of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
-/// What an operator has decided about the certificates of one name.
+/// An operator's restriction or revocation of the certificates with one name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
@@ -53,7 +53,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// What restricts this identity, if anything does.
+    /// The restriction or revocation of this identity, if it has one.
     pub fn limit(&self, identity: &str) -> Option<&Limit> {
         self.certificates.get(identity)
     }
@@ -69,7 +69,7 @@ impl Policy {
         serde_json::from_slice(json)
     }
 
-    /// The policy after a change; None if it is the same.
+    /// Returns the policy after a change. None if the change has no effect.
     pub fn with(
         &self,
         name: &str,
@@ -108,10 +108,10 @@ pub fn is_revocable(identity: &str) -> bool {
         .any(|prefix| identity.strip_prefix(prefix).is_some_and(|name| !name.is_empty()))
 }
 
-/// Checks that a policy can have this name.
+/// Checks that the certificates with this name can be restricted or revoked.
 ///
 /// # Errors
-/// What to do instead.
+/// The name is a node's, or is malformed. The message tells the operator what to do instead.
 pub fn check_name(name: &str) -> Result<(), &'static str> {
     if name.starts_with(Role::Node.prefix()) {
         return Err("a node's certificate cannot be restricted or revoked; rotate the CA instead");

@@ -17,7 +17,7 @@ use crate::refusal::Refusal;
 use crate::replication::Proposal;
 
 impl Partition {
-    /// Loads the locks and the archive's run. The child of a split begins its own run here.
+    /// Loads the transactions' locks and the state of archiving. A split's child begins its own archive run here.
     pub(crate) fn load(log: &mut Log<'_>) -> Result<Partition, Blocked> {
         let locks = stored_locks(log).map_err(|it| log.prefetch(it))?;
         let seal: Option<Seal> = match log.store.has_records(log.group) {
@@ -48,7 +48,8 @@ impl Partition {
         Ok(partition)
     }
 
-    /// Loads the configuration and the other consumers' cursors, unless that is done. The archive can do without them.
+    /// Loads the configuration and the cursors of indexes, the stream and other regions, unless they are loaded.
+    /// Archiving does not need them.
     #[inline]
     pub(crate) fn load_queue(&mut self, log: &mut Log<'_>) -> Result<(), Blocked> {
         if let QueuePhase::Unloaded = self.changes.phase {
@@ -106,15 +107,15 @@ impl Partition {
         Ok(mark)
     }
 
-    /// The transactions' floor and clock that a split proposed now passes to its child.
+    /// The transaction floor and clock that the child inherits if a split is proposed now.
     pub(crate) fn clock_for_child(
         &self,
         replica: ReplicaView<'_>,
         now_micros: u64,
     ) -> Option<Inheritance> {
         let (mut passed, feed) = (self.locks.inheritance(now_micros), &self.changes.feed);
-        // **Rule (rising timestamps).** A stopped feed passes nothing on, so a future timestamp is passed on with the
-        // transactions' clock.
+        // **Rule (rising timestamps).** A child inherits nothing from a stopped archive feed, so a timestamp in the
+        // future reaches it through the transactions' clock.
         if !feed.is_running()
             && feed.time_micros() > now_micros + SKEW_MICROS_MAX
             && replica.has_version(ClusterVersion::TRANSACTIONS)
@@ -144,7 +145,8 @@ fn stored_feed(log: &mut Log<'_>, has_transactions: bool) -> Result<Feed, Blocke
         return Ok(Feed::default());
     }
     let mut head = log.rows().head_at(u64::MAX)?.unwrap_or_default();
-    // Shared positions must not decrease, even if `forebay recover` has removed the archive's last rows.
+    // The archive's positions in the queue's rows must not decrease, even if `forebay recover` has removed the
+    // archive's own last rows.
     head.position = head.position.max(log.rows().tail()?.shared_position);
     // Reserved rows that are neither the transactions' nor the queue's mean that `forebay recover` has ended a run.
     let is_unused = head == Head::default()

@@ -59,8 +59,8 @@ impl Blocked {
         Refusal::damaged().into()
     }
 
-    /// Succeeds if waiting can help. A caller that wants a redirect with the leader's address checks the leadership
-    /// first.
+    /// Succeeds if the request can wait and retry. `NotLeading` becomes an error without the leader's address, so a
+    /// caller that wants a redirect checks the leadership first.
     pub(crate) fn may_wait(self) -> Result<(), Refusal> {
         match self {
             Blocked::Stalled | Blocked::Page(_) => Ok(()),
@@ -77,7 +77,7 @@ impl From<Refusal> for Blocked {
 }
 
 impl From<RangeEnd> for Blocked {
-    /// Converts the end of a failed range read.
+    /// Converts the reason why a range read stopped early.
     fn from(end: RangeEnd) -> Blocked {
         if let RangeEnd::Wait(page) = end { Blocked::Page(page) } else { Blocked::damaged() }
     }
@@ -176,7 +176,7 @@ impl Log<'_> {
         appended.inspect(|_| self.store.checkpointer.note_trim(bytes.min(TRIM_BYTES_MAX)))
     }
 
-    /// The mark of the last entry.
+    /// The [`Mark`] that is reached when the group's last entry is applied.
     pub(crate) fn last_mark(&self) -> Mark {
         Mark::Slot(self.group, self.replication.last_slot(self.group), self.term)
     }

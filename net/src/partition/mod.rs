@@ -49,7 +49,7 @@ pub(crate) use replica::{LocalTables, ReplicaView};
 pub(crate) use sweeps::LedSweeper;
 pub(crate) use write::{ItemWrite, LOCK_RETRY_NANOS, Proposed};
 
-/// What a leader keeps in memory of a partition's reserved rows, including the entries that are still in flight.
+/// A leader's in-memory copy of a partition's reserved rows, including the entries that are still in flight.
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub(crate) id: GroupId,
@@ -58,11 +58,11 @@ pub(crate) struct Partition {
     pub(crate) contention: contention::Contention,
     /// The sweeper that deletes expired rows. None if no row can expire.
     pub(crate) sweeper: Option<Box<LedSweeper>>,
-    /// Whether a pump has read all records, and waits for the next.
+    /// Whether the service that delivers the change log has read all records, and waits for the next.
     pub(crate) is_watched: bool,
-    /// The slot that began the archive's run, if this term proposed it.
+    /// The slot at which archiving of the partition (a *run*) began, if this term proposed that.
     begun_slot: Slot,
-    /// When this term loaded the partition, or began that run. No later commit lacks a record.
+    /// When this term loaded the partition, or began archiving it. Every later commit has an archive record.
     recording_since: Nanos,
     /// See [`Seal::floor_micros`](crate::recover::Seal::floor_micros).
     floor_micros: u64,

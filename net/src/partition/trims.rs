@@ -18,7 +18,7 @@ const TRIM_ROWS_MIN: u64 = TRIM_ROWS_MAX;
 /// The most rows that the leader reads to find the age of a backlog.
 const DATING_ROWS_MAX: usize = 64;
 
-/// What a partition remembers between trims.
+/// The state that a partition keeps between trims of its change log.
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
     is_scheduled: bool,
@@ -26,7 +26,7 @@ pub(super) struct Trimming {
     released: Option<u64>,
 }
 
-/// How many of these rows one trim deletes.
+/// The number of rows that one trim deletes, out of `rows` rows with a total size of `bytes`.
 pub(super) fn rows_at_once(rows: u64, bytes: u64) -> u64 {
     rows.div_ceil(bytes.div_ceil(TRIM_BYTES_MAX).max(1))
 }
@@ -39,7 +39,7 @@ impl Partition {
         consumer: Consumer,
         acknowledged: (u64, u64),
     ) -> Result<(), Blocked> {
-        // **Rule (cursors).** After `forebay recover`, a position can belong to another record.
+        // **Rule (cursors).** Check the timestamp too: after `forebay recover`, the position may be another record's.
         if self.queue().cursor(consumer).is_some_and(|it| it.position < acknowledged.0)
             && let Some(place) = log.rows().place_at(acknowledged.0)?
             && (place.position, place.time_micros) == acknowledged
@@ -108,7 +108,7 @@ impl Partition {
         Ok(is_done)
     }
 
-    /// Looks up the archive's cursor among the queue's rows. Returns false while its row is in flight.
+    /// Finds the queue's rows that the archive still needs. Returns false while one that it looks up is in flight.
     fn find_held(&mut self, log: &mut Log<'_>) -> Result<bool, Blocked> {
         let (shared, known) = (self.queue().shared_position(), self.queue().held());
         let released = self.changes.feed.released().min(shared);
@@ -119,7 +119,7 @@ impl Partition {
         } else {
             let found = if known.is_some() { known } else { shared_row(log, shared)? };
             let Some(Span { last, .. }) = found else { return Ok(false) };
-            // If the second search has to wait, the first is not repeated.
+            // Store the first search's result, so that it is not repeated if the second search has to wait for a page.
             let after = self.queue().state().trimmed;
             self.queue().set_held(known.or(Some(Span { after, last })));
             let Some(first) = shared_row(log, released + 1)? else { return Ok(false) };
@@ -175,13 +175,13 @@ fn move_cursor(
     Ok(())
 }
 
-/// The first applied row with a shared change from this feed position on.
+/// The queue's first applied row that the archive shares, at or after this position in the archive's feed.
 fn shared_row(log: &mut Log<'_>, feed_position: u64) -> Result<Option<Span>, Blocked> {
     let Some(from) = log.rows().find_shared(feed_position)? else { return Ok(None) };
     Ok(log.rows().first_queued(from, false, |it| Span { after: it.start(), last: it.place() })?)
 }
 
-/// The last of these rows that one record may delete. Some positions have no row.
+/// The last position in `span` that one trim record may delete. Positions can have gaps, so the next row is looked up.
 fn end_of_trim(log: &mut Log<'_>, span: Span) -> Result<Place, Blocked> {
     let rows = rows_at_once(span.rows(), span.bytes());
     if rows >= span.rows() {

@@ -76,7 +76,7 @@ impl Partition {
         let mut buffers = std::mem::take(&mut log.agenda.buffers);
         let proposed = self.read_old(log, write.key, &mut buffers.old).and_then(|stored| {
             let stamp = self.changes.feed.is_running().then(|| self.stamp(log, cause));
-            // On a full disk, a delete's old image must not wait for the archive.
+            // On a full disk the archive gets a row of its own, so that a delete's old image can be trimmed without it.
             let may_share =
                 stamp.is_some() && self.changes.needs_old_values() && !log.replica().is_disk_full();
             let input = LeaderWrite {
@@ -157,7 +157,7 @@ impl Partition {
             .map_err(|(_, words)| Refusal::new(ErrorCode::InvalidItem, words))
     }
 
-    /// Checks that the consumers are known, and that none lags too far for one more change.
+    /// Checks that the change log's consumers are known, and that none lags too far behind to accept one more change.
     pub(crate) fn check_backlog(&self, now_micros: u64) -> Result<(), Refusal> {
         let (words, retry_nanos) = match &self.changes.phase {
             QueuePhase::Heir => (
@@ -238,7 +238,7 @@ impl Partition {
         Ok(mark)
     }
 
-    /// Appends a control record of a configured partition. `make` gets the time and a buffer.
+    /// Appends a record that changes no item, such as a cursor update. `make` builds it from the time and a buffer.
     pub(crate) fn log_control(
         &mut self,
         log: &mut Log<'_>,

@@ -278,7 +278,7 @@ impl Replication {
     /// Splits the partition of a group that is led here. It has happened when [`super::Event::Divided`] says so.
     ///
     /// # Errors
-    /// Nothing was begun; see [`NotDivided`].
+    /// Returns [`NotDivided`] if the split cannot start; nothing was proposed then.
     pub fn split(
         &mut self,
         store: &mut Store,

@@ -47,7 +47,8 @@ const STRANGERS_MAX: usize = 4;
 
 /// The most ticks of woken members in one turn. Each may cause several messages, and as many responses.
 const TICKS_MAX: usize = TURN_STEPS_MAX / 4;
-/// The lower limit on ticks while received messages wait. Those may be the responses for which the timers were set.
+/// The smaller limit on ticks that applies while received messages wait. Those may be the responses that the timers
+/// wait for.
 const BACKLOG_TICKS_MAX: usize = TURN_STEPS_MAX / 32;
 
 /// Why a write was not proposed. The write had no effect.
@@ -131,11 +132,11 @@ pub struct Members {
     /// Whether each group is in `woken`, by ordinal.
     is_woken: Vec<bool>,
     elections: Elections,
-    /// Whether a member here has contradicted its leader since the start.
+    /// Whether the log of a member here has contradicted its leader's since the shard started.
     pub(super) has_contradicted: bool,
     due: BTreeSet<(Nanos, GroupOrdinal)>,
     pub(super) effects: Vec<Effect>,
-    /// The lineage in the `Trimmed` message that is being handled.
+    /// The split history in the `Trimmed` message that is being handled.
     passing: Option<Lineage>,
     /// A reused buffer for a message's entries. It is empty between two messages.
     pub(super) offered: Vec<Offered<'static>>,
@@ -168,7 +169,7 @@ pub struct Members {
     pub ignored: IgnoredMessages,
     /// After a restart, the peers that have [checked the WAL](super::wal_check). None if there is nothing to check.
     pub(super) checked_peers: Option<HashSet<Peer>>,
-    /// How often members here have begun to serve.
+    /// The number of times that a member here has become its group's serving leader.
     pub terms: u64,
     /// Senders of messages to members that are not here.
     pub(super) absent: Vec<(Peer, GroupId, MemberId)>,
@@ -455,7 +456,8 @@ impl Members {
             if let Some((ordinal, upto)) = self.persisted.pop_front() {
                 self.step(store, ordinal, Input::Persisted { upto }, now);
             } else if let Some((ordinal, slot)) = self.checkpointed.pop_front() {
-                // Set the limit first: in an idle group, the checkpoint is reported to the leader only once.
+                // First limit the checkpoint slot that the member may report after a split. In an idle group, the
+                // checkpoint is reported to the leader only once.
                 self.vouch(store, ordinal);
                 self.step(store, ordinal, Input::Checkpointed { slot }, now);
                 if let Some(member) = self.find(ordinal) {
@@ -560,7 +562,7 @@ impl Members {
             member.strangers.truncate(STRANGERS_MAX - 1);
             member.strangers.insert(0, (route.from, from));
         }
-        // Otherwise the log would begin after the snapshot that is being committed.
+        // Ignore `Trimmed` during a snapshot's commit. Otherwise the log would begin after that snapshot.
         let moves_log =
             matches!(message, Message::Trimmed { .. }) && member.role == MemberRole::Log;
         let ordinal = ordinal.expect("just found");
@@ -677,7 +679,7 @@ impl Members {
         match effect {
             Effect::PersistPromise { id, ballot } => store.persist_promise(ordinal, id, ballot),
             Effect::PersistBase { id, base, configuration } => {
-                // **Rule (every path).**
+                // **Rule (every path).** Create the children of the splits that the new base skips.
                 if let Some(lineage) = self.passing.take() {
                     store.pass_splits(ordinal, lineage, base);
                 }

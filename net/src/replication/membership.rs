@@ -304,7 +304,7 @@ impl Members {
     /// the state of an earlier member that was lost with the shard's log ([`Store::create_member`]).
     ///
     /// # Errors
-    /// Nothing was begun; see [`Refused`].
+    /// Returns [`Refused`] if the store rejects the group; nothing has changed then.
     pub fn create_joining(
         &mut self,
         store: &mut Store,

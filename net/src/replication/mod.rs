@@ -288,7 +288,7 @@ impl Replication {
     /// Creates a founding member of a group here.
     ///
     /// # Errors
-    /// Nothing was begun; see [`Refused`].
+    /// Returns [`Refused`] if the store rejects the group; nothing has changed then.
     pub fn create(
         &mut self,
         store: &mut Store,

@@ -58,7 +58,7 @@ pub struct SplitOrder {
     pub is_dry_run: bool,
 }
 
-/// Why a partition was not divided. Nothing was begun.
+/// Why a partition was not split. No split was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NotDivided {
     /// Ask the shard that leads it.

@@ -66,7 +66,7 @@ impl Shard {
     /// partition key.
     ///
     /// # Errors
-    /// Nothing was begun; see [`NotDivided`].
+    /// Returns [`NotDivided`] if the split cannot start; nothing was proposed then.
     pub fn split(&mut self, group: GroupId, cut: Separator, now: Nanos) -> Result<(), NotDivided> {
         // Gets that arrived before the split must be served first.
         self.read_coalesced();

@@ -63,7 +63,7 @@ use request::caller::Caller;
 
 pub use crate::machine::PEER_LISTENER;
 
-/// What a shard needs to know about its node.
+/// The facts about its node that a shard starts with.
 #[derive(Clone, Debug)]
 pub struct ShardContext {
     /// The shard's number on its node.

@@ -153,8 +153,8 @@ impl Shard {
         self.events = events;
     }
 
-    /// Resumes the requests and control-plane steps whose wait has ended. Returns the next fence
-    /// deadline.
+    /// Resumes the requests and control-plane steps whose wait has ended. Returns when the next wait for a split times
+    /// out.
     fn resume_waiting_requests(&mut self, now: Nanos) -> Option<Nanos> {
         self.control.load_system(&mut self.groups, &self.arrived, now);
         self.resume_page_waits();

@@ -56,8 +56,8 @@ pub enum AppendError {
         /// The free space that this caller may use.
         free_bytes: u64,
     },
-    /// Every buffer is full or in flight, or the WAL's reach is about to grow. The caller seals, and appends again
-    /// after the next completion.
+    /// Every buffer is full or in flight, or the [write limit](LogWriter::set_reach) is about to be raised. The caller
+    /// calls [`LogWriter::seal`], and appends again after the next completion.
     #[error("all log buffers are in use, with {in_flight} batches in flight")]
     Busy {
         /// Batches that the device has not finished.
@@ -179,7 +179,7 @@ pub struct LogWriter {
     incarnation: u64,
     /// The position below which records are no longer needed.
     trim_lsn: Lsn,
-    /// The position from which nothing is written. Recovery searches no further.
+    /// The write limit: nothing is written at or after this position, so recovery searches no further.
     reach: Lsn,
     /// The start of the next batch to submit, with the checksum of the batch before it.
     submitted: LogPoint,
@@ -562,8 +562,9 @@ impl LogWriter {
         self.open.is_none() && self.ready.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Sets the *reach*, the position from which nothing is written until a later one is set. The caller first persists
-    /// it where recovery reads it ([`crate::marks`]). Without a reach, recovery searches the whole WAL.
+    /// Sets the *reach*, a write limit: nothing is written at or after this position until a later one is set. The
+    /// caller first persists it where recovery reads it ([`crate::marks`]). Without a reach, recovery searches the
+    /// whole WAL.
     pub fn set_reach(&mut self, reach: Lsn) {
         assert!(reach >= self.end_lsn(), "what is written stays within reach");
         self.reach = reach;

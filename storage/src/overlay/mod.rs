@@ -154,7 +154,7 @@ impl KeyHash {
 /// The size of the generation that [`Overlay::freeze`] has set aside for the merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frozen {
-    /// Keys to merge, counted as in [`Overlay::active_entries`].
+    /// The number of keys to merge, counted as in [`Overlay::active_entries`].
     pub entries: usize,
     /// The approximate number of those keys that no trim hides.
     pub visible_keys: usize,
@@ -566,37 +566,38 @@ impl Overlay {
         self.active.remove_range(&self.arena, group, (first, end));
     }
 
-    /// Memory of the active generation.
+    /// The memory that the active generation uses.
     #[must_use]
     pub fn active_bytes(&self) -> usize {
         self.active.bytes()
     }
 
-    /// Memory of the frozen generation.
+    /// The memory that the frozen generation uses.
     #[must_use]
     pub fn frozen_bytes(&self) -> usize {
         self.frozen.bytes()
     }
 
-    /// Memory of both generations.
+    /// The memory that both generations use.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.active.bytes() + self.frozen.bytes()
     }
 
-    /// Applied keys of the active generation. A trimmed range counts as two, because a merge rewrites both its edges.
+    /// The number of applied keys in the active generation. A trimmed range counts as two, because a merge rewrites
+    /// both its edges.
     #[must_use]
     pub fn active_entries(&self) -> usize {
         self.active.entries()
     }
 
-    /// Keys of the frozen generation.
+    /// The number of keys in the frozen generation, which is being merged into the trees.
     #[must_use]
     pub fn frozen_entries(&self) -> usize {
         self.frozen.entries()
     }
 
-    /// Applied keys of both generations; a key in both counts twice.
+    /// The number of applied keys in both generations; a key in both counts twice.
     #[must_use]
     pub fn entries(&self) -> usize {
         self.active_entries() + self.frozen_entries()

@@ -107,7 +107,7 @@ impl<'a> GroupItems<'a> {
         is_unreadable
     }
 
-    /// Copies an admitted write into memory, and reserves the runs for its merge.
+    /// Copies an admitted write into memory, and reserves the contiguous disk blocks (`runs`) that its merge needs.
     #[inline]
     fn stage(
         &mut self,
@@ -166,7 +166,7 @@ impl<'a> GroupItems<'a> {
             )
         });
         let staged = match reserved {
-            // A follower waits for its file to grow, but a full one must not block the log.
+            // A follower waits for its pages file to grow, but if its disk is full, it must not block the log.
             Err(blocks) if claim == Claim::Growth || !self.pages.is_disk_full() => {
                 Err(self.pages.lack_run(blocks.into(), claim))
             }

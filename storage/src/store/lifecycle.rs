@@ -20,8 +20,8 @@ impl Store {
     /// over its state.
     ///
     /// # Errors
-    /// Nothing was begun; see [`Refused`]. [`Refused::Overloaded`] also while an earlier member of
-    /// the group leaves its last traces here, until the next checkpoint.
+    /// Returns [`Refused`] if the store rejects the member. The error is also [`Refused::Overloaded`] while an
+    /// earlier member of the group is still being removed here, until the next checkpoint.
     pub fn create_member(
         &mut self,
         descriptor: MemberDescriptor<'_>,
@@ -92,7 +92,7 @@ impl Store {
     /// background.
     ///
     /// # Errors
-    /// Nothing was begun; see [`Refused`].
+    /// Returns [`Refused`] if the store rejects the request; nothing has changed then.
     pub fn drop_group(&mut self, group: GroupOrdinal) -> Result<Ticket, Refused> {
         self.admit(super::Tenant::default(), 0, Runs::default(), Claim::Release)?;
         if self.groups.is_splitting(group) && !planted::has(Bug::DropHalf) {
@@ -159,7 +159,7 @@ impl Store {
     /// Drops a lost member's state. Returns false if it is gone already.
     ///
     /// # Errors
-    /// Nothing was begun; see [`Refused`].
+    /// Returns [`Refused`] if the store rejects the request; nothing has changed then.
     pub fn drop_lost(&mut self, group: GroupId, member: MemberId) -> Result<bool, Refused> {
         let mut lost =
             self.groups.live_members().filter(|(_, state)| state.lost && state.id == member);

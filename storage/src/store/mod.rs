@@ -136,8 +136,8 @@ pub struct StoreConfig {
     /// Whether checkpoints are suppressed while memory and the WAL have space. Only benchmarks set this, as the control
     /// run for the cost of checkpoints.
     pub checkpoints_off: bool,
-    /// Whether recovery searches the WAL only up to the reach that the marks record. This is safe only if no binary
-    /// that ignores the reach can have opened the directory.
+    /// Whether recovery searches the WAL only up to the write limit (*reach*) in the marks file. This is safe only if
+    /// no binary that ignores the limit can have opened the directory.
     pub log_has_reach: bool,
     /// The idle time after which the WAL gets a marker batch, so that corruption of its last batch cannot be mistaken
     /// for a crash tail.
@@ -202,7 +202,7 @@ pub enum StoreFailure {
     /// A WAL write or flush failed. It is never retried, because the device's contents are unknown.
     #[error(transparent)]
     Log(LogFailed),
-    /// The marks could not be written, and the WAL may not grow beyond the reach that they record.
+    /// The marks file could not be written, and the WAL may not grow beyond the write limit that this file records.
     #[error("writing the marks failed: {0}; check the device")]
     Marks(DiskError),
     /// A page or superblock write or a flush failed during a checkpoint.
@@ -231,7 +231,7 @@ pub enum StoreFailure {
     },
 }
 
-/// What the shell should do after a turn.
+/// The result of a turn, which tells the event loop when to run the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     /// Whether to run another turn at once, as during a merge.
@@ -313,7 +313,7 @@ impl Store {
         if self.disk.has_failed() || self.disk.is_closing() {
             return true;
         }
-        // A write waits for the file to grow by a contiguous run.
+        // A write is waiting for the pages file to grow by a range of contiguous blocks.
         if self.pages.run_wanted() > 0 && !self.pages.is_disk_full() {
             return false;
         }

@@ -18,7 +18,7 @@ const MEMBER: MemberId = MemberId(u64::MAX);
 /// Creates a group of one member. It takes writes at once.
 ///
 /// # Errors
-/// Nothing was begun; see [`Refused`].
+/// Returns [`Refused`] if the store rejects the request; nothing has changed then.
 pub fn create(
     store: &mut Store,
     descriptor: GroupDescriptor<'_>,
@@ -37,7 +37,7 @@ pub fn create(
 /// Begins a put, or a delete. It is done when [`Groups::applied_slot`] has reached its slot.
 ///
 /// # Errors
-/// Nothing was begun; see [`Refused`].
+/// Returns [`Refused`] if the store rejects the request; nothing has changed then.
 pub fn write(
     store: &mut Store,
     group: GroupOrdinal,

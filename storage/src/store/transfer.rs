@@ -48,7 +48,7 @@ impl Store {
     /// Begins to install a snapshot of the group. Its parts come by [`Store::install_part`].
     ///
     /// # Errors
-    /// Nothing was begun; see [`InstallError`].
+    /// Returns [`InstallError`] if the transfer cannot start.
     pub fn begin_install(
         &mut self,
         group: GroupOrdinal,
@@ -81,7 +81,7 @@ impl Store {
     /// Begins to rebuild a log replica, in place of another group's rebuild, or goes on with it.
     ///
     /// # Errors
-    /// Nothing was begun; see [`InstallError`].
+    /// Returns [`InstallError`] if the transfer cannot start.
     pub fn begin_rebuild(
         &mut self,
         group: GroupOrdinal,

@@ -85,7 +85,7 @@ impl Store {
     /// slot yet and is not durable.
     ///
     /// # Errors
-    /// Nothing was taken; see [`Refused`].
+    /// Returns [`Refused`] if the store does not admit the entry; nothing is staged then.
     pub fn stage(
         &mut self,
         group: GroupOrdinal,
@@ -119,13 +119,13 @@ impl Store {
     /// Stages a split entry. The caller has validated the bytes, which come from [`Split::to_bytes`].
     ///
     /// # Errors
-    /// Nothing was taken; see [`Refused`].
+    /// Returns [`Refused`] if the store does not admit the entry; nothing is staged then.
     pub fn stage_split(&mut self, group: GroupOrdinal, split: &[u8]) -> Result<Handle, Refused> {
         // A split is not merged, so a full disk must not reject it.
         self.stage_entry(group, &[], Some(split), Runs::default(), Claim::Release)
     }
 
-    /// Stages an entry whose merge needs `runs`.
+    /// Stages an entry, and reserves the contiguous disk blocks (`runs`) that its merge needs.
     fn stage_entry(
         &mut self,
         group: GroupOrdinal,
@@ -265,7 +265,7 @@ impl Store {
         self.append_or_queue(group, Append::Id(id));
     }
 
-    /// Logs that `slot`, which is released, is chosen. Returns false while that record is still queued.
+    /// Logs that `slot`, whose entry has left memory, is chosen. Returns false while that record is still queued.
     pub(super) fn log_chosen(&mut self, group: GroupOrdinal, slot: Slot) -> bool {
         let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
         if slot > member.noted {
@@ -442,7 +442,7 @@ impl Store {
         self.checkpointer.are_writes_pressed(&self.wal, &self.memtable)
     }
 
-    /// The highest claim that is rejected now because the disk is full.
+    /// The highest [`Claim`] on the disk's reserve whose entries are rejected now because the disk is full.
     #[must_use]
     pub fn rejected_claim(&self) -> Option<Claim> {
         let rejects =
@@ -450,8 +450,8 @@ impl Store {
         Claim::REJECTABLE.into_iter().take_while(rejects).last()
     }
 
-    /// How far the members' entries exceed the WAL share that they may always keep, in coarse steps. When it
-    /// rises, the caller should look for entries to trim.
+    /// The amount by which the members' entries exceed the WAL share that they may always keep, in coarse steps. When
+    /// it rises, the caller should look for entries to trim.
     #[must_use]
     pub fn history_level(&self) -> u64 {
         self.compactor.history_level(&self.groups)

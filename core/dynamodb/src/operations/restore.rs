@@ -133,7 +133,8 @@ impl Operation for Restore {
             if self.target.on_demand_max.iter().flatten().any(|units| *units > 0) {
                 table.check_extended()?;
             }
-            // A small table may be complete already, but only DescribeTable checks that routers serve it.
+            // A small table may be restored already. Report CREATING anyway: only DescribeTable checks that routers
+            // serve it.
             table.record.status = TableStatus::Creating;
             return Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })));
         }

@@ -72,7 +72,7 @@ pub enum AdminCommand {
     },
     /// Activates the newest cluster version. Only for the shard that leads the system group.
     FinishUpgrade,
-    /// Permanently ends plain text in the cluster. Only for the shard that leads the system group.
+    /// Permanently ends unencrypted connections in the cluster. Only for the shard that leads the system group.
     EndPlainText,
     /// Removes a node that is permanently lost. Only for the shard that leads the system group.
     Forget {
@@ -91,7 +91,7 @@ pub enum AdminCommand {
     DrainShards {
         /// The id of the node whose shards are drained.
         node_id: [u8; 16],
-        /// How many shards stay. None cancels the drain.
+        /// The number of shards that the node keeps. None cancels the drain.
         keeps: Option<u16>,
     },
     /// Announces that a node may be down for maintenance. Only for the shard that leads the system group.
@@ -161,9 +161,9 @@ pub enum AdminCommand {
     Rights(RightsCommand),
     /// Reads the audit log, or reports denials to it.
     Audit(AuditCommand),
-    /// A part of `forebay admin recover`.
+    /// One request of a recovery that `forebay admin recover` runs.
     Recover(Box<RecoverCommand>),
-    /// Changes the lease or the leading zones. Since cluster version 17.
+    /// Changes the leaders' lease duration, or the zones preferred for leaders. Since cluster version 17.
     Leadership(LeadershipChange),
 }
 
@@ -215,7 +215,7 @@ pub enum KeyCommand {
         /// The key's id.
         id: String,
     },
-    /// Changes whether a key's invocation ids are used. Since cluster version 17.
+    /// Changes whether the SDKs' invocation ids identify a key's retried writes. Since cluster version 17.
     SetRetryIds {
         /// The key's id.
         id: String,
@@ -226,7 +226,7 @@ pub enum KeyCommand {
     List,
     /// Returns the keys with their secrets. Requires a node's certificate. MemDS servers also serve this command.
     Fetch {
-        /// The revision that the caller has.
+        /// The revision of the key list that the caller already has.
         revision: Option<u64>,
     },
 }
@@ -311,7 +311,7 @@ pub struct NodeDescription {
     /// This node's view of each node, in the order of the node list.
     #[serde(default)]
     pub seen: Vec<NodeSeen>,
-    /// What distinguishes this process from another one with the same node id or address.
+    /// The facts that distinguish this process from another one with the same node id or address.
     #[serde(default)]
     pub instance: Instance,
     /// Whether the node holds data from its time as a standalone node. At most one founder of a cluster may hold such
@@ -345,7 +345,7 @@ pub struct Instance {
     pub http: Option<SocketAddr>,
 }
 
-/// What one node knows of another, or of itself.
+/// One node's view of another node, or of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSeen {
     /// The newest cluster version that the other node supported at its last handshake. None if there was no handshake
@@ -461,7 +461,7 @@ pub struct MovesStatus {
 }
 
 impl MovesStatus {
-    /// Describes what reduces the cluster's redundancy, in sentences for operators.
+    /// Describes each problem that reduces the cluster's redundancy, in sentences for operators.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let zones = self.lost_zones.iter().map(|zone| format!("Zone {zone} has no usable node."));
@@ -703,10 +703,10 @@ pub struct ShardLoad {
     /// A latency histogram of the item requests since the shard started. The first bucket ends at 1.024 µs, and each
     /// further bucket at twice the previous bound.
     pub answered: Vec<u64>,
-    /// Such a histogram for each [stage](crate::metrics::Timings::labelled). Older releases send none.
+    /// A histogram like `answered` for each [stage](crate::metrics::Timings::labelled). Older releases send none.
     #[serde(default)]
     pub stages: std::collections::BTreeMap<String, Vec<u64>>,
-    /// Such a histogram for each DynamoDB operation at the node's router. Only shard 0 reports them.
+    /// A histogram like `answered` for each DynamoDB operation at the node's router. Only shard 0 reports them.
     #[serde(default)]
     pub api: std::collections::BTreeMap<String, Vec<u64>>,
     /// Tables that were used here during the last second, and those with a limit.
@@ -771,7 +771,7 @@ pub enum AdminAnswer {
     Archive(Box<ArchiveState>),
     /// The response to [`AdminCommand::Regions`].
     Regions(Box<Pairings>),
-    /// The response to [`AdminCommand::Rights`].
+    /// The response to `RightsCommand::List`, and to `Poll` if the shard's policy is newer.
     Rights(Policy),
     /// The response to [`AuditCommand::Read`].
     Audit(Vec<Record>),

@@ -12,7 +12,7 @@ use crate::recover::{RecoverCommand as Rec, RecoverStep};
 use crate::rights::{Limit, RightsCommand};
 use Right::{Operator, Region};
 
-/// What the protocol declares about one kind of admin command.
+/// The properties of one kind of admin command: its required right, version, responses and auditing.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     /// The certificates that may send the command.
@@ -28,7 +28,7 @@ pub struct Operation {
     pub action: &'static str,
 }
 
-/// Which certificates may send a command.
+/// The class of certificates that may send a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
     /// The certificates of other regions, of operators and of nodes.
@@ -90,7 +90,7 @@ impl AdminCommand {
             Maintenance { .. }                       => row!(Operator, MAINTENANCE,      [Accepted], Change "SetMaintenance"),
             Leadership(LeadershipChange::Lease(_))   => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLease"),
             Leadership(_)                            => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLeadingZones"),
-            // The upgrade's log entry may precede the cluster version that has the audit log.
+            // The upgrade may be logged before the cluster version with the audit log is active.
             FinishUpgrade                            => row!(Operator, FIRST,            [Accepted], Always "FinishUpgrade"),
             EndPlainText                             => row!(Operator, FIRST,            [Accepted], Change "EndPlainText"),
             Groups                                   => row!(Operator, FIRST,            [Groups],   Never),

@@ -1,4 +1,4 @@
-//! What the parts of the [state machine](super::SystemState) share: facts about the cluster, and the queued outputs.
+//! State shared by the parts of the [state machine](super::SystemState): facts about the cluster, and queued outputs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Context {
         self.write(TableId(0), None, item, key);
     }
 
-    /// Queues the deletion of the item that a table has under this name.
+    /// Queues the deletion of the table's item that is stored under `name`.
     pub(super) fn free_name(&mut self, table: TableId, name: &str, then: Chosen) {
         let mut key = KeyBuf::new();
         system_key(name, &mut key);
@@ -151,7 +151,7 @@ impl Context {
     }
 
     pub fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
-        // A standalone node has marked its directory with the newest version.
+        // A standalone node always runs the newest version, with which it has marked its data directory.
         match self.topology.is_none() || self.version >= required {
             true => Ok(()),
             false => Err(NotStored::TooEarly { active: self.version, required }),

@@ -14,8 +14,8 @@ use super::items::{self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, REGIONS_KEY, RIGHT
 use crate::audit::Record;
 use crate::rights::Policy;
 
-/// A voter that does not exist. It keeps a new group from having a quorum until the group is filled and released.
-/// Real ids are odd, and no cluster has so many nodes.
+/// A voter that does not exist. It keeps a recovered group from having a quorum until the recovery has filled the group
+/// and lets it serve. Real ids are odd, and no cluster has so many nodes.
 pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
 
 /// The decoded item of a table.
@@ -44,7 +44,7 @@ impl TableImage {
     }
 }
 
-/// The items of the system group that other nodes also know.
+/// The system group's items that a recovery can also rebuild from other nodes' data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogImage {
     /// The tables, by id.

@@ -62,11 +62,11 @@ pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
 pub const ARCHIVE_KEY: &str = "/archive";
 /// Key of the times that the cluster has archived.
 pub(super) const ARCHIVED_KEY: &str = "/archived";
-/// Key of the holds.
+/// Key of the holds, which keep tables from being deleted during backups and exports.
 pub(super) const HOLDS_KEY: &str = "/holds";
-/// Key of the pairings.
+/// Key of the pairings with other regions.
 pub(super) const REGIONS_KEY: &str = "/regions";
-/// Key of the policy.
+/// Key of the policy that restricts and revokes certificates.
 pub(super) const RIGHTS_KEY: &str = "/rights";
 /// Partition key of the audit records.
 pub(super) const AUDIT_KEY: &str = "/audit";
@@ -78,7 +78,7 @@ const RECORD: &str = "record";
 /// The seed of the system group's key hashes. It need not be secret.
 const SEED: [u8; 16] = [0; 16];
 
-/// The key of a table's item, by its name, or of the list of nodes.
+/// Writes to `key` the key of the item with this name: a table's name, or a fixed one such as `/nodes`.
 pub fn system_key(name: &str, key: &mut KeyBuf) {
     key.set(&SEED, name.as_bytes(), &[]).expect("table names are shorter than keys may be");
 }
@@ -99,7 +99,7 @@ pub fn audit_key(log: Log, sequence: u64) -> KeyBuf {
     key
 }
 
-/// If this is an audit record's key: a key after all records of its log.
+/// Returns a key that sorts after all records of the audit log that `key` belongs to. None for any other key.
 pub fn audit_end(key: &[u8]) -> Option<KeyBuf> {
     KeyRef::validate(key).ok().filter(|key| key.partition_key() == AUDIT_KEY.as_bytes())?;
     Log::ALL.into_iter().map(|log| audit_key(log, 0)).find(|end| key <= end.as_bytes())
@@ -178,7 +178,7 @@ pub enum Known {
     Archive(ClusterArchive),
     /// The times to which the archive should be able to restore each table.
     Archived(Archived),
-    /// The jobs that need their tables.
+    /// The holds of the backups and exports that still need their tables.
     Holds(Vec<Hold>),
     /// The pairings with other regions.
     Pairings(Pairings),
@@ -313,7 +313,8 @@ pub fn items_of(
     let mut items: Vec<(KeyBuf, Vec<u8>)> = partitions.map(item).collect();
     let mut key = KeyBuf::new();
     match table.status {
-        // Another table may have its name by now. The table of homes keeps its own until its tokens have expired.
+        // Another table may have the deleted table's name by now. Only the table of transactions keeps its name, until
+        // its request tokens have expired.
         TableStatus::Deleting if table.name != HOME_TABLE || has_namesake() => {
             system_key(&retired_name(table.id.0), &mut key)
         }

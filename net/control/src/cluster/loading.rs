@@ -161,7 +161,7 @@ impl SystemState {
     }
 }
 
-/// Partitions of a table that was deleted, or never completely created.
+/// The leftover partitions of a table that was deleted, or never completely created.
 #[derive(Debug)]
 pub(super) struct Remains {
     partitions: Partitions,

@@ -134,11 +134,11 @@ pub struct Write {
     table: TableId,
     /// The argument for [`SystemState::chosen`], once the write is chosen.
     pub then: Option<Chosen>,
-    /// Whether the write is visible to later table requests.
+    /// Whether later table requests can see the write's effect.
     pub shows: bool,
 }
 
-/// What a chosen write has made durable.
+/// The change that is durable once a [`Write`] is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Chosen {
     /// The table is CREATING.
@@ -310,7 +310,7 @@ impl SystemState {
 
     /// Does one slice of the pending work.
     pub fn work(&mut self, now: Nanos) {
-        // A request's record must not be bound to a write of this work.
+        // Background writes must not pick up the audit record of a request.
         if self.is_loading()
             || !self.context.writes.is_empty()
             || self.context.audit.request.is_some()

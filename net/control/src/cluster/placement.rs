@@ -80,7 +80,7 @@ pub const MEMBERS_WANTED: usize = 3;
 const RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The retry interval for a promotion, which may wait for a long rebuild.
 const PROMOTE_RETRY_NANOS: u64 = 500 * Nanos::PER_MILLI;
-/// A shard that must keep an earlier member of a group is not chosen for that group again for this long.
+/// A shard that declined a new member, because it still keeps an earlier one of the group, is skipped for this long.
 const OCCUPIED_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// The limit on groups whose members are replaced concurrently. Each takes a few round trips.
 const REPLACED_AT_ONCE: usize = 64;
@@ -89,7 +89,7 @@ const GROUPS_A_STEP: usize = 512;
 /// The minimum interval between liveness checks of all shards.
 const CHECK_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
-/// A member that is being created.
+/// A *spare*: a new member that is being created on a shard, and that its group has not added yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spare {
     /// The new member's id.
@@ -147,14 +147,14 @@ pub struct Placement {
     groups: BTreeMap<GroupId, Group>,
     /// Groups with fewer than three storage replicas. Rebalancing waits until there are none.
     lacking: BTreeSet<GroupId>,
-    /// Groups to check, and where the next step starts if they are too many for one.
+    /// The groups that the next steps must check.
     unchecked: BTreeSet<GroupId>,
     next_unchecked: GroupId,
-    /// All groups from this id on need checking as well.
+    /// If set, all groups from this id on need checking too, in addition to `unchecked`.
     all_from: Option<GroupId>,
     /// The number of members on each shard, including those that are being created.
     load: BTreeMap<Peer, u32>,
-    /// Pairs of shard numbers, the lower one first, that a group has had at the same time.
+    /// Pairs of shard numbers, the lower one first, on which some group has had members at the same time.
     shard_pairs: BTreeSet<(ShardId, ShardId)>,
     /// Groups that have a spare.
     with_spare: BTreeSet<GroupId>,
@@ -289,7 +289,7 @@ impl Placement {
         self.all_from = Some(GroupId(0));
     }
 
-    /// Adds a group on shards of this number. Returns false if it was already known.
+    /// Adds a group to the state. Returns false if the group was already known.
     pub fn know(
         &mut self,
         group: GroupId,
@@ -566,7 +566,7 @@ impl Placement {
                 cuts.extend(unreached.iter().map(|(to, since)| ((from, *to), *since)));
                 continue;
             }
-            // Only these shards can share a group.
+            // Only links between shards that can share a group matter: those with equal or paired shard numbers.
             let beside = |to: &Peer| {
                 let (one, other) = (from.shard(), to.shard());
                 one == other || self.shard_pairs.contains(&(one.min(other), one.max(other)))
@@ -676,7 +676,7 @@ impl Placement {
                 self.next_after_demotion(id, &left).or_else(|| self.await_space(id, &left));
             return after_demotion.unwrap_or_else(|| self.next_of_complete(id, &left));
         }
-        // A sole voter waits for its learner, instead of collecting more.
+        // A group with a single voter waits for its existing learner, instead of adding more learners.
         if let Some(Member { id: member, peer, az, .. }) = learner
             && configuration.votes() == 1
         {

@@ -83,7 +83,7 @@ fn join_chunks(
             .ok()
             .filter(|length| *length <= bytes_max - joined.len())
             .ok_or(Malformed::Length)?;
-        // The chunk, or the end without trailers, and an empty line.
+        // A CRLF follows each chunk's data, and also the last, empty chunk. Trailers are not supported.
         let Some(chunk) = body.get(used..used + length + 2) else { return Ok(None) };
         if !chunk.ends_with(b"\r\n") {
             return Err(Malformed::Length);

@@ -43,7 +43,7 @@ const ASKED_MAX: usize = 16;
 const SOUGHT_MAX: usize = 3;
 /// The number of responses that suffices in a cluster of any size.
 const RESPONSES_MAX: usize = 4;
-/// The steps for which a displaced process waits for its twin to respond: at least ten seconds.
+/// How many steps a process waits for a twin to respond at the address that the list now has: at least ten seconds.
 const DISPLACED_STEPS: u32 = 50;
 
 /// A node's machine and network. Calls may block for a few seconds.
@@ -60,7 +60,7 @@ pub trait Surroundings {
     fn is_copy(&mut self) -> Option<bool>;
 }
 
-/// What a node knows at its start.
+/// The settings and saved state with which a node's [`Locator`] starts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setup {
     /// Whether the node runs with `--accept-copy`.
@@ -129,7 +129,7 @@ pub struct Locator {
     /// The node's entry as configured. An unspecified IP address stands for any of the machine's.
     configured: TopologyNode,
     is_held: bool,
-    /// An address that is not the machine's, but has led to this process.
+    /// An address that does not belong to this machine but reaches this process, as behind NAT.
     mapped: Option<SocketAddr>,
     /// The address at which this process was last listed, and the number of steps since the list has had another.
     home: Option<(SocketAddr, u32)>,
@@ -192,7 +192,8 @@ impl Locator {
             obstacle = self.announce(own, &mut list, around).err();
         } else if own.live_system_leader().is_none() || !own.missed.is_empty() {
             let responses = self.ask_peers(&mut known.clone(), SOUGHT_MAX, around);
-            // A linked node sends its list itself, so a response in its name can only add a clone's claim.
+            // Ignore responses in the name of linked nodes. Those send their lists over the link, so anything new here
+            // would come from a clone.
             let unlinked = responses.iter().filter(|(_, it)| {
                 it.node_id != own.node_id
                     && !known.place_of(&it.node_id).is_some_and(|it| own.reaches(it))
@@ -291,7 +292,7 @@ impl Locator {
         };
         let next = ip.map(|ip| self.configured.reached_at(ip));
         let stays = next.as_ref().is_some_and(|next| listed.begins_where(next));
-        // A held node's links were dialed by its peers, at its listed address.
+        // This node has not dialed while it was held, so a link proves that a peer reached it at its listed address.
         let is_linked = (0..list.nodes.len()).any(|other| other != place && own.reaches(other));
         self.is_held &= !stays && !is_linked;
         if stays {

@@ -8,7 +8,7 @@ use forebay_storage::block::{DiskOp, ShardFile};
 /// The low bits of a start time hold its [`DiskTask`], so that one load reads both.
 const TASK_MASK: u64 = 7;
 
-/// What a disk operation does.
+/// The kind of a disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskTask {
     /// A write or flush of the WAL.

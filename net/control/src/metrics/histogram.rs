@@ -61,7 +61,7 @@ const fn middle(bucket: usize) -> u64 {
     low + (lower_bound(bucket + 1) - low - 1) / 2
 }
 
-/// Counts of nanosecond values. One writer, many readers.
+/// A histogram of nanosecond values. One thread writes it, and any thread may read it.
 ///
 /// Invariant: the number of recorded values is the sum of the buckets; there is no second count
 /// that could disagree with it.

@@ -1,4 +1,4 @@
-//! What a shard publishes about its peers, and about the groups that depend on them.
+//! Notes that a shard publishes about its peers' health, and about the groups that depend on those peers.
 
 use std::sync::PoisonError;
 
@@ -12,7 +12,7 @@ pub struct ConditionNote {
     pub node: String,
     /// The shard's number on that node.
     pub shard: u16,
-    /// What is wrong with the shard.
+    /// The shard's health.
     pub condition: Condition,
     /// When the condition began, by CLOCK_BOOTTIME.
     pub since_boottime_nanoseconds: u64,

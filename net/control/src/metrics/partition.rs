@@ -1,4 +1,4 @@
-//! What a shard publishes about each of its partitions, for `/status` and `/metrics`.
+//! The status that a shard publishes for each of its partitions, for `/status` and `/metrics`.
 
 use serde::{Deserialize, Serialize};
 

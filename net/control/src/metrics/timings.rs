@@ -1,4 +1,4 @@
-//! Where requests spend their time: a histogram for each stage on a shard, and the log of slow requests.
+//! Request timings: a latency histogram for each stage on a shard, and the log of slow requests.
 //!
 //! All times come from the clock readings that the event loop takes anyway, so a request that never waits costs nothing.
 
@@ -13,16 +13,16 @@ const SLOW_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// A shard or a router thread logs at most one line about slow requests in this time.
 const SLOW_LOG_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
 
-/// What a request for items can wait for on a shard.
+/// A stage in which a request for items can wait on a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// A busy shard, a transaction's lock, a split, or a client that does not read its responses.
+    /// Waiting for a busy shard, a transaction's lock, a split, or a client that does not read its responses.
     Queue,
-    /// Space for a write, which checkpoints and followers release at their speed.
+    /// Waiting for space for a write, which checkpoints and followers release at their own speed.
     Pacer,
-    /// Pages from the disk.
+    /// Waiting for pages from the disk.
     PageRead,
-    /// Two of the three WALs, including the round trip to a follower.
+    /// Waiting until two of the three WALs have the write, including the round trip to a follower.
     Quorum,
 }
 
@@ -73,7 +73,7 @@ pub struct SlowLog<T> {
 /// The slowest request since the last line.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Slowest<T> {
-    /// What the log line describes.
+    /// The request that the log line describes.
     pub request: T,
     /// The request's latency.
     pub nanos: u64,
@@ -101,7 +101,7 @@ impl<T> SlowLog<T> {
         }
     }
 
-    /// What to log now, if anything.
+    /// Takes the slowest request, if a log line is due.
     pub fn take_due(&mut self, now: Nanos) -> Option<Slowest<T>> {
         let slowest = self.slowest.take_if(|_| now >= self.due_at)?;
         self.due_at = now + SLOW_LOG_INTERVAL_NANOS;

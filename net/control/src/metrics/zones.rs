@@ -37,7 +37,7 @@ impl ZonesStatus {
         let millis = |nanos: u64| (nanos / Nanos::PER_MICRO) as f64 / 1000.0;
         let farthest = round_trips.iter().max_by_key(|(_, nanos)| **nanos);
         let usable = usable_nanos(leadership.leases_nanos().0);
-        // A grant must outlast the next heartbeat's round trip, even if that heartbeat is one interval late.
+        // A lease must outlast the next heartbeat's round trip, even if that heartbeat is one interval late.
         let spare = 2 * LivenessSettings::DEFAULT.heartbeat_nanos;
         let warning = farthest.filter(|(_, nanos)| **nanos + spare > usable).map(|(far, nanos)| {
             format!(

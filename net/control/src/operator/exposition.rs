@@ -305,7 +305,7 @@ pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }
 
-/// Names the bound that `encode_info` needs.
+/// Returns its argument. It only pins the type to the trait bound that `encode_info` needs.
 fn assert_labels<S: EncodeLabelSet>(labels: S) -> S {
     labels
 }

@@ -27,7 +27,7 @@ const REFUSED_AGAIN_NANOS: u64 = 30_000_000_000;
 /// How often the log repeats an ongoing outage.
 const AGAIN: Duration = Duration::from_secs(600);
 
-/// What to do about [`Cause::NoCluster`].
+/// The advice for [`Cause::NoCluster`].
 pub(super) const NO_CLUSTER_ADVICE: &str = "this node is in no cluster yet; when all nodes are running, create \
     one with `forebay admin init HOST:PORT …`, or add this node to an existing one with `forebay admin join`";
 

@@ -97,7 +97,7 @@ pub enum ControlError {
     Threads(io::Error),
 }
 
-/// What the control lane counts about itself.
+/// The operator HTTP server's counters of its own requests and connections.
 #[derive(Debug, Default)]
 pub struct ControlCounters {
     requests: AtomicU64,
@@ -168,7 +168,7 @@ impl ControlServer {
     /// Binds the address and starts the threads, for a role without shards.
     ///
     /// # Errors
-    /// As [`ControlServer::start`].
+    /// The same as for [`ControlServer::start`].
     pub fn start_role(
         config: ControlConfig,
         source: Arc<dyn RoleSource>,

@@ -1,4 +1,4 @@
-//! The data that a node gives its control lane: a few constants, and its shards' metrics.
+//! The data that a node gives its operator HTTP server: a few constants, and its shards' metrics.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};

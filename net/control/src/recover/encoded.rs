@@ -45,7 +45,7 @@ impl Encoded for PartitionRecord {
     }
 }
 
-/// The first key's length in two bytes, the first key, and the end if there is one.
+/// The encoding is the first key's length in two bytes, the first key, and the end key if there is one.
 impl Encoded for KeyRange {
     fn encode(&self) -> Vec<u8> {
         let (first, end) = (self.first().as_bytes(), self.end().map(Separator::as_bytes));

@@ -1,4 +1,4 @@
-//! What `forebay admin recover` and the shards share: their protocol, and the stored form of a recovered partition.
+//! The protocol between `forebay admin recover` and the shards, and the stored form of a recovered partition.
 //!
 //! The crate `forebay-recovery` makes the decisions. A shard only reports its replicas, and takes single steps.
 
@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::cluster::image::{CatalogImage, PHANTOM, TableImage};
 
-/// Whether `own` is the founder of a recovered group that is not released yet. Later members may begin with that
-/// configuration too.
+/// Whether `own` is the initial member of a recovered group that is *unreleased*: the recovery has not let it serve
+/// yet. `own` is checked because later members may begin with the same configuration.
 #[must_use]
 pub fn is_unreleased(configuration: &Configuration, own: MemberId) -> bool {
     configuration.find(own).is_some()
@@ -49,20 +49,20 @@ pub struct Seal {
     pub complete_micros: Option<u64>,
     /// Whether that time is estimated from heartbeats, instead of read from a record.
     pub is_estimate: bool,
-    /// The time from which the partition's timestamps continue. It is above those that consumers have from the lost
-    /// history.
+    /// The time from which the partition's timestamps continue. It is later than any that indexes, streams or the
+    /// archive have received from the lost history.
     pub floor_micros: u64,
     /// The [era](forebay_core::ids::Ballot::era) in which the row was written.
     #[serde(default)]
     pub era: u64,
-    /// Whether the partition's archive runs name `floor_micros` as their recovery. The shard sets this, from cluster
-    /// version 16 on.
+    /// Whether the partition's archive runs carry `floor_micros` as the time of their recovery. The shard sets this,
+    /// from cluster version 16 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supersedes: bool,
 }
 
-/// The [recovery that a partition's runs name](forebay_core::changes::feed::RunUpdate::recovered_micros): its own last
-/// one, or else its parent's.
+/// The [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that a partition's archive runs carry:
+/// that of its own last recovery, or else its parent's.
 pub fn recovered_micros(seal: Option<Seal>, lineage: Option<&Lineage>) -> u64 {
     let own_micros = seal.filter(|it| it.supersedes).map_or(0, |it| it.floor_micros);
     own_micros.max(lineage.map_or(0, Lineage::inherited_recovery_micros))

@@ -42,8 +42,8 @@ pub enum RecoverCommand {
     /// Reads a replica's items from this key on. A reserved key reads the reserved rows instead. The system group's
     /// items come without secrets and audit records.
     Read(ReplicaId, Bytes),
-    /// Bars the nodes that the list has removed, and ends every other recovery session. The command is done once that
-    /// is durable.
+    /// Permanently shuts out the nodes that the list has removed, and ends every other recovery session. The command is
+    /// done once that is durable.
     Bar {
         /// Identifies one run of the command.
         session: u64,
@@ -52,12 +52,13 @@ pub enum RecoverCommand {
         /// Whether the shard's own drive is lost too.
         bars_drive: bool,
     },
-    /// Takes a step, if this session was the last to send [`RecoverCommand::Bar`] since the shard's start.
+    /// Executes one step of the recovery session with this id. The shard rejects it unless the last
+    /// [`RecoverCommand::Bar`] since its start came from that session.
     Step(u64, RecoverStep),
 }
 
-/// One change that a recovery makes. A step with a ballot needs a replica that was forced to lead under that ballot, so
-/// it follows all earlier steps.
+/// One change that a recovery makes. A step with a ballot needs a replica that was forced to lead under that ballot,
+/// which orders the step after all earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverStep {
@@ -97,8 +98,8 @@ pub enum RecoverStep {
     /// Reports that a base table and its derived tables may have lost writes. `true` marks a table in which a range
     /// restarts empty. Only for the system group's leader.
     Resync(TableId, BTreeSet<(TableId, bool)>),
-    /// Waits until the earlier steps are chosen, which they are if the response has the same ballot as theirs. Only for
-    /// the system group's leader.
+    /// Waits until the earlier steps are chosen. They are chosen if the response has the same ballot as their
+    /// responses. Only for the system group's leader.
     Flush,
     /// Adds a record with this table and detail to the audit log.
     Audit(String, String),
@@ -172,7 +173,7 @@ pub enum Activity {
     Serving,
     /// The replica takes part in Paxos.
     Voting,
-    /// A recovery has forced the replica, and has not released it yet.
+    /// A recovery has forced the replica to lead, but has not let it serve yet.
     Forced,
     /// The replica was removed, or has lost its WAL.
     Ended,
@@ -180,7 +181,7 @@ pub enum Activity {
     Contradicted,
 }
 
-/// What a shard knows of one replica without reading a page.
+/// The state of one replica, as far as its shard knows it without reading a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
     /// The replica's group, member id and shard.
@@ -246,13 +247,13 @@ pub struct ReplicaDetails {
     pub chosen_micros: u64,
     /// When heartbeats last showed the replica to be current. A restart forgets this time.
     pub current_micros: u64,
-    /// No transaction that began until this time can commit here.
+    /// Transactions that began at or before this time cannot commit in the partition.
     pub transaction_floor_micros: u64,
     /// Whether the partition is the child of one with a change queue.
     pub is_heir: bool,
-    /// The seal of the partition's last recovery.
+    /// The stored result of the partition's last recovery.
     pub seal: Option<Seal>,
-    /// The [recovery that the partition's runs name](forebay_core::changes::feed::RunUpdate::recovered_micros).
+    /// The [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that the archive's runs carry.
     #[serde(default)]
     pub recovered_micros: u64,
     /// All open transactions in the partition.

@@ -521,7 +521,7 @@ impl Links {
         &self.counters
     }
 
-    /// Details of recent rejections, for the log.
+    /// The details of recently rejected messages and handshakes, for the log.
     pub fn words(&mut self) -> &mut RefusalDetails {
         &mut self.words
     }

@@ -522,8 +522,8 @@ impl Machine for Memds {
         self.check_at = now;
     }
 
-    /// Rejects a client's certificate. Partition boundaries can be items' keys, and this server cannot check rights by
-    /// table.
+    /// Rejects a connection with a client certificate. Partition boundaries can be items' keys, and this server
+    /// cannot check rights by table.
     fn identify(&mut self, conn: ConnId, sender: Sender) {
         if sender.identity.starts_with(Role::Client.prefix()) {
             self.metrics.requests_refused.add_shared(1);

@@ -100,7 +100,7 @@ impl<'a> Reply<'a> {
         (self.kind == Kind::ErrorReply as u16).then(|| super::keys::message(self.payload).ok())?
     }
 
-    /// The error that the reply is, unless this binary cannot decode it.
+    /// Decodes the reply as an error. None for any other reply, or if this binary cannot decode it.
     fn refusal(&self) -> Option<Refusal> {
         let error = self.error()?;
         let (code, micros) =
@@ -171,7 +171,8 @@ impl Router {
         false
     }
 
-    /// Fails if the request's partition would only throttle it, or its table holds most of the connections.
+    /// Rejects the request in the router if its partition has recently throttled requests, or if it is a write to a
+    /// table that occupies most client connections.
     #[inline]
     fn throttle(&mut self, slot: u32) -> Result<(), Refusal> {
         let (in_flight, request) = (self.requests.count(), self.requests.at(slot));
@@ -471,7 +472,7 @@ impl Router {
                 self.begin_attempt(slot);
                 self.carry_out(slot, Step::Wait { nanos });
             }
-            // The group's only replica may be about to lead again.
+            // The replica is too stale, but it may be the group's only one and about to lead again, so wait.
             ErrorCode::TooStale if is_stale => {
                 self.carry_out(slot, Step::Wait { nanos: NO_LEADER_NANOS })
             }
@@ -501,7 +502,7 @@ impl Router {
         let nanos = match cause {
             // Loading the tables is the last part of an election, and elections are hidden from clients.
             ErrorCause::TablesLoading => NO_LEADER_NANOS,
-            // A shard would slow this client by pausing its connection, which it must not do to a router's.
+            // A shard slows a direct client by pausing its connection. It cannot pause a router's, so the router waits.
             ErrorCause::Shed if caller.origin == Origin::Native => FULL_NANOS,
             _ => return None,
         };

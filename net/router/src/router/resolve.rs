@@ -106,7 +106,7 @@ impl Router {
         Ok(())
     }
 
-    /// Routes a request of either origin. Exactly one reply is delivered for it.
+    /// Routes a request from a native client or from the DynamoDB API. Exactly one reply is delivered for it.
     pub(super) fn submit(&mut self, caller: Caller, payload: &[u8]) {
         let sender = self.senders.tag(&caller, self.now);
         let envelope_bytes = sender.as_deref().map_or(0, |it| Tag(it).encoded_bytes())

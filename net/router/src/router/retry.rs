@@ -1,4 +1,5 @@
-//! Gives the writes of the DynamoDB API their ids, and carries out what [`RoutedWrite`] decides about their retries.
+//! Gives the writes of the DynamoDB API their ids (*stamps*), and carries out what [`RoutedWrite`] decides about their
+//! retries. A *lookup* asks the leader whether it has already executed a write.
 
 use forebay_core::message::{ErrorCode, Kind, PutRequest, ReturnValues};
 use forebay_core::planted::{self, Bug};
@@ -14,16 +15,16 @@ use super::{Router, batch};
 use crate::frame::PAYLOAD_BYTES_MAX;
 use crate::machine::SendBuf;
 
-/// Writes go without ids for so long after a shard has refused one, because the cluster's upgrade is not finished.
+/// How long writes are sent without ids after a shard has rejected one because the cluster's upgrade is unfinished.
 const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
-/// For so much longer, the upgrade counts as probably unfinished.
+/// How long after [`UNSTAMPED_NANOS`] the router still assumes that the upgrade is probably unfinished.
 const UPGRADE_NEWS_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// The pause between a lost response and the first lookup.
 const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
-/// A smaller Put serves as its own lookup.
+/// The size from which a Put is cut down to its key for a lookup. A smaller Put is sent unchanged.
 const SHORTENED_BYTES_MIN: usize = 256;
 
-/// The Put with only its item's key, if the stamp makes it a lookup, which no leader executes.
+/// Shortens a large Put to its item's key, if its stamp marks it as a lookup, which no leader executes.
 #[inline]
 pub(super) fn short_lookup(request: &Request, stamp: Stamp, routes: &Routes) -> Option<SendBuf> {
     if stamp.term != LeaderTerm::NONE
@@ -72,10 +73,10 @@ impl Router {
         }
     }
 
-    /// Bounds the lookups of SDKs' retries whose first attempts would be throttled.
+    /// Limits the lookups for SDK retries of writes that would be throttled as first attempts.
     ///
-    /// The bound is on those in flight and not on their rate, because the others get status 500. Behind a load balancer,
-    /// that would be the usual response of a table that merely exceeds its capacity.
+    /// The limit is on lookups in flight and not on their rate, because a rejected one gets status 500. With a rate
+    /// limit behind a load balancer, that would be the usual response of a table that merely exceeds its capacity.
     pub(super) fn admit_lookup(&mut self, slot: u32, is_crowded: bool) -> Result<(), Refusal> {
         let request = self.requests.at(slot);
         let group = request.route.as_ref().expect("its route is known").record().group;
@@ -107,7 +108,7 @@ impl Router {
         self.requests.end_bypass(slot);
         let (now, request) = (self.now, self.requests.at(slot));
 
-        // An SDK's retry has bypassed the throttles for its lookup.
+        // An SDK's retry has bypassed throttling for its lookup, so it must be admitted before it is executed.
         let needs_admission = request.write.is_some_and(|it| it.is_in_doubt() && !it.is_lost());
         if !request.write.as_mut().is_some_and(|it| it.on_absent(absent, now)) {
             return self.refuse_undecided(slot);
@@ -141,13 +142,14 @@ impl Router {
             && !planted::has(Bug::RefuseBeforeLookup)
     }
 
-    /// Whether an SDK's retry gets this error as it did before cluster version 16, when there are no ids to look up.
+    /// Whether an SDK's retry gets this error unchanged, because the cluster is below version 16 and has no ids to look
+    /// up.
     fn precedes_upgrade(&mut self, slot: u32, code: ErrorCode) -> bool {
         let Request { caller, write, .. } = *self.requests.at(slot);
         // A shard has refused a stamp while the retry waited.
         let is_certain = caller.asked_at < self.unstamped_until;
-        // Older news may be out of date. It suffices for status 503, after which the SDK keeps the id, but not for
-        // a batch's unprocessed items.
+        // An older rejection may be out of date. It justifies status 503, after which the SDK retries with the same id,
+        // but not reporting a batch's items as unprocessed.
         let is_likely = self.awaits_upgrade
             && caller.asked_at < self.unstamped_until + UPGRADE_NEWS_NANOS
             && code == ErrorCode::NotLeader
@@ -161,7 +163,7 @@ impl Router {
         self.refuse(slot, &self.undecided());
     }
 
-    /// Counts an undecided write, and returns its error.
+    /// Counts a write whose outcome is unknown, and returns its error.
     fn undecided(&self) -> Refusal {
         self.context.metrics.retries_undecided.add(1);
         let words = "no leader could tell whether an attempt of this write took effect; the write's outcome is not known";

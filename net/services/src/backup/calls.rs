@@ -17,7 +17,7 @@ use super::restore::create_closed;
 use super::{Catalog, Result, of_archive};
 use crate::archiver::begin_backup;
 
-/// The most backups in one reply, whose size the admin protocol limits.
+/// The most backups in one reply. The admin protocol limits a reply's size.
 const LISTED_MAX: usize = 101;
 /// How long a call checks for missing objects.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -153,8 +153,8 @@ impl Catalog {
         self.live(name).await?.ok_or_else(missing)
     }
 
-    /// The table's newest restorable window. Earlier windows are left out, because DynamoDB promises every second
-    /// between its two times.
+    /// The table's newest restorable window. Earlier windows are left out, because DynamoDB promises that every
+    /// second from `EarliestRestorableDateTime` to `LatestRestorableDateTime` is restorable.
     async fn window(&self, name: &str) -> Result<BackupReply> {
         let timeline =
             self.archive.timeline(self.existing(name).await?.key).await.map_err(of_archive)?;

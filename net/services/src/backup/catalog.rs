@@ -20,7 +20,7 @@ const DELETE_WAIT: Duration = Duration::from_secs(3);
 /// The most restorable windows that an error message lists. It lists the newest ones.
 const WINDOWS_SHOWN: usize = 5;
 
-/// One state of one table in the archive. A restore's job stores it.
+/// The source of a restore: one table in the archive, at one time or in one backup. The restore's job stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     /// The table's name.
@@ -58,7 +58,7 @@ impl Source {
         }
     }
 
-    /// The recipe, pinned so that every run of a job uses the same one. See [`Work::pinned`].
+    /// The archive objects to read, pinned so that every run of a job uses the same ones. See [`Work::pinned`].
     pub async fn pinned(&self, work: &Work) -> Result<Recipe> {
         let name = format!("recipe-{}", self.time_micros);
         work.pinned(&name, Box::pin(self.recipe(&work.archive))).await.map_err(of_job)
@@ -98,7 +98,7 @@ pub fn time(micros: u64) -> String {
 /// A source with its table's definition.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// What to restore.
+    /// The table, and the time or backup, to restore.
     pub source: Source,
     /// The source table's definition.
     pub table: ArchivedTable,
@@ -142,14 +142,15 @@ impl Catalog {
         };
         let table = self.table(folder, name, id, time_micros).await?;
         if let Some(time_micros) = time_micros {
-            // While timestamps are ahead, their last second may hold days of writes.
+            // While a table's timestamps are ahead of the clock, their last second may hold days of writes.
             for micros in [time_micros, time_micros.min(self.archive.runtime().now_micros())] {
                 let folder = self.archive.table_folder(table.key);
                 folder.check_time_of_day(micros).await.map_err(of_archive)?;
             }
         }
         let mut archive = self.archive.clone();
-        // Maintenance may not have noticed yet that the objects of the latest time have vanished.
+        // Archive maintenance may not have noticed yet that the newest objects have vanished, so use the cluster's own
+        // record of what it has archived.
         if let Some((cluster, id)) =
             self.own.as_ref().filter(|it| it.1 == table.key.cluster && time_micros.is_none())
         {
@@ -225,8 +226,8 @@ impl Catalog {
         timeout(&**archive.runtime(), DELETE_WAIT, rest).await.unwrap_or(Ok(())).map_err(of_archive)
     }
 
-    /// **Rule (accepted backups).** Holds a live table for a job whose record is stored. The job is accepted only if
-    /// this succeeds.
+    /// **Rule (accepted backups).** Protects a live table from deletion, for a job whose record is stored. The job is
+    /// accepted only if this succeeds.
     pub(super) async fn hold(&self, table: &ArchivedTable, holder: Holder, id: &str) -> Result<()> {
         let (cluster, own) = self.own.as_ref().expect("the table is live");
         if cluster.shards(*own).hold(table.key.id, holder, id).await.map_err(of_archive)? {

@@ -1,5 +1,5 @@
-//! Searches the archive folders that a cluster has left at forks for its own past, and never returns another history's
-//! (**Rule (fork)**).
+//! Searches the archive folders that a cluster used before a *fork*, when its history diverged from a copy's. Only the
+//! cluster's own past is returned, never the other history's (**Rule (fork)**).
 
 use forebay_archive::{Backup, ClusterId};
 use forebay_core::archive::{Ancestor, ArchiveState, retired_name};

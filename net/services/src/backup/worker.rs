@@ -198,7 +198,7 @@ impl Worker {
                     self.seen.borrow_mut().insert(id);
                     continue;
                 }
-                // A backup that an earlier release has begun has no hold yet.
+                // A backup begun by an earlier release has no hold yet that protects its table from deletion.
                 let holder = Holder::Backup(backup.name.clone());
                 shards.hold(backup.table.key.id, holder, &id).await.map_err(of_archive)?;
             }
@@ -217,7 +217,8 @@ impl Worker {
         Ok(count)
     }
 
-    /// Releases the holds of jobs that have ended without doing so. A job's record precedes its hold.
+    /// Releases the table holds of jobs that ended without releasing them. A job's record is stored before its hold, so
+    /// a hold without a record is stale.
     async fn release_stale_holds(&self) -> Result<()> {
         let (archive, shards) = (self.catalog()?.archive, self.cluster.shards(self.id));
         for Hold { id, holder, .. } in shards.holds().await.map_err(of_archive)? {

@@ -32,8 +32,8 @@ use crate::streams;
 
 /// The most partitions in one round.
 const SOURCES_MAX: usize = 1_024;
-/// The minimum duration of a round for each partition with records beyond the first, unless one has a backlog. Without
-/// this, writes that are spread over many partitions would be sent one per request.
+/// How long a round *lingers* (waits for more records) for each partition with records after the first, unless one has
+/// a backlog. Without this, writes that are spread over many partitions would be sent one per request.
 const LINGER: Duration = Duration::from_millis(3);
 const LINGER_MAX: Duration = Duration::from_millis(300);
 /// The rates, in records a second, below which a lane does not linger, and from which it lingers fully. The few writes
@@ -48,7 +48,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
 /// Identifies a lane: a base table's id, and a consumer.
 type LaneKey = (u64, Consumer);
 
-/// One consumer of one partition.
+/// The delivery state of one partition's change log for one consumer.
 #[derive(Clone, Copy)]
 struct Source {
     lane: LaneKey,
@@ -69,7 +69,7 @@ impl Source {
     }
 }
 
-/// Valid records, and their partition with a configuration that is at least as new.
+/// Validated records from one partition, with a configuration of that partition that is at least as new as they are.
 struct Batch {
     source: Source,
     partition: Rc<Partition>,
@@ -103,7 +103,7 @@ enum Task {
     Retry(Source),
 }
 
-/// What deliveries add to a pump's statistics.
+/// The deliveries' counters and errors, for the statistics of the node's pump.
 #[derive(Default)]
 pub(super) struct Tally {
     /// The number of delivered changes, by table name.
@@ -112,7 +112,7 @@ pub(super) struct Tally {
     pub(super) errors: BTreeMap<(u64, Consumer), String>,
 }
 
-/// The state of a pump's deliveries to indexes and streams.
+/// The state of a node's deliveries to indexes and streams.
 pub(super) struct Deliveries<'a> {
     client: &'a Client,
     led: &'a Led,
@@ -252,7 +252,7 @@ impl<'a> Deliveries<'a> {
         }
     }
 
-    /// Counts a round's records. Returns the share of its linger, from 0 to 1, that the lane's rate calls for.
+    /// Adds a round's records to the lane's rate. Returns the fraction of the full linger time, 0 to 1, for that rate.
     fn load(&self, lane: LaneKey, records: usize, now: Duration) -> f64 {
         let mut rates = self.rates.borrow_mut();
         if !rates.contains_key(&lane) {
@@ -368,7 +368,7 @@ impl<'a> Deliveries<'a> {
             }
             errors.insert(source.id(), error.clone());
         }
-        // A throttled global index must not get more requests than before.
+        // A suspect source is sent separately, which would add requests to a global index that is already throttled.
         source.is_suspect =
             *error != ClusterError::Stale || !matches!(source.lane.1, Consumer::Index(_));
         source.failures = source.failures.saturating_add(1);
@@ -401,7 +401,7 @@ impl<'a> Deliveries<'a> {
         indexes.into_iter().chain(streams).collect()
     }
 
-    /// Fails for the first batch of a split's child, until the consumer has the parent's records up to the split.
+    /// Fails for the first batch of a split's child until the parent's records up to the split have been delivered.
     async fn check_parent(&self, batch @ Batch { source, partition, .. }: &Batch) -> Result<()> {
         let Some((parent, position)) = batch.parent() else { return Ok(()) };
         // A deposed leader that does not know of the split does not know the backlog either.

@@ -35,10 +35,10 @@ const SHARDS_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 /// Failures to reach another region that are closer together than this are logged once.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
-/// How long routes and counters outlast their tables.
+/// How long cached routes and counters are kept after their table has left this node.
 const FORGET_PAUSE: Duration = Duration::from_secs(10);
 
-/// The pace of a [`Pump`].
+/// The timing and memory settings of a [`Pump`].
 #[derive(Clone, Copy, Debug)]
 pub struct PumpOptions {
     /// The minimum pause between two TTL sweeps of a partition.
@@ -97,7 +97,7 @@ pub struct Pump {
     /// The current error of each shard whose journal cannot be read.
     errors: RefCell<BTreeMap<SocketAddr, String>>,
     shipper: Shipper,
-    /// Notified when the shipper may have new tasks.
+    /// Notified when there may be new tasks for replication to other regions.
     to_ship: Inbox,
     shipping_failed_at: Cell<Option<Duration>>,
     /// The last statistics, and the partitions that have changed since.
@@ -268,7 +268,7 @@ impl Pump {
         task
     }
 
-    /// Forgets the routes and counters of the tables that have left.
+    /// Forgets the routes and counters of the tables that no longer have a partition led here.
     async fn forget(&self) {
         let inbox = self.led.subscribe();
         loop {

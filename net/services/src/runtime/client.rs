@@ -87,8 +87,9 @@ impl Walk {
         if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }
     }
 
-    /// Advances past a slice, and removes the rows outside the keys that it passes. While a split is proposed, a slice
-    /// may reach beyond its partition. If that split is then abandoned, the next slice begins too early.
+    /// Advances the walk past a slice, and removes the slice's rows that are before the walk's position or outside the
+    /// partition. While a split is proposed, a slice may reach beyond its partition. If that split is then abandoned,
+    /// the next slice begins too early.
     fn pass(self, partition: &Partition, slice: &mut ChangeReply) -> Option<Walk> {
         let last = slice.next.take();
         // The partition has split, and the slice belongs to the wrong half.

@@ -81,7 +81,7 @@ impl Relay {
             return watch_at;
         }
         let mut answer_poll = |poll: Caller, call| {
-            // The jobs are only a hint: a worker claims one by storing it.
+            // The listed jobs are only a hint. A worker takes a job by storing it with its own lease.
             let lead = system.leader().into_iter();
             let jobs = lead.flat_map(|lead| {
                 lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id))
@@ -103,7 +103,7 @@ impl Relay {
         while let Some(poll) = polls.pop_front_if(is_due) {
             answer_poll(poll, None);
         }
-        // Workers poll the next leader.
+        // Without the leadership, end the polls, so that the workers poll the next leader.
         let has_ended = groups.stopping || system.leader().is_none();
         let is_late = |it: &mut Pending| has_ended || now >= it.caller.arrived_at + CALL_NANOS;
         while let Some(late) = calls.pop_front_if(is_late) {

@@ -418,8 +418,8 @@ impl Control {
         let from = groups.me();
         for order in orders {
             let (to, message) = match order {
-                // **Rule (identity).** Without the lease, another leader may have moved the
-                // founders elsewhere. The order will be repeated.
+                // **Rule (identity).** Without the lease, another leader may have placed the initial members elsewhere.
+                // The order will be repeated.
                 Order::Found { .. } if self.system.has_lapsed(groups, now) => continue,
                 Order::Found { to, part: description } => {
                     let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));

@@ -54,7 +54,7 @@ impl Partitions {
         all.filter(|(_, locks)| locks.is_used())
     }
 
-    /// How many partitions need a pump.
+    /// The number of partitions that need the service that delivers their change queues.
     pub(in crate::shard) fn queue_count(&self) -> usize {
         let phases = self.loaded.values().map(|it| &it.changes.phase);
         phases.filter(|it| matches!(it, QueuePhase::Heir | QueuePhase::Running(_))).count()
@@ -104,7 +104,8 @@ impl Groups {
         }
     }
 
-    /// Handles the obstacles that one partition cannot: finds the leader for a redirect, or frees space on a full disk.
+    /// Handles what a blocked partition cannot do itself: finds the leader for a redirect, or frees space on a full
+    /// disk.
     #[cold]
     pub(in crate::shard) fn on_blocked(
         &mut self,
@@ -130,7 +131,7 @@ impl Groups {
         refusal.into()
     }
 
-    /// Runs `propose`, whose entries get at least this claim on free space.
+    /// Runs `propose`, whose entries may use at least the part of the disk's reserve that `claim` allows.
     pub(in crate::shard) fn claiming<T>(
         &mut self,
         claim: Claim,
@@ -233,8 +234,8 @@ impl Groups {
         partition.load_queue(&mut log).map(|()| (partition, log))
     }
 
-    /// Loads the partitions of new leaders, which may need a pump or recovery although no client writes. Returns when
-    /// to try again.
+    /// Loads the partitions of new leaders, which may have records to deliver or transactions to recover although no
+    /// client writes. Returns when to try again.
     pub(in crate::shard) fn load_new_partitions(&mut self) -> Option<Nanos> {
         for group in std::mem::take(&mut self.partitions.unloaded) {
             let replica = self.replica(group);

@@ -167,7 +167,7 @@ pub(in crate::shard) struct Tables {
     by_id: IdMap<TableId, Table>,
     /// Each group's table and first key. A split leaves the parent's first key unchanged.
     by_group: IdMap<GroupOrdinal, (TableId, Separator)>,
-    /// The tables that were created closed, until this shard learns that they are open.
+    /// The tables that were created closed to clients for a restore, until this shard learns that they are open.
     pub(in crate::shard) closed: BTreeSet<TableId>,
     pub(in crate::shard) siblings: Option<Siblings>,
     /// The writer of the node's directory of partitions. None until the shard knows its address in a cluster.
@@ -251,7 +251,7 @@ impl Tables {
         })
     }
 
-    /// The tenant whose share of the merge rate the table's writes use.
+    /// The tenant that the table's writes are charged to when the store shares its merge rate among tables.
     pub(in crate::shard) fn tenant(&self, id: u64) -> Tenant {
         self.by_id.get(&TableId(id)).map_or_else(Tenant::default, |table| table.tenant)
     }

@@ -1,10 +1,10 @@
-//! The journal of the change queues that are led here, which pumps and the coordinator follow. An idle queue adds no
-//! entries.
+//! The journal of changes to the change queues that are led here. The delivery services (pumps) and the index
+//! coordinator poll it. An idle queue adds no entries.
 //!
 //! | event | readers learn |
 //! |---|---|
-//! | a watched queue has a new record | that there are records, at once |
-//! | a queue arrives, leaves or is configured | its status, at once |
+//! | a queue whose pump has read everything gets a new record | that there are records, at once |
+//! | this shard starts or stops leading a queue, or the queue is configured | its status, at once |
 //! | any other entry is applied, or a consumer lags | its status, within a second |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,13 +31,13 @@ pub(in crate::shard) enum News {
 /// The tombstones that an index's partition has stored in this term, and may not purge yet.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tombstones {
-    /// The estimated number of tombstones. It is not exact, because a new floor usually passes only some of them.
+    /// The estimated number of tombstones. It is inexact, because raising the purge floor usually frees only some.
     count: u64,
     newest_version: u64,
     floor: u64,
 }
 
-/// What the services that follow this shard's queues have yet to learn.
+/// The changes that the services which follow this shard's queues have yet to read.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Watch {
     pub(in crate::shard) journal: ChangeOrder<News>,
@@ -48,7 +48,7 @@ pub(in crate::shard) struct Watch {
     report_at: Nanos,
     tombstones: BTreeMap<GroupOrdinal, Tombstones>,
     serial: u64,
-    /// The orders of verifications, by group id and target, each with the time at which it lapses.
+    /// The requested index verifications, by group id and target table, each with the time at which it lapses.
     pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
     /// When the requests that wait for the queues run again in any case.
     pub(in crate::shard) check_at: Nanos,
@@ -107,7 +107,7 @@ impl Groups {
         self.watch.touched.insert(group);
         if has_records {
             self.agenda.has_news = true;
-            // Only a status shows which regions lack the records.
+            // A global table reports its full status, because only that shows which regions lack the records.
             match self.watch.listed.get(&group).filter(|_| !is_global) {
                 Some(id) => self.watch.journal.note(News::Records(*id)),
                 None => self.agenda.report_status(group),
@@ -172,7 +172,7 @@ impl Groups {
     }
 }
 
-/// Whether a consumer lacks something, so that the status changes without any entry.
+/// Whether a consumer lags, or a backfill or copy is unfinished, so that the status changes without any new entry.
 fn is_unfinished(queue: &Queue) -> bool {
     let mut peers = queue.state().cursors.values();
     queue.behind().next().is_some()

@@ -1,4 +1,4 @@
-//! Handlers that let services follow the shard's queues, and read their records.
+//! Handlers that let the delivery services poll the shard's change queues, and read their records.
 
 use forebay_core::changes::Consumer;
 use forebay_core::changes::rows::queue_key;
@@ -151,7 +151,7 @@ fn read_one(
     // A record that only logs the cursors is not delivered, because acknowledging it would cause another such record.
     if partition.queue().behind().all(|it| it != wanted.consumer) {
         partition.is_watched = true;
-        // The pump does not know yet that the upgrade has given each consumer its own cursor.
+        // The reader still uses the shared cursor: it does not know that the upgrade gave each consumer its own.
         if wanted.consumer == Consumer::All && partition.queue().behind().next().is_some() {
             log.agenda.report_status(group);
         }
@@ -189,14 +189,14 @@ pub(super) fn acknowledge(
     let (partition, log) = &mut groups.loaded(group);
     partition.acknowledge(log, consumer, delivered)?;
     groups.watch.touched.insert(group);
-    // Backfills and copies can begin.
+    // Report the new status, because backfills and copies to other regions can begin now.
     if was_waiting && !awaits_start(groups) {
         groups.agenda.report_status(group);
     }
     Ok(())
 }
 
-/// Appends the applied records after a cursor of a running queue (**Rule (applied records)**).
+/// Copies a running queue's applied records after the consumer's cursor into `records` (**Rule (applied records)**).
 pub(super) fn read(
     groups: &mut Groups,
     group: GroupOrdinal,

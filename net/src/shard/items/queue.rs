@@ -163,7 +163,7 @@ impl Items {
             ArchivedPartitionRequest::Check(json) => {
                 return super::check::serve(groups, group, json, reply);
             }
-            // **Rule (free space).** No tick is logged on a full disk while a consumer lags, because it could not be
+            // **Rule (free space).** On a full disk, no tick record is logged while a consumer lags: it could not be
             // trimmed.
             ArchivedPartitionRequest::Tick
                 if groups.replica(group).lacks_space(0)
@@ -275,7 +275,7 @@ pub(super) fn prefetch<'a>(
     last
 }
 
-/// How long a disabled stream outlasts a full disk while another replica is absent: longer than a reboot.
+/// How long a disabled stream is kept on a full disk while another replica is absent. This is longer than a reboot.
 const PATIENCE_NANOS: u64 = 600 * forebay_core::time::Nanos::PER_SECOND;
 
 pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {

@@ -1,6 +1,7 @@
 //! Recognises a [stamped write](forebay_core::retry) that was executed before, and repeats its response.
 //!
-//! The check runs whenever the write does, also after a wait. So it is always in the turn of the write's proposal.
+//! The check runs each time that the write's handler does, also after a wait. So it always happens in the same turn as
+//! the write's proposal.
 
 use forebay_core::admission::Units;
 use forebay_core::digest::Digest;
@@ -20,7 +21,7 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::waiting::Wait;
 
-/// Holds the last 30,000 retries that have arrived.
+/// The memory for remembering retries that have arrived: enough for the last 30,000.
 pub(super) const RETRIES_BYTES: usize = 1 << 20;
 
 /// Selects from an item the attributes that the write returns.
@@ -48,7 +49,7 @@ impl Items {
         self.look_up(groups, requests, caller, group, select)
     }
 
-    /// The usual case: a first attempt in the right term, which no retry has overtaken.
+    /// Whether this is the usual case: a first attempt, stamped with the current term, that no retry has overtaken.
     fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
         let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
         let lacks =
@@ -61,7 +62,7 @@ impl Items {
             && lacks(&self.retries)
     }
 
-    /// **Rule (lookup first).**
+    /// **Rule (lookup first).** Searches the applied and in-flight entries for an earlier attempt of the write.
     #[cold]
     fn look_up(
         &mut self,
@@ -72,7 +73,8 @@ impl Items {
         select: Select<'_>,
     ) -> Result<Option<Outcome>, Refusal> {
         let (attempt, key) = (self.stamp.attempt, self.key.as_bytes());
-        // First, because a follower that is cut off may not know that the upgrade is finished.
+        // Check the leadership before the version: a follower that is cut off may not know that the upgrade is
+        // finished.
         groups.readable_key(group, key)?;
         if !groups.replica(group).has_version(ClusterVersion::WRITE_IDS) {
             let words = "writes with ids require cluster version 16";
@@ -120,7 +122,7 @@ impl Items {
         Ok((self.stamp.term != term).then(|| respond_absent(requests, caller, absent)))
     }
 
-    /// Responds as the retry record's write did. None if its returned values are gone.
+    /// Repeats the response of the write that the retry record describes. None if its returned values are gone.
     fn repeat_response(
         &mut self,
         groups: &mut Groups,
@@ -147,7 +149,7 @@ impl Items {
             }
         };
         groups.context.metrics.retries_recognised.add(1);
-        // An applied entry stays chosen, whichever member leads.
+        // This response needs no lease, because an applied entry stays chosen whichever member leads.
         groups.has_checked_lease = false;
         let reply = WriteReply { attributes: attributes.as_deref() };
         requests.connections.answer(caller.consumed(retry_record.consumed()), &reply);

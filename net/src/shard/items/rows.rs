@@ -1,7 +1,8 @@
 //! Stores a service's batch of rows: those of an index or a stream, or another region's writes.
 //!
-//! A batch waits for pages and for space with its progress, so that it costs one round trip and few WAL writes. One that
-//! is throttled or [overdue](Groups::is_overdue) reports its first rows, and the service sends the rest again.
+//! A batch keeps its progress while it waits for pages or space, so that it costs one round trip and few WAL writes. A
+//! batch that is throttled or [overdue](Groups::is_overdue) reports how many rows it has stored, and the service sends
+//! the rest again.
 
 use forebay_core::changes::Cause;
 use forebay_core::derived::Row;
@@ -22,7 +23,7 @@ use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::scheduler::Class;
 
-/// The rows that an overdue elastic batch may store although the shard has no spare capacity.
+/// The number of rows that an overdue background batch may store although the shard has no spare capacity.
 const OVERDUE_ROWS: usize = 32;
 /// How long another region's batch may wait before it is overdue: half of its sender's timeout, because the rest of the
 /// batch would cross the link again.
@@ -82,7 +83,8 @@ impl Batch<'_> {
             match &mut result {
                 Ok(()) => at += 1,
                 Err(NotLogged::Later(Outcome::Fetch(page, _))) => {
-                    // After a run without progress, the other pages may displace this row's from the cache.
+                    // After a run without progress, fetch only this row's page: prefetched ones could evict it from the
+                    // cache.
                     *page = fetch(groups, at).filter(|_| at > first).unwrap_or(*page);
                 }
                 Err(_) => {}
@@ -116,7 +118,7 @@ impl Items {
     ) -> Result<(), NotLogged> {
         let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
-        // **Rule (index floor).** The tombstone that would outrank such a row may be gone.
+        // **Rule (index floor).** Ignore a row older than the floor: a tombstone that supersedes it may be purged.
         if row.version < floor && !planted::has(Bug::IgnoreFloor) {
             return Ok(());
         }

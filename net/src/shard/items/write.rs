@@ -106,7 +106,7 @@ pub(in crate::shard) struct BatchProgress {
     checked: Option<Vec<Vec<u8>>>,
     /// The capacity that the proposed operations consumed.
     consumed: Units,
-    /// The last proposed write in each group.
+    /// The log position of the last proposed write in each group.
     marks: Vec<Mark>,
     /// Whether this shard serves any of the keys, and the redirect for the first key that it does
     /// not serve.
@@ -147,7 +147,7 @@ impl BatchProgress {
         self
     }
 
-    /// Returns the first mark to wait for, and the response.
+    /// Returns the first log position that the response must wait for, and the response.
     pub(in crate::shard) fn answer(mut self, groups: &Groups, caller: Caller) -> (Mark, Request) {
         if groups.is_clustered() {
             // Clients take `ShuttingDown` for one write of a batch as final, although the next leader can serve it.

@@ -57,12 +57,12 @@ pub(in crate::shard) enum Outcome {
     Fetch(PageRef, Option<Box<Progress>>),
     /// Run the request again from its saved progress when the wait ends.
     Wait(Wait, Option<Box<Progress>>),
-    /// Respond when the mark is reached.
+    /// Respond when the WAL or the group's log has reached this [`Mark`].
     Answer(Mark, Request),
 }
 
 impl Outcome {
-    /// What a blocked request waits for, or its error.
+    /// Converts the reason why a request is blocked into a wait, or into an error.
     pub(in crate::shard) fn after(
         blocked: Blocked,
         progress: Option<Progress>,
@@ -271,7 +271,8 @@ impl Shard {
             || caller.is_stamped() && !self.requests.connections.is_node(conn)
         {
             let words = compat::unsupported(kind, frame.message_version, "server");
-            // After `UnsupportedVersion`, a router repeats the request without its tag.
+            // A tagged request gets `InvalidRequest`: after `UnsupportedVersion`, a router would repeat it without the
+            // tag.
             let code = tag.map_or(ErrorCode::UnsupportedVersion, |_| ErrorCode::InvalidRequest);
             return self.requests.refuse(caller, &Refusal::new(code, words));
         }
@@ -311,7 +312,7 @@ impl Shard {
             {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
-            // This is rejected before it can wait for space, so that the audit log gets its sender.
+            // Reject this before it can wait for space, so that the audit log still gets its sender.
             Kind::Restore if !requests.connections.takes_commands(conn) => Err(not_an_operator()),
             _ if requests.recorder.watches(kind, frame.payload) => {
                 let progress = Progress::Audited(requests.connections.sender(conn, tag));

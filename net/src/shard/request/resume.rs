@@ -71,7 +71,8 @@ impl Shard {
                 return self.suspend(Wait::Gate(caller.table), caller, payload, progress);
             }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
-                // The busiest tables' writes get no priority for page reads, because they wait for the merge anyway.
+                // Writes of tables above their share get no priority for page reads, because they wait for the merge
+                // anyway.
                 let (store, tables) = (&mut self.groups.store, &self.groups.tables);
                 let goes_first = is_read(caller.kind)
                     || caller.table != 0
@@ -267,7 +268,7 @@ impl Shard {
         let mut queue = self.requests.waiting.take(over);
         while let Some(request) = self.requests.waiting.next(&mut queue) {
             self.resume(request);
-            // A control-plane step can queue another step whose mark is already reached.
+            // A control-plane step can queue another step whose log position is already reached.
             if queue.is_empty() && matches!(over, Wait::Chosen(_)) {
                 queue = self.requests.waiting.take(over);
             }
@@ -281,8 +282,7 @@ impl Shard {
         self.arrived = arrived;
     }
 
-    /// Runs the requests at fences whose split has finished or was abandoned. Returns the next
-    /// deadline.
+    /// Runs the requests that were waiting for a split which has finished or was abandoned. Returns the next deadline.
     pub(in crate::shard) fn resume_fenced(&mut self) -> Option<Nanos> {
         let overdue_at = self.groups.expire_first_elections();
         if self.requests.waiting.counts().fence == 0 {

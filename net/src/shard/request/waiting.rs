@@ -53,7 +53,7 @@ const POOLED_BYTES_MAX: usize = 4 << 10;
 /// The most payload buffers that the pool keeps.
 const POOL_MAX: usize = 1_024;
 
-/// What a request waits for.
+/// The event that a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::shard) enum Wait {
     /// This partition's turn in the fair queue of a saturated shard.
@@ -115,7 +115,7 @@ pub(in crate::shard) struct Request {
     pub(in crate::shard) then: Then,
 }
 
-/// What happens when the wait ends.
+/// The action to take when a request's wait ends.
 #[derive(Debug)]
 pub(in crate::shard) enum Then {
     /// The request with this payload runs again.
@@ -126,15 +126,15 @@ pub(in crate::shard) enum Then {
     Attributes(Vec<u8>),
     /// A write is acknowledged with its attributes, if any, and the trailer with its indexes' units.
     Indexed(Box<(Option<Vec<u8>>, String, Units)>),
-    /// A batch gets these outcomes, once these marks are reached too.
+    /// A batch gets these outcomes, once these other groups' log positions are reached too.
     Batch(Vec<u16>, Vec<Mark>),
     /// A response that depends on entries in flight is sent.
     Derived(Box<Derived>),
-    /// A pump gets this response to its command.
+    /// The archiver gets this response to its command about a change feed.
     Feed(Box<FeedReply>),
     /// A service gets this response to its request about a change queue.
     Change(Box<ChangeReply>),
-    /// A coordinator gets this response to its step.
+    /// A transaction's coordinator gets this response to its step.
     Transact(Box<(TransactReply, StepIndexUnits)>),
     /// An admin command gets this answer, in JSON.
     Admin(Vec<u8>),

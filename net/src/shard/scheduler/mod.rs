@@ -46,7 +46,7 @@ use crate::shard::request::dispatch::{message, table_named};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Class {
     /// Writes that follow from acknowledged ones: rows of indexes and streams, commits, aborts, cursors and the
-    /// archive's marks.
+    /// archive's bookkeeping records.
     Owed,
     /// Backfills, restores, imports and sweeps. While clients' writes wait, these get only their guaranteed minimum.
     Elastic,

@@ -133,7 +133,8 @@ impl Source {
 pub struct Items {
     snapshot: Reader,
     writes: Merger,
-    /// The key ranges, each with the running digest of its items as of the slot of its live digest.
+    /// The key ranges, each with the digest of its items so far, as of the slot at which its live replica took a
+    /// digest.
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
     batch_bytes: usize,
@@ -241,7 +242,7 @@ impl Items {
         self.snapshot.taken
     }
 
-    /// The expected live digest of each piece. It is valid once all items are read.
+    /// The digest that each key range's live replica should have reported. It is valid once all items are read.
     pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
         self.pieces.iter().map(|(_, digest)| *digest)
     }

@@ -11,10 +11,10 @@ use crate::cluster::archive::protocol::{Hold, HoldCommand};
 use crate::cluster::items::{HOLDS_KEY, json_item};
 use crate::cluster::{Archiving, Catalog, Context};
 
-/// The size up to which new holds may fill the item. The rest is reserved for the times at which they are secured.
+/// The size up to which new holds may fill the item. The rest is reserved for their `secured_micros`.
 const ADDED_BYTES_MAX: usize = 256 << 10;
 
-/// All holds, oldest first.
+/// All holds, oldest first. A hold keeps a table from being deleted while a backup or an export needs it.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     pub(crate) all: Vec<Hold>,
@@ -46,7 +46,8 @@ impl Archiving {
                 }
                 with_id(&all, Some(&hold.id))
             }
-            // Without the item, the next leader would not know the time, so it must not permit a deletion.
+            // Before this version holds are not stored, so the next leader would not know that one is secured. It must
+            // therefore stay unsecured, and keep blocking the table's deletion.
             HoldCommand::Secure { id: Some(_), .. }
                 if context.check_version(ClusterVersion::GUARDED_DELETION).is_err() =>
             {

@@ -1,4 +1,6 @@
-//! The cluster's archive: an item of the system group with its settings and claims, and the archivers' polls.
+//! The cluster's archive: an item of the system group with its settings and claims, and the archivers' polls. A *claim*
+//! is a numbered marker that the cluster logs before it writes to its archive folder. An unknown claim there reveals a
+//! *fork*: a copy of the cluster is using the same folder.
 
 mod holds;
 pub(crate) mod protocol;
@@ -21,23 +23,23 @@ use crate::cluster::archive::protocol::{
 use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
 use crate::cluster::{Catalog, Context, SystemState, system_key};
 
-/// The size at which a page of definitions ends. An unchanged table counts as [`UNCHANGED_BYTES`].
+/// The size at which a page of table definitions ends. An unchanged table counts as [`UNCHANGED_BYTES`].
 const PAGE_BYTES: usize = 16 << 10;
 const UNCHANGED_BYTES: usize = 32;
-/// How much earlier than a claim another node may stamp a write that follows it.
+/// A margin for clock skew: a write that follows a claim may have a timestamp this much earlier than the claim's.
 const STAMP_ERROR_MICROS: u64 = 2_000_000;
 /// The age at which an archiver's report is outdated. Archivers report every second.
 const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
-/// The most nodes whose directory ids are stored. Every claim logs the ids again.
+/// The most nodes whose data directory ids are stored. The item with the ids is logged again for every claim.
 const DIRECTORIES_MAX: usize = 16;
 /// The most tables whose archived times fit in one item.
 const ARCHIVED_MAX: usize = 10_000;
 
-/// The cluster's record of what its archive holds, by which it notices if archived data vanishes.
+/// The cluster's record of what its archive holds, which lets it notice if archived data vanishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
-    /// The archive's URL, and the folder.
+    /// The archive's URL, and the id of the cluster's folder in it.
     place: (String, [u8; 16]),
     /// See [`ArchiveState::archived`].
     tables: BTreeMap<u64, u64>,
@@ -88,8 +90,9 @@ impl Archiving {
         self.stored.as_ref()
     }
 
-    /// **Rule (fork).** Leaves the folder before the first claim if all nodes that have reported, a majority, run on
-    /// copied files. One node with its own files shows that the others were only moved or restored.
+    /// **Rule (fork).** Moves to a new archive folder before the first claim, if a majority of the nodes has reported
+    /// and all of those run on copied files. One node with its own files shows that the others were only moved or
+    /// restored.
     pub fn check_directories(
         &mut self,
         context: &mut Context,
@@ -129,7 +132,7 @@ impl Archiving {
         self.store(context, archive)
     }
 
-    /// Whether claims have to wait for [`Archiving::check_directories`].
+    /// Whether the cluster may run on copied files, so that claims must wait for [`Archiving::check_directories`].
     pub fn may_be_copy(&self) -> bool {
         !self.is_original && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
     }
@@ -222,7 +225,8 @@ impl Archiving {
         Ok(())
     }
 
-    /// The archive with one more claim, and its item; None if the cluster has left that folder.
+    /// Returns the archive's state with one more claim, and its key and item. None if the cluster has left the folder
+    /// `cluster_id`.
     ///
     /// The shard proposes the item itself, so that table requests never wait behind claims, and then calls
     /// [`Archiving::claimed`].
@@ -250,7 +254,7 @@ impl Archiving {
         self.archive().filter(|archive| archive.cluster_id == cluster_id).cloned()
     }
 
-    /// **Rule (fork).** Leaves this folder for a new one, unless the cluster has left it already.
+    /// **Rule (fork).** Moves to a new archive folder, unless the cluster has already left the folder `cluster_id`.
     pub fn fork(
         &mut self,
         context: &mut Context,

@@ -1,4 +1,4 @@
-//! Tables that are being restored. Such a table is ACTIVE for healing and splits, but closed to clients.
+//! Tables that are being restored. Such a table is ACTIVE for replica repair and splits, but closed to clients.
 
 use forebay_core::ids::TableId;
 use forebay_core::item::Item;
@@ -21,12 +21,13 @@ pub fn mark_closed(description: Item, is_closed: bool) -> Item {
 }
 
 impl Catalog {
-    /// Whether the table's new members are created [`CLOSED`]. An older leader would never open them.
+    /// Whether the table's new members are created [`CLOSED`]. That needs a cluster version in which every leader of
+    /// the system group can open them again.
     pub fn closes_members(&self, context: &Context, id: TableId) -> bool {
         self.is_closed(id) && context.check_version(ClusterVersion::COMPLETENESS).is_ok()
     }
 
-    /// Orders the table's shards to accept clients' writes, once its opening is chosen.
+    /// Orders the table's shards to accept clients' writes, once the write that ends the restore is chosen.
     pub(crate) fn open_members(&self, context: &mut Context, id: TableId) {
         if let Some(table) = self.get(id).filter(|_| self.closes_members(context, id)) {
             context

@@ -5,10 +5,10 @@
 //!             └─ partitions closed to clients ─► retired: the name is free ─► flushed ──► dropped
 //! ```
 //!
-//! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only their feeds. A lost quorum or
-//! the end of archiving drops it without a flush, and so do full disks on the majority of a partition's replicas,
-//! unless a backup or an export still needs it. A table that is being dropped is retired too, while its
-//! [last holders](crate::cluster::tables::changes) have yet to confirm.
+//! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only the archive's reads of their
+//! change logs. A lost quorum or the end of archiving drops it without a *flush* (archiving its last writes), and so do
+//! full disks on the majority of a partition's replicas, unless a backup or an export still needs it. A table that is
+//! being dropped is retired too, while its [last holders](crate::cluster::tables::changes) have yet to confirm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ pub struct Lingering {
     pub(in crate::cluster) home_drain: Option<HomeDrain>,
 }
 
-/// A DELETING table whose partitions still exist.
+/// A DELETING table whose partitions still exist, usually because the archive lacks its last writes.
 #[derive(Debug)]
 pub(crate) struct Unflushed {
     pub due_at: Nanos,
@@ -49,7 +49,7 @@ pub(crate) struct Unflushed {
 }
 
 impl Archiving {
-    /// Notes the time of a deletion that is about to be stored. The table's feeds go on after it.
+    /// Records the time of a table's deletion in its settings, because the table's change feeds continue past it.
     pub fn date_deletion(
         &self,
         context: &Context,
@@ -97,14 +97,15 @@ impl SystemState {
             .insert(id, Unflushed { due_at, closed: BTreeSet::new(), full: None });
     }
 
-    /// Drops a deleted table that was waiting for the archive to take its last writes.
+    /// Drops a deleted table, now that the archive has its last writes.
     pub fn table_flushed(&mut self, id: TableId, now: Nanos) {
         if self.lingering.unflushed.remove(&id).is_some() {
             self.drop_drained(id, now);
         }
     }
 
-    /// Stores that the wait is over, and then drops the table. Otherwise the next leader would wait for dropped partitions.
+    /// Stores that the table no longer waits for the archive, and then drops it. Otherwise the next leader would wait
+    /// for dropped partitions.
     pub(crate) fn drop_drained(&mut self, id: TableId, now: Nanos) {
         let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
         let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
@@ -115,7 +116,7 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
-    /// Drops the table without its flush, and logs the loss.
+    /// Drops the table although the archive lacks its last writes, and logs the loss.
     pub fn abandon_flush(&mut self, id: TableId, reason: &str, now: Nanos) {
         if let Some(table) =
             self.catalog.table(id).filter(|_| self.lingering.unflushed.contains_key(&id))
@@ -151,7 +152,7 @@ impl SystemState {
         }
     }
 
-    /// Orders the shards of one table that is due to close its partitions.
+    /// Picks one table whose order is due, and orders its shards to close its partitions to clients.
     pub(crate) fn retire_one(&mut self, now: Nanos) {
         let (is_archiving, version) =
             (self.archiving.is_on(), self.context.check_version(ClusterVersion::COMPLETENESS));
@@ -187,7 +188,7 @@ impl SystemState {
         let open = holders().filter(|peer| !self.lingering.unflushed[&id].closed.contains(peer));
         let (nodes, open) =
             (BTreeSet::from_iter(holders().map(node_of)), BTreeSet::from_iter(open.map(node_of)));
-        // A group has at most one member on a node, so another of its members has seen the row chosen.
+        // One node may be missing: each of its groups has a member elsewhere that has seen the retirement chosen.
         if open.len() > usize::from(nodes.len() > 1) {
             return;
         }
@@ -200,7 +201,7 @@ impl SystemState {
         self.retire(id);
     }
 
-    /// Moves a deleted table's item to its [`retired_name`], which frees its own.
+    /// Moves a deleted table's item to its [`retired_name`], so that the original name can be reused.
     pub fn retire(&mut self, id: TableId) {
         let Some(record) = self.catalog.table(id).cloned() else { return };
         self.catalog.retire(id);

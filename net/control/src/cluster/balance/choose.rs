@@ -1,5 +1,5 @@
-//! Chooses the next moves among the shards of one column, in this order: leader transfers, replicas on draining
-//! nodes, replicas that share a zone, and other replicas for balance.
+//! Chooses the next moves among the shards of one column (see the parent module), in this order: leader transfers,
+//! replicas on draining nodes, replicas that share a zone, and other replicas for balance.
 //!
 //! ```text
 //!   most ─┐  ┌─ a fifth more than the least, and by more than its largest member?
@@ -25,8 +25,9 @@ use crate::cluster::placement::MEMBERS_WANTED;
 
 /// The most leader transfers that one pass begins.
 const LEADS_AT_ONCE: usize = 8;
-/// A leader with more than 1/`LEAD_PART` of its shard's units is the last to leave that shard in a pass. Table capacity
-/// follows traffic within a second, and would lie idle at a shard that loses most of its traffic at once.
+/// A leader with more than 1/`LEAD_PART` of its shard's capacity units is the last to leave that shard in a pass. A
+/// table's capacity takes up to a second to follow its traffic, so it would lie idle at a shard that loses most of its
+/// traffic at once.
 const LEAD_PART: u64 = 10;
 /// The interval between passes over leaders. By then, each requested transfer has been reported or has failed.
 const LEADS_NANOS: u64 = Nanos::PER_SECOND;
@@ -38,13 +39,14 @@ const REST_NANOS: u64 = Nanos::PER_SECOND;
 pub(super) const MEMBERS_AT_ONCE: usize = 16;
 /// How many of the most loaded and of the least loaded shards are compared.
 pub(super) const COMPARED: usize = 4;
-/// The most groups that are examined for one move, where any group will do.
+/// The most groups that are examined for one move, if the first suitable group is good enough.
 pub(super) const EXAMINED_MAX: usize = 128;
 /// How long rebalancing does not move a group back to a shard that it has moved the group from.
 pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
 /// The capacity units a second below which a shard counts as idle.
 pub(super) const UNITS_MIN: u64 = 1000;
-/// A member is not worth moving if its units are below 1/`WORTH_PART` of both the excess and the largest member.
+/// When traffic is balanced, a member stays if its capacity units are below 1/`WORTH_PART` of both the units to be
+/// moved and the units of the shard's busiest member. Moving it would gain too little.
 const WORTH_PART: u64 = 16;
 
 /// A move that the balancer has chosen.
@@ -66,7 +68,7 @@ pub(crate) enum Move {
 pub(crate) struct PassInput<'a> {
     /// Whether a shard is alive.
     pub(crate) is_alive: &'a dyn Fn(Peer) -> bool,
-    /// The zone's position among those that should lead the group. Leaders are balanced only within one position.
+    /// The zone's rank among the group's preferred leader zones. Leaders are balanced only among zones of equal rank.
     pub(crate) rank: &'a dyn Fn(GroupId, Az) -> usize,
     /// Whether members and leaders are rebalanced: no replica is lost, nothing has changed for a while, and the setting
     /// is on. Drains proceed in any case.
@@ -102,8 +104,8 @@ pub(super) fn exceeds(most: u64, least: u64) -> bool {
     most.saturating_mul(5) > least.saturating_mul(6)
 }
 
-/// Whether moving this weight improves the balance by more than noise. Without the margin, the odd one of several equal
-/// groups would move forever.
+/// Whether moving `weight` between shards with the loads `from` and `to` improves the balance by more than noise.
+/// Without the margin, one of several equal groups would move back and forth forever.
 fn pays(from: u64, to: u64, weight: u64) -> bool {
     from >= to + weight + weight / 4
 }
@@ -128,7 +130,7 @@ impl Balance {
             moves,
         );
         if !self.begun.is_empty() {
-            // The shards' sums do not include those moves yet.
+            // The shards' loads do not include the moves just chosen, so further moves wait for the next pass.
             return;
         }
         let due = (0..self.columns.len()).filter(|at| now >= self.columns[*at].members_at);
@@ -368,7 +370,8 @@ impl Balance {
         for of in [BYTES, UNITS] {
             let mut order = all.clone();
             order.sort_unstable_by_key(|at| (views[*at].load[of], views[*at].peer));
-            // While the emptiest shards are receiving snapshots, shards above the mean do not take their place.
+            // While the emptiest shards are busy receiving snapshots, shards above the mean do not become targets
+            // instead.
             let takes = |view: &ShardView| {
                 !view.busy && view.load[of] <= means[of] && has_space(view.free_bytes, 0)
             };
@@ -405,7 +408,7 @@ impl Balance {
         // A difference within the size of the largest member is good enough.
         let beyond = most.saturating_sub(largest).checked_sub(least).filter(|more| *more > 0)?;
         let wanted = ((5 * most - 6 * least) / 11).min(beyond.div_ceil(2)).max(1);
-        // A target that ends up above the mean would only pass the member on.
+        // Do not fill the target beyond the mean load, or it would have to pass the member on.
         let wanted = match means[of].checked_sub(least) {
             Some(room) if room > 0 => wanted.min(room),
             _ => wanted,

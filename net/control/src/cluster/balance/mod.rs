@@ -91,7 +91,7 @@ struct Group {
     is_intact: bool,
     leader: Option<Peer>,
     load: Load,
-    /// Whether the units were reported for the group's current key range.
+    /// Whether `load.units` was reported for the group's current key range.
     is_weighed: bool,
 }
 
@@ -137,7 +137,7 @@ struct Node {
 #[derive(Clone, Copy, Debug, Default)]
 struct Column {
     members_at: Nanos,
-    /// When the last leader transfers will have been reported.
+    /// The time by which the last leader transfers will have been reported, so that the next pass can run.
     leads_at: Nanos,
     /// Whether the last pass found no member that could leave a shared zone.
     is_spread: bool,
@@ -155,7 +155,7 @@ pub struct Balance {
     groups: BTreeMap<GroupId, Group>,
     /// The groups with two members in one zone. Empty if the rule is [`ZoneRule::Any`].
     crowded: BTreeSet<GroupId>,
-    /// One column for each shard of the smallest node.
+    /// The state of each column (see the module's documentation). The smallest node has one shard in each.
     columns: Vec<Column>,
     /// The groups with a requested leader transfer: the time of the request, and whether it is still pending.
     asked: BTreeMap<GroupId, (Nanos, bool)>,

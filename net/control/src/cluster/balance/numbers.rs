@@ -47,7 +47,7 @@ impl Balance {
         free_bytes.is_none_or(|bytes| has_space(bytes, self.load(id).bytes))
     }
 
-    /// The shard of the node at `place` that holds the groups with this shard number.
+    /// The shard on which the node at `place` holds the groups with this shard number.
     pub fn fold(&self, place: usize, number: u16) -> Peer {
         let (columns, column) = (self.column_count(), number % self.column_count());
         let rows = self.size(place).saturating_sub(column).div_ceil(columns).max(1);
@@ -64,7 +64,7 @@ impl Balance {
                 && self.are_in_one_column(one, other)
     }
 
-    /// How many of the shards `beside` are not aligned with `peer`.
+    /// The number of shards in `beside` that are not aligned with `peer`.
     pub(crate) fn misfits(&self, peer: Peer, beside: &[Peer]) -> usize {
         let fits = |other: Peer| match self.is_kept(other) {
             true => self.are_aligned(peer, other),

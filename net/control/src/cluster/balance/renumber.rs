@@ -22,7 +22,7 @@ use super::choose::{
 };
 use super::{Balance, Move, PassInput, node_of, shard_of};
 
-/// The interval between two plans. Each compares the shards of one node.
+/// The interval between two planning passes. Each pass compares the shards of one node.
 const PLAN_NANOS: u64 = 150 * Nanos::PER_MILLI;
 /// The most groups that change their number at a time.
 const TARGETS_MAX: usize = 256;
@@ -32,7 +32,7 @@ const TARGETS_MAX: usize = 256;
 pub(super) struct Renumbering {
     /// The groups' new numbers.
     targets: BTreeMap<GroupId, u16>,
-    /// Groups that stay where they are, and until when.
+    /// Groups whose renumbering is postponed, and until when.
     postponed: BTreeMap<GroupId, Nanos>,
     plan_at: Nanos,
     next_node: usize,
@@ -103,7 +103,7 @@ impl Balance {
         }
     }
 
-    /// The moves that give the group this number.
+    /// The member moves, as (from, to), that bring the group to this shard number.
     fn steps(&self, id: GroupId, number: u16) -> impl Iterator<Item = (Peer, Peer)> {
         let places = self.groups[&id].places().iter();
         places.map(move |from| (*from, self.fold(node_of(*from), number))).filter(|it| it.0 != it.1)
@@ -117,7 +117,7 @@ impl Balance {
         (outlook.is_alive)(peer) && self.takes_members(peer) && self.has_space_for(peer, id)
     }
 
-    /// Whether the group has yet to move to this number, and the shards allow that.
+    /// Whether the group is not yet on this shard number, and the target shards can take its members now.
     fn can_reach(&self, outlook: &Outlook<'_>, id: GroupId, number: u16) -> bool {
         let is_free = |to: Peer| self.can_take(outlook, to, id) && !outlook.reserved.contains(&to);
         let mut places = self.groups[&id].places().iter();
@@ -145,7 +145,7 @@ impl Balance {
         self.renumbering.targets.insert(id, number);
     }
 
-    /// By how much this number would improve the balance of all the group's nodes together.
+    /// The gain in balance, summed over the group's nodes, if the group moved to this shard number.
     fn gain_of(&self, outlook: &Outlook<'_>, id: GroupId, number: u16) -> f64 {
         let weight = weight(self.load(id));
         let gains = self.steps(id, number).flat_map(|(from, to)| {
@@ -175,7 +175,7 @@ impl Balance {
         }
     }
 
-    /// Where [`Balance::evacuate`] moves the group's member.
+    /// The shard to which [`Balance::evacuate`] moves the group's member on `from`.
     fn refuge(&self, outlook: &Outlook<'_>, id: GroupId, from: Peer) -> Option<Peer> {
         let group = &self.groups[&id];
         let beside = Vec::from_iter(group.places().iter().copied().filter(|it| *it != from));
@@ -195,7 +195,7 @@ impl Balance {
         nodes.filter_map(best).filter(|to| self.may_fill(id, from, *to)).min_by_key(rank)
     }
 
-    /// Gives some misaligned groups the number of one of their members.
+    /// Chooses a target shard number for some misaligned groups: one that a member of the group already has.
     fn align(&mut self, outlook: &mut Outlook<'_>) {
         let mut rest = self.misaligned.range(self.renumbering.next_misaligned..).copied();
         let some = Vec::from_iter(rest.by_ref().take(EXAMINED_MAX));
@@ -245,7 +245,7 @@ impl Balance {
         let is_free = |(peer, load): &&(Peer, [u64; 2])| {
             load[of] <= means[of] && self.takes_members(*peer) && !outlook.reserved.contains(peer)
         };
-        // A shard with only one large or hot member has nothing to give.
+        // Skip a shard whose excess comes from a single large or hot member: moving that only shifts the problem.
         let can_give = |(peer, load): &&(Peer, [u64; 2])| {
             let rest = |(_, member)| load[of].saturating_sub(weight(member)[of]);
             self.members_of(*peer).map(rest).all(|rest| rest > shards[0].1[of])

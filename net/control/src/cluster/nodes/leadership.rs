@@ -1,4 +1,4 @@
-//! The cluster's settings for leaders: the lease, and the zones that should lead.
+//! The cluster's settings for leaders: the lease duration, and the zones that are preferred for leaders.
 //!
 //! They are part of the [`Topology`], which a node stores before its shards use it. So a node has stored the longest
 //! lease before any of its shards grants it (**Rule (lease changes)**).
@@ -19,18 +19,19 @@ use crate::cluster::{Catalog, Context, Placement, Topology};
 
 const LEASE_MILLIS_MIN: u32 = (LivenessSettings::DEFAULT.lease_nanos / Nanos::PER_MILLI) as u32;
 const LEASE_MILLIS_MAX: u32 = (LEASE_NANOS_MAX / Nanos::PER_MILLI) as u32;
-/// The most tables with zones of their own. Every node describes all of them to its clients.
+/// The most tables with their own leading zones. The limit exists because every node sends the list to its clients.
 const TABLES_MAX: usize = 256;
 
-/// The lease and the leading zones. Of two versions, the greater one is the later.
+/// The lease duration and the leading zones. Of two values, the one that compares greater is the newer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Leadership {
     /// The number of changes so far.
     pub revision: u64,
-    /// The duration that shards grant to leaders.
+    /// The duration of the leases that shards grant to leaders.
     pub lease_millis: u32,
-    /// The longest lease that the cluster has ever had. A restarted shard waits for as long.
+    /// The longest lease that the cluster has ever had. A restarted shard waits this long for its earlier grants to
+    /// end.
     pub longest_lease_millis: u32,
     /// The zones that should lead, the preferred one first. Without any, leaders spread over all zones.
     pub zones: Vec<u16>,
@@ -78,7 +79,7 @@ impl Leadership {
         (nanos(self.lease_millis), nanos(self.longest_lease_millis.max(self.lease_millis)))
     }
 
-    /// Whether the change has been made.
+    /// Whether the settings already have the value that `change` sets.
     #[must_use]
     pub fn has(&self, change: &LeadershipChange) -> bool {
         match change {
@@ -94,10 +95,10 @@ impl Leadership {
         Leadership { longest_lease_millis, ..self.max(other).clone() }
     }
 
-    /// The zones by table id. A table's indexes and streams follow it.
+    /// Resolves the leading zones from table names to table ids. Indexes and streams get their base table's zones.
     fn resolve(&self, catalog: &Catalog) -> LeadingZones {
         let azs = |zones: &[u16]| Vec::from_iter(zones.iter().copied().map(Az));
-        // Canaries probe each shard through a partition that it leads.
+        // The canary probes each shard through a partition led there, so its table ignores the leading zones.
         let canary = catalog.named(CANARY_TABLE).filter(|_| !self.zones.is_empty());
         let mut tables: BTreeMap<TableId, Vec<Az>> =
             canary.map(|it| (it.id, Vec::new())).into_iter().collect();
@@ -116,7 +117,7 @@ impl Topology {
     /// The node list after the change. None if the settings already have that value.
     ///
     /// # Errors
-    /// Why the change is invalid, for the operator.
+    /// Returns a message for the operator if the change is invalid.
     pub fn with_leadership(&self, change: &LeadershipChange) -> Result<Option<Topology>, String> {
         if self.leadership.has(change) {
             return Ok(None);

@@ -32,7 +32,7 @@ impl Location {
     }
 }
 
-/// The addresses for another shard count. Further shards have the following ports.
+/// The addresses for another shard count. Added shards get the consecutive ports after the last listed one.
 fn resized(listed: &[SocketAddr], shards: usize) -> Vec<SocketAddr> {
     let next = |at: &SocketAddr| Some(SocketAddr::new(at.ip(), at.port().checked_add(1)?));
     let further = std::iter::successors(listed.last().and_then(next), next);
@@ -75,7 +75,7 @@ impl TopologyNode {
         TopologyNode { native, peer, location, ..self.clone() }
     }
 
-    /// The location that records the addresses of `next`, and its host name if it has one.
+    /// The [`Location`] of this node after it has moved to the addresses of `next`, and to its host name if it has one.
     pub(crate) fn next_location(&self, next: &TopologyNode) -> Location {
         let named = if next.location.host.is_some() { &next.location } else { &self.location };
         let Location { serial, previous, .. } = self.location;

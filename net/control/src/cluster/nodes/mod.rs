@@ -153,7 +153,7 @@ impl SystemState {
     }
 }
 
-/// Fails if any node reaches this one, or if the leader has reached it recently.
+/// Fails if any node still reaches the node to be removed, or if the leader has reached it recently.
 fn check_silence<'a>(
     known: &Topology,
     place: usize,

@@ -68,7 +68,7 @@ impl Topology {
         let mut new = self.clone();
         let node = &mut new.nodes[place];
         let before = node.certified.replace(name.to_owned());
-        // A merge prefers the entry with more moves.
+        // Count a changed name as a move, because a merge of two lists prefers the entry with more moves.
         node.moves += u32::from(before.is_some_and(|before| before != name));
         Ok(new)
     }

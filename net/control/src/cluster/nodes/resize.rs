@@ -25,7 +25,8 @@ pub struct Resize {
     pub keeps: Option<u16>,
     /// Whether the draining shards are empty.
     pub is_drained: bool,
-    /// [`Topology::published_shards`] when the node got its count, if that count is lower.
+    /// The value of [`Topology::published_shards`] when the node got its shard count, if some node had fewer shards
+    /// than that. Otherwise 0.
     pub published: u16,
 }
 
@@ -61,7 +62,7 @@ impl Topology {
     /// Checks that the node at `place` may run with this number of shards.
     ///
     /// # Errors
-    /// What the operator must do first.
+    /// The node may not run with that count. The error tells the operator what to do first.
     pub fn check_resize(&self, place: usize, shards: usize) -> Result<(), TopologyError> {
         let node = &self.nodes[place];
         let listed = node.peer.len();

@@ -85,7 +85,7 @@ impl TopologyNode {
         self.peer.is_empty()
     }
 
-    /// The later of two versions of one entry. The remaining sort keys only make every node choose the same one.
+    /// The later of two versions of one entry. Ties are broken arbitrarily, but in the same way on every node.
     fn later<'a>(&'a self, other: &'a TopologyNode) -> TopologyNode {
         let order = |node: &'a TopologyNode| {
             let TopologyNode { az, certified, native, peer, struck_out, moves, .. } = node;
@@ -114,7 +114,7 @@ impl TopologyNode {
 
     fn remove(&mut self) {
         (self.native, self.peer) = (Vec::new(), Vec::new());
-        // The name is free for another node from now on.
+        // Another node may use the certificate name from now on.
         self.certified = None;
     }
 }
@@ -305,7 +305,7 @@ impl Topology {
     /// the new one may take its addresses.
     ///
     /// # Errors
-    /// If the node cannot be one of this cluster.
+    /// The node is already listed, conflicts with a listed node, or does not fit this cluster.
     pub fn joined(
         &self,
         mut node: TopologyNode,
@@ -349,7 +349,7 @@ impl Topology {
     /// name.
     ///
     /// # Errors
-    /// If the others cannot find it there.
+    /// The node is not in the cluster, or other nodes could not reach it at the new addresses.
     pub fn moved(&self, node: &TopologyNode) -> Result<Topology, TopologyError> {
         let node_id = u128::from_be_bytes(node.node_id);
         let place = self.place_of(&node.node_id).filter(|place| !self.nodes[*place].is_gone());
@@ -380,7 +380,7 @@ impl Topology {
     /// could ever connect.
     ///
     /// # Errors
-    /// Another node has it.
+    /// Another node has the same certificate name.
     pub fn check_certificate(&self, node: &TopologyNode) -> Result<(), TopologyError> {
         let Some(name) = &node.certified else { return Ok(()) };
         let other = self.certified(name).filter(|other| other.node_id != node.node_id);
@@ -390,7 +390,7 @@ impl Topology {
         }
     }
 
-    /// Checks that other nodes could connect to such addresses.
+    /// Checks that other nodes could connect to the addresses of `node`.
     pub(crate) fn check_reachable(&self, node: &TopologyNode) -> Result<(), TopologyError> {
         let mut others = self.current().filter(|other| other.node_id != node.node_id);
         let loopback = others.any(|other| other.peer.iter().all(|at| at.ip().is_loopback()));
@@ -422,7 +422,7 @@ impl Topology {
     /// The list with the node at `place` permanently removed.
     ///
     /// # Errors
-    /// If there is none, or no more.
+    /// No node has this index, or the node was already removed.
     pub fn struck_out(&self, place: usize) -> Result<Topology, TopologyError> {
         let mut new = self.clone();
         let node = new.nodes.get_mut(place).filter(|node| !node.is_gone());
@@ -436,7 +436,7 @@ impl Topology {
             if self.nodes.len() >= NODES_MAX {
                 return Err(TopologyError::Full { max: NODES_MAX });
             }
-            // Release 3cbff81 notices only a longer list.
+            // Release 3cbff81 notices a change only if the list gets longer, so repeat the entry at the end.
             let echo = node.clone();
             new.nodes.push(echo);
         }
@@ -452,7 +452,7 @@ impl Topology {
     /// Merges two lists. Each index takes the later entry, and the higher cluster version wins.
     ///
     /// # Errors
-    /// If they are not of the same cluster, or have other nodes in the same places.
+    /// The lists belong to different clusters, or have different nodes at the same index.
     pub fn merged(&self, other: &Topology) -> Result<Topology, TopologyError> {
         if self.cluster_id != other.cluster_id {
             let [expected, found] = [self, other].map(|list| u128::from_be_bytes(list.cluster_id));
@@ -498,7 +498,7 @@ impl Topology {
     pub fn age(&self) -> u64 {
         let changes = |node: &TopologyNode| u64::from(node.moves) + u64::from(node.location.serial);
         let moves: u64 = self.current().map(changes).sum();
-        // A removed node counts for more than all the moves that it may have made.
+        // A removal must outweigh all the moves that the removed node may have made.
         self.nodes.len() as u64 + moves + ((self.former().count() as u64) << 32)
     }
 

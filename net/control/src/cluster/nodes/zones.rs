@@ -1,4 +1,4 @@
-//! What the node list says about redundancy: whether groups spread over zones, and how many nodes are missing.
+//! The redundancy that the node list allows: whether groups spread over zones, and how many nodes are missing.
 //!
 //! The list keeps removed nodes with their zones, so it also shows what the cluster once had.
 

@@ -122,7 +122,7 @@ impl Placement {
         self.is_in_maintenance(peer) || (has_delay && stays)
     }
 
-    /// Whether a member that the group is about to do without stays listed, as a learner.
+    /// Whether a member that is about to lose its vote is demoted to a learner, instead of being removed.
     pub(super) fn is_to_be_demoted(&self, report: &GroupReport, member: &Member) -> bool {
         let configuration = &report.at.configuration;
         let mut places = configuration.members().iter().enumerate();
@@ -175,7 +175,7 @@ impl Placement {
             let order = MemberStep::Promote { group: id, slot, member: demoted.id };
             return Some(Next::Order(leader, order, PROMOTE_RETRY_NANOS));
         }
-        // **Rule (absence).**
+        // **Rule (absence).** The rebuild is delayed only while the group's other storage replicas are healthy.
         let is_storage = |it: &Member| it.role == MemberRole::Storage;
         let is_unfit = |it: &Member| {
             self.is_stalled(it.peer) || self.is_stalled(peer) && self.balance.is_full(it.peer)
@@ -199,7 +199,7 @@ impl Placement {
         (now.since(since) < DOUBT_NANOS).then_some(Next::Wait)
     }
 
-    /// Promotes a log replica, which a group can do even if no shard is free to replace its lost member.
+    /// Promotes a log replica to a storage replica. A group can do that even if no shard is free for a spare.
     pub(super) fn copy_without_spare(&self, voters: &[Member]) -> Option<Next> {
         let log =
             voters.iter().find(|it| it.role == MemberRole::Log && self.is_working(it.peer))?;

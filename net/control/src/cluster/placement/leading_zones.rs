@@ -1,4 +1,4 @@
-//! Moves each group's leadership to the first of its leading zones that has a steady member.
+//! Moves each group's leadership to the most preferred of its leading zones that has a member on a steady shard.
 //!
 //! A shard is *unsteady* while it is unreachable or stalled, and for a wait afterwards. Giving up a leadership to a less
 //! preferred zone, as a slow shard does, starts that wait too. The wait doubles with each relapse, so leaders do not
@@ -80,13 +80,13 @@ impl Placement {
         self.groups.entry(group).and_modify(|it| it.table = Some(table));
     }
 
-    /// How far the shard's zone is from the first that should lead the group.
+    /// The rank of the shard's zone among the group's leading zones; 0 is the most preferred.
     pub(crate) fn leader_rank(&self, id: GroupId, peer: Peer) -> usize {
         let az = self.nodes.get(node_of(peer)).map(|node| node.az).unwrap_or_default();
         self.leading_zones.rank(self.groups.get(&id).and_then(|it| it.table), az)
     }
 
-    /// Starts and ends the shards' waits, after a check of their liveness.
+    /// Starts and ends the waits after which recovered shards count as steady. Runs after a liveness check.
     pub(super) fn time_failures(&mut self, shards: impl Iterator<Item = Peer>, now: Nanos) {
         for peer in shards {
             if !self.is_working(peer) {

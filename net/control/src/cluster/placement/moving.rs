@@ -1,11 +1,14 @@
 //! Executes the moves of healthy replicas that [`balance`](crate::cluster::balance) chooses.
 //!
 //! ```text
-//!     {A B C}  D joins ─► Create d ─► Learn d ─► {A B C} d ─► Promote d ─► {A B C D} ─► Remove A ─► {B C D}
+//!     {A B C}  a move  ─► Create d ─► Learn d ─► {A B C} d ─► Promote d ─► {A B C D} ─► Remove A ─► {B C D}
 //!                                                                           └ HandOver, if A leads
 //! ```
 //!
-//! Here too, the next step follows from the group leader's last report: a learner gets the data and then a vote,
+//! Capitals are voters, and `d` is the new member before it votes. `Learn` adds it as a learner, and `HandOver`
+//! transfers leadership.
+//!
+//! As in a repair, the next step follows from the group leader's last report: a learner gets the data and then a vote,
 //! and the surplus member is removed. So a move survives a change of the system group's leader, and a restart of
 //! any of its nodes. A member that was only created is forgotten when the leader that ordered it steps down, and
 //! its shard drops it.
@@ -60,7 +63,7 @@ pub(super) struct Moving {
     is_possible: bool,
     /// Whether automatic rebalancing is on.
     balances: bool,
-    /// Divides the delays before rebalancing, in simulations.
+    /// The factor by which simulations shorten the delays before rebalancing.
     haste: u64,
     /// The times of the first step and of the latest one.
     began_at: Option<Nanos>,
@@ -166,7 +169,8 @@ impl Placement {
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let mut seats: Vec<Seat> = members.iter().map(seat).collect();
         let mut logs = members.iter().filter(|member| member.role == MemberRole::Log);
-        // A stand-in under the disk limit reserves its space, although the absent member is listed before it.
+        // A stand-in that is subject to the disk limit must reserve its space, so it is preferred to the absent member,
+        // which is listed before it.
         let reserves = |it: &&Member| {
             let near = configuration.voters().filter(|other| other.az == it.az);
             let shares_zone = self.balance.zone_rule() != ZoneRule::Any && near.count() > 1;
@@ -353,7 +357,7 @@ impl Placement {
         };
         let heirs = voters.iter().filter(|member| member.peer != leader);
         let heir = heirs.min_by_key(leads).expect("there are four");
-        // Other groups' moves change the shards' loads, so a new choice could select the new leader for removal.
+        // Remember the choice. Other groups' moves change the loads, so choosing again could remove the new leader.
         self.groups.entry(id).and_modify(|it| it.leaves = Some(leader));
         let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
         Next::Order(leader, order, RETRY_NANOS)

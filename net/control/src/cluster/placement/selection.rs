@@ -138,7 +138,7 @@ impl Placement {
         let system = self.groups.get(&GroupId::SYSTEM);
         let mut ranked = Vec::from_iter((0..nodes).filter(|place| self.nodes[*place].shards > 0));
         ranked.sort_by_cached_key(|&place| {
-            // The system group takes no space worth counting.
+            // The system group's member is too small to count towards a node's load.
             let has_system = system.is_some_and(|it| it.holders().any(|at| node_of(at) == place));
             let members = u64::from(self.members_from(place, 0) - u32::from(has_system));
             let live = self.live_shards(place);
@@ -150,7 +150,7 @@ impl Placement {
         while chosen.len() < MEMBERS_WANTED {
             let az = |place: &usize| self.nodes[*place].az;
             let near = |place: &usize| chosen.iter().filter(|other| az(other) == az(place)).count();
-            // Where zones may be shared, a running node comes before a zone of its own.
+            // If members may share zones, a running node is preferred to a node in a zone without a member.
             let unfitness = |place: &usize| {
                 let lost_zones = lost_zones.as_ref()?;
                 Some((self.live_shards(*place) == 0, lost_zones.contains(&az(place))))
@@ -164,7 +164,7 @@ impl Placement {
         chosen
     }
 
-    /// How many of the node's shards that can found groups are not down.
+    /// The number of the node's shards that are not down, among those that can hold a new group's initial members.
     fn live_shards(&self, place: usize) -> u64 {
         let shards = (0..self.balance.usable_shards(place)).map(ShardId);
         shards.filter(|it| !self.is_down(peer_of(place, *it))).count() as u64

@@ -34,7 +34,7 @@ const SIZES_KNOWN_NANOS: u64 = 15 * Nanos::PER_SECOND;
 const RETRY_SPACE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 const RETRY_GROUP_NANOS: u64 = Nanos::PER_MILLI;
 
-/// What placement tracks about zones.
+/// Placement's settings and observations about zones.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
     /// The setting `share_zones`.
@@ -129,7 +129,7 @@ impl Placement {
         let mut lost_nodes = BTreeSet::new();
         for (place, node) in listed() {
             let first = peer_of(place, ShardId(0));
-            // This shard's own link may be all that is broken.
+            // Only this shard's link to the node may be broken, so check whether any other node reaches it.
             let reaches = |other| see(peer_of(other, ShardId(0))).reaches.contains(&first);
             if see(first).missed_nanos > 0 && listed().any(|(other, _)| reaches(other)) {
                 self.zones.reached_at.insert(place, now);
@@ -174,7 +174,8 @@ impl Placement {
             && configuration.voters().filter(|it| it.az == learner.az).count() >= VOTERS_PER_AZ_MAX
     }
 
-    /// What keeps lost replicas from being rebuilt. `is_alive` returns whether a shard has been reachable lately.
+    /// The reason why lost replicas are not being rebuilt. `is_alive` returns whether a shard has been reachable
+    /// lately.
     pub fn obstacle(
         &self,
         topology: &Topology,

@@ -29,7 +29,7 @@ pub enum RegionCommand {
         region: String,
         /// The pairing as the node fetched it.
         old: Box<Pairing>,
-        /// The pairing with what the node has learned since.
+        /// The pairing, updated with what the node has learned since.
         new: Box<Pairing>,
     },
     /// Returns only the [`Pairing::issued`] of the region with this name, which sends the command. Since cluster
@@ -76,7 +76,7 @@ pub struct Issued {
     pub certificate: Option<String>,
 }
 
-/// What another region has issued for this one, in PEM.
+/// The TLS credentials with which this region connects to another region, which has issued them. All are in PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionTls {
     /// The other region's CA.
@@ -95,7 +95,7 @@ impl fmt::Debug for RegionTls {
     }
 }
 
-/// What a partition has yet to send to another region.
+/// The backlog that a partition has yet to send to another region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerLoad {
     /// The table's name.

@@ -21,7 +21,8 @@ fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -
         && (is_drained && old.regions.is_leaving || new.is_filling())
 }
 
-/// Completes a change. **Rule (region drain).** A table that awaits its deletion goes on rejecting writes.
+/// Adjusts `state` after a replica change: marks the table for deletion if its replica has left without loss.
+/// **Rule (region drain).** A table that awaits its deletion goes on rejecting writes.
 fn settle_deletion(
     before: &FeatureState,
     change: &ReplicaChange,
@@ -30,7 +31,7 @@ fn settle_deletion(
 ) {
     let Some((old, new)) = before.replicas.as_ref().zip(state.replicas.as_mut()) else { return };
     if new.awaits_deletion() {
-        // Even a greeting clears `is_leaving` of a detached replica.
+        // Undo the change. Even a greeting would clear `is_leaving` of a detached replica, and so admit writes.
         state.clone_from(before);
     } else if may_delete && leaves_without_loss(old, change, new) {
         new.safeguards.get_or_insert_default().awaits_deletion = true;
@@ -51,7 +52,7 @@ impl Credentials {
 }
 
 impl Creations {
-    /// Begins to create this region's replica of another region's table. It is closed until it is filled.
+    /// Begins to create this region's replica of another region's table. Clients cannot use it until it has all items.
     pub fn create_replica(
         &mut self,
         context: &mut Context,
@@ -62,7 +63,7 @@ impl Creations {
         now_micros: u64,
     ) -> Result<(), NotStored> {
         context.check_version(ClusterVersion::GLOBAL_TABLES)?;
-        // However slow the clock here is, no write may be older than the other regions' floors.
+        // Even if this clock is slow, no write here may be older than the lowest timestamp that other regions accept.
         let revision = now_micros.max(settings.feature_state.revision);
         let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
             NotStored::ReplicaGone(format!(
@@ -194,7 +195,8 @@ impl SystemState {
         let parts = new.differing_parts(sent);
         let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;
         let mut peer = peers.get(&greeting.from).cloned().unwrap_or_default();
-        // A greeting runs again when its changes are chosen, so two could undo each other for ever.
+        // A greeting is handled again once its changes are chosen. Without the age check, two greetings could undo each
+        // other forever.
         let age_micros = peer.compared_micros.checked_sub(arrived_micros);
         if peer.differing_parts != parts && age_micros.is_none_or(|it| it > GREETING_MICROS_MAX) {
             (peer.differing_parts, peer.compared_micros) = (parts, arrived_micros);

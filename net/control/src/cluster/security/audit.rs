@@ -18,7 +18,7 @@ use crate::cluster::{Context, Write, system_key};
 
 /// The number of records that each log keeps.
 pub(crate) const RECORDS_MAX: u64 = 50_000;
-/// The time charged for each recorded denial or failure. A cluster records at most five a second.
+/// The rate limit's interval for recorded denials and failures: a cluster records at most five a second.
 const REFUSAL_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const ATTRIBUTE: &str = "audit";
 
@@ -68,7 +68,7 @@ impl Auditing {
     }
 
     /// Returns the item with the audit record that it must carry, if there is one. A record that does not fit is only
-    /// filed.
+    /// stored as an item of its own.
     pub fn stamp(&self, key: &KeyBuf, item: &[u8]) -> Option<Vec<u8>> {
         let bound = self.bound.iter().find(|it| it.0 == *key).map(|it| &it.2);
         let record = bound.or(self.request.as_ref().filter(|_| is_node_list(key)))?;
@@ -113,8 +113,8 @@ impl Context {
         self.file(unfiled.into_iter().collect());
     }
 
-    /// Files a shard's batch, unless the rate limit or a full log forbids that. Returns true if an earlier call has
-    /// filed it.
+    /// Stores a shard's batch of audit records, unless the rate limit or a full log forbids that. Returns true if an
+    /// earlier call has stored it.
     pub fn file_batch(&mut self, from: Peer, id: u64, records: Vec<Record>, now: Nanos) -> bool {
         let Some(log) = records.first().map(Record::log) else { return true };
         if self.audit.batches.get(&(from, log)) == Some(&id) {

@@ -1,4 +1,4 @@
-//! Which cluster key is active, and whether all drives are encrypted. Both are stored with the access keys.
+//! Tracks the active cluster key, and whether all drives are encrypted. Both are stored with the access keys.
 //!
 //! A key becomes active when it is the last in every node's key file, so no node writes what another cannot read.
 //! One node of three or more may be silent instead. If it returns without the key, it serves items but uploads nothing.
@@ -75,12 +75,12 @@ impl Secrets for Pairings {
     }
 }
 
-/// Which clients and regions may use the cluster, and the keys that wrap their secrets.
+/// The access keys, pairings and certificate rights, and the cluster keys that wrap their secrets.
 #[derive(Debug, Default)]
 pub struct Credentials {
     pub(crate) access_keys: AccessKeys,
     pub(crate) pairings: Pairings,
-    /// The regions that have greeted this leader. The set is not stored, because a copy of the cluster must not have
+    /// The regions that have contacted this leader. The set is not stored, because a copy of the cluster must not have
     /// it.
     pub(in crate::cluster) contacts: BTreeSet<String>,
     /// The rights of certificates, including changes that are not chosen yet.
@@ -99,7 +99,7 @@ impl Credentials {
         item
     }
 
-    /// The item as it is stored while `key` is active.
+    /// Returns the item in its stored form while `key` is active: with its secrets wrapped.
     pub(crate) fn wrapped<T: Secrets>(&self, item: &T, key: Option<KeyId>) -> Result<T, String> {
         let (mut item, mut lacks_key) = (item.clone(), false);
         item.replace_secrets(|owner, secret| {
@@ -180,7 +180,7 @@ impl Credentials {
         let key =
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());
-        // A failed activation would fail again until the keys change, and wrapping them all takes milliseconds.
+        // Do not retry a failed activation until the access keys change: wrapping them all takes milliseconds.
         let revision = self.access_keys.revision;
         if let Some(key) = key.filter(|_| self.may_replace_key(archiving))
             && self.failure.as_ref().is_none_or(|(failed, _)| *failed != revision)

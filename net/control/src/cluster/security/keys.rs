@@ -66,7 +66,7 @@ impl Credentials {
         if next == self.access_keys { Ok(()) } else { self.store_keys_item(context, next, now) }
     }
 
-    /// Stores a key's setting, unless the key has it already.
+    /// Stores the `retry_ids` setting of an access key, unless it already has that value.
     pub fn set_retry_ids(
         &mut self,
         context: &mut Context,

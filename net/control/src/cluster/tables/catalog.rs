@@ -20,11 +20,11 @@ use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::compat::InlineTables;
 use crate::cluster::{Context, Placement};
 
-/// A partition's record, and which version of it the system group has chosen.
+/// A partition's record, and the version of it that is durable in the system group.
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub record: PartitionRecord,
-    /// The slot of the stored membership. No leader founds the group again with an earlier one.
+    /// The slot of the stored membership. No leader creates the group's members again from an earlier one.
     pub written: Slot,
     /// The epoch of the stored key range; 0 until the first record is chosen.
     pub recorded: u64,
@@ -115,7 +115,7 @@ impl Partitions {
     /// belongs to exactly one partition.
     pub fn settle(&mut self) -> bool {
         if self.breaks > 0 {
-            // The causes: an interrupted migration, an interrupted record of a split, or partitions that share a hash.
+            // Duplicates or disorder come from an interrupted migration or split, or from partitions that share a hash.
             let mut all: BTreeMap<GroupId, PartitionRecord> = BTreeMap::new();
             for Partition { record, .. } in std::mem::take(self).list.into_iter().map(|of| *of) {
                 let known = all.get(&record.group);
@@ -210,11 +210,11 @@ struct Place {
 pub struct Catalog {
     tables: BTreeMap<TableId, Table>,
     names: BTreeMap<String, TableId>,
-    /// Tables that are being restored. A table leaves the set when its opening is chosen.
+    /// Tables that are being restored. A table leaves the set when the write that opens it to clients is chosen.
     pub closed: BTreeSet<TableId>,
     /// Deleted tables that have given up their names.
     pub(crate) retired: BTreeSet<TableId>,
-    /// The location of each group. This includes groups whose tables are not in `tables` yet, or no longer.
+    /// Each group's table and first hash. This includes groups whose tables are not in `tables` yet, or no longer.
     groups: BTreeMap<GroupId, Place>,
     /// Groups whose membership needs to be recorded.
     pub(in crate::cluster) dirty: BTreeSet<GroupId>,
@@ -348,7 +348,8 @@ impl Catalog {
         true
     }
 
-    /// Frees one slice, because freeing everything would take milliseconds. Returns true while more remains.
+    /// Drops about `count` of the catalog's entries, because dropping all at once would stall the shard. Returns true
+    /// while entries remain.
     pub fn free_some(&mut self, count: usize) -> bool {
         for _ in 0..count {
             self.groups.pop_last();
@@ -423,12 +424,12 @@ impl Catalog {
         self.retired.contains(&id)
     }
 
-    /// Whether the table is in the catalog, and not only as a reminder for absent shards to drop it.
+    /// Whether the table is in the catalog, other than as a deleted table that absent shards have yet to drop.
     pub fn exists(&self, id: TableId) -> bool {
         self.settings(id).is_some_and(|it| !(it.history.is_drained && self.is_retired(id)))
     }
 
-    /// The table of any status whose [`retired_name`] this is.
+    /// The table, of any status, whose [`retired_name`] is `name`.
     pub fn with_retired_name(&self, name: &str) -> Option<&TableRecord> {
         let id = u64::from_str_radix(name.rsplit('.').next()?, 16).ok()?;
         self.table(TableId(id)).filter(|_| retired_name(id) == name)
@@ -453,7 +454,8 @@ impl Catalog {
         index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
     }
 
-    /// Whether this is [`HOME_TABLE`], deleted in order to be replaced. A cancelled creation has nothing to drain.
+    /// Whether the table is [`HOME_TABLE`], and was deleted in order to be replaced. False after a cancelled creation,
+    /// which has no transactions to finish.
     pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
         self.get(id).is_some_and(|it| {
             it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()

@@ -35,7 +35,7 @@ use crate::cluster::{
     Answer, Chosen, Context, Order, Placement, SLICE, SystemState, Write, node_of,
 };
 
-/// The partitions in one order to a shard, if they have items of their own.
+/// The number of partitions in one order to a shard, if partitions are stored in items of their own.
 const PART: usize = 16;
 /// The most parts of one table that are being created at a time.
 const PARTS_AT_ONCE: usize = 16;
@@ -44,7 +44,8 @@ const CHECKED_AT_ONCE: usize = 256;
 /// How long an order may be unanswered before it is repeated. Once its groups have majorities, the interval doubles.
 const AGAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
-/// How long a founder's response counts while its groups have no majority. The founder may lose its data meanwhile.
+/// How long a shard's confirmation of new members stays valid while their groups have no majority. The shard may lose
+/// its data meanwhile.
 const RESPONSE_NANOS: u64 = Nanos::PER_SECOND;
 
 /// The time at which the order for one part of a table is repeated.
@@ -55,7 +56,7 @@ struct Due {
     part: GroupId,
 }
 
-/// Adjacent partitions that share one order, identified by the first one's group. In a deletion, the whole table.
+/// Adjacent partitions that share one order, identified by the first one's group. A deletion has a single part.
 #[derive(Debug, Default)]
 struct Part {
     /// The index of the first partition in the table. `len` is the number of partitions.
@@ -65,9 +66,10 @@ struct Part {
     waits_for: Vec<Peer>,
     /// The shards that will never create their members.
     declined: Vec<Peer>,
-    /// When all founders were last asked.
+    /// When the order was last sent to all shards with initial members.
     asked_at: Nanos,
-    /// Whether each group has a majority of its founders. In a deletion, whether no group has a quorum.
+    /// In a creation, whether each group has a majority of its initial members. In a deletion, whether no group has a
+    /// quorum.
     enough: bool,
     pause_nanos: u64,
     again_at: Nanos,
@@ -106,9 +108,9 @@ impl Change {
 #[derive(Debug, Default)]
 pub struct Changes {
     pub by_table: BTreeMap<TableId, Change>,
-    /// Changes with orders to send.
+    /// The tables whose changes have orders to send.
     pub(crate) asking: VecDeque<TableId>,
-    /// When to repeat which order.
+    /// The orders to repeat, sorted by their due times.
     due: BTreeSet<Due>,
     /// Active tables whose groups may still lack some of their initial members.
     pub(crate) unfounded: VecDeque<TableId>,
@@ -129,7 +131,7 @@ impl Changes {
         self.due.first().map(|due| due.at).into_iter().chain(reminds).min()
     }
 
-    /// Frees one slice. Returns true while more may remain.
+    /// Drops some entries, because dropping all at once would stall the shard. Returns true while more may remain.
     pub fn free_some(&mut self) -> bool {
         self.undropped.pop_last().is_some()
             | (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
@@ -207,8 +209,8 @@ impl Changes {
         self.asking.push_back(id);
     }
 
-    /// Removes the table's record once no member is left. Returns true, once, when some are left but none of its groups
-    /// has a quorum.
+    /// Removes the table's record once all its members are dropped. Returns true the first time that members remain but
+    /// none of the table's groups has a quorum.
     fn advance_drop(
         &mut self,
         context: &mut Context,
@@ -225,7 +227,7 @@ impl Changes {
             self.due.remove(&due);
             if !std::mem::replace(&mut change.finished, true) {
                 context.free_name(id, &catalog.name_of(&table.record), Chosen::Deleted(id));
-                // Nothing is written to the item any more.
+                // The table's item is being deleted, so it must not be rewritten.
                 catalog.inline.remove(id);
             }
             return false;
@@ -237,7 +239,7 @@ impl Changes {
             if may_have_quorum(record, &part.waits_for) {
                 return false;
             }
-            // Neither healing nor a drain may wait for this group.
+            // Neither replica repair nor a drain may wait for this group.
             placement.forget(record.group);
             change.next += 1;
         }
@@ -256,8 +258,8 @@ impl Changes {
         true
     }
 
-    /// Repeats one order to each shard that has yet to drop a table without a quorum. Returns some of the orders that are
-    /// void, because their shards were removed.
+    /// Repeats one drop order to each shard that still holds a deleted table without a quorum. Returns some of the
+    /// orders that are obsolete, because their shards were removed from the cluster.
     fn remind_holders(&mut self, context: &mut Context, now: Nanos) -> Vec<(TableId, Peer)> {
         let mut void = Vec::new();
         if self.undropped.is_empty() || now < self.remind_at {
@@ -275,7 +277,7 @@ impl Changes {
         void
     }
 
-    /// Notes that the shard has dropped the table. If that order was a repeated one, sends the shard's next.
+    /// Notes that the shard has dropped the table. If that order was a repeated one, sends the shard its next order.
     fn note_dropped(&mut self, context: &mut Context, id: TableId, from: Peer) {
         let Some(tables) = self.undropped.get_mut(&from) else { return };
         if !tables.remove(&id) {
@@ -307,7 +309,7 @@ fn founders(record: &PartitionRecord) -> impl Iterator<Item = Peer> + '_ {
     members.map(|member| member.peer)
 }
 
-/// The shards that found any of `len` partitions.
+/// The shards that hold an initial member of any of the `len` partitions from the index `at` on.
 fn all_founders(table: &Table, at: usize, len: usize) -> Vec<Peer> {
     let mut peers: Vec<Peer> = table.partitions.some(at, len).flat_map(founders).collect();
     peers.sort_unstable();
@@ -369,8 +371,8 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
-    /// Handles a write that a full disk has rejected. If it begins a creation, cancels that and returns the table,
-    /// so that the shard can fail its request. Any other write is queued again.
+    /// Handles a write that a full disk has rejected. If the write would create a table, cancels the creation and
+    /// returns the table's id, so that the shard can fail the request. Any other write is queued again.
     pub fn no_room(&mut self, write: Write) -> Option<TableId> {
         let id = write.table;
         match write.then {
@@ -629,7 +631,7 @@ impl SystemState {
         self.end_founding(id);
     }
 
-    /// Ends an active table's change once no initial member of its groups is awaited.
+    /// Ends the creation of an active table once all initial members of its groups exist or are no longer expected.
     fn end_founding(&mut self, id: TableId) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         let Some(change) = self.changes.by_table.get(&id) else { return };

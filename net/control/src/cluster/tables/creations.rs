@@ -170,14 +170,14 @@ impl Creations {
         }
     }
 
-    /// Whether the table's first item has yet to be proposed.
+    /// Whether the table is being created, and its item has not been proposed yet.
     pub fn begins(&self, context: &Context, id: TableId) -> bool {
         let begins = |write: &Write| write.table == id && write.then == Some(Chosen::Creating(id));
         self.queue.iter().any(|creation| creation.record.id == id)
             || context.writes.iter().any(begins)
     }
 
-    /// The claim on free space with which a write is logged. **Rule (free space).** A full disk rejects only new
+    /// The priority with which a write may use the disk's reserve. **Rule (free space).** A full disk rejects only new
     /// tables. Writes are logged in order, so any other write that waited would block a deletion behind it.
     pub fn claim_of(&self, context: &Context, write: &Write) -> Claim {
         let creates = matches!(write.then, Some(Chosen::Creating(_)))

@@ -1,4 +1,4 @@
-//! Keeps each table's [derived tables](forebay_core::derived) in line with its features.
+//! Keeps each table's [derived tables](forebay_core::derived) in line with its features: indexes and streams.
 //!
 //! ```text
 //!   a base or derived table changes ─► reconcile the base ─► create, update or delete derived tables
@@ -151,7 +151,8 @@ impl Creations {
 }
 
 impl SystemState {
-    /// Stores the coordinator's report. The settings keep their revision, so that no user's update conflicts with it.
+    /// Stores the index coordinator's progress report. The settings keep their revision, so that no user's update
+    /// conflicts with the report.
     pub fn report_progress(&mut self, id: TableId, progress: &Progress) -> Result<(), NotStored> {
         let table = self.changeable(id)?;
         let mut state = table.settings.feature_state.clone();
@@ -263,7 +264,7 @@ impl SystemState {
                 is_settled = false;
                 continue;
             };
-            // Shards keep a limit until they get another.
+            // Shards keep a capacity limit until they get another, so a removed limit becomes `Unmetered`.
             let capacity = capacity.or(table.record.capacity.map(|_| Capacity::Unmetered));
             if table.settings.derived.as_ref() != Some(&derived)
                 || table.record.capacity != capacity

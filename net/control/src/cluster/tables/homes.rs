@@ -1,12 +1,14 @@
-//! The table of transactions' homes: its creation, and its replacement after a partition has lost its quorum.
+//! The table of transactions: its creation, and its replacement after a partition has lost its quorum. Each of its
+//! partitions is the *home* of some transactions, which means that it decides whether they commit.
 //!
 //! ```text
 //!   DELETING ─► each partition stops deciding and completes its commits, or has lost its nodes
 //!            ─► ten minutes, until all tokens have expired ─► dropped ─► created again
 //! ```
 //!
-//! **Rule (lasting home).** Recovery releases a lock whose home's table does not exist. So the table stays while any
-//! partition that can still serve has an unfinished commit. Until the drop, a new leader asks again.
+//! **Rule (lasting home).** Recovery releases a lock if the table of its transaction's home does not exist. So the
+//! table stays while any partition that can still serve has an unfinished commit. Until the drop, a new leader asks the
+//! partitions again.
 
 use std::collections::BTreeMap;
 
@@ -39,9 +41,10 @@ const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SEC
 pub(crate) struct HomeDrain {
     pub table: TableId,
     pub due_at: Nanos,
-    /// The drained partitions as their leaders have reported them, because the catalog may lack the latest splits.
+    /// The partitions that have finished their transactions, as their leaders have reported them. The catalog may lack
+    /// the latest splits.
     drained: BTreeMap<GroupId, KeyRange>,
-    /// When every key's partition had become drained or lost.
+    /// The time at which all partitions had finished their transactions, or were lost.
     complete_at: Option<Nanos>,
 }
 
@@ -90,7 +93,7 @@ impl Lingering {
         }
     }
 
-    /// What the table's replacement waits for, for the operator.
+    /// Describes, for the operator, what the table's replacement waits for.
     pub fn describe_home_drain(
         &self,
         context: &Context,
@@ -130,7 +133,7 @@ impl SystemState {
     /// Begins to replace [`HOME_TABLE`], which has this id.
     pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
         self.context.check_version(ClusterVersion::HOME_DRAINS)?;
-        // `forebay recover` may have found an earlier one too.
+        // Only one such table can drain at a time, and `forebay recover` may have brought back an earlier one.
         if self.lingering.home_drain.is_some() {
             return Err(NotStored::Busy);
         }

@@ -1,4 +1,4 @@
-//! Records what `forebay admin recover` has done to a table.
+//! Records in the catalog the changes that `forebay admin recover` has made to a table.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use forebay_core::table::TableStatus;
 use crate::cluster::{Chosen, SystemState};
 
 impl SystemState {
-    /// Makes a recovered group the partition at its first key. None if the table is not active, or has a newer
-    /// partition there.
+    /// Replaces the partition that has the same first key by a recovered one. None if the table is not active, or has a
+    /// newer partition there.
     pub fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
         if self.catalog.find(new.group).is_some() {
             return Some(());

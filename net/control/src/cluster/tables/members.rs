@@ -99,7 +99,7 @@ impl SystemState {
             it.record.status == TableStatus::Active
                 || self.lingering.contains(&self.catalog, it.record.id)
         });
-        // **Rule (unknown groups).** No member of a child changes before its record is chosen.
+        // **Rule (unknown groups).** The members of a split's child do not change before its record is chosen.
         if !is_kept || self.catalog.recorded(group) == 0 {
             return false;
         }
@@ -131,7 +131,7 @@ impl SystemState {
     /// Whether a shard may drop the member. `slot` is that of the newest configuration that the shard knows.
     pub fn may_drop(&self, group: GroupId, member: MemberId, slot: Slot) -> bool {
         if self.catalog.table_of(group).is_some() && self.catalog.recorded(group) == 0 {
-            // The group is about to be recorded.
+            // The group comes from a split, and its first record is not chosen yet.
             return false;
         }
         let report = self.placement.report(group);

@@ -74,7 +74,7 @@ impl SystemState {
         }
         let Some((table, index)) = self.catalog.find(group) else { return SplitVerdict::Later };
         let known = table.partitions.get(index);
-        // The shard may then refer clients to the description, which must also list the other half.
+        // After `Recorded`, the shard may refer clients to the table's description, which must then list both halves.
         let is_range_recorded = known.epoch > epoch || known.range == reported.range;
         let recorded = self.catalog.recorded(group);
         if is_range_recorded && recorded >= epoch {

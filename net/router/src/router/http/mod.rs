@@ -55,9 +55,9 @@ const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
 const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
 
-/// The clock of calls. **Rule (receipts).** Receipts also expire while `dev` [skips a stall](crate::ring::skip_stalls).
-/// A thirtieth of the skipped time counts for a call, so that a transaction's ten seconds end within half of a
-/// receipt's lifetime.
+/// The clock for call timeouts. `forebay dev` [pauses `now` during a stall](crate::ring::skip_stalls), but transaction
+/// receipts still expire by wall time. Adding 1/30 of the pause makes a transaction's 10 s timeout last at most 300 s,
+/// half of a receipt's lifetime (**Rule (receipts)**).
 fn call_time(now: Nanos) -> Nanos {
     now + crate::ring::skipped_nanos() / 30
 }
@@ -75,7 +75,7 @@ pub(super) struct Http {
     pub(super) health: health::Health,
     pub(super) drain: Arc<Drain>,
     pub(super) open_count: usize,
-    /// New connections beyond the limit.
+    /// New connections that exceed the connection limit, and are to be rejected.
     refused: Vec<ConnId>,
     pub(super) allowed_origins: Vec<http::Origin>,
     /// The unknown JSON members of requests that have already been logged.
@@ -459,7 +459,7 @@ impl Router {
         }
     }
 
-    /// The caller of a lookup, for the task with this index.
+    /// Builds the `Caller` of the table lookup that is the call's task with this index.
     fn caller(&self, origin: Origin, conn: ConnId, index: usize) -> Caller {
         let (correlation, asked_at) = (index as u64, self.now);
         Caller {

@@ -27,7 +27,7 @@ const LARGE_BYTES: usize = 128 * 1024;
 type Job = Box<dyn FnOnce(&mut State) -> Continuation + Send>;
 type Continuation = Box<dyn FnOnce(&mut Router, &mut Effects) + Send>;
 
-/// What the worker keeps between jobs.
+/// The state that the worker keeps between jobs.
 #[derive(Default)]
 pub(super) struct State {
     calls: HashMap<ConnId, (Box<Call>, Framing)>,

@@ -54,8 +54,8 @@ pub enum Step {
     Verifying,
 }
 
-/// Creates the closed table `name`, with the source's definition but without its TTL, which could delete what is
-/// restored.
+/// Creates the table `name`, closed to clients, with the source's definition. The TTL setting is left out, because it
+/// could delete the restored items.
 pub async fn create_closed(
     cluster: &SystemClient,
     found: Found,
@@ -193,7 +193,7 @@ async fn complete_under(
         let loader = Loader::new(cluster, &lease).await?;
         loader.load(reader.into_batches(loaded), |items| show(Step::Loading, items)).await?;
         let read = loader.read_digest(ALL_HASHES, |items| show(Step::Verifying, items)).await?;
-        // After a difference, the next run loads every item again.
+        // If the digests differ, the next run loads every item again.
         compare(read, totals).inspect_err(|_| lease.job.borrow_mut().loaded = Prefix::default())
     };
     conclude(&lease, work).await?;

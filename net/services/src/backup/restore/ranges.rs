@@ -58,7 +58,7 @@ pub(super) async fn coordinate(
         recipe.check_snapshot(sum(of_snapshot)).map_err(of_job)?;
         let loaded = sum(loaded);
         lease.unshare();
-        // A copy of the cluster from before this moment must not accept the digests of the original.
+        // The random id keeps an earlier copy of the cluster from accepting the original's digests as its own.
         let known = lease.job.borrow().by_ranges.as_ref().and_then(|it| it.check);
         let check = known.unwrap_or_else(|| work.archive.runtime().random());
         update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
@@ -225,7 +225,7 @@ pub(crate) async fn watch(
             }
             Some(mut error) => {
                 let is_lasting = error.fault != BackupFault::Unavailable;
-                // The first and the last time of a series of errors.
+                // `failing` has the times of the first and the last error of the current series.
                 let since = failing
                     .filter(|(_, last)| now < *last + TAKEOVER_PATIENCE)
                     .map_or(now, |it: (Duration, Duration)| it.0);

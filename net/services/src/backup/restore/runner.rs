@@ -23,8 +23,8 @@ const REJECTED_PAUSE: Duration = Duration::from_secs(10);
 /// How long a node waits, for each restore that it already runs, before it takes another. The least busy node thus
 /// takes the next one.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
-/// The most polls for which a node keeps a failed job that is under a lease. The job's stall would never show if
-/// failing nodes passed it around.
+/// The most polls for which a node keeps a job after its own run has failed, while the job is still leased. If failing
+/// nodes passed the job around, it would never be reported as stalled.
 const LEASED_LISTS_MAX: u32 = 30;
 /// The approximate cost of loading an item, relative to verifying it.
 const LOAD_WEIGHT: u64 = 9;

@@ -247,7 +247,8 @@ impl Names<'_> {
             AdminCommand::MoveLeader { group, to } => {
                 let address = self.groups.cluster().and_then(|it| it.topology()?.native(Peer(to)));
                 let to = address.map_or(to.to_string(), |it| it.to_string());
-                // After every restart, canaries move one leader back to each shard.
+                // Do not record the leader transfers with which the canary moves a leader back to each shard after a
+                // restart.
                 about(self.table_of(group), &format!("group {group} to {to}"))
                     .filter(|it| !self.is_from_node || it.1.table != CANARY_TABLE)
             }

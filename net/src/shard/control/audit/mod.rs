@@ -40,7 +40,7 @@ pub(in crate::shard) struct Recorder {
     last_id: u64,
     /// The record of the request whose handler is running.
     pub(super) running: Option<Record>,
-    /// The error in that handler's response.
+    /// The error in the running handler's response, if it has failed.
     pub(super) failure: Option<Rejected>,
 }
 
@@ -53,7 +53,7 @@ struct Outbox {
 }
 
 impl Recorder {
-    /// Whether the request may be a change.
+    /// Whether the request may change something that the audit log records.
     #[inline]
     pub(in crate::shard) fn watches(&self, kind: Kind, payload: &[u8]) -> bool {
         self.is_on
@@ -90,7 +90,7 @@ impl Requests {
     }
 }
 
-/// Whether the client repeats the request by itself.
+/// Whether clients retry a request by themselves after this error.
 fn is_repeated(code: ErrorCode) -> bool {
     use ErrorCode::{NotLeader, Overloaded, ShuttingDown, WrongPartition};
     matches!(code, NotLeader | Overloaded | ShuttingDown | WrongPartition)
@@ -177,7 +177,7 @@ impl System {
         }
     }
 
-    /// Files a shard's batch of records. Returns whether the batch is chosen.
+    /// Adds a shard's batch of records to the audit log. Returns whether the batch is chosen.
     pub(super) fn take_records(
         &mut self,
         groups: &Groups,

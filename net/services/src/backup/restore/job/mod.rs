@@ -119,7 +119,7 @@ fn has_ended(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis < now_unix_millis || is_far_ahead(until_unix_millis, now_unix_millis)
 }
 
-/// Whether shards reject loads with this deadline for longer than any request stays in flight.
+/// Whether the deadline is so far in the future that shards reject its loads for longer than any stays in flight.
 fn is_far_ahead(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis > now_unix_millis + 2 * LEASE_AHEAD_MILLIS_MAX
 }
@@ -180,7 +180,7 @@ pub(crate) struct Lease<'a> {
     until_unix_millis: Cell<u64>,
     /// The time until which a load with an unknown outcome may still take effect.
     in_doubt_until_unix_millis: Cell<u64>,
-    /// A reading of the cluster's clock, and when it arrived.
+    /// A reading of the cluster's clock in Unix milliseconds, and the local time at which it arrived.
     clock: Cell<(u64, Duration)>,
 }
 
@@ -224,7 +224,7 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// The stored job, without the right to load.
+    /// Reads the stored job, without taking the lease that permits loading.
     async fn read(cluster: &'a SystemClient, name: &str) -> Result<Option<Lease<'a>>> {
         let state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
         let Some(stored) = state.jobs.first() else { return Ok(None) };
@@ -277,8 +277,8 @@ impl<'a> Lease<'a> {
         self.renew().await
     }
 
-    /// Stops sharing the lease at the next renewal. Any task may have a duplicate that still loads, so the lease counts
-    /// as in doubt.
+    /// Stops sharing the lease at the next renewal. A duplicate of any task may still be loading, so loads may take
+    /// effect until the lease ends.
     pub(crate) fn unshare(&self) {
         let job = &mut *self.job.borrow_mut();
         job.is_shared = false;
@@ -335,7 +335,7 @@ impl<'a> Lease<'a> {
             .await;
     }
 
-    /// Ends the job, which opens the table.
+    /// Ends the job, which opens the table to clients.
     pub(crate) async fn open(self) -> Result<()> {
         self.store(None).await
     }
