@@ -61,7 +61,7 @@ pub(crate) fn drives(seed: u64) -> Options {
 }
 
 pub(crate) fn far_zones(seed: u64) -> Options {
-    let (routers, transactions) = (seed % 4 != 0, seed % 4 == 3);
+    let (routers, transactions) = (!seed.is_multiple_of(4), seed % 4 == 3);
     let retries = seed % 4 == 2;
     Options { far_zones: true, routers, retries, transactions, ..Options::new(seed, 3) }
 }
