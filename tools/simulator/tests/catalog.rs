@@ -60,6 +60,7 @@ fn every_bug_is_switched_on_by_a_test() {
         "storage/archive/src/lib.rs",
         "net/services/src/lib.rs",
         "net/src/lib.rs",
+        "net/control/src/lib.rs",
         "net/ring/src/lib.rs",
         "net/router/src/lib.rs",
         "net/tests/shard/main.rs",
