@@ -156,6 +156,8 @@ fn a_proxys_page_with_status_200_is_neither_an_empty_listing_nor_a_deletion() {
     assert!(deleted.to_string().contains("web page"), "{deleted}");
     let from_store = format!("{head}\r\nx-amz-request-id: 1");
     assert_eq!(answered(&server, bucket.get("a"), &from_store, page).0.unwrap(), page.as_bytes());
+    let from_moto = format!("{head}\r\nx-amzn-requestid: 1");
+    assert_eq!(answered(&server, bucket.get("a"), &from_moto, page).0.unwrap(), page.as_bytes());
 }
 
 #[test]

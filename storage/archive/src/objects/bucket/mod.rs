@@ -382,9 +382,18 @@ impl Objects for Bucket {
         &'a self,
         folder: &'a str,
     ) -> LocalBoxFuture<'a, Result<bool, ObjectError>> {
-        // A walk of a directory would read a thousand files, and take an unreadable one for none.
-        if self.directory.is_some() {
-            return Box::pin(async move { Ok(!self.list(folder).await?.is_empty()) });
+        // `object_store`'s walk of a directory would read a thousand files, and take an unreadable one for none.
+        if let Some(directory) = &self.directory {
+            return Box::pin(async move {
+                for entry in self.list(folder).await? {
+                    let path = [folder, &entry.name].join(if folder.is_empty() { "" } else { "/" });
+                    let is_folder = entry.bytes == 0 && directory.join(&path).is_dir();
+                    if !is_folder || self.holds_object(&path).await? {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            });
         }
         self.request(format!("the listing of {folder}"), async move {
             self.traffic.count(|it| it.lists += 1);

@@ -44,11 +44,13 @@ impl HttpService for CheckingClient {
     }
 }
 
-/// An object may have the type of a web page too, but the store sends that with a request id.
+/// An object may have the type of a web page too, and some stores give every response that type. But a store also
+/// sends S3's own headers, such as a request id.
 fn is_proxy_page(response: &HttpResponse) -> bool {
     let headers = response.headers();
     let content_type = headers.get("content-type").map(|it| it.as_bytes().to_ascii_lowercase());
     response.status().is_success()
         && content_type.is_some_and(|it| it.starts_with(b"text/html"))
-        && !headers.contains_key("x-amz-request-id")
+        && headers.get("content-length").is_none_or(|it| it != "0")
+        && !headers.keys().any(|name| name.as_str().starts_with("x-amz"))
 }
