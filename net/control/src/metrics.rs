@@ -535,7 +535,7 @@ shard_metrics! {
     Counter pages_moved_bytes;
     /// Free bytes on the shard's drive, which it shares with the other shards there; 0 if unknown.
     Gauge disk_available_bytes;
-    /// Size of that drive's file system; 0 if unknown.
+    /// Size of that drive's file system, without its reserved blocks; 0 if unknown.
     Gauge disk_size_bytes;
     /// Since when the shard has run without its drive; 0 if it has one.
     Gauge drive_failed_since_boottime_nanoseconds;

@@ -23,7 +23,7 @@ pub(crate) fn drain(cluster: &mut Cluster, place: usize) {
 }
 
 /// Every group that has a leader has three copies of its state, at least.
-fn has_copies(members: &Members) -> bool {
+pub(crate) fn has_copies(members: &Members) -> bool {
     members.iter().filter(|(_, member)| member.lease).all(|(_, leader)| {
         leader.members.iter().filter(|(_, _, keeps)| keeps == "storage").count() >= 3
     })

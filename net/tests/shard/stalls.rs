@@ -6,13 +6,15 @@ use forebay_core::message::{
 };
 use forebay_core::testing::or_soak;
 use forebay_core::time::Nanos;
-use forebay_net::admin::{AdminAnswer, AdminCommand, ArchiveCommand, GroupDescription};
+use forebay_net::admin::{
+    AdminAnswer, AdminCommand, ArchiveCommand, DrainStatus, GroupDescription,
+};
 use forebay_net::frame::{self, SendBuf};
 use forebay_net::replication::{Condition, Stall};
 
 use super::cluster::Cluster;
 use super::healing::{Members, check_all, on, put_all};
-use super::moves::drain;
+use super::moves::{drain, has_copies};
 use super::requests::{bytes, get, item, key, put};
 
 const REBUILD_AFTER_SECONDS: u64 = 30;
@@ -159,6 +161,15 @@ fn the_drain_of_a_stalled_node_ends_without_the_delay() {
         stall(&mut cluster, table, 3, fault);
         let began = cluster.now;
         drain(&mut cluster, 3);
+        // `admin drain` ends at the first status without members and rebuilds.
+        let is_over = |it: &DrainStatus| it.members + it.groups_rebuilding == 0;
+        while !(0..3).any(|place| {
+            matches!(cluster.admin(place, &AdminCommand::Moves),
+                Some(AdminAnswer::Moves(moves)) if moves.drains.iter().any(is_over))
+        }) {
+            assert!(cluster.now.since(began) < 15 * Nanos::PER_SECOND, "{fault:?}");
+        }
+        assert!(has_copies(&cluster.members()), "{fault:?}");
         cluster.wait_until("drained", |it| on(&[0, 1, 2], it) && places_with(it, "log").is_empty());
         assert!(cluster.now.since(began) < 15 * Nanos::PER_SECOND, "{fault:?}");
         check_all(&mut cluster, table, 20);

@@ -117,10 +117,11 @@ pub fn available_bytes(path: &Path) -> io::Result<u64> {
     Ok(found.f_bavail.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
 }
 
-/// The size of the file system of `path`.
+/// The size of the file system of `path`, without the free blocks that it reserves. `df` computes its percentage so.
 pub(super) fn size_bytes(path: &Path) -> io::Result<u64> {
     let found = file_system(path)?;
-    Ok(found.f_blocks.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
+    let blocks = found.f_blocks.saturating_sub(found.f_bfree.saturating_sub(found.f_bavail));
+    Ok(blocks.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
 }
 
 fn file_system(path: &Path) -> io::Result<libc::statfs> {

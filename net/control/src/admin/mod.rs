@@ -355,6 +355,9 @@ pub struct NodeSeen {
     /// How long one of the other node's shards has been silent. 0 while all of them send heartbeats.
     #[serde(default)]
     pub missed_millis: u64,
+    /// The [number](crate::condition::Cause::number) of the cause, if one of the other node's shards is stalled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stall: Option<u8>,
 }
 
 /// The state of one member of a replication group.
@@ -524,6 +527,10 @@ pub struct DrainStatus {
     pub members: u64,
     /// The total size of those members' states.
     pub bytes: u64,
+    /// The groups whose third storage replica is being rebuilt. A node that is down or stalled loses its members before
+    /// their copies exist. 0 for a working node.
+    #[serde(default)]
+    pub groups_rebuilding: u64,
     /// Why some members cannot leave at the moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,

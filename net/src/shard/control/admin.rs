@@ -20,6 +20,7 @@ use crate::admin::{
     NodeSeen, Operation, Right, TableCapacity,
 };
 use crate::cluster::{Rejected, SystemState};
+use crate::condition::{Cause, Condition};
 use crate::refusal::Refusal;
 use crate::replication::{CopyStatus, Joined, MemberState, MemberStatus, NotDivided, Topology};
 use crate::shard::Caller;
@@ -56,7 +57,12 @@ fn split_refusal(reason: &NotDivided) -> Rejected {
         NotDivided::Refused(refused) => !matches!(refused, Refused::Failed | Refused::Closing),
         _ => matches!(reason, NotDivided::NotHere | NotDivided::Damaged | NotDivided::NotNow(_)),
     };
-    Rejected { message: format!("{reason}: {}", advice(reason)), is_temporary }
+    // Such a member may also be an absent one, for which a log replica stands in.
+    let problem = match reason {
+        NotDivided::NotNow(NotSplit::Moving { id }) => format!("member {id} has no current copy"),
+        _ => reason.to_string(),
+    };
+    Rejected { message: format!("{problem}: {}", advice(reason)), is_temporary }
 }
 
 /// What the operator should do about a refused split.
@@ -75,8 +81,8 @@ fn advice(reason: &NotDivided) -> &'static str {
         }
         NotDivided::NotNow(NotSplit::NotDurable { .. }) => "this resolves itself; try again",
         NotDivided::NotNow(NotSplit::Moving { .. }) => {
-            "the split needs that replica's copy, which begins now unless the absent node is in \
-             maintenance (see `forebay admin groups`); try again"
+            "the split waits until that replica is copied or replaced (see `forebay admin groups` \
+             and `forebay admin moves`); try again"
         }
         NotDivided::NotNow(NotSplit::LeftBehind { .. }) => {
             "start its node, or remove the node (`forebay admin forget`), and try again"
@@ -431,10 +437,14 @@ impl Groups {
         let Some(replication) = self.replication.as_deref() else { return Vec::new() };
         let places = replication.topology().map_or(0, |topology| topology.nodes.len());
         let seen = |place| {
-            let shards = replication.topology().into_iter().flat_map(|list| list.peers_of(place));
-            let missed = shards.map(|peer| replication.missed_nanos(peer, self.now)).max();
+            let shards =
+                || replication.topology().into_iter().flat_map(|list| list.peers_of(place));
+            let mut conditions = shards().map(|peer| replication.members.condition(peer, self.now));
+            let stalled = conditions.find(|it| matches!(it, Condition::Stalled(_)));
+            let stall = stalled.and_then(Condition::cause).map(Cause::number);
+            let missed = shards().map(|peer| replication.missed_nanos(peer, self.now)).max();
             let missed_millis = missed.unwrap_or(0) / Nanos::PER_MILLI;
-            NodeSeen { shown: replication.mesh.shown(place), missed_millis }
+            NodeSeen { shown: replication.mesh.shown(place), missed_millis, stall }
         };
         (0..places).map(seen).collect()
     }

@@ -77,6 +77,7 @@ impl System {
                 keeps_shards: keeps,
                 members,
                 bytes,
+                groups_rebuilding: placement.groups_rebuilding_after(place),
                 refused: refused.map(|refusal| refusal.to_string()),
             }
         };

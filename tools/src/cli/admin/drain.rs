@@ -112,7 +112,9 @@ pub(super) fn drain(
             };
             return Err(Failure::new(Exit::Other, message));
         };
-        if drain.members == 0 {
+        if drain.members == 0
+            && (drain.groups_rebuilding == 0 || moves.rebuilds_blocked_by.is_some())
+        {
             moves.warnings().iter().for_each(|warning| console::note(warning));
             console::print(&format!(
                 "{name} is drained: stop it and remove it with `forebay admin forget`, or return \
@@ -215,7 +217,7 @@ struct Progress {
 impl Progress {
     /// The progress line, if it has changed.
     fn words(&mut self, drain: &DrainStatus, now: Instant) -> Option<String> {
-        let DrainStatus { node, members, bytes, refused, .. } = drain;
+        let DrainStatus { node, members, bytes, groups_rebuilding, refused, .. } = drain;
         let mut words =
             format!("{node} has {} left, {}", counted(members, "replica"), ByteSize(*bytes));
         // A new leader of the system group learns the sizes within seconds.
@@ -231,6 +233,10 @@ impl Progress {
         if is_measured && rate >= 1.0 && *bytes > 0 && refused.is_none() {
             let left = duration(*bytes as f64 / rate);
             words.push_str(&format!("; {}/s, about {left} remaining", ByteSize(rate as u64)));
+        }
+        if *groups_rebuilding > 0 {
+            let groups = counted(groups_rebuilding, "group");
+            words.push_str(&format!("; rebuilding the third replica of {groups}"));
         }
         if let Some(refused) = refused {
             words.push_str(&format!("; some cannot move: {refused}"));
@@ -281,5 +287,7 @@ mod tests {
         assert_eq!(words(drain(4, 50 << 20), 15), "");
         let refused = DrainStatus { refused: Some("no room".to_owned()), ..drain(1, 1) };
         assert!(words(refused, 20).ends_with("1 B; some cannot move: no room"));
+        let rebuilding = DrainStatus { groups_rebuilding: 8, ..drain(0, 0) };
+        assert!(words(rebuilding, 25).ends_with("rebuilding the third replica of 8 groups"));
     }
 }

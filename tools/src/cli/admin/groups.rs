@@ -326,7 +326,7 @@ mod tests {
             lineage: Default::default(),
             nodes,
         };
-        let missed = |missed_millis| NodeSeen { shown: None, missed_millis };
+        let missed = |missed_millis| NodeSeen { missed_millis, ..NodeSeen::default() };
         let known = NodeDescription {
             node_id: [1; 16],
             clustered: true,

@@ -8,7 +8,7 @@ use forebay_core::plural::counted;
 use forebay_core::size::duration;
 use forebay_core::version::ClusterVersion;
 use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription, NodeDescription, NodeSeen};
-use forebay_net::replication::{Topology, TopologyNode};
+use forebay_net::replication::{Cause, Topology, TopologyNode};
 use forebay_server::admin_client::ask_all;
 use forebay_server::console;
 use forebay_server::exit::Failure;
@@ -37,6 +37,9 @@ struct Line {
     version: Option<ClusterVersion>,
     /// How long the queried node has not heard from it; 0 while it is reachable.
     unreachable_millis: u64,
+    /// Why it is stalled, if it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stall: Option<String>,
     /// Its replicas and leaderships; None if it is unreachable.
     roles: Option<Roles>,
     /// What is left of its announced maintenance.
@@ -138,6 +141,7 @@ fn line(place: usize, node: &TopologyNode, seen: Option<&NodeSeen>) -> Line {
         struck_out: node.struck_out,
         version: seen.shown,
         unreachable_millis: seen.missed_millis,
+        stall: seen.stall.map(|number| Cause::from_number(number).words("this node")),
         roles: None,
         maintenance_seconds_left: None,
         keeps_shards: node.resize.keeps.filter(|_| !node.is_gone()),
@@ -175,10 +179,12 @@ fn table(lines: &[Line], active: ClusterVersion) -> String {
         let at = line.native.first().or(line.struck_out.as_ref());
         let at = at.map_or_else(|| "-".to_owned(), ToString::to_string);
         let version = line.version.map_or_else(|| "?".to_owned(), |version| version.to_string());
+        let running =
+            line.stall.as_ref().map_or_else(|| "up".to_owned(), |why| format!("stalled ({why})"));
         let state = match (line.state, line.unreachable_millis) {
-            ("member", 0) => match &line.roles {
-                Some(roles) => format!("up; {roles}"),
-                None => "up".to_owned(),
+            ("member", millis) if millis == 0 || line.stall.is_some() => match &line.roles {
+                Some(roles) => format!("{running}; {roles}"),
+                None => running,
             },
             ("member", millis) => unreachable(millis),
             ("struck_out", _) => "removed".to_owned(),
@@ -265,7 +271,8 @@ mod tests {
         .struck_out(1)
         .unwrap();
         let shown = Some(ClusterVersion::NEWEST);
-        let seen = [0, 0, 2_340].map(|missed_millis| NodeSeen { shown, missed_millis });
+        let seen =
+            [0, 0, 2_340].map(|missed_millis| NodeSeen { shown, missed_millis, stall: None });
         let pairs = list.nodes.iter().zip(&seen).enumerate();
         let mut lines: Vec<Line> =
             pairs.map(|(place, (node, seen))| line(place, node, Some(seen))).collect();
@@ -287,5 +294,8 @@ mod tests {
             assert!(text.contains(words), "no {words} in {text}");
         }
         assert!(!table(&lines, ClusterVersion::NEWEST).contains("finish-upgrade"));
+        let hung = NodeSeen { stall: Some(Cause::HungDisk.number()), ..seen[0] };
+        let text = table(&[line(0, &list.nodes[0], Some(&hung))], list.version);
+        assert!(text.contains("stalled (") && text.contains("its disk hangs"), "{text}");
     }
 }

@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::ids::GroupId;
+use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupLoad, GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
@@ -29,7 +29,7 @@ use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
 use crate::cluster::balance::{Load, Move, PassInput, Seat, ZoneRule};
-use crate::cluster::nodes::topology::node_of;
+use crate::cluster::nodes::topology::{node_of, peer_of};
 
 /// How long nodes and links must be stable before members and leaders are rebalanced.
 const CALM_NANOS: u64 = 10 * Nanos::PER_SECOND;
@@ -135,6 +135,25 @@ impl Placement {
         let under_way = self.moving.under_way.iter().filter(|(_, moved)| leaves(moved));
         let leave: u64 = under_way.map(|(id, _)| self.balance.load(*id).bytes).sum();
         (members.into(), stay + leave)
+    }
+
+    /// The groups whose log replica is due to get a copy, if a shard of the node at `place` is down or stalled. Groups
+    /// that await an absent member, or have no working leader, do not count.
+    #[must_use]
+    pub fn groups_rebuilding_after(&self, place: usize) -> u64 {
+        let shards = self.nodes.get(place).map_or(0, |node| node.shards);
+        if (0..shards).all(|shard| self.is_working(peer_of(place, ShardId(shard)))) {
+            return 0;
+        }
+        let is_rebuilding = |(leader, report): &&(Peer, GroupReport)| {
+            let configuration = &report.at.configuration;
+            let gets_copy = |it: &Member| it.role == MemberRole::Log && self.is_working(it.peer);
+            self.is_working(*leader)
+                && configuration.voters().any(gets_copy)
+                && !configuration.members().iter().any(|it| configuration.is_learner(it.id))
+        };
+        let reports = self.lacking.iter().filter_map(|id| self.groups.get(id)?.report.as_ref());
+        reports.filter(is_rebuilding).count() as u64
     }
 
     /// Records a shard's report of its disk's free space and of some groups' loads.
