@@ -27,8 +27,10 @@ const SILENCE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a call is repeated after network errors.
 const RETRIES: Duration = Duration::from_secs(10);
-/// Longer than a lease, than a MemDS server's poll, and than the skew of the nodes' clocks.
-const LEASES: Duration = Duration::from_millis(1500);
+/// With a lease, this is longer than a MemDS server's poll, and than the skew of the nodes' clocks.
+const AFTER_LEASE: Duration = Duration::from_millis(1100);
+/// The longest pause between two attempts of a call.
+const PAUSE_MAX: Duration = Duration::from_millis(1500);
 
 pub(crate) type Surveys = BTreeMap<Peer, ShardSurvey>;
 pub(crate) type Rows = Vec<(Bytes, Bytes)>;
@@ -166,7 +168,8 @@ impl Nodes {
             self.ask(peer, RecoverCommand::Bar { session, topology, bars_drive }).await
         };
         try_join_all(self.peers().map(bar)).await?;
-        self.runtime.sleep(LEASES).await;
+        let (_, longest_nanos) = self.topology.leadership.leases_nanos();
+        self.runtime.sleep(Duration::from_nanos(longest_nanos) + AFTER_LEASE).await;
         Ok(())
     }
 
@@ -273,7 +276,7 @@ impl Nodes {
                 Err(error) if !error.is_lasting() && waited < RETRIES => {}
                 Err(error) => return Err(Error::Shard(format!("{name}: {}", error.message))),
             }
-            self.runtime.sleep((waited / 4).clamp(Duration::from_millis(2), LEASES)).await;
+            self.runtime.sleep((waited / 4).clamp(Duration::from_millis(2), PAUSE_MAX)).await;
         }
     }
 

@@ -73,6 +73,19 @@ fn a_stalled_node_does_not_lead_because_of_its_zone() {
 }
 
 #[test]
+fn leaders_stay_out_of_the_leading_zone_while_one_of_its_links_is_broken() {
+    let (mut cluster, _, [first, second, third]) = start(8);
+    cluster.broken_link = Some([first, third]);
+    await_leaders(&mut cluster, "ledger", &[second]);
+    for _ in 0..70 {
+        cluster.millis(500);
+        assert_eq!(leaders(&cluster.members(), "ledger"), [second]);
+    }
+    cluster.broken_link = None;
+    await_leaders(&mut cluster, "ledger", &[first]);
+}
+
+#[test]
 fn a_table_has_its_own_zones_until_they_are_reset_and_a_new_table_follows_the_cluster() {
     let (mut cluster, _, [first, _, third]) = start(3);
     change(&mut cluster, TableZones("ledger".into(), Some(vec![third as u16]))).unwrap();

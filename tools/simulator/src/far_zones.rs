@@ -65,7 +65,7 @@ impl FarZones {
         delays_nanos[random.below(ZONES)] = longest_nanos / 2;
         FarZones {
             delays_nanos,
-            lease_millis_min: ZonesStatus::suitable_lease_millis(longest_nanos - 2 * MILLI),
+            lease_millis_min: ZonesStatus::suitable_lease_millis(longest_nanos),
             zones: draw_zones(&mut random),
             faults_end_at: faults_end_at(options),
             calm: None,

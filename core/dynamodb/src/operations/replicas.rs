@@ -25,8 +25,11 @@ struct UpdateReplica {
 pub(super) fn parse(name: String, params: &mut Params<'_>) -> Parsed {
     let updates = params.objects("ReplicaUpdates", 1..=usize::MAX, read_element)?;
     params.check_constraints()?;
-    params.reject_unread().map_err(|_| {
-        Error::invalid_parameter("Replica modification must be the only operation in the request")
+    params.reject_unread().map_err(|error| match params.peek("MultiRegionConsistency") {
+        Some(_) => error,
+        None => Error::invalid_parameter(
+            "Replica modification must be the only operation in the request",
+        ),
     })?;
     let updates: Vec<_> = updates.into_iter().flatten().flatten().collect();
     let Ok([(action, region)]) = <[_; 1]>::try_from(updates) else {

@@ -385,6 +385,8 @@ fn unknown_members_are_ignored_and_named_but_settings_never() {
     assert_eq!(script.call.unwrap().ignored_members(), ["Inner", "Outer"]);
     let replica =
         json!({ "TableName": "things", "ReplicaUpdates": [{ "Create": { "RegionName": "b" } }] });
+    let strong = merged(replica.clone(), &json!({ "MultiRegionConsistency": "STRONG" }));
+    Script::new("UpdateTable", &strong).assert_invalid("far-zones.md");
     Script::new("UpdateTable", &merged(replica, &json!({ "BillingMode": "PROVISIONED" })))
         .assert_invalid("the only operation");
 }

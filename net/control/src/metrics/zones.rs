@@ -63,8 +63,11 @@ impl ZonesStatus {
     /// The lease that the manual recommends for this round trip: the default plus two round trips, rounded up.
     #[must_use]
     pub fn suitable_lease_millis(round_trip_nanos: u64) -> u32 {
-        let nanos = LivenessSettings::DEFAULT.lease_nanos + 2 * round_trip_nanos;
-        (nanos / Nanos::PER_MILLI).next_multiple_of(100) as u32
+        // A few milliseconds of jitter do not change the advice.
+        let round_trip_millis = round_trip_nanos / Nanos::PER_MILLI / 10 * 10;
+        let millis =
+            LivenessSettings::DEFAULT.lease_nanos / Nanos::PER_MILLI + 2 * round_trip_millis;
+        millis.next_multiple_of(100) as u32
     }
 }
 
@@ -98,6 +101,7 @@ mod tests {
         assert_eq!(warning(400, 70), None);
         let words = warning(400, 200).unwrap();
         assert!(words.contains("200 ms to zone 3") && words.contains("lease 800ms"), "{words}");
+        assert!(warning(400, 201).unwrap().contains("lease 800ms"));
         for millis in (0..2_000).step_by(7) {
             let suitable = ZonesStatus::suitable_lease_millis(millis * Nanos::PER_MILLI);
             assert_eq!(warning(suitable, millis), None);

@@ -20,9 +20,9 @@
 //! Only a *complete* server responds "no such table": one shard has reported all tables, and every shard has
 //! reported all partitions that it leads. Until then the response is "not yet".
 //!
-//! **A shard that is silent for 3 s** is not waited for. Leases expire after 0.4 s, so by then its groups either
-//! have other leaders, which report them, or have no leader. If the shard is cut off only from this server, it may
-//! still lead: its earlier reports stay valid, and routers query a second server for the rest. A server that
+//! **A shard that is silent for 3 s** is not waited for. By then its groups usually have other leaders, which report
+//! them, or have no leader. If the lease is longer, or the shard is cut off only from this server, it may still lead:
+//! its earlier reports stay valid, and routers query a second server for the rest. A server that
 //! reaches no shard is not complete. A node whose binary is too old to report is waited for, because no other node
 //! reports the groups that it leads.
 //!

@@ -28,7 +28,7 @@ pub(crate) type At = u32;
 const CONNECT_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
 /// The timeout for a poll. A shard responds within a second, even without changes.
 const SILENCE_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// Leases expire long before this, so a shard that is silent for this long no longer leads any group.
+/// A shard that is silent for this long is not waited for. With the default lease, it leads no group by then.
 const MISSING_NANOS: u64 = 3 * Nanos::PER_SECOND;
 /// After this silence, another cluster at all configured addresses replaces the known one.
 const REPLACED_NANOS: u64 = MISSING_NANOS + 2 * Nanos::PER_SECOND;
@@ -489,7 +489,7 @@ impl Sources {
 }
 
 impl Source {
-    /// Whether the shard has been silent for so long that it no longer leads any group.
+    /// Whether the shard has been silent for so long that its reports are not waited for.
     pub(crate) fn is_missing(&self, now: Nanos) -> bool {
         self.trouble != Some(Trouble::TooOld) && now.since(self.heard_at) >= MISSING_NANOS
     }

@@ -111,6 +111,10 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
             format!("no host is in zone {zone}: the hosts go to zones 1, 2 and 3 in turn");
         return Err(Failure::new(Exit::Usage, message));
     }
+    let zones = &args.leadership.leading_zones;
+    if let Some(index) = (0..zones.len()).find(|index| zones[..*index].contains(&zones[*index])) {
+        return Err(Failure::new(Exit::Usage, format!("zone {} is listed twice", zones[index])));
+    }
     let id = ClusterId(new_cluster_id()?);
     let failed = |error: std::io::Error| {
         Failure::new(Exit::Other, format!("{}: {error}", args.out.display()))

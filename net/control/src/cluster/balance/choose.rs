@@ -68,8 +68,8 @@ pub(crate) enum Move {
 pub(crate) struct PassInput<'a> {
     /// Whether a shard is alive.
     pub(crate) is_alive: &'a dyn Fn(Peer) -> bool,
-    /// The zone's rank among the group's preferred leader zones. Leaders are balanced only among zones of equal rank.
-    pub(crate) rank: &'a dyn Fn(GroupId, Az) -> usize,
+    /// Whether the leading zones let the group's leadership move from the first zone to the second.
+    pub(crate) may_lead: &'a dyn Fn(GroupId, Az, Az) -> bool,
     /// Whether members and leaders are rebalanced: no replica is lost, nothing has changed for a while, and the setting
     /// is on. Drains proceed in any case.
     pub balances: bool,
@@ -299,7 +299,7 @@ impl Balance {
                 let is_better = best.is_none_or(|(most, ..)| gain > most);
                 let is_due = exceeds(from.lead_units, views[to].lead_units)
                     && pays(from.lead_units, views[to].lead_units, units)
-                    && (input.rank)(id, views[to].az) == (input.rank)(id, from.az);
+                    && (input.may_lead)(id, from.az, views[to].az);
                 if is_better && (from.drains || is_due) {
                     best = Some((gain, id, to));
                 }

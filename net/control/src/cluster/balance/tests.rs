@@ -79,7 +79,12 @@ impl Cluster {
         let mut moves = Vec::new();
         self.balance.next(
             self.now,
-            &PassInput { rank: &|_, _| 0, is_alive: &|_| true, balances, spreads: balances },
+            &PassInput {
+                may_lead: &|_, _, _| true,
+                is_alive: &|_| true,
+                balances,
+                spreads: balances,
+            },
             &mut moves,
         );
         moves
@@ -382,7 +387,12 @@ fn a_group_with_two_members_in_a_zone_is_spread_when_there_are_three() {
         let mut moves = Vec::new();
         balance.next(
             Nanos(u64::from(balances) * Nanos::PER_SECOND),
-            &PassInput { rank: &|_, _| 0, is_alive: &|_| true, balances, spreads: balances },
+            &PassInput {
+                may_lead: &|_, _, _| true,
+                is_alive: &|_| true,
+                balances,
+                spreads: balances,
+            },
             &mut moves,
         );
         moves.into_iter().find(|next| matches!(next, Move::Member { .. }))

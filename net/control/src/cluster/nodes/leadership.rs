@@ -98,10 +98,9 @@ impl Leadership {
     /// Resolves the leading zones from table names to table ids. Indexes and streams get their base table's zones.
     fn resolve(&self, catalog: &Catalog) -> LeadingZones {
         let azs = |zones: &[u16]| Vec::from_iter(zones.iter().copied().map(Az));
-        // The canary probes each shard through a partition led there, so its table ignores the leading zones.
-        let canary = catalog.named(CANARY_TABLE).filter(|_| !self.zones.is_empty());
-        let mut tables: BTreeMap<TableId, Vec<Az>> =
-            canary.map(|it| (it.id, Vec::new())).into_iter().collect();
+        let has_zones = !self.zones.is_empty() || !self.tables.is_empty();
+        let canary = catalog.named(CANARY_TABLE).filter(|_| has_zones).map(|it| it.id);
+        let mut tables = BTreeMap::new();
         for (name, zones) in &self.tables {
             let settings = catalog.named(name).and_then(|it| catalog.settings(it.id));
             let indexes = settings.into_iter().flat_map(|it| it.feature_state.indexes.keys());
@@ -109,7 +108,7 @@ impl Leadership {
             let family = family.chain([stream_table_name(name), name.clone()]);
             tables.extend(family.filter_map(|it| Some((catalog.named(&it)?.id, azs(zones)))));
         }
-        LeadingZones { cluster: azs(&self.zones), tables }
+        LeadingZones { cluster: azs(&self.zones), tables, canary }
     }
 }
 

@@ -30,13 +30,25 @@ pub(crate) struct LeadingZones {
     pub(crate) cluster: Vec<Az>,
     /// The tables that do not follow the cluster's zones.
     pub(crate) tables: BTreeMap<TableId, Vec<Az>>,
+    /// The canary's table, if any zones are set. The canary probes each shard through a partition that is led there, so
+    /// neither the leading zones nor the balancer may move that table's leaders to another zone.
+    pub(crate) canary: Option<TableId>,
 }
 
 impl LeadingZones {
     /// The zone's position in the table's order. All zones that are not listed share the last one.
     pub(super) fn rank(&self, table: Option<TableId>, az: Az) -> usize {
+        let table = table.filter(|it| Some(*it) != self.canary);
         let zones = table.map_or(&[][..], |it| self.tables.get(&it).unwrap_or(&self.cluster));
         zones.iter().position(|it| *it == az).unwrap_or(zones.len())
+    }
+
+    /// Whether the balancer may move a leader of the table between these zones.
+    pub(super) fn may_balance(&self, table: Option<TableId>, from: Az, to: Az) -> bool {
+        match table.is_some() && table == self.canary {
+            true => from == to,
+            false => self.rank(table, from) == self.rank(table, to),
+        }
     }
 }
 
@@ -127,10 +139,21 @@ impl Placement {
                 && !report.marks.is_unreached(*place)
                 && !report.marks.is_lost(*place)
         });
-        let to = current
-            .map(|(_, member)| member.peer)
-            .filter(|peer| self.leader_rank(id, *peer) < rank && self.is_fit_to_lead(*peer))
-            .min_by_key(|peer| (self.leader_rank(id, *peer), self.leads.get(peer), *peer))?;
+        let peers = current.map(|(_, member)| member.peer);
+        let is_better =
+            |peer: &Peer| self.leader_rank(id, *peer) < rank && self.is_fit_to_lead(*peer);
+        // A leader with a broken link to another member would hand the group back.
+        let is_cut = |peer: Peer| {
+            let others = configuration.voters().map(|it| it.peer).filter(|it| self.is_working(*it));
+            let mut links = others.flat_map(|other| [(peer, other), (other, peer)]);
+            links.any(|link| self.cuts.contains_key(&link))
+        };
+        let to = peers.filter(is_better).min_by_key(|peer| {
+            (is_cut(*peer), self.leader_rank(id, *peer), self.leads.get(peer), *peer)
+        })?;
+        if is_cut(to) {
+            return Some(Next::Wait);
+        }
         let order = MemberStep::HandOver { group: id, slot: report.at.slot, to };
         Some(Next::Order(*leader, order, RETRY_NANOS))
     }
@@ -140,5 +163,21 @@ impl Placement {
             && self.failures.is_steady(peer)
             && self.balance.takes_members(peer)
             && !self.is_in_maintenance(peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_canarys_leaders_neither_follow_the_leading_zones_nor_are_balanced_across_zones() {
+        let (canary, other) = (Some(TableId(1)), Some(TableId(2)));
+        let zones = LeadingZones { cluster: vec![Az(1)], tables: BTreeMap::new(), canary };
+        assert_eq!(zones.rank(canary, Az(1)), zones.rank(canary, Az(2)));
+        assert!(
+            !zones.may_balance(canary, Az(1), Az(2)) && zones.may_balance(canary, Az(1), Az(1))
+        );
+        assert!(!zones.may_balance(other, Az(1), Az(2)) && zones.may_balance(other, Az(2), Az(3)));
     }
 }

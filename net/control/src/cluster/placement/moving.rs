@@ -264,9 +264,11 @@ impl Placement {
         let balances = is_settled && self.moving.balances;
         let spreads = balances || (is_settled && self.always_spreads());
         let (groups, leading_zones) = (&self.groups, &self.leading_zones);
-        let rank = &|id, az| leading_zones.rank(groups.get(&id).and_then(|it| it.table), az);
+        let may_lead = &|id, from, to| {
+            leading_zones.may_balance(groups.get(&id).and_then(|it| it.table), from, to)
+        };
         let input =
-            PassInput { is_alive: &|peer| responsive.contains(&peer), rank, balances, spreads };
+            PassInput { is_alive: &|peer| responsive.contains(&peer), may_lead, balances, spreads };
         let mut moves = Vec::new();
         self.balance.next(now, &input, &mut moves);
         for next in moves {

@@ -35,7 +35,7 @@ impl Cluster {
             self.balance.next(
                 self.now,
                 &PassInput {
-                    rank: &|_, _| 0,
+                    may_lead: &|_, _, _| true,
                     is_alive: &|it| it != dead,
                     balances,
                     spreads: balances,
