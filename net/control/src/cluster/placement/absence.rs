@@ -10,7 +10,8 @@
 //! The log replica `d` is the absent member's *stand-in*: it votes, but gets the data only if the delay ends.
 //!
 //! The absent member stays listed as a learner, so the configuration itself says which member the group waits for.
-//! A split needs three storage replicas, so a group whose split waits has no delay.
+//! A split or a move needs three storage replicas, so a group has no delay if its split waits, or if one of its
+//! replicas is being drained.
 //! Without a delay, only members in announced maintenance are awaited. A member whose shard reports that it is
 //! gone, as after a drive failure, never is.
 
@@ -183,8 +184,11 @@ impl Placement {
         let is_in_doubt = report.marks.is_incomplete()
             || misses(&report, is_storage)
             || voters.iter().any(|it| is_storage(it) && is_unfit(it));
+        let is_drained =
+            |it: &Member| self.balance.drains(node_of(it.peer)) || !self.balance.is_kept(it.peer);
         let waits = self.is_in_maintenance(peer)
             || (self.may_return(peer)
+                && !voters.iter().any(|it| is_storage(it) && is_drained(it))
                 && !report.marks.split_waits()
                 && !self.absences.is_overdue(id, stand_in.id, peer));
         if !waits || planted::has(Bug::RebuildAtOnce) {

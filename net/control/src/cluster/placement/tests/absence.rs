@@ -42,8 +42,11 @@ fn the_copy_begins_when_the_delay_ends_and_a_returning_replica_is_preferred_to_i
 
 #[test]
 fn a_second_silent_replica_or_a_drain_ends_the_delay() {
-    let ends: [fn(&mut World); 2] =
-        [|world| world.kill(1), |world| world.placement.set_drains(&BTreeSet::from([2]))];
+    let ends: [fn(&mut World); 3] = [
+        |world| world.kill(1),
+        |world| world.placement.set_drains(&BTreeSet::from([2])),
+        |world| world.placement.set_drains(&BTreeSet::from([1])),
+    ];
     for end in ends {
         let mut world = during_absence();
         world.kill(1);
