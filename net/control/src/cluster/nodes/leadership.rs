@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_client::availability::CANARY_TABLE;
 use forebay_core::derived::{index_table_name, stream_table_name};
-use forebay_core::ids::TableId;
 use forebay_core::liveness::{LEASE_NANOS_MAX, LivenessSettings};
 use forebay_core::paxos::Az;
 use forebay_core::time::Nanos;
