@@ -89,8 +89,8 @@ pub struct Credentials {
     pub node: NodeEncryption,
     /// Why no key could be activated at this revision of the access keys.
     failure: Option<(u64, String)>,
-    /// The time since which all nodes but a silent one have reported the same newest key as this leader.
-    one_silent_since: Option<Nanos>,
+    /// The time since which this leader has lacked a recent report of some node.
+    silent_since: Option<Nanos>,
 }
 
 impl Credentials {
@@ -174,9 +174,9 @@ impl Credentials {
         let is_same = reports.iter().flatten().all(|it| it.keys.last() == own.keys.last());
         let silent = reports.iter().filter(|it| it.is_none()).count();
         let lacks_one = is_same && silent == 1 && context.nodes().count() > 2;
-        self.one_silent_since = lacks_one.then(|| self.one_silent_since.unwrap_or(now));
+        self.silent_since = (silent > 0).then(|| self.silent_since.unwrap_or(now));
         let is_agreed = is_same && silent == 0
-            || self.one_silent_since.is_some_and(|at| now.since(at) >= SILENCE_NANOS);
+            || lacks_one && self.silent_since.is_some_and(|at| now.since(at) >= SILENCE_NANOS);
         let key =
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());

@@ -103,6 +103,15 @@ fn a_key_becomes_active_while_one_node_stays_silent_but_not_while_two_do_or_one_
 }
 
 #[test]
+fn a_second_silent_node_does_not_restart_the_wait_for_the_first() {
+    let (mut world, nodes) = (World::new(ClusterVersion::NEWEST), [node("1"), node("1")]);
+    world.restart_with(&nodes[..1]);
+    world.now = world.now + 10 * Nanos::PER_SECOND;
+    assert_eq!(world.report_keys(&nodes[..1]), None);
+    assert_eq!(world.report_keys(&nodes), id("1"));
+}
+
+#[test]
 fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
     let mut world = World::new(ClusterVersion::NEWEST);
     world.restart_with(&["1"; 3].map(node));
