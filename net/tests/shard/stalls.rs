@@ -177,6 +177,18 @@ fn the_drain_of_a_stalled_node_ends_without_the_delay() {
 }
 
 #[test]
+fn the_drain_of_a_healthy_node_does_not_wait_for_the_delay_of_a_stalled_one() {
+    let (mut cluster, table) = start(16, &[0, 1, 2, 3, 4]);
+    stall(&mut cluster, table, 3, HUNG);
+    cluster.wait_until("demoted", |it| !places_with(it, "storage").contains(&3));
+    let began = cluster.now;
+    drain(&mut cluster, 4);
+    let holds = |members: &Members, role| places_with(members, role).contains(&4);
+    cluster.wait_until("drained", |it| !holds(it, "storage") && !holds(it, "log"));
+    assert!(cluster.now.since(began) < REBUILD_AFTER_SECONDS / 2 * Nanos::PER_SECOND);
+}
+
+#[test]
 fn a_stalled_replica_is_not_rebuilt_on_a_disk_that_would_be_over_80_percent_full() {
     let (mut cluster, table) = start(10, &[0, 1, 2, 0]);
     set_free_percent(&cluster, 20);

@@ -87,6 +87,8 @@ struct Group {
     len: u8,
     /// The member that has yet to receive the state.
     incoming: Option<Peer>,
+    /// Whether `incoming` stands in for an absent member. It reserves space, but may get no data for a long time.
+    has_stand_in: bool,
     /// Whether all members exist and are reachable. Only then may they move.
     is_intact: bool,
     leader: Option<Peer>,
@@ -229,6 +231,15 @@ impl Balance {
         (group.incoming, group.is_intact) = (incoming, is_intact);
         self.enter(id, group);
         is_led_anew && self.asked.get_mut(&id).is_some_and(|(_, is_open)| std::mem::take(is_open))
+    }
+
+    /// Records whether the group's incoming member is a stand-in, whose shard can take other members meanwhile.
+    pub(crate) fn set_stand_in(&mut self, id: GroupId, has_stand_in: bool) {
+        if self.groups.get(&id).is_some_and(|it| it.has_stand_in != has_stand_in)
+            && let Some(group) = self.leave(id)
+        {
+            self.enter(id, Group { has_stand_in, ..group });
+        }
     }
 
     /// Records a group's reported load. Units are averaged, so that a short burst causes no move.
@@ -404,7 +415,7 @@ impl Balance {
         }
         if let Some(incoming) = group.incoming {
             let shard = self.shard_mut(incoming);
-            shard.incoming += 1;
+            shard.incoming += u32::from(!group.has_stand_in);
             shard.incoming_bytes += bytes;
         }
         if let Some(leader) = group.leader {
@@ -433,7 +444,7 @@ impl Balance {
         }
         if let Some(incoming) = group.incoming {
             let shard = self.shard_mut(incoming);
-            shard.incoming -= 1;
+            shard.incoming -= u32::from(!group.has_stand_in);
             shard.incoming_bytes -= bytes;
         }
         if let Some(leader) = group.leader {

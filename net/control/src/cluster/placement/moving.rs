@@ -219,6 +219,10 @@ impl Placement {
         let places: Vec<Peer> = seats.iter().map(|seat| seat.peer).collect();
         let has_moved = self.balance.hold(id, &places, incoming, Some(*leader), is_intact);
         self.moving.moved.leads += u64::from(has_moved);
+        let is_learner = |it: &Member| configuration.is_learner(it.id);
+        let has_stand_in =
+            copies.is_some_and(|it| !is_learner(it)) && members.iter().any(is_learner);
+        self.balance.set_stand_in(id, has_stand_in);
     }
 
     /// Updates the group's move in progress from its newest report.
