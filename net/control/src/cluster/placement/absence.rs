@@ -11,7 +11,7 @@
 //!
 //! The absent member stays listed as a learner, so the configuration itself says which member the group waits for.
 //! A split or a move needs three storage replicas, so a group has no delay if its split waits, or if one of its
-//! replicas is being drained.
+//! voters is being drained.
 //! Without a delay, only members in announced maintenance are awaited. A member whose shard reports that it is
 //! gone, as after a drive failure, never is.
 
@@ -188,7 +188,7 @@ impl Placement {
             |it: &Member| self.balance.drains(node_of(it.peer)) || !self.balance.is_kept(it.peer);
         let waits = self.is_in_maintenance(peer)
             || (self.may_return(peer)
-                && !voters.iter().any(|it| is_storage(it) && is_drained(it))
+                && !voters.iter().any(is_drained)
                 && !report.marks.split_waits()
                 && !self.absences.is_overdue(id, stand_in.id, peer));
         if !waits || planted::has(Bug::RebuildAtOnce) {
