@@ -49,6 +49,8 @@ fn start(seed: u64) -> (Cluster, u64, [usize; 3]) {
 fn leaders_fall_back_to_the_next_zone_and_return_later_after_each_failure() {
     let (mut cluster, _, [first, second, _]) = start(1);
     for wait_seconds in [10, 20] {
+        // The system group's leader must know of the last transfer, or it blames the second zone for the election.
+        cluster.millis(500);
         cluster.kill(first);
         // The election's winner may be ordered to hand over before it can, and the order is repeated after 2 s.
         let seconds = await_leaders(&mut cluster, "ledger", &[second]);

@@ -235,20 +235,26 @@ fn a_node_that_the_system_groups_leader_cannot_reach_drops_a_deleted_table_too()
 #[test]
 fn an_archived_table_frees_its_name_although_the_system_groups_leader_cannot_reach_a_partitions_leader()
  {
-    let (mut cluster, _) = start(14, &[0, 1, 2]);
-    let members = cluster.members();
-    let leader = members.iter().find(|(_, it)| it.group == 0 && it.lease).unwrap().0;
-    let is_far = |(place, it): &&(usize, GroupDescription)| {
-        *place != leader && it.lease && it.table.as_deref() == Some("ledger")
-    };
-    let far = members.iter().find(is_far).unwrap().0;
+    let (mut cluster, _) = start(14, &[0, 1, 2, 0, 1, 2]);
+    let leader = cluster.members().iter().find(|(_, it)| it.group == 0 && it.lease).unwrap().0;
+    // A replica on the leader's own node would be a second one that cannot confirm.
+    let (name, far) = (0..12)
+        .find_map(|number| {
+            let name = format!("elsewhere-{number}");
+            let group = cluster.create_table(&name, 1).partitions[0].group.0;
+            let held =
+                Vec::from_iter(cluster.members().into_iter().filter(|it| it.1.group == group));
+            let far = held.iter().find(|it| it.1.lease)?.0;
+            held.iter().all(|it| it.0 != leader).then_some((name, far))
+        })
+        .unwrap();
     // No archiver runs, so the table cannot be dropped.
     let start = ArchiveCommand::Start { settings: Default::default(), node_id: [1; 16] };
     let started = cluster.admin(leader, &AdminCommand::Archive(Box::new(start)));
     assert!(matches!(started, Some(AdminAnswer::Archive(_))), "{started:?}");
     cluster.broken_link = Some([leader, far]);
     let mut request = SendBuf::new();
-    frame::append(&mut request, 1, &DeleteTableRequest { name: "ledger" });
+    frame::append(&mut request, 1, &DeleteTableRequest { name: &name });
     // With the usual 2 s, that is longer than the wait for the archive, and shorter than the one for a leader transfer.
     let reply = cluster.send_and(leader, &request, |it| it.millis(1_900));
     assert_eq!(reply.map(|it| it.0), Some(Kind::TableReply));
@@ -269,7 +275,7 @@ fn a_split_beside_a_stand_in_ends_the_delay_of_its_own_group_only() {
     let began = cluster.now;
     cluster.halve(group);
     assert!(cluster.now.since(began) < REBUILD_AFTER_SECONDS / 3 * Nanos::PER_SECOND);
-    assert_eq!(places_with(&cluster.members(), "log"), [3 - absent as u32]);
+    assert_eq!(places_with(&cluster.members(), "log"), [0, 3], "other groups still wait");
 }
 
 #[test]

@@ -137,8 +137,8 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// The groups whose log replica is due to get a copy, if a shard of the node at `place` is down or stalled. Groups
-    /// that await an absent member, or have no working leader, do not count.
+    /// The groups that are due to get another storage replica, if a shard of the node at `place` is down or stalled.
+    /// Groups that still list an absent member do not count.
     #[must_use]
     pub fn groups_rebuilding_after(&self, place: usize) -> u64 {
         let shards = self.nodes.get(place).map_or(0, |node| node.shards);
@@ -147,10 +147,9 @@ impl Placement {
         }
         let is_rebuilding = |(leader, report): &&(Peer, GroupReport)| {
             let configuration = &report.at.configuration;
-            let gets_copy = |it: &Member| it.role == MemberRole::Log && self.is_working(it.peer);
-            self.is_working(*leader)
-                && configuration.voters().any(gets_copy)
-                && !configuration.members().iter().any(|it| configuration.is_learner(it.id))
+            let is_absent =
+                |it: &Member| configuration.is_learner(it.id) || !self.is_working(it.peer);
+            self.is_working(*leader) && !configuration.members().iter().any(is_absent)
         };
         let reports = self.lacking.iter().filter_map(|id| self.groups.get(id)?.report.as_ref());
         reports.filter(is_rebuilding).count() as u64
