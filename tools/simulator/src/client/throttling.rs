@@ -44,6 +44,8 @@ pub(in super::super) struct Spending {
     table: Option<TableDescription>,
     /// When the limit may have been in force first.
     limit: Option<Limit>,
+    /// See [`Limit::new`].
+    pub(in super::super) extra_seconds: f64,
     /// When the limit is first asked for.
     from: Option<u64>,
     /// As they are by now, in key order.
@@ -157,7 +159,8 @@ impl Client {
             };
             return self.ask(GroupId::SYSTEM, Of::Leader, &create, Request::Limited, now, work);
         }
-        work.spending.limit.get_or_insert_with(|| Limit::new(now));
+        let extra_seconds = work.spending.extra_seconds;
+        work.spending.limit.get_or_insert_with(|| Limit::new(now, extra_seconds));
         let capacity: Option<Capacity> = Some(LIMIT);
         let command = AdminCommand::Table { name: NAME.to_owned(), capacity };
         let order = AdminRequest { command: &command.to_json() };
