@@ -254,6 +254,7 @@ fn only_the_derived_table_of_a_disabled_stream_can_be_deleted() {
 fn indexes_and_streams_follow_their_tables_leading_zones_also_under_the_next_leader() {
     let (mut world, _) = World::with_index();
     world.create("other", 1);
+    world.settle_derived();
     let mut list = Topology::clone(&topology(ClusterVersion::NEWEST));
     for change in [Zones(vec![1]), TableZones("shop".into(), Some(vec![2]))] {
         list = list.with_leadership(&change).unwrap().unwrap();
