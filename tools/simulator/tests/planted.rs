@@ -78,7 +78,7 @@ forebay_core::catches! {
     Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
     Bug::DeletionAwaitsAll => by_seed(sick_node, 0, "does not end"),
-    Bug::ForgetLongestLease => by_seed(far_zones, 0, "hold the lease"),
+    Bug::ForgetLongestLease => by_seed(far_zones, 5, "hold the lease"),
     Bug::IgnoreInFlight => by_seed(mixed, 0, "no order of the operations"),
     Bug::RepeatLostWrite => by_seed(mixed, 4, "ledger entry"),
     Bug::ForgetAccepted => by_seed(mixed, 1, "holds another entry to be chosen"),
@@ -87,7 +87,7 @@ forebay_core::catches! {
     Bug::KeepDifferentState => by_seed(mixed, 5, "has another content"),
     Bug::IgnoreMarks => by_seed(mixed, 16, "as if its log had not lost"),
     Bug::IgnoreObservers => by_seed(mixed, 1, "an older copy of its data"),
-    Bug::ReadAnyReplica => by_seed(retries, 0, "staler than the router's limit"),
+    Bug::ReadAnyReplica => by_seed(retries, 3, "staler than the router's limit"),
     Bug::NeverYield => by_seed(heavy, 0, "beside expensive requests"),
     Bug::MoveOlderItem => by_seed(page_moves, 1, "content"),
     Bug::EndAtBorder => by_seed(splits, 0, "a range read misses"),
