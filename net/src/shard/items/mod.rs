@@ -20,6 +20,8 @@
 //! Each handler finds the key's group, does what it can without waiting, and returns the rest as an
 //! [`Outcome`](crate::shard::request::dispatch::Outcome).
 
+#![expect(clippy::result_large_err, reason = "boxing `NotLogged` would allocate for every wait")]
+
 mod check;
 mod coalesce;
 pub(super) mod deliver;
