@@ -99,7 +99,8 @@ impl ClusterVersion {
     pub const RECOVERED_SECRETS: ClusterVersion = ClusterVersion(17);
     /// An access key may say whether its clients' invocation ids are used.
     pub const RETRY_IDS: ClusterVersion = ClusterVersion(17);
-    /// A split's child may split again before an absent member has created its member of that child.
+    /// A split waits for no absent member: neither for its member of a child, nor for it to pass the oldest split that
+    /// the group remembers.
     pub const SPLITS_WITHOUT_ALL: ClusterVersion = ClusterVersion(17);
     /// The node list may set the lease and the leading zones, and acknowledgements may grant a longer lease.
     pub const LEADERSHIP: ClusterVersion = ClusterVersion(17);

@@ -6,7 +6,7 @@
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
 //! | 0 | 1 | version | 1 |
-//! | 1 | 1 | splits | how many |
+//! | 1 | 1 | splits | how many; at most 8 before cluster version 17 |
 //! | 2 | 2 | n | bytes of the first key |
 //! | 4 | 2 | m | bytes of the end key; 0: to the end of the order |
 //! | 6 | 1 | flags | 1: it began by a split; with that, 2: of a partition with a change feed; 4: with a change queue; 8: with transactions; 16: whose keys were recovered |
@@ -21,10 +21,11 @@
 //! | | m | end key | exclusive |
 //! | | | splits | of each: slot (8 bytes), bytes (4), the [entry](Split) |
 
-use super::{Split, derived_member, push_recovery, take_recovery};
+use super::{SPLIT_BYTES_MAX, Split, derived_member, push_recovery, take_recovery};
 use crate::changes::feed::ParentRun;
 use crate::changes::{self, push_part, take_part};
 use crate::ids::{GroupId, Slot};
+use crate::limits::ITEM_BYTES_MAX;
 use crate::paxos::MemberId;
 use crate::routing::KeyRange;
 use crate::transaction;
@@ -34,9 +35,13 @@ const HEADER_BYTES: usize = 16;
 const ORIGIN_BYTES: usize = 24;
 const SPLIT_HEAD_BYTES: usize = 12;
 
-/// The most splits that a lineage records. A leader proposes no further split while a listed
-/// member has not applied the oldest.
-pub const SPLITS_MAX: usize = 8;
+/// The number of splits that a lineage records, unless its newest one [keeps all](Split::keeping_splits).
+const SPLITS_KEPT: usize = 8;
+/// The limit on the encoded splits of a lineage. It must fit into one catalog entry and one WAL record.
+const SPLITS_BYTES_MAX: usize = 128 * 1024;
+const _: () = assert!(
+    SPLITS_KEPT * SPLIT_BYTES_MAX < SPLITS_BYTES_MAX && SPLITS_BYTES_MAX < ITEM_BYTES_MAX / 2
+);
 
 /// The split that created a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,6 +153,21 @@ impl Lineage {
         self.splits.last().map_or(Slot(0), |(slot, _)| *slot)
     }
 
+    /// The slot of the newest split that the next one makes the lineage forget, unless that [keeps
+    /// all](Split::keeping_splits). Every member must have passed this slot (**Rule (every path)**).
+    #[must_use]
+    pub fn forgets_next(&self) -> Option<Slot> {
+        Some(self.splits[self.splits.len().checked_sub(SPLITS_KEPT)?].0)
+    }
+
+    /// Whether the encoding has space for another split beside all the present ones.
+    #[must_use]
+    pub fn can_keep_splits(&self) -> bool {
+        let bytes = self.splits.iter().map(|(_, it)| SPLIT_HEAD_BYTES + it.to_bytes().len());
+        self.splits.len() < usize::from(u8::MAX)
+            && bytes.sum::<usize>() + SPLIT_HEAD_BYTES + SPLIT_BYTES_MAX <= SPLITS_BYTES_MAX
+    }
+
     /// Whether the split was proposed for a partition like this.
     #[must_use]
     pub fn is_meant(&self, split: &Split) -> bool {
@@ -166,7 +186,9 @@ impl Lineage {
         });
         let mut after = before.cloned().unwrap_or_else(|| Lineage::new(KeyRange::ALL, 0));
         (after.range, after.epoch) = (split.lower(), split.epoch() + 1);
-        after.splits.drain(..(after.splits.len() + 1).saturating_sub(SPLITS_MAX));
+        if !split.keeps_splits {
+            after.splits.drain(..(after.splits.len() + 1).saturating_sub(SPLITS_KEPT));
+        }
         after.splits.push((slot, split.clone()));
         after
     }
@@ -255,9 +277,6 @@ impl Lineage {
         let recovered_micros = if flags & 16 != 0 { take_recovery(&mut rest)? } else { 0 };
         let (range, mut rest) = KeyRange::read([a, b, c, d], rest)?;
         let mut splits: Vec<(Slot, Split)> = Vec::new();
-        if usize::from(count) > SPLITS_MAX {
-            return None;
-        }
         for _ in 0..count {
             let (head, after) = rest.split_first_chunk::<SPLIT_HEAD_BYTES>()?;
             let slot = Slot(u64::from_le_bytes(*head.first_chunk()?));
@@ -341,14 +360,36 @@ mod tests {
     }
 
     #[test]
+    fn splits_are_kept_on_request_while_they_can_be_encoded_and_forgotten_by_the_next_plain_one() {
+        let next = |lineage: &Lineage, keeps_splits| {
+            let (epoch, range) = (lineage.epoch(), lineage.range().clone());
+            let cut = Separator::before_hash(1_000 - epoch);
+            let split = Split::new(epoch, range, members(0), cut).unwrap();
+            Lineage::after(Some(lineage), Slot(10 * epoch), &split.keeping_splits(keeps_splits))
+        };
+        assert_eq!(halved(7).forgets_next(), None);
+        let mut lineage = halved(8);
+        assert_eq!(lineage.forgets_next(), Some(Slot(10)));
+        while lineage.can_keep_splits() {
+            lineage = next(&lineage, true);
+        }
+        assert_eq!((lineage.splits().len(), lineage.splits()[0].0), (255, Slot(10)));
+        let mut bytes = Vec::new();
+        lineage.encode(&mut bytes);
+        assert_eq!(Lineage::decode(&bytes).as_ref(), Some(&lineage));
+        let (forgotten, after) = (lineage.forgets_next().unwrap(), next(&lineage, false));
+        assert_eq!((after.splits().len(), after.splits()[0].0.0), (8, forgotten.0 + 10));
+    }
+
+    #[test]
     fn the_newest_splits_are_remembered() {
-        let lineage = halved(SPLITS_MAX as u64 + 3);
-        assert_eq!(lineage.splits().len(), SPLITS_MAX);
+        let lineage = halved(SPLITS_KEPT as u64 + 3);
+        assert_eq!(lineage.splits().len(), SPLITS_KEPT);
         assert_eq!((lineage.divided_at(), lineage.epoch()), (Slot(110), 12));
         let missed = |slot, member| lineage.missed(Slot(slot), MemberId(member)).count();
         assert_eq!([missed(80, 0x11), missed(110, 0x11), missed(80, 0x77)], [3, 0, 0]);
         let children: Vec<_> = lineage.children(GroupId(5)).collect();
-        assert_eq!((children.len(), children[0].0), (SPLITS_MAX, Slot(40)));
+        assert_eq!((children.len(), children[0].0), (SPLITS_KEPT, Slot(40)));
     }
 
     #[test]

@@ -28,7 +28,7 @@
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
 //! | 0 | 1 | version | 1 |
-//! | 1 | 1 | flags | 1: the partition has a running change feed; 2: it has a change queue; 4: it has served transactions; 8: its keys were recovered |
+//! | 1 | 1 | flags | 1: the partition has a running change feed; 2: it has a change queue; 4: it has served transactions; 8: its keys were recovered; 16: the lineage keeps all its splits (since cluster version 17) |
 //! | 2 | 2 | zero | |
 //! | 4 | 2 | n | bytes of the first key |
 //! | 6 | 2 | m | bytes of the end key; 0: to the end of the order |
@@ -55,7 +55,7 @@ use crate::paxos::{CONFIGURATION_AT_BYTES_MAX, Configuration, ConfigurationAt, M
 use crate::routing::{KeyRange, SEPARATOR_BYTES_MAX, Separator};
 use crate::transaction;
 
-pub use lineage::{Lineage, Origin, SPLITS_MAX};
+pub use lineage::{Lineage, Origin};
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 16;
@@ -82,6 +82,7 @@ pub struct Split {
     queue: Option<changes::Inheritance>,
     transactions: Option<transaction::Inheritance>,
     recovered_micros: u64,
+    keeps_splits: bool,
 }
 
 /// The initial state of the upper half's group.
@@ -113,6 +114,7 @@ impl Split {
             queue: None,
             transactions: None,
             recovered_micros: 0,
+            keeps_splits: false,
         })
     }
 
@@ -138,6 +140,13 @@ impl Split {
     #[must_use]
     pub fn with_recovery(self, recovered_micros: u64) -> Split {
         Split { recovered_micros, ..self }
+    }
+
+    /// The same split, after which the parent's [`Lineage`] forgets no earlier one, because a member may still have to
+    /// pass them.
+    #[must_use]
+    pub fn keeping_splits(self, keeps_splits: bool) -> Split {
+        Split { keeps_splits, ..self }
     }
 
     /// The epoch of the partition to split.
@@ -202,7 +211,8 @@ impl Split {
         let flags = u8::from(self.feed.is_some())
             | u8::from(self.queue.is_some()) << 1
             | u8::from(self.transactions.is_some()) << 2
-            | u8::from(self.recovered_micros > 0) << 3;
+            | u8::from(self.recovered_micros > 0) << 3
+            | u8::from(self.keeps_splits) << 4;
         bytes.extend_from_slice(&[VERSION, flags, 0, 0]);
         bytes.extend_from_slice(&self.range.lengths());
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
@@ -220,7 +230,7 @@ impl Split {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Split> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [VERSION, flags @ 0..16, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
+        let [VERSION, flags @ 0..32, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
         let (members, taken) = ConfigurationAt::decode_prefix(rest)?;
         let mut rest = &rest[taken..];
         let feed = if flags & 1 != 0 { Some(ParentRun::take(&mut rest)?) } else { None };
@@ -232,7 +242,8 @@ impl Split {
         let (range, cut) = KeyRange::read([a, b, c, d], rest)?;
         let split =
             Split::new(u64::from_le_bytes(epoch), range, members, Separator::from_bytes(cut)?);
-        Some(Split { feed, queue, transactions, recovered_micros, ..split? })
+        let keeps_splits = flags & 16 != 0;
+        Some(Split { feed, queue, transactions, recovered_micros, keeps_splits, ..split? })
     }
 }
 
@@ -315,7 +326,9 @@ mod tests {
         let feed = ParentRun { incarnation: 1, position: 2, time_micros: 3, budget_bytes: 4 };
         let floor = transaction::Inheritance { floor_micros: 5, split_micros: 6 };
         let inheriting = split().with_feed(Some(feed)).with_transactions(Some(floor));
-        for split in [split(), inheriting.clone().with_recovery(8), inheriting, deep] {
+        for split in
+            [split(), inheriting.clone().with_recovery(8), inheriting, deep.keeping_splits(true)]
+        {
             let bytes = split.to_bytes();
             assert!(bytes.len() <= SPLIT_BYTES_MAX);
             assert_eq!(Split::from_bytes(&bytes).as_ref(), Some(&split));

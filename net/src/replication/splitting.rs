@@ -20,7 +20,7 @@ use forebay_core::ids::Slot;
 use forebay_core::message::peer::{SLOT_MAX, SnapshotAsk};
 use forebay_core::paxos::{At, NotSplit, Replica, Settings, SplitEntry, SplitTerms};
 use forebay_core::routing::{KeyRange, Separator};
-use forebay_core::split::{Lineage, SPLITS_MAX, Split};
+use forebay_core::split::{Lineage, Split};
 use forebay_core::time::Nanos;
 use forebay_core::transaction;
 use forebay_core::version::ClusterVersion;
@@ -120,11 +120,10 @@ impl Members {
         let Members { liveness, list, effects, .. } = self;
         let member = list[group.0 as usize].as_deref_mut().expect(super::member::A_MEMBER);
         let lineage = store.groups.lineage(group);
-        let splits = lineage.map_or(&[][..], |lineage| lineage.splits());
-        let forgets = splits.first().filter(|_| splits.len() == SPLITS_MAX).map(|(slot, _)| *slot);
+        let forgets = lineage.and_then(Lineage::forgets_next);
         let born_at = lineage.and_then(Lineage::origin).map(|origin| origin.slot);
         let born_at = born_at.filter(|_| version < ClusterVersion::SPLITS_WITHOUT_ALL);
-        let terms = SplitTerms {
+        let mut terms = SplitTerms {
             divided_at: lineage.map_or(Slot(0), |lineage| lineage.divided_at()),
             passed: forgets.max(born_at).unwrap_or_default(),
             storage_replicas,
@@ -135,13 +134,20 @@ impl Members {
             None => (founded, epoch),
         };
         let at = At { now, liveness, random: 0 };
+        let keeps_splits = version >= ClusterVersion::SPLITS_WITHOUT_ALL
+            && matches!(member.replica.may_split(terms, at), Err(NotSplit::LeftBehind { .. }))
+            && lineage.is_some_and(Lineage::can_keep_splits);
+        if keeps_splits {
+            terms.passed = Slot(0);
+        }
         let members = member.replica.may_split(terms, at)?;
         let split = Split::new(epoch, range, members, cut)
             .ok_or(NotDivided::Outside)?
             .with_feed(feed)
             .with_queue(queue)
             .with_transactions(transactions)
-            .with_recovery(recovered_micros);
+            .with_recovery(recovered_micros)
+            .keeping_splits(keeps_splits);
         // In one of 2^60 cases the ids are taken, and another epoch's are not.
         split.child(member.group).ok_or(NotDivided::Outside)?;
         if is_dry_run {

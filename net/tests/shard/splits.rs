@@ -398,7 +398,7 @@ impl Cluster {
     }
 
     /// Who leads a group.
-    fn leader_of(&mut self, group: GroupId) -> usize {
+    pub(crate) fn leader_of(&mut self, group: GroupId) -> usize {
         for _ in 0..1_000 {
             let members = self.members();
             let leads = members.iter().find(|(_, m)| m.group == group.0 && m.lease);
@@ -605,6 +605,42 @@ fn a_node_that_passes_a_split_by_snapshot_gets_its_members_of_later_splits_too()
     let members = cluster.members();
     let own = members.iter().find(|(place, it)| (*place, it.group) == (2, grandchild));
     assert_eq!(own.map(|(_, it)| it.keeps.as_str()), Some("storage"));
+}
+
+#[test]
+fn a_partition_splits_twelve_times_without_a_node_which_then_gets_a_member_of_every_child() {
+    let (mut cluster, table, _) = cluster_of_one_partition(87);
+    let cuts = Vec::from_iter((1..=12).map(|n| Separator::before_hash(u64::MAX >> n)));
+    let around =
+        |cluster: &Cluster, cut| group_around(cluster.nodes[0].shard.as_ref().unwrap(), cut);
+    cluster.nodes[2].stopped = true;
+    cluster.millis(10_000);
+    for cut in &cuts {
+        cluster.split_at(around(&cluster, cut), cut);
+        cluster.millis(6_000);
+    }
+    // These writes replace the splits in the other nodes' WALs, so the absent node needs the lineage.
+    for n in 0..100 {
+        let large = item(&format!("row-{}", n % 8), n).with("data", vec![0; 40_000]);
+        cluster.ask_all(&put(table.id.0, &bytes(&large)), Kind::WriteReply);
+    }
+    cluster.millis(10_000);
+    cluster.nodes[2].stopped = false;
+    let children = Vec::from_iter(cuts.iter().map(|cut| around(&cluster, cut)));
+    for _ in 0..200 {
+        cluster.millis(100);
+        for replication in cluster.nodes.iter().filter_map(|it| it.shard.as_ref()?.replication()) {
+            let has_lost =
+                |child: &GroupId| replication.members.has_lost_member(*child, cluster.now);
+            assert!(!children.iter().any(has_lost));
+        }
+    }
+    let members = cluster.members();
+    for child in children {
+        let (_, own) =
+            members.iter().find(|(place, it)| (*place, it.group) == (2, child.0)).unwrap();
+        assert_eq!((own.keeps.as_str(), own.needs_snapshot), ("storage", false));
+    }
 }
 
 #[test]

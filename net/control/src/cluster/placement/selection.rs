@@ -70,7 +70,9 @@ impl Placement {
             let has_space = |peer: &Peer| limit.as_ref().is_none_or(|allows| allows(*peer));
             let own = dead.filter(|it| node_of(it.peer) == place && self.stays_on_shard(it));
             if let Some(own) = own {
-                Some(own.peer).filter(has_space)
+                // The group would not reach a new member there either. On a node that is just returning, that member
+                // would also keep a missed split from creating the real one.
+                Some(own.peer).filter(has_space).filter(|_| !self.is_lost_to(left, &own))
             } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
                 Some(peer_of(place, self.groups[&id].shard)).filter(has_space)
             } else {
