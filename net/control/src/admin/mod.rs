@@ -527,8 +527,8 @@ pub struct DrainStatus {
     pub members: u64,
     /// The total size of those members' states.
     pub bytes: u64,
-    /// The groups whose third storage replica is being rebuilt. A node that is down or stalled loses its members before
-    /// their copies exist. 0 for a working node.
+    /// The groups that have yet to get their third storage replica. A node that is down or stalled loses its members
+    /// before their copies exist.
     #[serde(default)]
     pub groups_rebuilding: u64,
     /// Why some members cannot leave at the moment.

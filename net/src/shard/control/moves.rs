@@ -9,6 +9,8 @@
 //! [`crate::cluster`] decides what moves, and [`replacement`](super::replacement) executes the
 //! orders.
 
+use std::cell::LazyCell;
+
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupLoad, LOADS_MAX, MemberStep};
@@ -64,6 +66,8 @@ impl System {
             copy: None,
         };
         let hears = |peer| replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS;
+        let is_being_deleted = |group| lead.creations.is_being_deleted(&lead.catalog, group);
+        let groups_rebuilding = LazyCell::new(|| placement.groups_rebuilding(is_being_deleted));
         let drain = |place: usize, keeps: Option<u16>| {
             let (members, bytes) = placement.left_on(place, keeps.unwrap_or(0));
             let judged = match keeps {
@@ -77,7 +81,7 @@ impl System {
                 keeps_shards: keeps,
                 members,
                 bytes,
-                groups_rebuilding: placement.groups_rebuilding_after(place),
+                groups_rebuilding: *groups_rebuilding,
                 refused: refused.map(|refusal| refusal.to_string()),
             }
         };

@@ -112,9 +112,7 @@ pub(super) fn drain(
             };
             return Err(Failure::new(Exit::Other, message));
         };
-        if drain.members == 0
-            && (drain.groups_rebuilding == 0 || moves.rebuilds_blocked_by.is_some())
-        {
+        if drain.members == 0 && drain.groups_rebuilding == 0 {
             moves.warnings().iter().for_each(|warning| console::note(warning));
             console::print(&format!(
                 "{name} is drained: stop it and remove it with `forebay admin forget`, or return \
@@ -122,7 +120,8 @@ pub(super) fn drain(
             ));
             return Ok(());
         }
-        if let Some(words) = progress.words(drain, Instant::now()) {
+        let obstacle = moves.rebuilds_blocked_by.as_deref();
+        if let Some(words) = progress.words(drain, obstacle, Instant::now()) {
             console::note(&words);
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -177,7 +176,7 @@ fn drain_shards(cluster: &Cluster, name: &str, id: [u8; 16], keeps: u16) -> Resu
         let drains = moves(cluster)?.drains;
         if let Some(drain) = drains.iter().find(|it| it.place == place && it.keeps_shards.is_some())
         {
-            if let Some(words) = progress.words(drain, Instant::now()) {
+            if let Some(words) = progress.words(drain, None, Instant::now()) {
                 console::note(&words);
             }
             empty_polls = if drain.members == 0 { empty_polls + 1 } else { 0 };
@@ -215,8 +214,13 @@ struct Progress {
 }
 
 impl Progress {
-    /// The progress line, if it has changed.
-    fn words(&mut self, drain: &DrainStatus, now: Instant) -> Option<String> {
+    /// The progress line, if it has changed. `obstacle` is the reason why rebuilds are blocked.
+    fn words(
+        &mut self,
+        drain: &DrainStatus,
+        obstacle: Option<&str>,
+        now: Instant,
+    ) -> Option<String> {
         let DrainStatus { node, members, bytes, groups_rebuilding, refused, .. } = drain;
         let mut words =
             format!("{node} has {} left, {}", counted(members, "replica"), ByteSize(*bytes));
@@ -237,6 +241,7 @@ impl Progress {
         if *groups_rebuilding > 0 {
             let groups = counted(groups_rebuilding, "group");
             words.push_str(&format!("; rebuilding the third replica of {groups}"));
+            words.extend(obstacle.map(|why| format!("; rebuilds are blocked: {why}")));
         }
         if let Some(refused) = refused {
             words.push_str(&format!("; some cannot move: {refused}"));
@@ -276,7 +281,9 @@ mod tests {
             ..DrainStatus::default()
         };
         let mut words = |drain: DrainStatus, seconds| {
-            progress.words(&drain, begun + Duration::from_secs(seconds)).unwrap_or_default()
+            progress
+                .words(&drain, Some("no space"), begun + Duration::from_secs(seconds))
+                .unwrap_or_default()
         };
         // Nobody has told yet what the members weigh.
         assert!(words(drain(9, 0), 0).ends_with("has 9 replicas left, 0 B"));
@@ -288,6 +295,9 @@ mod tests {
         let refused = DrainStatus { refused: Some("no room".to_owned()), ..drain(1, 1) };
         assert!(words(refused, 20).ends_with("1 B; some cannot move: no room"));
         let rebuilding = DrainStatus { groups_rebuilding: 8, ..drain(0, 0) };
-        assert!(words(rebuilding, 25).ends_with("rebuilding the third replica of 8 groups"));
+        assert!(
+            words(rebuilding, 25)
+                .ends_with("third replica of 8 groups; rebuilds are blocked: no space")
+        );
     }
 }

@@ -20,16 +20,16 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupLoad, GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
-use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
+use super::{Group, MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
 use crate::cluster::balance::{Load, Move, PassInput, Seat, ZoneRule};
-use crate::cluster::nodes::topology::{node_of, peer_of};
+use crate::cluster::nodes::topology::node_of;
 
 /// How long nodes and links must be stable before members and leaders are rebalanced.
 const CALM_NANOS: u64 = 10 * Nanos::PER_SECOND;
@@ -137,22 +137,26 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// The groups that are due to get another storage replica, if a shard of the node at `place` is down or stalled.
-    /// Groups that still list an absent member do not count.
+    /// The number of groups that may lack a copy because of a drain. A node that is down or stalled loses its members
+    /// before their copies exist, and nothing records which groups those were. So every group counts that lacks a storage
+    /// replica, unless it still lists that replica's absent member.
     #[must_use]
-    pub fn groups_rebuilding_after(&self, place: usize) -> u64 {
-        let shards = self.nodes.get(place).map_or(0, |node| node.shards);
-        if (0..shards).all(|shard| self.is_working(peer_of(place, ShardId(shard)))) {
-            return 0;
-        }
-        let is_rebuilding = |(leader, report): &&(Peer, GroupReport)| {
+    pub fn groups_rebuilding(&self, is_being_deleted: impl Fn(GroupId) -> bool) -> u64 {
+        let is_rebuilding = |group: &Group| {
+            let Some((_, report)) = &group.report else {
+                // A new leader of the system group awaits the reports. A group without a quorum sends none.
+                let responsive = group.peers.iter().filter(|it| !self.is_dead(**it));
+                return 2 * responsive.count() > group.peers.len();
+            };
             let configuration = &report.at.configuration;
-            let is_absent =
-                |it: &Member| configuration.is_learner(it.id) || !self.is_working(it.peer);
-            self.is_working(*leader) && !configuration.members().iter().any(is_absent)
+            let has_copy = |it: &&Member| {
+                it.role == MemberRole::Storage
+                    || configuration.is_learner(it.id) && !self.is_working(it.peer)
+            };
+            configuration.members().iter().filter(has_copy).count() < MEMBERS_WANTED
         };
-        let reports = self.lacking.iter().filter_map(|id| self.groups.get(id)?.report.as_ref());
-        reports.filter(is_rebuilding).count() as u64
+        let groups = self.groups.iter().filter(|(_, group)| is_rebuilding(group));
+        groups.filter(|(id, _)| !is_being_deleted(**id)).count() as u64
     }
 
     /// Records a shard's report of its disk's free space and of some groups' loads.

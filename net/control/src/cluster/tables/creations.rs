@@ -162,7 +162,7 @@ impl Creations {
     }
 
     /// Whether the group belongs to a table that is being deleted.
-    pub(crate) fn is_being_deleted(&self, catalog: &Catalog, group: GroupId) -> bool {
+    pub fn is_being_deleted(&self, catalog: &Catalog, group: GroupId) -> bool {
         let Some(id) = catalog.table_of(group) else { return false };
         match catalog.get(id) {
             Some(table) => table.record.status == TableStatus::Deleting,

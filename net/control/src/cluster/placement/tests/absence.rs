@@ -61,6 +61,37 @@ fn a_second_silent_replica_or_a_drain_ends_the_delay() {
 }
 
 #[test]
+fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
+    let rebuilding = |world: &World| world.placement.groups_rebuilding(|_| false);
+    assert_eq!(rebuilding(&during_absence()), 0, "another node's absence delays no drain");
+    let events: [fn(&mut World); 4] =
+        [|_| (), |it| it.down[2] = None, |it| it.kill(0), |it| it.kill(1)];
+    for event in events {
+        let mut world = with_delay(600, World::new(3, &[0, 1, 2, 2], 1));
+        assert_eq!(rebuilding(&world), 1, "the group has not reported yet");
+        world.loses = false;
+        world.kill(2);
+        world.placement.set_drains(&[2].into());
+        while world.placement.left_on(2, 0).0 > 0 {
+            world.step();
+        }
+        assert_eq!(world.placement.groups_rebuilding(|_| true), 0, "its table is being deleted");
+        assert_eq!(rebuilding(&world), 1);
+        event(&mut world);
+        for _ in 0..20 * Nanos::PER_SECOND / STEP_NANOS {
+            world.step();
+            assert!(
+                rebuilding(&world) == 1
+                    || storage(world.groups[&GroupId(0)].at.configuration.members()) == 3
+            );
+        }
+        world.down = vec![None; 4];
+        world.pass(20);
+        assert_eq!(rebuilding(&world), 0);
+    }
+}
+
+#[test]
 fn the_stand_in_gets_the_data_if_a_second_replica_is_lost_and_no_shard_is_free() {
     let mut world = during_absence();
     world.groups.get_mut(&GroupId(0)).unwrap().held.remove(&Peer(256));
