@@ -5,7 +5,7 @@
 //! Secrets are wrapped as their items are written, and unwrapped as they are loaded. A leader that lacks the key keeps
 //! them wrapped: it can list and remove them, but neither send nor add any. It transfers its leadership if it can.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use forebay_core::ids::ShardId;
@@ -89,8 +89,8 @@ pub struct Credentials {
     pub node: NodeEncryption,
     /// Why no key could be activated at this revision of the access keys.
     failure: Option<(u64, String)>,
-    /// The time since which this leader has lacked a recent report of some node.
-    silent_since: Option<Nanos>,
+    /// The nodes of which this leader lacks a recent report, and since when.
+    silent_since: BTreeMap<[u8; 16], Nanos>,
 }
 
 impl Credentials {
@@ -172,11 +172,12 @@ impl Credentials {
         let drives_encrypted =
             reports.iter().all(|it| it.map_or(stored.drives_encrypted, |it| it.drives_encrypted));
         let is_same = reports.iter().flatten().all(|it| it.keys.last() == own.keys.last());
-        let silent = reports.iter().filter(|it| it.is_none()).count();
-        let lacks_one = is_same && silent == 1 && context.nodes().count() > 2;
-        self.silent_since = (silent > 0).then(|| self.silent_since.unwrap_or(now));
-        let is_agreed = is_same && silent == 0
-            || lacks_one && self.silent_since.is_some_and(|at| now.since(at) >= SILENCE_NANOS);
+        let silent = context.nodes().zip(&reports).filter(|(_, report)| report.is_none());
+        let since = |id| (id, self.silent_since.get(&id).copied().unwrap_or(now));
+        self.silent_since = silent.map(|(node, _)| since(node.node_id)).collect();
+        let is_agreed = is_same
+            && self.silent_since.len() <= usize::from(context.nodes().count() > 2)
+            && self.silent_since.values().all(|at| now.since(*at) >= SILENCE_NANOS);
         let key =
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());

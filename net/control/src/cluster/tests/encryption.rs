@@ -112,6 +112,24 @@ fn a_second_silent_node_does_not_restart_the_wait_for_the_first() {
 }
 
 #[test]
+fn the_wait_for_one_silent_node_does_not_count_for_another() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    world.restart_with(&[node("1"), node("2")]);
+    // Node 2 has been silent all along, and returns just as node 1 falls silent.
+    for _ in 0..30 {
+        world.now = world.now + Nanos::PER_SECOND;
+        world.report_keys(&[node("1"), node("2")]);
+    }
+    world.now = world.now + 600 * Nanos::PER_SECOND;
+    for place in [2, 0] {
+        let (node_id, encryption) = ([place; 16], node("1").report());
+        let report = ArchiverReport { node_id, encryption, ..Default::default() };
+        world.state.note_archiver(report, world.now).unwrap();
+    }
+    assert_eq!(world.state.credentials.encryption_state().key, None);
+}
+
+#[test]
 fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
     let mut world = World::new(ClusterVersion::NEWEST);
     world.restart_with(&["1"; 3].map(node));
