@@ -130,7 +130,8 @@ pub struct Envelope<'a> {
     pub index_units: Option<&'a [u8]>,
     /// The leader has not executed the stamped write. Such a reply has no payload.
     pub absent: Option<Absent>,
-    /// The meaning of an [`ErrorReply`](super::ErrorReply), or of a transaction's rejected step.
+    /// The meaning of an [`ErrorReply`](super::ErrorReply), of a transaction's rejected step, or of a refused admin
+    /// command.
     pub error: Option<ErrorDetail<&'a str>>,
 }
 

@@ -144,13 +144,17 @@ pub enum ErrorCause {
     Stalled,
     /// A host name did not resolve in time.
     Unresolved,
+    /// An admin command has changed nothing, and may succeed when it is sent again, perhaps to a new leader.
+    CommandDeferred,
+    /// An admin command has changed nothing, and sending it again will not help.
+    CommandRejected,
 }
 
 impl ErrorCause {
     /// The cause with this number; `Other` if this binary does not know it.
     pub(super) fn from_wire(number: u8) -> ErrorCause {
         use ErrorCause::*;
-        const ALL: [ErrorCause; 15] = [
+        const ALL: [ErrorCause; 17] = [
             Other,
             Conflict,
             Throttled,
@@ -166,6 +170,8 @@ impl ErrorCause {
             Leaderless,
             Stalled,
             Unresolved,
+            CommandDeferred,
+            CommandRejected,
         ];
         ALL.get(usize::from(number)).copied().unwrap_or(Other)
     }

@@ -110,8 +110,8 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    /// A rejection that the sender should retry. The response has no error code, so senders retry only if the message
-    /// contains "try again" or "does not lead".
+    /// A rejection that the sender should retry. Released binaries retry only if the message contains "try again" or
+    /// "does not lead".
     pub fn temporary(message: impl Into<String>) -> Rejected {
         Rejected { message: message.into(), is_temporary: true }
     }

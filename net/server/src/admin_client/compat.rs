@@ -1,7 +1,5 @@
 //! What the admin client does only for released binaries.
 
-use std::net::SocketAddr;
-
 use forebay_core::message::ErrorCode;
 use forebay_core::version::ClusterVersion;
 
@@ -26,14 +24,8 @@ pub(crate) fn is_unknown_command(rejection: &Rejection) -> bool {
     rejection.code == Some(ErrorCode::InvalidRequest)
 }
 
-/// `AdminAnswer::Refused` has no code, and released binaries could not read one there. They match the same two
-/// phrases, so servers keep them.
-pub(super) fn of_refusal(address: SocketAddr, words: &str) -> Rejection {
-    match ["does not lead", "try again"].iter().any(|phrase| words.contains(phrase)) {
-        true => Failure::new(Exit::Other, format!("{address} reports: {words}")).into(),
-        false => Rejection::permanent(Failure::new(
-            Exit::Usage,
-            format!("{address} rejected the command: {words}"),
-        )),
-    }
+/// Whether a released server's refusal is temporary. Its reply has no cause, so two phrases mark such refusals. Released
+/// clients match the same phrases, so servers keep them.
+pub(super) fn is_temporary_refusal(reason: &str) -> bool {
+    ["does not lead", "try again"].iter().any(|phrase| reason.contains(phrase))
 }

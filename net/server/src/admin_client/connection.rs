@@ -13,7 +13,7 @@ use forebay_net::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
 use forebay_net::http_client::{Stream, connect, read_some};
 use forebay_services::{Reply, Request};
 
-use super::{PLAIN_TEXT, Rejection, answer_in, certificates, compat, decode, unexpected};
+use super::{PLAIN_TEXT, Rejection, answer_in, certificates, decode, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::identity;
 
@@ -87,21 +87,30 @@ impl Connection {
 
     /// Sends a request, after checking the server's cluster.
     pub fn call(&mut self, request: Request<'_>) -> Result<Reply, Rejection> {
+        self.call_with_cause(request).map(|(reply, _)| reply)
+    }
+
+    /// Like [`Connection::call`], and also returns the cause in the reply's envelope.
+    fn call_with_cause(&mut self, request: Request<'_>) -> Result<(Reply, ErrorCause), Rejection> {
         self.identify()?;
         let (address, mut bytes) = (self.address, SendBuf::new());
         request.append_to(&mut bytes, 1);
         self.exchange(&bytes, |frame, envelope| {
-            guard::affiliation_in(frame)
-                .is_none()
-                .then(|| decode(address, (frame.kind, frame.payload), envelope.cause()))
+            let cause = envelope.cause();
+            let reply = || Ok((decode(address, (frame.kind, frame.payload), cause)?, cause));
+            guard::affiliation_in(frame).is_none().then(reply)
         })?
     }
 
-    /// Sends an admin command.
+    /// Sends an admin command. [`AdminAnswer::Refused`] becomes a rejection.
     pub(crate) fn ask(&mut self, command: &AdminCommand) -> Result<AdminAnswer, Rejection> {
         use AdminCommand::{Describe, Init, Joined};
         self.admits_unjoined = matches!(command, Describe | Init(_) | Joined(_));
-        answer_in(self.address, self.call(Request::Admin(&command.to_json()))?)
+        let (reply, cause) = self.call_with_cause(Request::Admin(&command.to_json()))?;
+        match answer_in(self.address, reply)? {
+            AdminAnswer::Refused(reason) => Err(Rejection::of_refusal(self.address, reason, cause)),
+            answer => Ok(answer),
+        }
     }
 
     /// Sends a command about the archive to the system group's leader.
@@ -111,7 +120,6 @@ impl Connection {
     ) -> Result<ArchiveState, Rejection> {
         match self.ask(&AdminCommand::Archive(Box::new(command)))? {
             AdminAnswer::Archive(state) => Ok(*state),
-            AdminAnswer::Refused(reason) => Err(compat::of_refusal(self.address, &reason)),
             _ => Err(Rejection::permanent(unexpected(self.address))),
         }
     }

@@ -113,37 +113,44 @@ pub struct Rejection {
     pub code: Option<ErrorCode>,
     /// Sending the command again may help, perhaps to a new leader.
     pub is_temporary: bool,
+    /// The server's own words, if it has responded with [`AdminAnswer::Refused`].
+    refusal: Option<String>,
 }
 
 impl From<Failure> for Rejection {
     /// No response arrived.
     fn from(failure: Failure) -> Rejection {
-        Rejection { failure, code: None, is_temporary: true }
+        Rejection { failure, code: None, is_temporary: true, refusal: None }
     }
 }
 
 impl Rejection {
     pub fn permanent(failure: Failure) -> Rejection {
-        Rejection { failure, code: None, is_temporary: false }
+        Rejection { failure, code: None, is_temporary: false, refusal: None }
+    }
+
+    /// The rejection for an [`AdminAnswer::Refused`], whose envelope has named `cause`.
+    fn of_refusal(address: SocketAddr, reason: String, cause: ErrorCause) -> Rejection {
+        let is_temporary = match cause {
+            ErrorCause::Other => compat::is_temporary_refusal(&reason),
+            _ => cause == ErrorCause::CommandDeferred,
+        };
+        let failure = match is_temporary {
+            true => Failure::new(Exit::Other, format!("{address} reports: {reason}")),
+            false => Failure::new(Exit::Usage, format!("{address} rejected the command: {reason}")),
+        };
+        Rejection { failure, code: None, is_temporary, refusal: Some(reason) }
     }
 }
 
 /// Sends a command to the node at `address`.
 pub fn ask(address: SocketAddr, command: &AdminCommand) -> Result<AdminAnswer, Failure> {
-    exchange(address, command).map_err(|rejection| rejection.failure)
+    try_ask(address, command).or_else(|it| it.refusal.map(AdminAnswer::Refused).ok_or(it.failure))
 }
 
-/// The same for callers that retry. [`AdminAnswer::Refused`] is a rejection, too.
+/// Like [`ask`], for callers that retry. [`AdminAnswer::Refused`] is a rejection, too. As in the client, a read is sent a
+/// second time if the server closes the connection.
 pub fn try_ask(address: SocketAddr, command: &AdminCommand) -> Result<AdminAnswer, Rejection> {
-    match exchange(address, command)? {
-        AdminAnswer::Refused(words) => Err(compat::of_refusal(address, &words)),
-        answer => Ok(answer),
-    }
-}
-
-/// A shard that stalls past its lease closes the connections with unsent responses. Like the client, this sends a
-/// read a second time.
-fn exchange(address: SocketAddr, command: &AdminCommand) -> Result<AdminAnswer, Rejection> {
     use AdminCommand::{Describe, Groups, Heat, Jobs, Load, Moves, Routes};
     let is_read =
         matches!(command, Describe | Groups | Heat { .. } | Jobs | Load | Moves | Routes { .. });
@@ -198,7 +205,8 @@ pub(crate) fn decode(
             } else {
                 message.replacen("rejected the request", "rejected the command", 1)
             };
-            Rejection { failure: Failure { exit: Exit::Other, cause, message }, code, is_temporary }
+            let failure = Failure { exit: Exit::Other, cause, message };
+            Rejection { failure, code, is_temporary, refusal: None }
         },
     )
 }
@@ -314,8 +322,20 @@ mod tests {
         assert!(!is_temporary(ErrorCode::NotLeader, "this node is in no cluster yet"));
         let redirect = decode(address, (Kind::NotLeaderReply as u16, &[]), ErrorCause::Other);
         assert!(redirect.unwrap_err().is_temporary);
-        let refused = |words| compat::of_refusal(address, words);
-        assert!(refused("the table is changing at this moment; try again").is_temporary);
-        assert_eq!(refused("there is no such table").failure.exit, Exit::Usage);
+    }
+
+    #[test]
+    fn a_refusal_is_retried_by_its_cause_and_by_its_words_only_without_one() {
+        use ErrorCause::{CommandDeferred, CommandRejected, Other};
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        for (reason, cause, expected) in [
+            ("no host is named try again", CommandRejected, (false, Exit::Usage)),
+            ("the table is changing", CommandDeferred, (true, Exit::Other)),
+            ("the table is changing; try again", Other, (true, Exit::Other)),
+            ("there is no such table", Other, (false, Exit::Usage)),
+        ] {
+            let rejection = Rejection::of_refusal(address, reason.to_owned(), cause);
+            assert_eq!((rejection.is_temporary, rejection.failure.exit), expected, "{reason}");
+        }
     }
 }

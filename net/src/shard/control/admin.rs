@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use forebay_core::admission::{Capacity, CapacityError};
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
-use forebay_core::message::{AdminReply, ArchivedAdminRequest, ErrorCode};
+use forebay_core::message::{
+    AdminReply, ArchivedAdminRequest, Envelope, ErrorCause, ErrorCode, ErrorDetail,
+};
 use forebay_core::paxos::{MemberRole, NotSplit};
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
@@ -418,12 +420,21 @@ impl Requests {
             Ok(answer) => return self.answer_admin(caller, &answer),
             Err(rejected) => rejected,
         };
-        self.answer_admin(caller, &AdminAnswer::Refused(rejected.message.clone()));
+        let cause = match rejected.is_temporary {
+            true => ErrorCause::CommandDeferred,
+            false => ErrorCause::CommandRejected,
+        };
+        let envelope = Envelope::of_error(ErrorDetail { cause, ..ErrorDetail::default() });
+        let reply =
+            AdminReply { answer: &AdminAnswer::Refused(rejected.message.clone()).to_json() };
+        self.connections.reply_with(caller.conn, caller.correlation, &envelope, &reply);
+        self.answered(caller);
         self.recorder.failure = Some(rejected);
         Outcome::Done
     }
 
     pub(super) fn answer_admin(&mut self, caller: Caller, answer: &AdminAnswer) -> Outcome {
+        debug_assert!(!matches!(answer, AdminAnswer::Refused(_)), "a refusal needs its cause");
         self.recorder.note_answer(answer);
         let answer = answer.to_json();
         self.connections.reply(caller.conn, caller.correlation, &AdminReply { answer: &answer });

@@ -132,7 +132,7 @@ impl System {
         }
         let answer = match (self.serve(groups, requests)?, begun) {
             ((_, Some(behind)), _) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
-            (_, Err(reason)) => AdminAnswer::Refused(reason),
+            (_, Err(reason)) => return Ok(requests.answer_or_reject(caller, Err(reason.into()))),
             ((lead, _), Ok(())) => AdminAnswer::Archive(Box::new(ArchiveState {
                 definitions,
                 archived,

@@ -48,7 +48,7 @@ impl Control {
                 if name == requests.connections.identity(caller.conn) =>
             {
                 let words = "this command uses that certificate; use another operator's (`forebay certs --operator`)";
-                AdminAnswer::Refused(words.to_owned())
+                return Ok(requests.answer_or_reject(caller, Err(words.into())));
             }
             RightsCommand::Set { name, limit } => {
                 let (lead, _) = self.system.serve(groups, requests)?;

@@ -66,7 +66,6 @@ impl Recorder {
 
     pub(super) fn note_answer(&mut self, answer: &AdminAnswer) {
         self.failure = match answer {
-            AdminAnswer::Refused(words) => Some(words.clone().into()),
             AdminAnswer::Backup(Err(error)) => Some(error.message.clone().into()),
             _ => None,
         };
@@ -275,17 +274,5 @@ impl Control {
             self.post(groups, requests, leader, message, now);
         }
         wake_at
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failure_whose_message_says_try_again_is_still_final() {
-        let mut recorder = Recorder::default();
-        recorder.note_answer(&AdminAnswer::Refused("no host is named try again".to_owned()));
-        assert!(!recorder.failure.unwrap().is_temporary);
     }
 }
