@@ -195,7 +195,7 @@ pub(super) fn open_files(wanted: u64) -> u64 {
     limits(libc::RLIMIT_NOFILE).rlim_cur.min(wanted)
 }
 
-/// A listening socket whose connections inherit TCP_NODELAY. A restart on the same port can meet
+/// A listening socket whose connections inherit [its options](set_low_latency). A restart on the same port can meet
 /// EADDRINUSE while the old process's ring is torn down, so that is retried for `retry`.
 pub fn listen(addr: SocketAddr, backlog: i32, retry: Duration) -> Result<TcpListener, RingError> {
     let started = Instant::now();
@@ -222,10 +222,19 @@ pub fn check_port(addr: SocketAddr) -> Result<(), RingError> {
     listen(addr, 0, super::RingConfig::default().bind_retry).map(drop)
 }
 
+/// Makes the kernel send small messages at once, and hold few bytes that it cannot send yet. A backlog then stays in the
+/// process, where heartbeats overtake it. In the kernel's queue of several MiB, they would outwait a lease on a slow link.
+pub(super) fn set_low_latency(socket: &Socket) -> io::Result<()> {
+    const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+    // A sandbox's network stack may lack this option.
+    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    socket.set_tcp_nodelay(true)
+}
+
 fn try_listen(addr: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
-    socket.set_tcp_nodelay(true)?;
+    set_low_latency(&socket)?;
     socket.bind(&addr.into())?;
     socket.listen(backlog)?;
     Ok(socket.into())
@@ -234,7 +243,7 @@ fn try_listen(addr: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
 /// A socket for a connection outward.
 pub(super) fn outward_socket(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_tcp_nodelay(true)?;
+    set_low_latency(&socket)?;
     Ok(socket)
 }
 

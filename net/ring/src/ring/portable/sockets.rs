@@ -287,8 +287,8 @@ impl Sockets {
                 }
                 continue;
             }
-            // A sandbox's network stack may not pass the option on from the listener.
-            let _ = socket.set_tcp_nodelay(true);
+            // A sandbox's network stack may not pass the options on from the listener.
+            let _ = crate::ring::system::set_low_latency(&socket);
             machine.connected(self.insert(socket), listener, None, now());
         }
         Ok(())
