@@ -2,6 +2,7 @@
 
 use forebay_core::admission::{Capacity, Caps, Grant, Operation};
 use forebay_core::expression::UpdateExpression;
+use forebay_core::ids::GroupId;
 use forebay_core::item::Value;
 use forebay_core::message::{
     AdminRequest, ArchivedGrantsReply, BatchGetRequest, BatchOperation, ErrorCode, GetRequest,
@@ -10,6 +11,7 @@ use forebay_core::message::{
 use forebay_core::time::Nanos;
 use forebay_core::vector::{Distance, Probe};
 use forebay_net::admin::{AdminAnswer, AdminCommand, GroupDescription, SplitNote, TableCapacity};
+use forebay_net::frame;
 use forebay_net::machine::SendBuf;
 use forebay_net::operator::outages;
 
@@ -52,6 +54,31 @@ fn used(sim: &mut Sim, before: &mut (u64, u64)) -> (u64, u64) {
     let used = (now.0 - before.0, now.1 - before.1);
     *before = now;
     used
+}
+
+#[test]
+fn requests_that_wait_for_a_new_leader_are_charged() {
+    let mut cluster = Cluster::new(31, &[0, 1, 2], 3);
+    let table = cluster.create_table("ledger", 1);
+    let capacity = Some(Capacity::Provisioned { read_units: 1, write_units: 1 });
+    let system_leader = cluster.leader_of(GroupId::SYSTEM);
+    cluster.admin(system_leader, &AdminCommand::Table { name: "ledger".to_owned(), capacity });
+    cluster.millis(3_000);
+    let group = table.partitions[0].group;
+    let old = cluster.leader_of(group);
+    let (new, key) = ((old + 1) % 3, key("a"));
+    // The new leader cannot serve before its promise is durable.
+    cluster.nodes[new].log_hangs = true;
+    cluster.admin(old, &AdminCommand::MoveLeader { group: group.0, to: 256 * new as u32 });
+    cluster.millis(20);
+    let mut frames = SendBuf::new();
+    (100..150).for_each(|number| frame::append(&mut frames, number, &get(table.id.0, &key)));
+    cluster.connect_and_send(new, &frames);
+    cluster.millis(20);
+    cluster.nodes[new].log_hangs = false;
+    cluster.millis(200);
+    let served = cluster.responses.range(100..150).filter(|(_, kind)| **kind == Kind::GetReply);
+    assert!((1..10).contains(&served.count()), "{:?}", cluster.responses);
 }
 
 #[test]

@@ -47,9 +47,9 @@ struct Level {
 }
 
 impl Level {
-    fn new(limit: u64, now: u64, extra_seconds: f64) -> Level {
+    fn new(limit: u64, now: u64) -> Level {
         let limit = limit as f64;
-        Level { limit, saved: (BEGINS_WITH_SECONDS + extra_seconds) * limit, at: now, answered: 0 }
+        Level { limit, saved: BEGINS_WITH_SECONDS * limit, at: now, answered: 0 }
     }
 
     fn answered(&mut self, now: u64) -> bool {
@@ -70,12 +70,9 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    /// A limit that is in force from `now` on. The table may exceed it once, by the capacity of `extra_seconds`.
-    pub(super) fn new(now: u64, extra_seconds: f64) -> Limit {
-        Limit {
-            since: now,
-            levels: [READ_UNITS, WRITE_UNITS].map(|limit| Level::new(limit, now, extra_seconds)),
-        }
+    /// A limit that is in force from `now` on.
+    pub(super) fn new(now: u64) -> Limit {
+        Limit { since: now, levels: [READ_UNITS, WRITE_UNITS].map(|limit| Level::new(limit, now)) }
     }
 
     /// A request of one unit was answered.
@@ -105,7 +102,7 @@ mod tests {
     #[test]
     fn a_table_may_use_its_limit_and_what_it_saved_but_no_more() {
         let nanos = |seconds: f64| (seconds * SECOND) as u64;
-        let mut limit = Limit::new(0, 0.0);
+        let mut limit = Limit::new(0);
         // Nothing for ten seconds, then everything at once.
         let burst = (12 * READ_UNITS) as usize;
         for _ in 0..burst {

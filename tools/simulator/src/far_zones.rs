@@ -157,8 +157,6 @@ impl World {
             }
         }
         let round_trip_nanos = FarZones::round_trip_nanos(&self.options);
-        // Leaders keep moving, and the shards learn of their new shares at different times.
-        self.work.spending.extra_seconds = 1.0;
         self.clients.iter_mut().for_each(|it| it.extend_patience(4 * round_trip_nanos));
     }
 

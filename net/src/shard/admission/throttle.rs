@@ -62,8 +62,11 @@ impl Items {
         cost: &RequestCost,
     ) -> Result<(), Refusal> {
         let RequestCost { target: Target { table, group }, operation, needs_leader, .. } = *cost;
-        // If another replica leads, the handler redirects the request, so it costs nothing here.
-        if !self.metering.inspects_requests() || needs_leader && !groups.leads(group) {
+        // If another replica leads, the handler redirects the request, so it costs nothing here. A request that waits
+        // for this replica to become the leader is not checked again, so it pays now.
+        let will_lead =
+            || groups.leads(group) || groups.takes_over(group) || groups.expects_leader(group);
+        if !self.metering.inspects_requests() || needs_leader && !will_lead() {
             return Ok(());
         }
         // A write that is stamped with another term is only looked up, so it costs nothing. Its router sends it again.

@@ -190,8 +190,7 @@ impl Groups {
 
     /// Whether this member is about to become the leader, so that requests can wait for it.
     pub(super) fn takes_over(&self, group: GroupOrdinal) -> bool {
-        let replication = self.replication.as_deref();
-        replication.is_some_and(|replication| replication.takes_over(group, self.now))
+        self.members_with(group).is_some_and(|members| members.takes_over(group, self.now))
     }
 
     /// The mark of the group's last proposal. It covers everything that a read of in-flight state

@@ -44,8 +44,6 @@ pub(in super::super) struct Spending {
     table: Option<TableDescription>,
     /// When the limit may have been in force first.
     limit: Option<Limit>,
-    /// See [`Limit::new`].
-    pub(in super::super) extra_seconds: f64,
     /// When the limit is first asked for.
     from: Option<u64>,
     /// As they are by now, in key order.
@@ -159,8 +157,7 @@ impl Client {
             };
             return self.ask(GroupId::SYSTEM, Of::Leader, &create, Request::Limited, now, work);
         }
-        let extra_seconds = work.spending.extra_seconds;
-        work.spending.limit.get_or_insert_with(|| Limit::new(now, extra_seconds));
+        work.spending.limit.get_or_insert_with(|| Limit::new(now));
         let capacity: Option<Capacity> = Some(LIMIT);
         let command = AdminCommand::Table { name: NAME.to_owned(), capacity };
         let order = AdminRequest { command: &command.to_json() };
