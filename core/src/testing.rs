@@ -16,6 +16,8 @@ use crate::planted::{Bug, plant};
 /// }
 /// ```
 ///
+/// A table of the second kind may begin with the line `soak_only;`. Its tests then run only with `--ignored`.
+///
 /// `every_bug_is_switched_on_by_a_test`, among the simulator's tests, reads these tables. Keep each
 /// row on one line.
 #[macro_export]
@@ -30,11 +32,17 @@ macro_rules! catches {
         }
     };
     ($($kind:ident::$bug:ident => $is_caught:ident($($argument:expr),+),)+) => {
+        $crate::catches!(@rows $([test] $kind::$bug => $is_caught($($argument),+),)+);
+    };
+    (soak_only; $($kind:ident::$bug:ident => $is_caught:ident($($argument:expr),+),)+) => {
+        $crate::catches!(@rows $([test, ignore = "in .ci/soak"] $kind::$bug => $is_caught($($argument),+),)+);
+    };
+    (@rows $([$($attribute:meta),+] $kind:ident::$bug:ident => $is_caught:ident($($argument:expr),+),)+) => {
         #[allow(non_snake_case, reason = "a test has the name of its bug")]
         mod catches {
             use super::*;
 
-            $(#[test]
+            $($(#[$attribute])+
             fn $bug() {
                 assert!($is_caught($kind::$bug, $($argument),+), "the bug was not caught");
             })+

@@ -1,8 +1,8 @@
 //! The planted bugs that simulated clusters catch, each with its kind of run, seed and checker.
 //!
 //! A bug belongs here if no lower level catches it, or if it proves that one of the checkers works.
-//! `cargo test -p forebay-simulator catches:: -- --nocapture` prints what they find. For a trace, build `forebay`
-//! with `--features planted-bugs` and run `forebay simulate --plant NAME`.
+//! The soak runs them, and `cargo test -p forebay-simulator catches:: -- --ignored --nocapture` prints what they
+//! find. For a trace, build `forebay` with `--features planted-bugs` and run `forebay simulate --plant NAME`.
 
 use forebay_core::testing::catching_seed;
 use forebay_simulator::{Bug, Options, run};
@@ -27,6 +27,7 @@ fn by_seed(bug: Bug, kind: fn(u64) -> Options, pinned: u64, words: &str) -> bool
 }
 
 forebay_core::catches! {
+    soak_only;
     // No lower level catches these.
     Bug::LyingDisk => by_seed(mixed, 1, "does not start"),
     Bug::SkipSecondLook => by_seed(mixed, 4, "without its lease"),
