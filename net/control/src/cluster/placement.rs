@@ -147,6 +147,8 @@ pub struct Placement {
     groups: BTreeMap<GroupId, Group>,
     /// Groups with fewer than three storage replicas. Rebalancing waits until there are none.
     lacking: BTreeSet<GroupId>,
+    /// Groups whose leaders have not reported yet.
+    unreported: BTreeSet<GroupId>,
     /// The groups that the next steps must check.
     unchecked: BTreeSet<GroupId>,
     next_unchecked: GroupId,
@@ -245,6 +247,7 @@ impl Placement {
             nodes: Vec::new(),
             groups: BTreeMap::new(),
             lacking: BTreeSet::new(),
+            unreported: BTreeSet::new(),
             unchecked: BTreeSet::new(),
             next_unchecked: GroupId(0),
             all_from: None,
@@ -300,6 +303,7 @@ impl Placement {
         let (peers, report, spare, leaves) = (peers.collect(), None, None, None);
         let new = Group { shard, table: None, peers, report, spare, leaves, retry_at: Nanos(0) };
         count(&mut self.load, place.insert(new), 1);
+        self.unreported.insert(group);
         self.settle(group);
         true
     }
@@ -314,6 +318,7 @@ impl Placement {
         }
         self.unchecked.remove(&group);
         self.lacking.remove(&group);
+        self.unreported.remove(&group);
         self.filling.retain(|_, filled| *filled != group);
         self.balance.forget(group);
         self.moving.forget(group);
@@ -406,6 +411,7 @@ impl Placement {
         if group.spare.as_ref().is_some_and(listed) {
             self.set_spare(report.group, None);
         }
+        self.unreported.remove(&report.group);
         self.unchecked.insert(report.group);
         *self.leads.entry(from).or_default() += 1;
         if let Some(leader) = before {
@@ -648,6 +654,12 @@ impl Placement {
         };
         let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
         let learner = members.iter().find(|member| configuration.is_learner(member.id)).copied();
+        // Beside three storage replicas, a learner is the target of a move. If it is silent, it leaves before a dead
+        // voter does. Afterwards it would pass for a demoted replica, and the group would wait for its return.
+        let silent_target = learner.filter(|learner| {
+            !self.lacking.contains(&id) && absence::misses(&report, |it| it.id == learner.id)
+        });
+        let dead = dead.map(|dead| silent_target.unwrap_or(dead));
         if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
             // After an interrupted move within a node, the learner has the third replica. Once it is removed, its shard
             // keeps that data and takes no new member. So it stays until another shard can take one.

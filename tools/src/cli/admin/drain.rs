@@ -240,7 +240,9 @@ impl Progress {
         }
         if *groups_rebuilding > 0 {
             let groups = counted(groups_rebuilding, "group");
-            words.push_str(&format!("; rebuilding the third replica of {groups}"));
+            words.push_str(&format!(
+                "; `forebay admin groups` shows {groups} without a third replica"
+            ));
             words.extend(obstacle.map(|why| format!("; rebuilds are blocked: {why}")));
         }
         if let Some(refused) = refused {
@@ -297,7 +299,7 @@ mod tests {
         let rebuilding = DrainStatus { groups_rebuilding: 8, ..drain(0, 0) };
         assert!(
             words(rebuilding, 25)
-                .ends_with("third replica of 8 groups; rebuilds are blocked: no space")
+                .ends_with("8 groups without a third replica; rebuilds are blocked: no space")
         );
     }
 }

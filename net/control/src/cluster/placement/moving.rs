@@ -155,8 +155,9 @@ impl Placement {
             };
             configuration.members().iter().filter(has_copy).count() < MEMBERS_WANTED
         };
-        let groups = self.groups.iter().filter(|(_, group)| is_rebuilding(group));
-        groups.filter(|(id, _)| !is_being_deleted(**id)).count() as u64
+        let groups = self.lacking.iter().chain(&self.unreported);
+        groups.filter(|id| is_rebuilding(&self.groups[id]) && !is_being_deleted(**id)).count()
+            as u64
     }
 
     /// Records a shard's report of its disk's free space and of some groups' loads.

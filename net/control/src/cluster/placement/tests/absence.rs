@@ -92,6 +92,29 @@ fn a_drain_awaits_the_copy_even_if_its_node_returns_or_another_one_fails() {
 }
 
 #[test]
+fn a_group_does_not_wait_for_the_dead_target_of_a_drain() {
+    for seconds_later in [0, 2] {
+        let mut world = with_delay(600, World::new(3, &[0, 1, 2, 2, 2], 1));
+        world.loses = false;
+        world.pass(20);
+        world.placement.set_drains(&[2].into());
+        let target = loop {
+            world.step();
+            let configuration = world.groups[&GroupId(0)].at.configuration;
+            if let Some(it) =
+                configuration.members().iter().find(|it| configuration.is_learner(it.id))
+            {
+                break node_of(it.peer);
+            }
+        };
+        world.kill(target);
+        world.down[2] = Some(Nanos(world.now.0 - seconds_later * Nanos::PER_SECOND));
+        world.pass(20);
+        assert_eq!(world.voters(), [(0, true), (1, true), (7 - target, true)]);
+    }
+}
+
+#[test]
 fn the_stand_in_gets_the_data_if_a_second_replica_is_lost_and_no_shard_is_free() {
     let mut world = during_absence();
     world.groups.get_mut(&GroupId(0)).unwrap().held.remove(&Peer(256));
