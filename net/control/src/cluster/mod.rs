@@ -308,8 +308,12 @@ impl SystemState {
         nodes::leadership::apply_zones(&self.context, &self.catalog, &mut self.placement);
     }
 
-    /// Does one slice of the pending work.
+    /// Does one slice of the pending work. The shard calls this in every turn, so each step below must announce its work
+    /// through [`SystemState::is_busy`] or [`SystemState::wake_at`].
     pub fn work(&mut self, now: Nanos) {
+        if !self.is_busy() && self.wake_at().is_none_or(|at| now < at) {
+            return;
+        }
         // Background writes must not pick up the audit record of a request.
         if self.is_loading()
             || !self.context.writes.is_empty()
@@ -341,12 +345,22 @@ impl SystemState {
 
     /// When the next timer is due.
     pub fn wake_at(&self) -> Option<Nanos> {
-        let asks = self.changes.wake_at();
-        let retires = self.lingering.unflushed.values().map(|it| it.due_at).min();
-        let drains = self.lingering.home_drain.as_ref().map(|it| it.due_at);
-        let timers =
-            [asks, self.catalog.inline.write_at(), self.notices.wake_at(), retires, drains];
-        timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
+        // This runs in every turn, and a crate that is optimised for size does not inline iterator adapters.
+        let mut earliest = None;
+        let mut note = |timer: Option<Nanos>| match (timer, earliest) {
+            (Some(at), Some(Nanos(known))) if at.0 >= known => {}
+            (Some(_), _) => earliest = timer,
+            (None, _) => {}
+        };
+        note(self.changes.wake_at());
+        note(self.catalog.inline.write_at());
+        note(self.notices.wake_at());
+        note(self.deriving.wake_at());
+        note(self.lingering.home_drain.as_ref().map(|it| it.due_at));
+        if !self.lingering.unflushed.is_empty() {
+            note(self.lingering.unflushed.values().map(|it| it.due_at).min());
+        }
+        earliest
     }
 
     /// Queues the write of a table's item from `record`. An item in the old format also contains the partitions.
