@@ -104,6 +104,8 @@ impl ClusterVersion {
     pub const SPLITS_WITHOUT_ALL: ClusterVersion = ClusterVersion(17);
     /// The node list may set the lease and the leading zones, and acknowledgements may grant a longer lease.
     pub const LEADERSHIP: ClusterVersion = ClusterVersion(17);
+    /// The system group stores policies, roles and issuers, and each access key in an item of its own.
+    pub const POLICIES: ClusterVersion = ClusterVersion(17);
     /// The newest version that this binary supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CONDITIONS;
 

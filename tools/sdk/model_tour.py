@@ -45,6 +45,10 @@ def tables(call):
     table = call("DescribeTable", **TABLE)["Table"]
     call("DescribeTimeToLive", **TABLE)
     call("ListTagsOfResource", ResourceArn=table["TableArn"])
+    policy = '{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "dynamodb:Query", "Resource": "*"}}'
+    call("PutResourcePolicy", ResourceArn=table["TableArn"], Policy=policy)
+    call("GetResourcePolicy", ResourceArn=table["TableArn"])
+    call("DeleteResourcePolicy", ResourceArn=table["TableArn"])
     call("ListTables", Limit=1)
     call("DescribeLimits")
     call("DescribeEndpoints")

@@ -75,11 +75,7 @@ class Habits(Case):
         self.assertEqual(created.returncode, 0, created.stderr)
 
     def test_missing_features_are_described_as_off(self):
-        table, client = self.create(**STREAM), self.client
-        for arn in [table.table_arn, table.latest_stream_arn]:
-            self.fails("PolicyNotFoundException", "policy", client.get_resource_policy, ResourceArn=arn)
-            client.delete_resource_policy(ResourceArn=arn)
-        self.fails("ResourceNotFoundException", "not found", client.get_resource_policy, ResourceArn=table.table_arn + "x")
+        table, client = self.create(), self.client
         self.assertEqual(client.describe_contributor_insights(TableName=table.name)["ContributorInsightsStatus"], "DISABLED")
         self.fails("ResourceNotFoundException", "Index", client.describe_contributor_insights, TableName=table.name, IndexName="none")
         self.fails("ValidationException", "not support", client.update_contributor_insights, TableName=table.name, ContributorInsightsAction="ENABLE")

@@ -94,6 +94,14 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     let node = start(dir.path(), "lost", &encrypted);
     let [app, revoked] = ["app", "revoked"].map(|name| create_key(&node, name));
     well(run(&node, "admin keys revoke revoked"));
+    let policy = dir.path().join("policy.json");
+    fs::write(
+        &policy,
+        r#"{"Statement":{"Effect":"Deny","Action":"dynamodb:Delete*","Resource":"*"}}"#,
+    )
+    .unwrap();
+    well(run(&node, &format!("admin policies put keeps {}", text(&policy))));
+    well(run(&node, "admin policies attach keeps --key app"));
     for (before, change) in
         ["restrict client.shop --read orders", "revoke client.stolen --yes"].iter().enumerate()
     {
@@ -192,6 +200,10 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
         wait_for("a valid key", || is_accepted(&node, key, "UpdateTable", &sse));
     }
     assert!(!is_accepted(&node, &revoked, "ListTables", &json!({})));
+    assert!(
+        !is_accepted(&node, &app, "DeleteTable", &json!({ "TableName": "orders" })),
+        "its policy is restored"
+    );
     node.stop();
 }
 

@@ -25,24 +25,25 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 17] = [
+const RANKS: [(&str, u8); 18] = [
     ("tools/features", 0),
     ("core", 1),
     ("bench/peers", 1),
-    ("core/dynamodb", 2),
-    ("storage", 2),
-    ("storage/archive", 2),
-    ("net/services", 3),
-    ("net/ring", 3),
-    ("net/control", 4),
-    ("net", 5),
-    ("net/recovery", 5),
-    ("net/router", 6),
-    ("net/server", 7),
-    ("tools/simulator", 7),
-    ("tools/launcher", 7),
-    ("bench", 8),
-    ("tools", 8),
+    ("core/policy", 2),
+    ("core/dynamodb", 3),
+    ("storage", 3),
+    ("storage/archive", 3),
+    ("net/services", 4),
+    ("net/ring", 4),
+    ("net/control", 5),
+    ("net", 6),
+    ("net/recovery", 6),
+    ("net/router", 7),
+    ("net/server", 8),
+    ("tools/simulator", 8),
+    ("tools/launcher", 8),
+    ("bench", 9),
+    ("tools", 9),
 ];
 
 /// The only files with unsafe code, and what for.
@@ -72,6 +73,7 @@ const UNSAFE: [(&str, &str); 19] = [
 const READS_TEXT: &[(&str, &str)] = &[
     ("bench/src/fleet/ports.rs", "the output of any store's process"),
     ("bench/src/generator/slots.rs", "any store's error for a full disk"),
+    ("core/dynamodb/src/auth/explain.rs", "the name of an action, not an error"),
     ("core/src/vector/schema.rs", "a stored schema, not an error"),
     ("net/server/src/logging/line.rs", "does not log a value twice"),
     ("tools/simulator/src/losses/backups.rs", "tests the advice in a message"),

@@ -10,6 +10,9 @@
 //! unknown table, or a key that does not fit. In both cases nothing was written, so the call starts again with fresh
 //! records.
 //!
+//! A key's rights are checked when the request is parsed. Policies can depend on the key schema, so they are evaluated
+//! after the operation has made its first requests, and before those are sent.
+//!
 //! *Invariant*: a call responds only when all its tasks are complete.
 
 use std::sync::Arc;
@@ -20,13 +23,14 @@ use forebay_core::routing::Separator;
 use forebay_core::table::{Derived, IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
-use crate::auth::{KeyInfo, RetryIds, Right};
+use crate::auth::{Authority, Caller, Directory, Origin, Policy, Reason, RetryIds, Right};
 use crate::error::{Error, Exception, Result};
 use crate::faults::{Injection, Subject};
 use crate::http::{Request, Response};
 use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
-use crate::operations::{self, Context, IndexTable, Next, Operation};
+use crate::operations::{self, Asker, Context, IndexTable, Next, Operation};
+use crate::sts;
 
 /// How a router serves the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +50,8 @@ pub struct Options {
     pub enforce_capacity: bool,
     /// Whether every read of an index or stream sees all earlier writes, as tests written for DynamoDB Local expect.
     pub consistent_indexes: bool,
+    /// The policy that binds unsigned requests. Only `dev --policy` sets this.
+    pub policy: Option<&'static Arc<Policy>>,
 }
 
 /// Work for the router.
@@ -130,31 +136,45 @@ pub struct Call {
     /// The fault to inject into this call. Only `dev` injects faults.
     pub(crate) injection: Option<Box<Injection>>,
     invocation: Option<Invocation>,
+    /// The policies that decide on the call. None if the key's rights have sufficed.
+    authority: Option<Box<Authority>>,
+    /// Whether the policies have allowed the call on the tables that were last resolved.
+    is_allowed: bool,
 }
 
 impl Call {
-    /// Parses and validates a request without checking rights. The error is the response to an invalid request.
+    /// Parses and validates a request without checking its signature. The error is the response to an invalid request,
+    /// or to a call of STS.
     pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
+        if sts::is_call(&request) {
+            let (caller, origin) = (Caller::of_dev(&request, None), Origin::of_dev(&request));
+            return Err(sts::respond(&request, &Directory::of_dev(), Ok(caller), origin, true));
+        }
         let namespace =
             if options.separates_tables { Namespace::of(&request) } else { Namespace::default() };
-        Call::parse(request, options, namespace, None).map_err(|error| namespace.hide(error))
+        let caller =
+            options.policy.map(|it| (Caller::of_dev(&request, Some(it)), Origin::of_dev(&request)));
+        Call::parse(request, options, namespace, caller).map_err(|error| namespace.hide(error))
     }
 
-    /// Parses and validates a request that this key has signed. The key must have the required right for every table.
-    pub fn signed(
+    /// Parses and validates a request that this caller has signed. The call runs only if the caller's rights or
+    /// policies allow it.
+    pub fn signed<'c>(
         request: Request,
         options: Options,
-        key: &KeyInfo,
+        caller: impl Into<Caller<'c>>,
     ) -> std::result::Result<Call, Response> {
-        Call::parse(request, options, Namespace::default(), Some(key))
+        let origin = Origin::of(&request, request.unix_seconds);
+        Call::parse(request, options, Namespace::default(), Some((caller.into(), origin)))
     }
 
     fn parse(
         request: Request,
         options: Options,
         namespace: Namespace,
-        key: Option<&KeyInfo>,
+        caller: Option<(Caller<'_>, Origin)>,
     ) -> std::result::Result<Call, Response> {
+        let key = caller.as_ref().map(|it| &*it.0.principal);
         let mut ignored = Vec::new();
         let (operation, right) =
             operations::parse(&request.target, &request.body, options, namespace, &mut ignored)
@@ -162,7 +182,7 @@ impl Call {
         let operation = operations::await_stream(operation, &request, options);
         let invocation = match right {
             Some(Right::Write) => match key {
-                Some(key) => request.invocation(&key.id, key.retry_ids),
+                Some(key) => request.invocation(&key.retry_scope, key.retry_ids),
                 None => request.invocation("", RetryIds::Auto),
             },
             _ => None,
@@ -178,14 +198,29 @@ impl Call {
             index: None,
             index_keys: Vec::new(),
         };
-        if let Some((key, right)) = key.zip(right) {
-            let needed = operation.needed_rights(right);
+        let mut authority = None;
+        if let Some((caller, origin)) = &caller {
+            let key = &*caller.principal;
+            let needed = right.map(|it| operation.needed_rights(it)).unwrap_or_default();
+            let has_policies =
+                !key.is_plain() || needed.iter().any(|it| caller.has_resource_policy(it.1));
             let forbidden = needed.iter().find(|(right, table)| !key.rights.allow(*right, table));
             // An operation that fails to name its tables is denied.
-            if forbidden.is_some() || operation.resources().is_empty() {
+            if forbidden.is_some() && !has_policies
+                || right.is_some() && operation.resources().is_empty()
+            {
                 let table = forbidden.map_or("*", |(_, table)| table.as_str());
-                let error = denied(key, &request.target, &context.table_arn(table));
+                let action = format!("dynamodb:{}", operation_name(&request.target));
+                let message =
+                    Reason::NO_ALLOW.message(&key.caller_arn, action, &context.table_arn(table));
+                let error = Error::new(Exception::AccessDenied, message);
                 return Err(error.denial(Some(&key.name), &request.target, table));
+            }
+            // A new resource policy must not lock its author out.
+            if has_policies
+                || right == Some(Right::Admin) && request.target.ends_with(".PutResourcePolicy")
+            {
+                authority = Some(Box::new(caller.authority(*origin)));
             }
         }
         let administrator = key.filter(|_| right == Some(Right::Admin)).map(|it| it.name.clone());
@@ -200,10 +235,12 @@ impl Call {
             right,
             injection: None,
             invocation,
+            authority,
+            is_allowed: false,
         })
     }
 
-    /// The name of the key that signed the request, if the operation needs the admin right.
+    /// The [name](Caller::name) of the key or session that signed the request, if the operation needs the admin right.
     #[must_use]
     pub fn administrator(&self) -> Option<&str> {
         self.administrator.as_deref()
@@ -222,7 +259,7 @@ impl Call {
     }
 
     pub(crate) fn subject(&self) -> Subject<'_> {
-        let name = self.target.rsplit('.').next().unwrap_or_default();
+        let name = operation_name(&self.target);
         Subject { name, right: self.right, operation: &*self.operation, context: &self.context }
     }
 
@@ -238,6 +275,7 @@ impl Call {
         let resolve = |name: &String| Task::Resolve { name: name.clone(), is_fresh: self.is_fresh };
         let names = self.operation.table_names().iter().chain(self.operation.index_table_name());
         let tasks: Vec<Task> = names.map(resolve).collect();
+        self.is_allowed = false;
         self.context.index = None;
         self.context.index_keys.clear();
         if tasks.is_empty() {
@@ -336,14 +374,28 @@ impl Call {
                     false => self.operation.lookup_failed(tables.len(), error),
                 };
             if let Err(error) = found.or_else(go_on) {
-                return self.respond(error.response());
+                let response = self.denial(false).unwrap_or_else(|| error.response());
+                return self.respond(response);
             }
         }
         self.start()
     }
 
+    /// The response to a call that the policies deny. See [`Asker::is_valid`].
+    fn denial(&mut self, is_valid: bool) -> Option<Response> {
+        let authority = self.authority.as_deref().filter(|_| !self.is_allowed)?;
+        let (context, name, right) = (&self.context, operation_name(&self.target), self.right);
+        let asked = self.operation.ask(&Asker { authority, context, name, right, is_valid });
+        self.is_allowed = is_valid && asked.is_ok();
+        let (error, table) = *asked.err()?;
+        Some(error.denial(Some(&authority.principal.name), &self.target, &table))
+    }
+
     fn start(&mut self) -> Step {
         let next = self.operation.start(&self.context);
+        if let Some(denial) = self.denial(next.is_ok()) {
+            return self.respond(denial);
+        }
         let is_stale = next.is_err();
         let mut step = self.step(next, is_stale);
         if let Some(Injection { unprocessed: Some(unprocessed), .. }) = self.injection.as_deref()
@@ -388,11 +440,6 @@ impl Call {
     }
 }
 
-fn denied(key: &KeyInfo, target: &str, table_arn: &str) -> Error {
-    let (name, action) = (&key.name, target.rsplit('.').next().unwrap_or_default());
-    let message = format!(
-        "User: arn:aws:iam::000000000000:user/{name} is not authorized to perform: dynamodb:{action} on resource: \
-         {table_arn} because no identity-based policy allows the dynamodb:{action} action"
-    );
-    Error::new(Exception::AccessDenied, message)
+fn operation_name(target: &str) -> &str {
+    target.rsplit('.').next().unwrap_or_default()
 }

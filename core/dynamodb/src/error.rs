@@ -23,6 +23,7 @@ pub(crate) enum Exception {
     IncompleteSignature,
     UnrecognizedClient,
     InvalidSignature,
+    ExpiredToken,
     AccessDenied,
     ConditionalCheckFailed,
     DuplicateItem,
@@ -68,6 +69,7 @@ impl Exception {
             | Self::IncompleteSignature
             | Self::UnrecognizedClient
             | Self::InvalidSignature
+            | Self::ExpiredToken
             | Self::AccessDenied => ("com.amazon.coral.service", "Exception"),
             Self::Throttling => ("com.amazon.coral.availability", "Exception"),
             Self::Validation => ("com.amazon.coral.validate", "Exception"),

@@ -300,7 +300,7 @@ pub(crate) fn update(actions: Vec<Action<'_>>) -> Result<CompiledUpdate> {
         };
     }
     let update = update.compile().map_err(|error| compile_error("AttributeUpdates", &error))?;
-    Ok(CompiledUpdate { update, targets })
+    Ok(CompiledUpdate { update, targets, operands: Vec::new() })
 }
 
 /// Compiles `AttributesToGet`.

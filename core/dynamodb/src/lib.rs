@@ -10,7 +10,8 @@
 //! | module | job |
 //! |---|---|
 //! | [`http`] | HTTP/1.1 framing |
-//! | [`auth`] | signatures, access keys and their rights |
+//! | [`auth`] | signatures, access keys, sessions, and the decision by rights and policies |
+//! | `sts` | the calls that issue temporary credentials |
 //! | [`backup`] | the calls that a node serves from the archive |
 //! | [`restore`] | the commands with which it fetches those calls, and restores tables |
 //! | [`transfer`] | the calls about exports and imports |
@@ -46,6 +47,7 @@ mod native;
 mod operations;
 mod partiql;
 pub mod restore;
+mod sts;
 #[cfg(test)]
 mod tests;
 pub mod transfer;

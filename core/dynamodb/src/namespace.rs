@@ -36,6 +36,11 @@ impl Namespace {
         if self.0.is_none() { name.to_owned() } else { format!("{self}{name}") }
     }
 
+    /// The name that the API shows.
+    pub(crate) fn unqualified(self, name: &str) -> &str {
+        if self.0.is_none() { name } else { name.strip_prefix(&self.to_string()).unwrap_or(name) }
+    }
+
     pub(crate) fn contains(self, name: &str) -> bool {
         name.starts_with(&self.to_string())
     }

@@ -341,6 +341,8 @@ shard_metrics! {
     Gauge archive_configured;
     /// Whether a call waits for `forebay dev` to start an archive.
     Gauge archive_wanted;
+    /// Whether this shard leads the system group of a cluster with roles or issuers, whose keys need renewing.
+    Gauge access_upkeep_wanted;
     /// On the system group's leader: the tables that have or had indexes, a stream or TTL, and their derived tables.
     Gauge feature_tables;
     /// On the system group's leader: the regions that the cluster is paired with.

@@ -123,9 +123,18 @@ impl Leader {
         folder: ClusterId,
     ) -> Result<()> {
         let revision = archive.folder(folder).access_keys_revision().await?;
-        if let Some(keys) = archive.folder(folder).access_keys().await? {
+        let changes: Option<Vec<_>> = archive.folder(folder).access_list().await?;
+        if changes.is_none()
+            && let Some(keys) = archive.folder(folder).access_keys().await?
+        {
             nodes
                 .step(self.id.peer, RecoverStep::RestoreKeys(self.id, self.ballot, revision, keys))
+                .await?;
+        }
+        // An issuer's keys can take 256 KiB, and a command is limited.
+        for some in changes.unwrap_or_default().chunks(16) {
+            nodes
+                .step(self.id.peer, RecoverStep::RestoreAccess(self.id, self.ballot, some.to_vec()))
                 .await?;
         }
         for log in Log::ALL {

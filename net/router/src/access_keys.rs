@@ -7,21 +7,128 @@
 //!
 //! Both poll at a fixed rate, and get the complete list when it has changed. The cache is kept through any outage.
 //! Its age is the time since the leader last confirmed it.
+//!
+//! From cluster version 17 on, the response to the same poll is a page of the
+//! [access list](forebay_dynamodb::auth::AccessList), which also has the policies. A server of an older release still
+//! responds with a `KeyList`, which lacks the keys that a policy could deny.
 
 use std::collections::BTreeSet;
 
 use forebay_core::time::Nanos;
-use forebay_dynamodb::auth::AccessKey;
+use forebay_dynamodb::auth::{AccessAnswer, AccessKey, Change, Follower};
 
-use crate::admin::KeyList;
+use crate::admin::{AdminAnswer, KeyCommand, KeyList};
 
 /// Copies that were confirmed further apart than this are ordered by time, not by revision: a recreated
 /// cluster starts without keys, at revision 0.
 const CONCURRENT_NANOS: u64 = Nanos::PER_SECOND;
 
+/// What a server has received of both kinds of list.
+#[derive(Debug, Default)]
+pub(crate) struct AccessCache {
+    keys: KeyCache,
+    follower: Follower,
+    /// Whether the access list counts, not the list of keys.
+    follows: bool,
+}
+
+/// What a response changes for a verifier.
+#[derive(Clone, Debug)]
+pub(crate) enum Update {
+    /// These keys replace everything.
+    Keys(Vec<AccessKey>),
+    /// These entries replace everything.
+    List(Vec<Change>),
+    Changes(Vec<Change>),
+}
+
+impl AccessCache {
+    /// The next poll.
+    pub(crate) fn poll(&self) -> KeyCommand {
+        KeyCommand::Fetch { revision: self.keys.revision(), after: Some(self.follower.after()) }
+    }
+
+    pub(crate) fn has_list(&self) -> bool {
+        self.follows || self.keys.revision().is_some()
+    }
+
+    pub(crate) fn drives_encrypted(&self) -> bool {
+        if self.follows { self.follower.drives_encrypted() } else { self.keys.drives_encrypted() }
+    }
+
+    pub(crate) fn age_nanos(&self, now: Nanos) -> Option<u64> {
+        if self.follows { self.follower.age_nanos(now) } else { self.keys.age_nanos(now) }
+    }
+
+    /// Takes the response to a poll that was sent at `asked_at`. Also returns whether more pages follow.
+    pub(crate) fn update(
+        &mut self,
+        answer: AdminAnswer,
+        asked_at: Nanos,
+        now: Nanos,
+    ) -> (Option<Update>, bool) {
+        let (after, followed) = (self.follower.after(), self.follows);
+        let (changes, has_new_keys) = match answer {
+            AdminAnswer::Keys(list) => (None, self.keys.update(list, asked_at, now).is_some()),
+            AdminAnswer::Access(AccessAnswer::Page(page)) => {
+                (self.follower.take(page, asked_at, now), false)
+            }
+            _ => return (None, false),
+        };
+        let is_paging = changes.is_none() && self.follower.after() > after;
+        // The access list counts, unless only older servers respond and their keys have changed since. A server that
+        // has never had the secrets waits for them, instead of calling all keys unknown.
+        let list = self.follower.list().filter(|it| followed || !it.lacks_secrets());
+        let is_outdated =
+            |(own, other): (u64, u64)| own.saturating_sub(other) > 2 * CONCURRENT_NANOS;
+        self.follows = list.is_some_and(|list| {
+            self.keys.revision() == Some(list.revision())
+                || !self
+                    .follower
+                    .age_nanos(now)
+                    .zip(self.keys.age_nanos(now))
+                    .is_some_and(is_outdated)
+        });
+        let update = match (list, self.follows, followed) {
+            (_, true, true) => changes.map(Update::Changes),
+            (Some(list), true, false) => Some(Update::List(list.changes().cloned().collect())),
+            _ => self
+                .keys
+                .copy
+                .as_ref()
+                .filter(|_| has_new_keys || followed)
+                .map(|it| Update::Keys(it.keys.clone())),
+        };
+        (update, is_paging)
+    }
+
+    /// The response to a router's poll; None before the leader's first response.
+    pub(crate) fn respond(
+        &self,
+        revision: Option<u64>,
+        after: Option<u64>,
+        now: Nanos,
+    ) -> Option<AdminAnswer> {
+        // A list without secrets still revokes keys on the routers that have the secrets.
+        let Some(list) = self.follower.list().filter(|it| self.follows || it.lacks_secrets())
+        else {
+            return self.keys.list(revision, now).map(AdminAnswer::Keys);
+        };
+        let page = self.follower.page(after.unwrap_or(u64::MAX), now)?;
+        Some(match after {
+            Some(_) => AdminAnswer::Access(AccessAnswer::Page(page)),
+            None => AdminAnswer::Keys(KeyList {
+                age_millis: page.age_millis,
+                drives_encrypted: page.drives_encrypted,
+                ..KeyList::undeniable(revision, page.revision, list)
+            }),
+        })
+    }
+}
+
 /// The newest list of access keys that a server has received.
 #[derive(Debug, Default)]
-pub(crate) struct KeyCache {
+struct KeyCache {
     copy: Option<Copy>,
     /// It needs no copy, because a MemDS server that starts under a leader without the cluster key gets none.
     remaining: Option<Remaining>,
@@ -46,25 +153,20 @@ struct Copy {
 
 impl KeyCache {
     /// None before the first list.
-    pub(crate) fn revision(&self) -> Option<u64> {
+    fn revision(&self) -> Option<u64> {
         self.copy.as_ref().map(|copy| copy.revision)
     }
 
-    pub(crate) fn drives_encrypted(&self) -> bool {
+    fn drives_encrypted(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.drives_encrypted)
     }
 
-    pub(crate) fn age_nanos(&self, now: Nanos) -> Option<u64> {
+    fn age_nanos(&self, now: Nanos) -> Option<u64> {
         self.copy.as_ref().map(|Copy { age: (nanos, at), .. }| nanos.saturating_add(now.since(*at)))
     }
 
     /// Takes the response to a request that was sent at `asked_at`. Returns the keys if they replace the former ones.
-    pub(crate) fn update(
-        &mut self,
-        mut list: KeyList,
-        asked_at: Nanos,
-        now: Nanos,
-    ) -> Option<&[AccessKey]> {
+    fn update(&mut self, mut list: KeyList, asked_at: Nanos, now: Nanos) -> Option<&[AccessKey]> {
         let age_nanos =
             list.age_millis.saturating_mul(Nanos::PER_MILLI).saturating_add(now.since(asked_at));
         // A later confirmation outdates the ids, even a recreated cluster's with a lower revision.
@@ -110,7 +212,7 @@ impl KeyCache {
     }
 
     /// The response to a router that has `revision`; None before the leader's first response.
-    pub(crate) fn list(&self, revision: Option<u64>, now: Nanos) -> Option<KeyList> {
+    fn list(&self, revision: Option<u64>, now: Nanos) -> Option<KeyList> {
         let (list, age_nanos) = match self.copy.as_ref().zip(self.age_nanos(now)) {
             Some((copy, age)) => (KeyList::since(revision, copy.revision, &copy.keys), age),
             None => {
@@ -132,6 +234,8 @@ impl KeyCache {
 
 #[cfg(test)]
 mod tests {
+    use forebay_dynamodb::auth::{AccessList, Entry, Grants};
+
     use super::*;
 
     fn offer(cache: &mut KeyCache, revision: u64, age_millis: u64, at_millis: u64) -> bool {
@@ -139,6 +243,32 @@ mod tests {
         cache
             .update(KeyList { age_millis, ..KeyList::since(None, revision, &[]) }, now, now)
             .is_some()
+    }
+
+    #[test]
+    fn the_access_list_counts_until_only_older_servers_have_news() {
+        let key = AccessKey::generate("app".to_owned(), Default::default(), 0, || 1);
+        let entry = Entry::Key(
+            key.clone(),
+            Grants { policies: vec!["denies".to_owned()], ..Grants::default() },
+        );
+        let mut list = AccessList::default();
+        list.apply(Change { name: entry.name(), revision: 7, entry: Some(entry.into()) });
+        let (mut cache, at) = (AccessCache::default(), |second| Nanos(second * Nanos::PER_SECOND));
+        let page = |after| AdminAnswer::Access(AccessAnswer::Page(list.page(after)));
+        let keys = |revision| AdminAnswer::Keys(KeyList::since(None, revision, &[]));
+        let mut update = |answer, second| cache.update(answer, at(second), at(second)).0;
+        assert!(matches!(update(keys(7), 0), Some(Update::Keys(_))));
+        assert!(matches!(update(page(0), 0), Some(Update::List(_))));
+        assert!(update(keys(8), 1).is_none(), "the newer server is about to respond");
+        assert!(matches!(update(keys(8), 3), Some(Update::Keys(_))));
+        assert!(matches!(update(page(7), 4), Some(Update::List(_))));
+        let Some(AdminAnswer::Keys(for_older)) = cache.respond(None, None, at(4)) else { panic!() };
+        assert_eq!(
+            for_older.keys,
+            Some(Vec::new()),
+            "an older router gets no key that a policy could deny"
+        );
     }
 
     #[test]

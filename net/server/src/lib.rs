@@ -24,6 +24,7 @@ pub mod disk_profile;
 pub mod dm_crypt;
 pub mod exit;
 pub mod identity;
+pub mod issuer_keys;
 pub mod jobs;
 pub mod key_file;
 pub mod latencies;

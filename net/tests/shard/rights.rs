@@ -236,7 +236,7 @@ fn control_rows(table: u64) -> Vec<Row> {
             AdminCommand::Archive(Box::new(ArchiveCommand::AwaitDeletion { known: Vec::new() })),
         ),
         command("NO", AdminCommand::Keys(KeyCommand::List)),
-        command("N", AdminCommand::Keys(KeyCommand::Fetch { revision: None })),
+        command("N", AdminCommand::Keys(KeyCommand::Fetch { revision: None, after: None })),
         command("N", AdminCommand::Regions(Box::new(RegionCommand::Fetch))),
         command(
             "N",

@@ -24,6 +24,20 @@ impl ClusterFolder<'_> {
         Ok(self.store.names(&self.path("access-keys")).await?.pop().map_or(0, |it| it.micros))
     }
 
+    /// Stores all access keys together with the policies, roles and issuers. Earlier releases read only the object of
+    /// [`Self::put_access_keys`], which therefore lacks the keys that a policy could deny.
+    pub async fn put_access_list(self, revision: u64, list: &impl Serialize) -> Result<(), Error> {
+        self.store
+            .requiring_encryption()
+            .put_revision(&self.path("access-list"), revision, list)
+            .await
+    }
+
+    /// The newest list of keys, policies, roles and issuers. None before cluster version 17.
+    pub async fn access_list<T: DeserializeOwned>(self) -> Result<Option<T>, Error> {
+        self.store.requiring_encryption().last_revision(&self.path("access-list")).await
+    }
+
     /// Stores which certificates are restricted or revoked.
     pub async fn put_rights(self, revision: u64, rights: &impl Serialize) -> Result<(), Error> {
         self.store.put_revision(&self.path("rights"), revision, rights).await

@@ -26,6 +26,7 @@ const VERSIONS_KEPT: usize = 3;
 const GUARDED: &[&str] = &[
     "/audit/",
     "/access-keys/",
+    "/access-list/",
     "/rights/",
     "/exports/",
     "/export-steps/",

@@ -5,11 +5,7 @@ terraform {
   }
 }
 
-provider "aws" {
-  skip_credentials_validation = true
-  skip_metadata_api_check     = true
-  skip_requesting_account_id  = true
-}
+provider "aws" {}
 
 variable "changed" {
   default = false

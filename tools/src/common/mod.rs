@@ -3,6 +3,9 @@
 mod archive;
 pub(crate) mod certs;
 pub(crate) mod leadership;
+mod policy;
+
+pub(crate) use policy::read_policy;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -18,9 +18,11 @@ mod routers;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use forebay_core::admission::Caps;
 use forebay_core::size::ByteSize;
+use forebay_dynamodb::auth::{Policy, PolicyKind};
 use forebay_net::node::config::{ConfigError, HTTP_PORT, NodeConfig};
 use forebay_net::ring;
 use forebay_net::tls::TlsFiles;
@@ -38,7 +40,7 @@ use forebay_server::{address, archive};
 use forebay_storage::directory::DataDirectory;
 use forebay_storage::log::SEGMENTS_MIN;
 
-use crate::common::{ArchiveArgs, certs};
+use crate::common::{ArchiveArgs, certs, read_policy};
 use cluster::{Found, NODES_MAX};
 use local_flags::LocalFlags;
 pub(crate) use local_flags::translate_local_flags;
@@ -118,6 +120,9 @@ pub(crate) struct Args {
     /// Enforce the capacity that CreateTable and UpdateTable declare
     #[arg(long)]
     throttle: bool,
+    /// Enforce this IAM policy on every access key and session but the key id `admin`; see docs/operate/policies.md
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
     /// Keep separate tables for each access key and region, scan equal tables in equal order, accept unused attribute
     /// definitions beside indexes, and respond to `GET /` with status 400
     #[arg(long, conflicts_with = "regions")]
@@ -181,6 +186,11 @@ pub(crate) struct Args {
     log_format: Format,
     #[command(flatten)]
     local_flags: LocalFlags,
+}
+
+/// Reads the policy of `--policy`, which the routers use until the process ends.
+fn leak_policy(file: &Path) -> Result<&'static Arc<Policy>, Failure> {
+    Ok(Box::leak(Box::new(Arc::new(read_policy(file, PolicyKind::Identity)?.1))))
 }
 
 /// Where the certificates of `--tls` are.
@@ -375,8 +385,12 @@ impl Args {
         };
         let given = self.dynamodb.and_then(|HttpAt(at)| at);
         match obstacle {
-            Some(obstacle) if given.is_some() || self.throttle => {
-                let option = if given.is_some() { "--dynamodb" } else { "--throttle" };
+            Some(obstacle) if given.is_some() || self.throttle || self.policy.is_some() => {
+                let option = match (given, self.throttle) {
+                    (Some(_), _) => "--dynamodb",
+                    (None, true) => "--throttle",
+                    (None, false) => "--policy",
+                };
                 Err(Failure::new(
                     Exit::Usage,
                     format!("{option} is for the DynamoDB API, but {obstacle}"),
@@ -397,6 +411,7 @@ impl Args {
                 separates_tables: self.like_dynamodb_local && !self.shared_db,
                 starts_archive: self.local_archive().is_some(),
                 allowed_origins: self.allow_origin.clone(),
+                policy: self.policy.as_deref().map(leak_policy).transpose()?,
                 https: None,
                 drain: None,
             })),

@@ -95,7 +95,7 @@ impl Placement {
             drained.extend(empty.map(|node| node["place"].as_u64().unwrap()));
         }
         let fetch = |at: SocketAddr| {
-            let command = AdminCommand::Keys(KeyCommand::Fetch { revision: None });
+            let command = AdminCommand::Keys(KeyCommand::Fetch { revision: None, after: None });
             match ask_on(TcpStream::connect(at).ok()?, &command) {
                 Ok(AdminAnswer::Keys(list)) => list.keys,
                 _ => None,

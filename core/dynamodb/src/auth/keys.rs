@@ -71,6 +71,14 @@ impl RetryIds {
 pub struct Secret(String);
 
 impl Secret {
+    /// The length of a secret.
+    pub const BYTES: usize = SECRET_BYTES;
+
+    /// A new secret. `random_byte` must be a cryptographically secure source.
+    pub fn generate(random_byte: impl FnMut() -> u8) -> Secret {
+        AccessKey::generate(String::new(), Rights::default(), 0, random_byte).secret
+    }
+
     /// The secret itself.
     #[must_use]
     pub fn expose(&self) -> &str {
@@ -190,7 +198,7 @@ impl AccessKey {
 }
 
 /// Whether the text has the form of a key's id, which no secret has.
-pub(super) fn is_key_id(text: &str) -> bool {
+pub(crate) fn is_key_id(text: &str) -> bool {
     text.len() == ID_BYTES && is_made_of(text, b"")
 }
 
@@ -202,6 +210,32 @@ pub fn check_key_name(name: &str) -> Result<(), String> {
     match name.len() <= NAME_BYTES_MAX && is_made_of(name, b"_.-@") {
         true => Ok(()),
         false => Err(format!("a key's name has 1 to {NAME_BYTES_MAX} letters, digits and _ . - @")),
+    }
+}
+
+/// Checks the name of a role or a policy.
+///
+/// # Errors
+/// What a name looks like.
+pub fn check_name(name: &str) -> Result<(), String> {
+    match name.len() <= NAME_BYTES_MAX && is_made_of(name, b"_.-@+=") {
+        true => Ok(()),
+        false => Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and _ . - @ + =")),
+    }
+}
+
+/// Checks a tag of a key, a role or a session.
+///
+/// # Errors
+/// What a tag looks like.
+pub fn check_tag(key: &str, value: &str) -> Result<(), String> {
+    let is_valid = |text: &str, length_max| {
+        text.chars().count() <= length_max
+            && text.chars().all(|it| it.is_alphanumeric() || " _.:/=+-@".contains(it))
+    };
+    match !key.is_empty() && is_valid(key, 128) && is_valid(value, 256) {
+        true => Ok(()),
+        false => Err("a tag's key has 1 to 128 letters, digits, spaces and _ . : / = + - @, and its value up to 256".to_owned()),
     }
 }
 

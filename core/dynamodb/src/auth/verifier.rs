@@ -1,51 +1,94 @@
-//! Verifies signatures against a list of access keys.
+//! Verifies the signatures of access keys and sessions.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use forebay_core::calendar;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
+use super::decision::{Caller, Origin, Principal};
 use super::keys::is_key_id;
 use super::signature::{ALGORITHM, SKEW_SECONDS_MAX, Signature};
-use super::{AccessKey, KeyInfo, Secret};
+use super::{AccessKey, Change, Directory, Grants, Secret};
 use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response, split};
+use crate::sts;
 
-/// Checks SigV4 signatures against the cluster's access keys.
+/// The sessions that a verifier remembers. Another one costs the work of unsealing its token.
+const SESSIONS_MAX: usize = 4096;
+
+/// Checks SigV4 signatures against the cluster's access keys and sessions.
 #[derive(Default)]
 pub struct Verifier {
-    by_id: HashMap<String, Entry>,
+    directory: Directory,
+    /// By access key id, each with its token.
+    sessions: HashMap<String, (String, Credential)>,
 }
 
-struct Entry {
-    key: AccessKey,
+/// A secret, and whose it is.
+pub(super) struct Credential {
+    secret: Secret,
+    pub(super) principal: Arc<Principal>,
     /// The scope of the last valid request, and its signing key: deriving one takes four HMACs.
     derived: Option<(String, Hmac<Sha256>)>,
 }
 
 impl std::fmt::Debug for Verifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.by_id.keys()).finish()
+        self.directory.fmt(f)
     }
 }
 
+/// The session token that a request carries.
+pub(super) fn token(request: &Request) -> Option<&str> {
+    const NAME: &str = "X-Amz-Security-Token";
+    request.head.header(NAME).or_else(|| request.head.parameter(NAME))
+}
+
 impl Verifier {
-    /// A verifier that accepts exactly these keys.
+    /// A verifier that accepts exactly these keys, which have no policies.
     #[must_use]
     pub fn new(keys: &[AccessKey]) -> Verifier {
-        let entry =
-            |key: &AccessKey| (key.info.id.clone(), Entry { key: key.clone(), derived: None });
-        Verifier { by_id: keys.iter().map(entry).collect() }
+        let mut verifier = Verifier::default();
+        keys.iter().for_each(|key| verifier.directory.add_key(key, &Grants::default()));
+        verifier
     }
 
-    /// Returns the key that signed the request. The error is the HTTP response for a request without a valid signature.
+    /// Applies changes of the access list.
+    pub fn apply(&mut self, changes: &[Change]) {
+        self.directory.apply(changes.iter());
+        self.sessions.clear();
+    }
+
+    /// The number of access keys.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.directory.keys.len()
+    }
+
+    /// Returns who has signed a request of the DynamoDB API. The error is the HTTP response to any other request: one
+    /// without a valid signature, or a call of STS.
     pub fn verify(
         &mut self,
         request: &Request,
         now_unix_seconds: u64,
-    ) -> std::result::Result<&KeyInfo, Response> {
-        self.signer(request, now_unix_seconds).map_err(|error| {
+    ) -> std::result::Result<Caller<'_>, Response> {
+        let is_sts = sts::is_call(request);
+        let signer =
+            self.signer(request, if is_sts { "sts" } else { "dynamodb" }, now_unix_seconds);
+        let signer = signer.map(|principal| Caller::new(principal, &self.directory.resources));
+        if is_sts {
+            let origin = Origin::of(request, now_unix_seconds);
+            return Err(sts::respond(
+                request,
+                &self.directory,
+                signer.map_err(Into::into),
+                origin,
+                false,
+            ));
+        }
+        signer.map_err(|error| {
             let mut response = error.denial(None, &request.target, "");
             if let Some(denial) = &mut response.denial {
                 denial.unverified_id = request.key_id().filter(|id| is_key_id(id));
@@ -54,18 +97,83 @@ impl Verifier {
         })
     }
 
-    fn signer(&mut self, request: &Request, now_unix_seconds: u64) -> Result<&KeyInfo> {
+    fn signer(
+        &mut self,
+        request: &Request,
+        service: &str,
+        now_unix_seconds: u64,
+    ) -> Result<Arc<Principal>> {
         let signature = Signature::of(&request.head)?;
-        let entry = self.by_id.get_mut(signature.key_id).ok_or_else(|| {
-            let message = "The security token included in the request is invalid.";
-            Error::new(Exception::UnrecognizedClient, message)
-        })?;
-        check_scope(&signature)?;
-        check_time(&signature, now_unix_seconds)?;
-        let cached = entry.derived.as_ref().filter(|(scope, _)| scope == signature.scope);
+        let credential = match self.directory.keys.get_mut(signature.key_id) {
+            Some(key) => &mut key.signer,
+            None => self.session(signature.key_id, token(request), now_unix_seconds)?,
+        };
+        check_scope(&signature, service)?;
+        credential.check(&signature, request, now_unix_seconds)?;
+        Ok(Arc::clone(&credential.principal))
+    }
+
+    fn session(
+        &mut self,
+        id: &str,
+        token: Option<&str>,
+        now_unix_seconds: u64,
+    ) -> Result<&mut Credential> {
+        let unknown = || {
+            Error::new(
+                Exception::UnrecognizedClient,
+                "The security token included in the request is invalid.",
+            )
+        };
+        let token = token.ok_or_else(unknown)?;
+        if self.sessions.get(id).is_none_or(|it| it.0 != token) {
+            let unsealed = self.directory.session_keys.as_ref().and_then(|it| it.unseal(token));
+            let (claims, sealed) = unsealed.filter(|it| it.1.id == id).ok_or_else(unknown)?;
+            let principal = self.directory.session(claims).ok_or_else(unknown)?;
+            if self.sessions.len() >= SESSIONS_MAX {
+                // The map's order is random, so this drops a random half.
+                let mut keeps = false;
+                self.sessions.retain(|_, _| {
+                    keeps = !keeps;
+                    keeps
+                });
+            }
+            self.sessions
+                .insert(sealed.id, (sealed.token, Credential::new(sealed.secret, principal)));
+        }
+        let (_, credential) =
+            self.sessions.get_mut(id).expect("the session was just found or added");
+        match credential
+            .principal
+            .session
+            .as_ref()
+            .is_some_and(|it| now_unix_seconds < it.0.expires)
+        {
+            true => Ok(credential),
+            false => Err(Error::new(
+                Exception::ExpiredToken,
+                "The security token included in the request is expired",
+            )),
+        }
+    }
+}
+
+impl Credential {
+    pub(super) fn new(secret: Secret, principal: Principal) -> Credential {
+        Credential { secret, principal: Arc::new(principal), derived: None }
+    }
+
+    fn check(
+        &mut self,
+        signature: &Signature<'_>,
+        request: &Request,
+        now_unix_seconds: u64,
+    ) -> Result<()> {
+        check_time(signature, now_unix_seconds)?;
+        let cached = self.derived.as_ref().filter(|(scope, _)| scope == signature.scope);
         let signing_key = match cached {
             Some((_, signing_key)) => signing_key.clone(),
-            None => derive(&entry.key.secret, signature.scope),
+            None => derive(&self.secret, signature.scope),
         };
         let mut mac = signing_key.clone();
         for line in [ALGORITHM, signature.timestamp, signature.scope] {
@@ -81,9 +189,9 @@ impl Verifier {
             ));
         }
         if cached.is_none() {
-            entry.derived = Some((signature.scope.to_owned(), signing_key));
+            self.derived = Some((signature.scope.to_owned(), signing_key));
         }
-        Ok(&entry.key.info)
+        Ok(())
     }
 }
 
@@ -93,15 +201,17 @@ fn invalid(message: impl Into<String>) -> Error {
 
 /// Checks the date, service and terminator of the credential scope. Any region is accepted, because a cluster is the
 /// same in all of them.
-fn check_scope(signature: &Signature<'_>) -> Result<()> {
+fn check_scope(signature: &Signature<'_>, service: &str) -> Result<()> {
     let mut parts = split(signature.scope, b'/');
     if parts.next() != signature.timestamp.get(..8) {
         return Err(invalid(
             "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.",
         ));
     }
-    if parts.nth(1) != Some("dynamodb") {
-        return Err(invalid("Credential should be scoped to correct service: 'dynamodb'."));
+    if parts.nth(1) != Some(service) {
+        return Err(invalid(format!(
+            "Credential should be scoped to correct service: '{service}'."
+        )));
     }
     match parts.next() {
         Some("aws4_request") => Ok(()),

@@ -44,6 +44,14 @@ impl KeyCondition {
         Ok(KeyCondition(tests))
     }
 
+    /// The value that the condition requires of an attribute.
+    pub(crate) fn equal_value(&self, attribute: &str) -> Option<&Value> {
+        self.0.iter().find_map(|(name, test)| match test {
+            Test::Compare(Comparison::Equal, value) if name == attribute => Some(value),
+            _ => None,
+        })
+    }
+
     /// Fails if it has more tests than a key of single attributes allows.
     pub(crate) fn check_at_most_two(&self) -> Result<()> {
         match self.0.len() > 2 {

@@ -71,7 +71,7 @@ pub(super) struct Parser<'t, 'p> {
     text: &'t str,
     tokens: Vec<Token<'t>>,
     position: usize,
-    placeholders: &'t mut Placeholders<'p>,
+    pub(super) placeholders: &'t mut Placeholders<'p>,
     /// The first error that is not one of syntax.
     deferred: Option<Error>,
     depth: usize,

@@ -30,6 +30,8 @@ pub(crate) struct Placeholders<'a> {
     substituted_bytes: usize,
     /// The top-level attributes of the nested paths in the expressions so far.
     pub(crate) containers: Vec<String>,
+    /// The top-level attributes that an update expression has read so far.
+    pub(super) operands: Vec<String>,
 }
 
 impl<'a> Placeholders<'a> {
@@ -51,6 +53,7 @@ impl<'a> Placeholders<'a> {
             values: entries(VALUES, ':', values, has_expressions, decode_value)?,
             substituted_bytes: 0,
             containers: Vec::new(),
+            operands: Vec::new(),
         })
     }
 

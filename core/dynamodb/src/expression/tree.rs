@@ -48,6 +48,13 @@ impl Node {
         self.lower(attributes).compile().map_err(|error| compile_error(parameter, &error))
     }
 
+    /// The top-level attributes that the condition reads.
+    pub(crate) fn attributes(&self) -> Vec<String> {
+        let mut attributes = Vec::new();
+        self.clone().lower(&mut attributes);
+        attributes
+    }
+
     fn lower(self, attributes: &mut Vec<String>) -> ConditionExpression {
         match self {
             Node::And(nodes) => {

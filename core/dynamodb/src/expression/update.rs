@@ -24,20 +24,28 @@ const PARAMETER: &str = "UpdateExpression";
 pub(crate) struct CompiledUpdate {
     pub(crate) update: Update,
     pub(crate) targets: Vec<String>,
+    /// The top-level attributes whose values it reads.
+    pub(crate) operands: Vec<String>,
 }
 
 impl CompiledUpdate {
+    /// The top-level attributes that the update changes or reads.
+    pub(crate) fn attributes(&self) -> impl Iterator<Item = &String> {
+        self.targets.iter().chain(&self.operands)
+    }
+
     /// `targets` are the paths of the actions, in the order in which `parameter` has them.
     pub(crate) fn new(
         parameter: &str,
         update: UpdateExpression,
         targets: &[Path],
+        operands: Vec<String>,
     ) -> Result<CompiledUpdate> {
         let update = update
             .compile()
             .map_err(|error| compile_error(parameter, &in_written_order(error, targets)))?;
         let targets = targets.iter().map(|path| attribute_of(path).to_owned()).collect();
-        Ok(CompiledUpdate { update, targets })
+        Ok(CompiledUpdate { update, targets, operands })
     }
 }
 
@@ -45,7 +53,7 @@ impl Default for CompiledUpdate {
     /// The update without actions, which only creates the item.
     fn default() -> CompiledUpdate {
         let update = UpdateExpression::new().compile().expect("an update may be empty");
-        CompiledUpdate { update, targets: Vec::new() }
+        CompiledUpdate { update, targets: Vec::new(), operands: Vec::new() }
     }
 }
 
@@ -54,7 +62,7 @@ pub(crate) fn parse_update(
     placeholders: &mut Placeholders<'_>,
 ) -> Result<CompiledUpdate> {
     let (update, targets) = Parser::run(PARAMETER, text, placeholders, Parser::update)?;
-    CompiledUpdate::new(PARAMETER, update, &targets)
+    CompiledUpdate::new(PARAMETER, update, &targets, std::mem::take(&mut placeholders.operands))
 }
 
 impl Parser<'_, '_> {
@@ -111,7 +119,9 @@ impl Parser<'_, '_> {
             return self.value().map(SetValue::from);
         }
         if !self.is_at_function() {
-            return self.path().map(SetValue::from);
+            let path = self.path()?;
+            self.placeholders.operands.push(attribute_of(&path).to_owned());
+            return Ok(path.into());
         }
         let (name, arguments) = self.function(Parser::set_operand)?;
         if !super::parser::UPDATE_FUNCTIONS.contains(&name) {

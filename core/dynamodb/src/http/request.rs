@@ -57,6 +57,10 @@ pub struct Request {
     pub framing: Framing,
     /// The time of its arrival, which the router sets.
     pub unix_seconds: u64,
+    /// The client's address, which the router sets if it knows it.
+    pub source: Option<core::net::IpAddr>,
+    /// Whether the request came over TLS, which the router sets.
+    pub is_https: bool,
 }
 
 impl Request {
@@ -74,6 +78,8 @@ impl Request {
             compressed_body: None,
             framing: Framing::default(),
             unix_seconds: 0,
+            source: None,
+            is_https: false,
         }
     }
 
@@ -356,6 +362,8 @@ fn parse_head(bytes: &[u8]) -> Result<Partial, Response> {
         compressed_body: None,
         framing,
         unix_seconds: 0,
+        source: None,
+        is_https: false,
     };
     Ok(Partial { request, body, is_compressed, expects_continue })
 }

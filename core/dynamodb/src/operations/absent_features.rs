@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::names::{checked_table_name, optional_name, table_name};
+use super::needs::{Asked, Asker, Need};
 use super::table::{Local, only_table_name};
 use super::table_description::{Table, describe_request};
-use super::tags::finish_with_resource;
 use super::{Context, Next, Operation, Parsed};
 use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
@@ -17,10 +17,17 @@ use crate::native::NativeReply;
 struct Off {
     table: String,
     index: Option<String>,
-    response: Result<Value>,
+    response: Value,
 }
 
 impl Operation for Off {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        asker.ask_for_tables(self, |need| Need {
+            part: self.index.as_deref().map(|it| ("index", it)),
+            ..need
+        })
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.table)
     }
@@ -41,29 +48,8 @@ impl Operation for Off {
             let message = format!("Requested resource not found: Index: {name} not found");
             return Err(Error::new(Exception::ResourceNotFound, message));
         }
-        Ok(Next::json(&self.response.clone()?))
+        Ok(Next::json(&self.response))
     }
-}
-
-pub(super) fn get_policy(params: &mut Params<'_>) -> Parsed {
-    policy(params, true)
-}
-
-pub(super) fn delete_policy(params: &mut Params<'_>) -> Parsed {
-    let is_expected = params.sized_text("ExpectedRevisionId", 1..=255)?.is_some();
-    policy(params, is_expected)
-}
-
-fn policy(params: &mut Params<'_>, is_expected: bool) -> Parsed {
-    let table =
-        finish_with_resource(params, |path| path.split_once("/stream/").map_or(path, |it| it.0))?;
-    let message = "Resource-based policy not found for the provided ResourceArn";
-    let response = if is_expected {
-        Err(Error::new(Exception::PolicyNotFound, message))
-    } else {
-        Ok(json!({}))
-    };
-    Ok(Box::new(Off { table, index: None, response }))
 }
 
 pub(super) fn describe_insights(params: &mut Params<'_>) -> Parsed {
@@ -71,7 +57,7 @@ pub(super) fn describe_insights(params: &mut Params<'_>) -> Parsed {
     params.finish()?;
     let mut response = json!({ "TableName": table, "ContributorInsightsStatus": "DISABLED" });
     index.iter().for_each(|name| response["IndexName"] = json!(name));
-    Ok(Box::new(Off { table, index, response: Ok(response) }))
+    Ok(Box::new(Off { table, index, response }))
 }
 
 pub(super) fn update_insights(params: &mut Params<'_>) -> Parsed {
@@ -94,14 +80,14 @@ pub(super) fn list_insights(params: &mut Params<'_>) -> Parsed {
     params.integer("MaxResults", 0..=100)?;
     params.finish()?;
     match table {
-        Some(table) => Ok(Box::new(Off { table, index: None, response: Ok(none()) })),
+        Some(table) => Ok(Box::new(Off { table, index: None, response: none() })),
         None => Ok(Box::new(Local(|_| none()))),
     }
 }
 
 pub(super) fn describe_kinesis(params: &mut Params<'_>) -> Parsed {
     let table = only_table_name(params)?;
-    let response = Ok(json!({ "TableName": table, "KinesisDataStreamDestinations": [] }));
+    let response = json!({ "TableName": table, "KinesisDataStreamDestinations": [] });
     Ok(Box::new(Off { table, index: None, response }))
 }
 

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::names::{backup_arn, checked_table_name, optional_name, table_name};
+use super::needs::{Asked, Asker, Need};
 use super::table_description::{INDEX_LISTS, Table};
 use super::{Context, Next, Operation, Parsed, archive_call};
 use crate::backup::{BackupAction, BackupDefect, BackupError, BackupFault, BackupInfo};
@@ -43,6 +44,14 @@ fn by_arn(params: &mut Params<'_>, action: fn(String) -> BackupAction) -> Parsed
 }
 
 impl Operation for OneBackup {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let part = match &self.action {
+            BackupAction::Describe(id) | BackupAction::Delete(id) => Some(("backup", id.as_str())),
+            _ => None,
+        };
+        asker.ask_for_tables(self, |need| Need { part, ..need })
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.table)
     }

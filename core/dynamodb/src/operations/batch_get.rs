@@ -8,7 +8,9 @@ use super::batch::{Tables, Tally, request_items};
 use super::capacity::Report;
 use super::clauses::{Clause, Clauses, Source, check_not_mixed};
 use super::key::{check_distinct, key_of_key};
+use super::needs::{Asked, Asker, Need};
 use super::{Context, Next, Operation, Parsed};
+use crate::auth::Right;
 use crate::error::{Error, Result};
 use crate::json::{ObjectWriter, Params, decode_item, write_item};
 use crate::native::{self, NativeReply, NativeRequest};
@@ -101,6 +103,16 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
 }
 
 impl Operation for BatchGet {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        self.reads.iter().try_for_each(|Read { table, key, .. }| {
+            let clauses = &self.table_reads[*table].clauses;
+            let need = Need::new(asker.action(), Right::Read, &self.tables.names[*table])
+                .reporting(self.report);
+            let need = need.item(asker.table(*table), key).naming(&clauses.projection_attributes);
+            asker.ask(&need.projecting(clauses.projection.is_some()))
+        })
+    }
+
     fn table_names(&self) -> &[String] {
         &self.tables.names
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::capacity::{Consumed, Report};
 use super::key::{check_distinct, key_of_batch_item};
+use super::needs::{Asked, Asker};
 use super::statement::{ItemAction, Prepared, Source};
 use super::{Context, Next, Operation, Parsed};
 use crate::auth::Right;
@@ -91,6 +92,13 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
 }
 
 impl Operation for BatchStatements {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        self.pending.iter().try_for_each(|Pending { prepared, .. }| {
+            let place = self.table_names.binary_search(prepared.table_name()).ok();
+            prepared.ask(asker, place.and_then(|it| asker.table(it)), self.report)
+        })
+    }
+
     fn table_names(&self) -> &[String] {
         &self.table_names
     }

@@ -10,8 +10,10 @@ use super::batch::{Tables, Tally, request_items};
 use super::capacity::{Consumed, Report};
 use super::collection_metrics::CollectionMetrics;
 use super::key::{check_distinct, key_of_batch_item, key_of_key};
+use super::needs::{Asked, Asker, Need};
 use super::write_request::{Action, WriteRequest};
 use super::{Context, Next, Operation, Parsed};
+use crate::auth::Right;
 use crate::error::{Error, Result};
 use crate::json::{ObjectWriter, Params, Raw, decode_item, quoted};
 use crate::native::NativeReply;
@@ -92,6 +94,14 @@ fn write_request(request: &mut Params<'_>) -> Result<WriteRequest> {
 }
 
 impl Operation for BatchWrite {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        self.writes.iter().try_for_each(|Write { table, request, .. }| {
+            let need = Need::new(asker.action(), Right::Write, &self.tables.names[*table])
+                .reporting(self.report);
+            asker.ask(&need.writing(asker.table(*table), request))
+        })
+    }
+
     fn table_names(&self) -> &[String] {
         &self.tables.names
     }

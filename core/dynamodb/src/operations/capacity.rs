@@ -67,6 +67,14 @@ impl Report {
         })
     }
 
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Report::None => "NONE",
+            Report::Total => "TOTAL",
+            Report::Indexes => "INDEXES",
+        }
+    }
+
     pub(super) fn is_wanted(self) -> bool {
         self != Report::None
     }

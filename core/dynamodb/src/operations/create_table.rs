@@ -12,16 +12,20 @@ use forebay_core::table::{
     Features, Index, IndexSchema, KEY_PART_ATTRIBUTES_MAX, KeyAttribute, KeySchema, KeyType,
     StreamView, TableRecord, TableSettings, TableStatus,
 };
+use forebay_policy::Action;
 use serde_json::json;
 
 use super::encryption::Encryption;
 use super::index_definition::Definitions;
 use super::names::table_name;
+use super::needs::{Asked, Asker, Need};
+use super::resource_policy::{self, ALL_RIGHTS, parse_policy};
 use super::table_description::{Table, Totals, configure_request, describe_request};
 use super::table_reader::Settling;
 use super::tags::{add_tags, read_tags};
 use super::throughput::Requested;
 use super::{Context, Next, Operation, Parsed, vector_definition};
+use crate::auth::{AccessCommand, Resource, Right};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 use crate::native::{self, NativeReply, unreadable};
@@ -180,17 +184,26 @@ pub(super) struct Create {
     schema: KeySchema,
     settings: TableSettings,
     encryption: Option<Encryption>,
+    /// The `ResourcePolicy`, until it is stored. That happens first, so that the table is never without it.
+    policy: Option<String>,
     /// Once a table with indexes or a stream has been created.
     settling: Option<Settling>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
-    Ok(Box::new(read(params)?))
+    with_policy(params, false)
 }
 
 /// DynamoDB Local accepts unused attribute definitions beside secondary indexes, and some libraries rely on that.
 pub(super) fn parse_like_local(params: &mut Params<'_>) -> Parsed {
-    Ok(Box::new(read_with(params, true)?))
+    with_policy(params, true)
+}
+
+fn with_policy(params: &mut Params<'_>, allows_unused: bool) -> Parsed {
+    let policy = params.text("ResourcePolicy")?.map(|it| it.into_owned());
+    let create = read_with(params, allows_unused)?;
+    policy.as_deref().map(parse_policy).transpose()?;
+    Ok(Box::new(Create { policy, ..create }))
 }
 
 pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
@@ -245,7 +258,14 @@ fn read_with(params: &mut Params<'_>, allows_unused: bool) -> Result<Create> {
     declared.limits.apply(&mut settings, None, capacity)?;
     requested.apply_limits(&mut settings, capacity)?;
     add_tags(&mut settings, &tags)?;
-    Ok(Create { name, schema, settings, encryption: declared.encryption, settling: None })
+    Ok(Create {
+        name,
+        schema,
+        settings,
+        encryption: declared.encryption,
+        policy: None,
+        settling: None,
+    })
 }
 
 pub(super) fn first_repeated<'n>(
@@ -362,6 +382,22 @@ impl Create {
 }
 
 impl Operation for Create {
+    fn needed_rights(&self, right: Right) -> Vec<(Right, &String)> {
+        let rights = if self.policy.is_some() { &ALL_RIGHTS[..] } else { &[right] };
+        rights.iter().map(|right| (*right, &self.name)).collect()
+    }
+
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let tags = Vec::from_iter(self.settings.tags.clone());
+        let ask = |action, right| asker.ask(&Need::new(action, right, &self.name).tagging(&tags));
+        ask(Action::CreateTable, Right::Admin)?;
+        if !tags.is_empty() {
+            ask(Action::TagResource, Right::Admin)?;
+        }
+        let mut rights = ALL_RIGHTS.into_iter().filter(|_| self.policy.is_some());
+        rights.try_for_each(|right| ask(Action::PutResourcePolicy, right))
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.name)
     }
@@ -371,6 +407,12 @@ impl Operation for Create {
             return Ok(describe_request(&self.name));
         }
         self.apply_options(context)?;
+        if let Some(text) = self.policy.clone() {
+            let resource = Resource { table: self.name.clone(), is_stream: false };
+            let put =
+                AccessCommand::PutResourcePolicy { resource, text, expected: None, is_new: true };
+            return Ok(resource_policy::send(put));
+        }
         let KeySchema { partition, sort } = &self.schema;
         let letter = |key: &KeyAttribute| key.key_type.name().as_bytes()[0];
         let create = CreateTableRequest {
@@ -389,6 +431,10 @@ impl Operation for Create {
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        if self.policy.take().is_some() {
+            resource_policy::stored(reply, &self.name)?;
+            return self.start(context);
+        }
         if let Some(settling) = &mut self.settling {
             if let Some(pause) = settling.reply(reply) {
                 return Ok(pause);

@@ -3,6 +3,7 @@
 use std::slice;
 
 use super::capacity::Report;
+use super::needs::{Asked, Asker};
 use super::page::select::Select;
 use super::statement::{ItemAction, Prepared, Source};
 use super::{Context, Next, Operation, Parsed};
@@ -37,6 +38,13 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
 }
 
 impl Operation for ExecuteStatement {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        match self.action {
+            None if self.prepared.is_select() => self.select.ask(asker, &self.prepared),
+            _ => self.prepared.ask(asker, asker.table(0), self.report),
+        }
+    }
+
     fn table_names(&self) -> &[String] {
         slice::from_ref(self.prepared.table_name())
     }

@@ -7,8 +7,10 @@ use super::clauses::{Clause, Clauses, Containers, Source};
 use super::collection_metrics::CollectionMetrics;
 use super::key::key_of_key;
 use super::names::table_name;
+use super::needs::{Asked, Asker, Need};
 use super::write_request::{Action, WriteRequest};
 use super::{Context, Next, Operation, Parsed};
+use crate::auth::Right;
 use crate::error::{Error, Result};
 use crate::json::{ObjectWriter, Params, Raw, decode_item};
 use crate::native::{self, NativeReply, NativeRequest};
@@ -38,6 +40,13 @@ fn decode_required(item: Option<Raw<'_>>) -> Result<Vec<u8>> {
 }
 
 impl Operation for Get {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let need = Need::new(forebay_policy::Action::GetItem, Right::Read, &self.table_name[0])
+            .reporting(self.report);
+        let need = need.item(asker.table(0), &self.key).naming(&self.clauses.projection_attributes);
+        asker.ask(&need.projecting(self.clauses.projection.is_some()))
+    }
+
     fn table_names(&self) -> &[String] {
         &self.table_name
     }
@@ -81,6 +90,7 @@ enum Verb {
 struct Write {
     table_name: [String; 1],
     request: WriteRequest,
+    condition_attributes: Vec<String>,
     containers: Containers,
     is_legacy: bool,
     report: Report,
@@ -126,7 +136,8 @@ fn write(
     if verb != Verb::Update && !matches!(return_values, ReturnValues::None | ReturnValues::AllOld) {
         return Err(Error::validation("ReturnValues can only be ALL_OLD or NONE"));
     }
-    let Clauses { update, condition, containers, is_legacy, .. } = source.compile()?;
+    let Clauses { update, condition, condition_attributes, containers, is_legacy, .. } =
+        source.compile()?;
     let action = match verb {
         Verb::Put => Action::Put,
         Verb::Update => Action::Update(update.unwrap_or_default()),
@@ -138,6 +149,7 @@ fn write(
     Ok(Box::new(Write {
         table_name,
         request,
+        condition_attributes,
         containers,
         is_legacy,
         report,
@@ -147,6 +159,12 @@ fn write(
 }
 
 impl Operation for Write {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let need =
+            Need::new(asker.action(), Right::Write, &self.table_name[0]).reporting(self.report);
+        asker.ask(&need.writing(asker.table(0), &self.request).naming(&self.condition_attributes))
+    }
+
     fn table_names(&self) -> &[String] {
         &self.table_name
     }

@@ -20,10 +20,12 @@ mod index_read;
 mod item;
 pub(crate) mod key;
 mod names;
+mod needs;
 mod own_replica;
 mod page;
 mod page_request;
 mod replicas;
+mod resource_policy;
 mod restore;
 mod search_vectors;
 mod statement;
@@ -66,6 +68,8 @@ use crate::transfer::Direction::{Export, Import};
 pub(crate) use index_read::IndexTable;
 pub(crate) use key::check_key_bytes;
 pub(crate) use names::{is_internal, name_in_arn};
+use needs::Asked;
+pub(crate) use needs::Asker;
 pub(crate) use stream_barrier::await_stream;
 pub(crate) use transaction::cancelled;
 
@@ -165,6 +169,12 @@ pub(crate) trait Operation: Debug + Send {
     fn needed_rights(&self, right: Right) -> Vec<(Right, &String)> {
         let own = self.resources().iter().map(|table| (right, table));
         own.chain(self.copied_table().map(|table| (Right::Read, table))).collect()
+    }
+
+    /// Asks the caller's policies for everything that the operation does. It is called after [`Operation::start`]. The
+    /// default names no keys or attributes, so an operation on items then counts as reaching all of them.
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        asker.ask_for_tables(self, |need| need)
     }
 
     /// Fails, or goes on without the table at this index of [`Operation::table_names`] and removes it there.
@@ -273,8 +283,9 @@ pub(crate) fn parse(
             "TagResource" => (tags::tag, Some(Right::Admin)),
             "UntagResource" => (tags::untag, Some(Right::Admin)),
             "ListTagsOfResource" => (tags::list, Some(Right::Describe)),
-            "GetResourcePolicy" => (absent_features::get_policy, Some(Right::Describe)),
-            "DeleteResourcePolicy" => (absent_features::delete_policy, Some(Right::Admin)),
+            "GetResourcePolicy" => (resource_policy::get, Some(Right::Describe)),
+            "DeleteResourcePolicy" => (resource_policy::delete, Some(Right::Admin)),
+            "PutResourcePolicy" => (resource_policy::put, Some(Right::Admin)),
             "DescribeContributorInsights" => {
                 (absent_features::describe_insights, Some(Right::Describe))
             }

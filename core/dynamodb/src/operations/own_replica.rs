@@ -2,6 +2,7 @@
 //! otherwise change or describe the replica here.
 
 use super::names::table_arn;
+use super::needs::{Asked, Asker};
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation};
 use crate::auth::Right;
@@ -45,6 +46,10 @@ pub(super) fn check(
 }
 
 impl Operation for Checked {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        self.operation.ask(asker)
+    }
+
     fn resources(&self) -> &[String] {
         self.operation.resources()
     }

@@ -23,9 +23,11 @@ use super::clauses::{Clause, Clauses, Source};
 use super::index_read::{IndexRead, await_route, check_readable};
 use super::key::{index_key_error, key_attributes, key_of_key};
 use super::names::{optional_name, table_name};
+use super::needs::{Asked, Asker, Need};
 use super::page_request::PageRequest;
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
+use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params, decode_item};
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
@@ -550,6 +552,19 @@ fn invalid_start(problem: &str) -> Error {
 }
 
 impl Operation for Page {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let Clauses { key, condition_attributes, projection, projection_attributes, .. } =
+            &self.clauses;
+        let index = self.index.as_ref().map(|it| it.0.as_str());
+        let need =
+            Need::new(asker.action(), Right::Read, &self.table_name[0]).reporting(self.report);
+        let need = need
+            .paging(asker, index, key.as_ref())
+            .naming(condition_attributes)
+            .naming(projection_attributes);
+        asker.ask(&need.selecting(asker, self.select, projection.is_some()))
+    }
+
     fn table_names(&self) -> &[String] {
         &self.table_name
     }

@@ -2,8 +2,10 @@
 
 use forebay_core::global::Replicas;
 use forebay_core::message::{ConfigureTableRequest, ConfigureTarget, ReplicaAction};
+use forebay_policy::Action;
 use serde_json::{Value, json};
 
+use super::needs::{Asked, Asker, Need};
 use super::table_description::{Table, describe_request};
 use super::table_reader::Settling;
 use super::{Context, Next, Operation, Parsed};
@@ -52,6 +54,13 @@ fn read_element(element: &mut Params<'_>) -> Result<Vec<(ReplicaAction, String)>
 }
 
 impl Operation for UpdateReplica {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let is_added = matches!(self.action, ReplicaAction::Add);
+        let action = if is_added { Action::CreateTableReplica } else { Action::DeleteTableReplica };
+        asker.ask_for_tables(self, |need| need)?;
+        asker.ask_for_tables(self, |need| Need { action, ..need })
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.name)
     }

@@ -8,9 +8,11 @@ use super::create_table::Declared;
 use super::encryption::Encryption;
 use super::index_definition::read_choice;
 use super::names::{backup_arn, checked_table_name, optional_table_name};
+use super::needs::{Asked, Asker, Need};
 use super::table_description::{Table, describe_request};
 use super::vector_definition::{VectorDefinition, read_list};
 use super::{Context, Next, Operation, Parsed, archive_call};
+use crate::auth::Right;
 use crate::backup::{BackupAction, IndexChoice, RestorePoint};
 use crate::error::{Error, Exception, Result};
 use crate::index_choice::{ChosenIndex, key_names};
@@ -104,6 +106,15 @@ fn read_vector_choice(params: &mut Params<'_>) -> Result<IndexChoice> {
 }
 
 impl Operation for Restore {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        asker.ask_for_tables(self, |need| match (&self.point, need.right) {
+            (RestorePoint::Backup(id), Some((Right::Read, _))) => {
+                Need { part: Some(("backup", id)), ..need }
+            }
+            _ => need,
+        })
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.target.name)
     }

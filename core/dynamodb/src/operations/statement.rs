@@ -15,9 +15,10 @@ use forebay_core::table::TableRecord;
 use rkyv::rancor::Failure;
 
 use super::Context;
-use super::capacity::Consumed;
+use super::capacity::{Consumed, Report};
 use super::key::key_of_key;
 use super::names::checked_table_name;
+use super::needs::{Asked, Asker, Keys, Need};
 use super::write_request::{Action, WriteRequest};
 use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
@@ -120,6 +121,63 @@ impl Prepared {
 
     pub(super) fn right(&self) -> Right {
         if self.is_select() || self.is_check() { Right::Read } else { Right::Write }
+    }
+
+    /// Whether the statement is a SELECT that names its columns.
+    pub(super) fn has_columns(&self) -> bool {
+        matches!(&self.statement.verb, Verb::Select { columns, .. } if columns.projection.is_some())
+    }
+
+    /// The top-level attributes of the WHERE clause and the columns.
+    pub(super) fn attributes(&self) -> Vec<String> {
+        let mut attributes =
+            self.statement.condition.as_ref().map(Node::attributes).unwrap_or_default();
+        if let Verb::Select { columns, .. } = &self.statement.verb {
+            attributes.extend(columns.attributes());
+        }
+        attributes
+    }
+
+    /// The statement's action on its table or index, without any keys or attributes.
+    pub(super) fn need(&self, report: Report) -> Need<'_> {
+        let action = match self.statement.verb {
+            Verb::Select { .. } => forebay_policy::Action::PartiQLSelect,
+            Verb::Insert(_) => forebay_policy::Action::PartiQLInsert,
+            Verb::Update(_) => forebay_policy::Action::PartiQLUpdate,
+            Verb::Delete => forebay_policy::Action::PartiQLDelete,
+            Verb::Exists => forebay_policy::Action::ConditionCheckItem,
+        };
+        let part = self.statement.index.as_deref().map(|name| ("index", name));
+        Need { part, ..Need::new(action, self.right(), self.table_name()).reporting(report) }
+    }
+
+    /// Asks for a statement that runs only if it names one item.
+    pub(super) fn ask(
+        &self,
+        asker: &Asker<'_>,
+        table: Option<&TableRecord>,
+        report: Report,
+    ) -> Asked {
+        let (attributes, action) =
+            (self.attributes(), table.and_then(|it| self.item_action(it).ok()?));
+        let need = self.need(report).naming(&attributes);
+        asker.ask(&match &action {
+            Some(ItemAction::Get(read)) => Need {
+                is_full_scan: Some(false),
+                ..need.item(table, &read.key).projecting(self.has_columns())
+            },
+            Some(ItemAction::Write(write)) => need.writing(table, write),
+            Some(ItemAction::Check { key, .. }) => need
+                .item(table, key)
+                .returning(self.statement.returning, self.return_old_on_failure),
+            None if self.is_select() => {
+                Need { keys: Keys::Pending, ..need.projecting(self.has_columns()) }
+            }
+            None => Need {
+                keys: Keys::Pending,
+                ..need.returning(self.statement.returning, self.return_old_on_failure)
+            },
+        })
     }
 
     /// None for a SELECT or EXISTS that does not name one item of the table by its key.

@@ -6,6 +6,7 @@
 use forebay_core::changes::Consumer;
 use forebay_core::routing::Separator;
 
+use super::needs::{Asked, Asker};
 use super::page_request::PageRequest;
 use super::{Context, Next, Operation};
 use crate::call::Options;
@@ -58,6 +59,10 @@ impl Barrier {
 }
 
 impl Operation for Barrier {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        self.read.ask(asker)
+    }
+
     fn table_names(&self) -> &[String] {
         if self.hash_first.is_some() { self.resources() } else { self.read.table_names() }
     }

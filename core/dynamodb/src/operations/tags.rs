@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::Parsed;
 use super::names::{is_internal, name_in_arn, with_region_noted};
+use super::needs::Need;
 use super::table::Describe;
 use super::table_description::Table;
 use super::update_table::{Change, modify};
@@ -64,6 +65,10 @@ pub(super) fn finish_with_resource(
 struct Tag(Tags);
 
 impl Change for Tag {
+    fn describe<'a>(&'a self, need: Need<'a>) -> Need<'a> {
+        need.tagging(&self.0)
+    }
+
     fn apply(&self, table: &mut Table) -> Result<bool> {
         add_tags(&mut table.settings, &self.0).map(|()| false)
     }
@@ -82,6 +87,10 @@ pub(super) fn tag(params: &mut Params<'_>) -> Parsed {
 struct Untag(Vec<String>);
 
 impl Change for Untag {
+    fn describe<'a>(&'a self, need: Need<'a>) -> Need<'a> {
+        Need { tag_keys: self.0.iter().map(String::as_str).collect(), ..need }
+    }
+
     fn apply(&self, table: &mut Table) -> Result<bool> {
         table.settings.tags.retain(|key, _| !self.0.contains(key));
         Ok(false)

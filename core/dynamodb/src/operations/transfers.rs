@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::create_table::{self, Create};
 use super::names::{checked_table_name, name_in_arn};
+use super::needs::{Asked, Asker, Need};
 use super::table_description::Table;
 use super::{Context, Next, Operation, Parsed, archive_call};
 use crate::backup::{BackupAction, BackupFault};
@@ -179,6 +180,15 @@ fn needs_version_15(
 }
 
 impl Operation for TransferCall {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let part = match &self.action {
+            TransferAction::Describe(id) => Some((self.direction.name(), id.as_str())),
+            _ => None,
+        };
+        // An import needs the right to read all tables, but a policy names only the new one.
+        asker.ask_for_tables(self, |need| Need { part, table: &self.table, ..need })
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.table)
     }

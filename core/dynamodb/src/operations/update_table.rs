@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::create_table::{Declared, Named, read_named};
 use super::index_definition::{self, IndexUpdate};
 use super::names::table_name;
+use super::needs::{Asked, Asker, Need};
 use super::table_description::{Table, configure_request, describe_request};
 use super::table_reader::{Settling, TableReader};
 use super::vector_definition::{self, VectorUpdate};
@@ -28,6 +29,11 @@ pub(super) trait Change: Debug + Send + 'static {
 
     /// Changes `table.settings`. True if that declares a capacity.
     fn apply(&self, table: &mut Table) -> Result<bool>;
+
+    /// Adds the change's condition keys.
+    fn describe<'a>(&'a self, need: Need<'a>) -> Need<'a> {
+        need
+    }
 
     /// The new [KMS key](super::encryption) to describe.
     fn kms_key(&self, _context: &Context) -> Result<Option<String>> {
@@ -100,6 +106,10 @@ fn described(context: &Context, counted: ControlFlow<Table, Next>) -> Next {
 }
 
 impl<C: Change> Operation for Modify<C> {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        asker.ask_for_tables(self, |need| self.change.describe(need))
+    }
+
     fn resources(&self) -> &[String] {
         std::slice::from_ref(&self.name)
     }

@@ -28,7 +28,8 @@ const KEYWORDS: &str = "AND AS BETWEEN BY DELETE DISTINCT FALSE FROM GROUP HAVIN
 pub(crate) fn parse(text: &str, parameters: Vec<Value>) -> Result<Statement> {
     let tokens = tokenize(text)?;
     let parameters = parameters.into_iter();
-    let mut parser = Parser { tokens, position: 0, parameters, depth: 0, operators: 0 };
+    let mut parser =
+        Parser { tokens, position: 0, parameters, depth: 0, operators: 0, operands: Vec::new() };
     let statement = parser.statement()?;
     parser.finish()?;
     if parser.parameters.len() > 0 {
@@ -49,6 +50,8 @@ pub(super) struct Parser<'t> {
     depth: usize,
     /// The logical operators so far.
     pub(super) operators: usize,
+    /// The top-level attributes that the actions of an UPDATE have read so far.
+    pub(super) operands: Vec<String>,
 }
 
 /// What all grammars share.

@@ -14,7 +14,7 @@ use super::PARAMETER;
 use super::lexer::Token;
 use super::parser::{Parser, arguments, needs_path, unrecognized};
 use crate::error::{Error, Result};
-use crate::expression::CompiledUpdate;
+use crate::expression::{CompiledUpdate, attribute_of};
 
 impl Parser<'_> {
     pub(super) fn actions(&mut self) -> Result<CompiledUpdate> {
@@ -35,7 +35,7 @@ impl Parser<'_> {
         if targets.is_empty() {
             return Err(self.expected("SET or REMOVE"));
         }
-        CompiledUpdate::new(PARAMETER, update, &targets)
+        CompiledUpdate::new(PARAMETER, update, &targets, std::mem::take(&mut self.operands))
     }
 
     fn assignment(&mut self, update: UpdateExpression, target: Path) -> Result<UpdateExpression> {
@@ -88,7 +88,12 @@ impl Parser<'_> {
             return self.expect(")").map(|()| value);
         }
         let Some(name) = self.accept_function() else {
-            return Ok(if self.is_at_name() { self.path()?.into() } else { self.value()?.into() });
+            if !self.is_at_name() {
+                return Ok(self.value()?.into());
+            }
+            let path = self.path()?;
+            self.operands.push(attribute_of(&path).to_owned());
+            return Ok(path.into());
         };
         let given = self.list_until(")", |parser| simple(parser.sum()?))?;
         match &*name {

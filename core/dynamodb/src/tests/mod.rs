@@ -1,12 +1,15 @@
 //! Calls with scripted replies.
 
+mod access_list;
 mod empty_partitions;
 mod expressions;
 mod faults;
 mod indexed_writes;
 mod indexes;
 mod partiql;
+mod policies;
 mod replies;
+mod sessions;
 mod streams;
 mod throughput;
 mod transactions;

@@ -262,7 +262,7 @@ fn create_table_names_what_is_wrong_or_missing() {
             json!({ "AttributeDefinitions": vec![&valid["AttributeDefinitions"][0]; 2] }),
             "Duplicate AttributeName",
         ),
-        (json!({ "ResourcePolicy": "{}" }), "does not support the parameter ResourcePolicy"),
+        (json!({ "ResourcePolicy": "{}" }), "Invalid policy document: line 1, column 1"),
         (json!({ "WarmThroughput": { "WriteUnitsPerSecond": 3999 } }), "The minimum is 4000"),
         (json!({ "SSESpecification": { "Enabled": true } }), "does not support encryption"),
         (json!({ "BillingMode": null }), "must both be specified when BillingMode is PROVISIONED"),

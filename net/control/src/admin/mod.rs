@@ -6,6 +6,7 @@
 //!
 //! [`Kind::Admin`]: forebay_core::message::Kind::Admin
 
+mod keys;
 mod operations;
 mod replica_status;
 mod work;
@@ -16,22 +17,23 @@ use std::net::SocketAddr;
 use forebay_core::admission::Capacity;
 use forebay_core::identity::{ClusterId, ClusterIdentity};
 use forebay_core::keyring::KeyId;
-use forebay_core::message::{AdminRequest, ArchivedAdminReply, Kind};
+use forebay_core::message::AdminRequest;
 use forebay_core::routing::{PartitionRecord, Separator};
 use forebay_core::version::ClusterVersion;
-use forebay_dynamodb::auth::{AccessKey, KeyInfo};
+use forebay_dynamodb::auth::{AccessAnswer, AccessCommand, KeyInfo};
 use forebay_dynamodb::backup::{BackupCall, BackupResult};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{AuditCommand, Record};
 use crate::cluster::{LeadershipChange, Topology, TopologyNode};
-use crate::frame::{self, Frame, SendBuf};
+use crate::frame::{self, SendBuf};
 use crate::recover::{RecoverAnswer, RecoverCommand};
 use crate::rights::{Policy, RightsCommand};
 
 pub use crate::cluster::Rejected;
 pub use crate::cluster::archive::protocol::*;
 pub use crate::cluster::regions::pairings::*;
+pub use keys::{KeyCommand, KeyList, SECRETS_DENIED};
 pub use operations::Operation;
 pub use operations::{Recorded, Right};
 pub use replica_status::{ComparisonStatus, CopyStatus};
@@ -153,6 +155,8 @@ pub enum AdminCommand {
     Backup(Box<BackupCall>),
     /// Manages access keys. Only for the shard that leads the system group.
     Keys(KeyCommand),
+    /// Reads or changes policies, roles and issuers. Only for the system group's leader.
+    Access(Box<AccessCommand>),
     /// Manages the cluster's archive. Only for the shard that leads the system group.
     Archive(Box<ArchiveCommand>),
     /// Manages the cluster's region name and its pairings with other regions. Only for the system group's leader.
@@ -201,84 +205,6 @@ impl AdminAnswer {
     /// The payload is malformed, or from a newer version.
     pub fn from_json(json: &[u8]) -> serde_json::Result<AdminAnswer> {
         serde_json::from_slice(json)
-    }
-}
-
-/// A command about the access keys of the DynamoDB API. All of these commands are idempotent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum KeyCommand {
-    /// Stores a new key.
-    Create(Box<AccessKey>),
-    /// Removes a key.
-    Revoke {
-        /// The key's id.
-        id: String,
-    },
-    /// Changes whether the SDKs' invocation ids identify a key's retried writes. Since cluster version 17.
-    SetRetryIds {
-        /// The key's id.
-        id: String,
-        /// The new setting.
-        retry_ids: forebay_dynamodb::auth::RetryIds,
-    },
-    /// Lists the keys without their secrets.
-    List,
-    /// Returns the keys with their secrets. Requires a node's certificate. MemDS servers also serve this command.
-    Fetch {
-        /// The revision of the key list that the caller already has.
-        revision: Option<u64>,
-    },
-}
-
-/// The error message for a [`KeyCommand::Fetch`] without a node's certificate.
-pub const SECRETS_DENIED: &str = "secret keys are sent only to a node's certificate";
-
-/// The response to [`KeyCommand::Fetch`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyList {
-    /// The revision of the list of keys.
-    pub revision: u64,
-    /// How long ago the system group's leader confirmed this revision.
-    pub age_millis: u64,
-    /// The keys. None if the caller has this revision, or if the leader cannot unwrap the secrets.
-    pub keys: Option<Vec<AccessKey>>,
-    /// A revision and the ids of its keys, from a leader that cannot unwrap the secrets. A key of an earlier revision
-    /// that is missing here was revoked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub remaining: Option<(u64, BTreeSet<String>)>,
-    /// Whether the drives of all nodes are encrypted. The flag changes only with the revision.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub drives_encrypted: bool,
-}
-
-impl KeyList {
-    /// The current list, for a caller that has the revision `known`.
-    pub fn since(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
-        KeyList {
-            revision,
-            age_millis: 0,
-            keys: (known != Some(revision)).then(|| keys.to_vec()),
-            remaining: None,
-            drives_encrypted: false,
-        }
-    }
-
-    /// Like [`KeyList::since`], for keys whose secrets are wrapped.
-    pub fn without_secrets(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
-        let ids = keys.iter().map(|key| key.info.id.clone());
-        let remaining = (known != Some(revision)).then(|| (revision, ids.collect()));
-        KeyList { remaining, ..KeyList::since(Some(revision), revision, keys) }
-    }
-
-    /// Decodes the list from a response. None if the frame is anything else, such as an error.
-    pub fn in_frame(frame: &Frame<'_>) -> Option<KeyList> {
-        let is_answer = frame.kind == Kind::AdminReply as u16;
-        let reply = frame.message::<ArchivedAdminReply<'_>>().filter(|_| is_answer)?;
-        match AdminAnswer::from_json(&reply.answer) {
-            Ok(AdminAnswer::Keys(list)) => Some(list),
-            _ => None,
-        }
     }
 }
 
@@ -774,6 +700,8 @@ pub enum AdminAnswer {
     KeyInfos(Vec<KeyInfo>),
     /// The response to [`KeyCommand::Fetch`].
     Keys(KeyList),
+    /// The response to [`AdminCommand::Access`], and from cluster version 17 on to [`KeyCommand::Fetch`] with `after`.
+    Access(AccessAnswer),
     /// The response to [`AdminCommand::Archive`].
     Archive(Box<ArchiveState>),
     /// The response to [`AdminCommand::Regions`].

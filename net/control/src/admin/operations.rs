@@ -1,6 +1,7 @@
 //! The table of admin operations. Its matches have no wildcard for commands, so a new command needs a row.
 
 use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::auth::AccessCommand as Acc;
 use forebay_dynamodb::backup::BackupAction as Bak;
 use forebay_dynamodb::transfer::{Direction, TransferAction};
 
@@ -110,7 +111,22 @@ impl AdminCommand {
             Keys(KeyCommand::Revoke { .. })          => row!(Operator, FIRST,            [Accepted], Change "RevokeKey"),
             Keys(KeyCommand::SetRetryIds { .. })     => row!(Operator, RETRY_IDS,        [Accepted], Change "UpdateKey"),
             Keys(KeyCommand::List)                   => row!(Operator, FIRST,            [KeyInfos], Never),
-            Keys(KeyCommand::Fetch { .. })           => row!(SECRETS,  FIRST,            [Keys],     Never),
+            Keys(KeyCommand::Fetch { .. })           => row!(SECRETS,  FIRST,            [Keys | Access], Never),
+            Access(command) => match **command {
+                Acc::List(_) | Acc::Sources
+                | Acc::GetResourcePolicy(_)          => row!(Operator, FIRST,            [Access],   Never),
+                Acc::CreateKey(..)                   => row!(Operator, POLICIES,         [Accepted], Change "CreateKey"),
+                Acc::PutPolicy { .. }                => row!(Operator, POLICIES,         [Accepted], Change "PutPolicy"),
+                Acc::PutRole { .. }                  => row!(Operator, POLICIES,         [Accepted], Change "PutRole"),
+                Acc::PutIssuer(_)                    => row!(Operator, POLICIES,         [Accepted], Change "PutIssuer"),
+                Acc::RefreshIssuer(_)                => row!(Operator, POLICIES,         [Accepted], Routine "RefreshIssuer"),
+                Acc::Grant { .. }                    => row!(Operator, POLICIES,         [Accepted], Change "ChangeGrants"),
+                Acc::Delete(_)                       => row!(Operator, POLICIES,         [Accepted], Change "DeleteAccessEntry"),
+                Acc::OfferSessionKey(_)              => row!(Operator, POLICIES,         [Accepted], Routine "RotateSessionKey"),
+                Acc::Restore(_)                      => row!(Operator, POLICIES,         [Accepted], Change "RestoreAccessEntry"),
+                Acc::PutResourcePolicy { .. }        => row!(Operator, POLICIES,         [Access],   Change "PutResourcePolicy"),
+                Acc::DeleteResourcePolicy { .. }     => row!(Operator, POLICIES,         [Access],   Change "DeleteResourcePolicy"),
+            },
             Audit(AuditCommand::Read { .. })         => row!(Operator, FIRST,            [Audit],    Never),
             Audit(AuditCommand::Report(_))           => row!(DENIALS,  FIRST,            [Accepted], Never),
             Rights(RightsCommand::List)              => row!(Operator, FIRST,            [Rights],   Never),

@@ -61,7 +61,7 @@ impl CatalogImage {
     /// Whether only nodes may read the item with this key.
     pub fn is_secret(key: &[u8]) -> bool {
         let name = KeyRef::trusted(key).partition_key();
-        [ACCESS_KEYS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
+        [ACCESS_KEYS_KEY, items::ACCESS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
     }
 
     /// The keys of the items with secrets: the access keys' and the pairings'.
@@ -71,6 +71,11 @@ impl CatalogImage {
             items::system_key(name, &mut key);
             key
         })
+    }
+
+    /// The key of the access list's entry with this name. All entries lie between those of "" and "~".
+    pub fn access_key(name: &str) -> KeyBuf {
+        items::access_key(name)
     }
 
     /// The key and the item of an audit record.

@@ -8,7 +8,8 @@
 //! | `/nodes` | | `json`: the [list of nodes](Topology) |
 //! | `/drains` | | `json`: the ids of nodes that are being drained. Since cluster version 6 |
 //! | `/maintenance` | | `json`: pairs of a node's id and the end of its maintenance, in Unix milliseconds. Since version 7 |
-//! | `/keys` | | `json`: the [access keys](AccessKeys), with their secrets. Since version 8 |
+//! | `/keys` | | `json`: the [access keys](AccessKeys), with their secrets, until they move to `/access`. Since version 8 |
+//! | `/access` | the [entry's name](forebay_dynamodb::auth::Entry::name) | `json`: a [`Change`] of the access list: a key, policy, role or issuer, the keys for sessions, or a tombstone. Since version 17 |
 //! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
 //! | `/archived` | | `json`: each table's earliest restorable time. Since cluster version 15 |
 //! | `/holds` | | `json`: the [holds](Hold) of unfinished backups and exports. Since cluster version 16 |
@@ -39,6 +40,7 @@ use forebay_core::table::{
     PartitionDescription, TableDescription, TableRecord, TableSettings, TableStatus,
 };
 use forebay_core::transaction::HOME_TABLE;
+use forebay_dynamodb::auth::Change;
 use serde::de::DeserializeOwned;
 
 use super::Topology;
@@ -58,6 +60,8 @@ pub(super) const DRAINS_KEY: &str = "/drains";
 pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
 /// Key of the access keys.
 pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
+/// Partition key of the entries of the access list.
+pub(super) const ACCESS_KEY: &str = "/access";
 /// Key of the archive.
 pub const ARCHIVE_KEY: &str = "/archive";
 /// Key of the times that the cluster has archived.
@@ -97,6 +101,19 @@ pub fn audit_key(log: Log, sequence: u64) -> KeyBuf {
     let (mut key, sort) = (KeyBuf::new(), [&[log as u8][..], &(!sequence).to_be_bytes()].concat());
     key.set(&SEED, AUDIT_KEY.as_bytes(), &sort).expect("both are short");
     key
+}
+
+/// The key of the access list's entry with this name.
+pub(super) fn access_key(name: &str) -> KeyBuf {
+    let mut key = KeyBuf::new();
+    let name = &name.as_bytes()[..name.len().min(forebay_core::limits::SORT_KEY_BYTES_MAX)];
+    key.set(&SEED, ACCESS_KEY.as_bytes(), name).expect("both are short");
+    key
+}
+
+/// The item of an entry of the access list; None if it does not fit.
+pub(super) fn access_item(change: &Change) -> Option<Vec<u8>> {
+    json_item(ACCESS_KEY, change)
 }
 
 /// Returns a key that sorts after all records of the audit log that `key` belongs to. None for any other key.
@@ -174,6 +191,8 @@ pub enum Known {
     Maintenance(Vec<([u8; 16], u64)>),
     /// The access keys.
     AccessKeys(AccessKeys),
+    /// An entry of the access list.
+    Access(Change),
     /// The archive.
     Archive(ClusterArchive),
     /// The times to which the archive should be able to restore each table.
@@ -217,6 +236,9 @@ pub fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(ACCESS_KEYS_KEY.as_bytes()) {
         return read_json(item).map(Known::AccessKeys);
     }
+    if name == Some(ACCESS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Access);
+    }
     if name == Some(ARCHIVE_KEY.as_bytes()) {
         return read_json(item).map(Known::Archive);
     }
@@ -258,6 +280,7 @@ pub fn read_tables<'a>(items: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec
             | Known::Drains(_)
             | Known::Maintenance(_)
             | Known::AccessKeys(_)
+            | Known::Access(_)
             | Known::Pairings(_)
             | Known::Policy(_)
             | Known::Audit(_)

@@ -77,6 +77,7 @@ impl SystemState {
             Known::AccessKeys(keys) => {
                 self.credentials.access_keys = self.credentials.unwrapped(keys)
             }
+            Known::Access(change) => self.credentials.load_change(change),
             Known::Pairings(pairings) => {
                 self.credentials.pairings = self.credentials.unwrapped(pairings)
             }

@@ -1,6 +1,7 @@
 //! Tests of the state machine alone. A map stands for the system group's items, and simulated shards respond always or
 //! only sometimes.
 
+mod access;
 mod archive;
 mod audit;
 mod deletions;

@@ -7,7 +7,7 @@ use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
-use forebay_dynamodb::auth::AccessKey;
+use forebay_dynamodb::auth::{AccessKey, Change};
 use serde::{Deserialize, Serialize};
 
 use super::{Bytes, Seal, encoded};
@@ -84,6 +84,8 @@ pub enum RecoverStep {
     Write(ReplicaId, Ballot, Vec<(Bytes, Bytes)>),
     /// Replaces the system group's access keys, if this revision is newer.
     RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
+    /// Replaces those entries of the system group's access list that are older than these. Since cluster version 17.
+    RestoreAccess(ReplicaId, Ballot, Vec<Change>),
     /// Reads the access keys and pairings of this replica of the system group into its shard's memory. Secrets never
     /// travel to the command. Since cluster version 17.
     KeepSecrets(ReplicaId),

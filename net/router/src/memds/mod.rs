@@ -58,8 +58,8 @@ use forebay_core::message::{
 use forebay_core::plural::counted;
 use forebay_core::time::Nanos;
 
-use crate::access_keys::KeyCache;
-use crate::admin::{AdminAnswer, AdminCommand, KeyCommand, KeyList, RoutesPage, SECRETS_DENIED};
+use crate::access_keys::AccessCache;
+use crate::admin::{AdminAnswer, AdminCommand, KeyCommand, RoutesPage, SECRETS_DENIED};
 use crate::audit::Sender;
 use crate::clients::{self, Clients, Kept};
 use crate::frame::{self, Frame, PROTOCOL_VERSION, SIGN_OF_LIFE};
@@ -147,7 +147,7 @@ impl Kept for Client {}
 struct Known {
     directory: Directory,
     /// The access keys. None until a router asks for them.
-    keys: Option<KeyCache>,
+    keys: Option<AccessCache>,
     is_complete: bool,
     /// The generation of the cluster guard that this data belongs to.
     generation: u64,
@@ -334,7 +334,7 @@ impl Memds {
                 let page = known.directory.describe(table.as_deref(), behind.as_deref());
                 AdminAnswer::Routes(RoutesPage { complete: Some(known.is_complete), ..page })
             }
-            Ok(AdminCommand::Keys(KeyCommand::Fetch { revision })) => {
+            Ok(AdminCommand::Keys(KeyCommand::Fetch { revision, after })) => {
                 if self.clients.kept(conn).is_none_or(|client| client.denies_secrets) {
                     return Err((ErrorCode::AccessDenied, SECRETS_DENIED));
                 }
@@ -343,10 +343,14 @@ impl Memds {
                 if self.shared.read().keys.is_none() {
                     self.shared.write().keys.get_or_insert_default();
                 }
-                let list =
-                    self.shared.read().keys.as_ref().and_then(|it| it.list(revision, self.now));
+                let list = self
+                    .shared
+                    .read()
+                    .keys
+                    .as_ref()
+                    .and_then(|it| it.respond(revision, after, self.now));
                 let not_yet = || AdminAnswer::Refused("no access keys have arrived yet".to_owned());
-                list.map_or_else(not_yet, AdminAnswer::Keys)
+                list.unwrap_or_else(not_yet)
             }
             _ => return Err((ErrorCode::UnknownKind, WHAT_IT_IS)),
         };
@@ -405,11 +409,11 @@ impl Memds {
     fn take_keys(&mut self, at: At, frame: &Frame<'_>) -> Result<(), Trouble> {
         let source = self.sources.get(at);
         let asked_at = source.asked_at(KEYS).ok_or(Trouble::Nonsense)?;
-        source.answered(KEYS, self.now, KEYS_PAUSE_NANOS);
-        if let Some((list, keys)) = KeyList::in_frame(frame).zip(self.shared.write().keys.as_mut())
-        {
-            keys.update(list, asked_at, self.now);
-        }
+        let polled = AdminAnswer::in_frame(frame);
+        let is_paging = polled
+            .zip(self.shared.write().keys.as_mut())
+            .is_some_and(|(answer, keys)| keys.update(answer, asked_at, self.now).1);
+        source.answered(KEYS, self.now, if is_paging { 0 } else { KEYS_PAUSE_NANOS });
         Ok(())
     }
 
@@ -446,8 +450,7 @@ impl Memds {
             match (list, &known.keys) {
                 // A source without trouble has shown that it belongs to this cluster.
                 (KEYS, Some(keys)) if leads_system && source.trouble.is_none() => {
-                    let fetch = KeyCommand::Fetch { revision: keys.revision() };
-                    AdminCommand::Keys(fetch).append_to(out, KEYS as u64);
+                    AdminCommand::Keys(keys.poll()).append_to(out, KEYS as u64);
                 }
                 (PARTITIONS | TABLES, _) if list == PARTITIONS || leads_system => {
                     let question = directory.question(source.peer, nodes, list == TABLES);

@@ -30,6 +30,8 @@ pub struct DynamoDbConfig {
     pub separates_tables: bool,
     /// For `dev` only: see [`Options::starts_archive`](forebay_dynamodb::Options::starts_archive).
     pub starts_archive: bool,
+    /// For `dev` only: the policy that binds every caller.
+    pub policy: Option<&'static Arc<forebay_dynamodb::auth::Policy>>,
     /// Browsers let pages from these origins call the API.
     pub allowed_origins: Vec<Origin>,
     /// None: plain HTTP.

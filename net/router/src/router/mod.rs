@@ -232,7 +232,9 @@ impl Router {
             is_like_local: config.is_like_local,
             enforce_capacity: config.enforce_capacity,
             consistent_indexes: config.is_dev,
+            policy: config.policy,
         };
+        self.http.is_https = config.https.is_some();
         self.http.faults = config.is_dev.then(Default::default);
         self.http.allowed_origins.clone_from(&config.allowed_origins);
         self.http.unix_micros = Some(api::unix_micros);

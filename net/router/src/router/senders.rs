@@ -82,7 +82,12 @@ impl Senders {
         self.policy.revision == 0
     }
 
-    /// Names the access key of an HTTP connection's next call, if that is audited.
+    /// The address of a connection's client.
+    pub(super) fn source(&mut self, conn: ConnId) -> Option<std::net::IpAddr> {
+        Some(self.client(conn)?.sender.source?.ip())
+    }
+
+    /// Names the access key or session of an HTTP connection's next call, if that is audited.
     pub(super) fn sign(&mut self, conn: ConnId, key: Option<&str>) {
         let Some(client) = self.client(conn) else { return };
         client.tag = key.map(|key| rights::tag(&of_key(Some(key), client)).into());
@@ -107,7 +112,10 @@ impl Senders {
 }
 
 fn of_key(key: Option<&str>, client: &Client) -> Sender {
-    Sender::new(key.map_or(ANONYMOUS.to_owned(), |key| format!("key.{key}")), client.sender.source)
+    // Only a session's name, `ROLE/SESSION`, has a slash.
+    let identity =
+        |name: &str| format!("{}.{name}", if name.contains('/') { "role" } else { "key" });
+    Sender::new(key.map_or(ANONYMOUS.to_owned(), identity), client.sender.source)
 }
 
 pub(super) fn is_audited(kind: Kind) -> bool {

@@ -257,6 +257,7 @@ fn api_allocations(attributes: usize) -> [u64; 2] {
         is_like_local: false,
         separates_tables: false,
         starts_archive: false,
+        policy: None,
         allowed_origins: Vec::new(),
         https: None,
         drain: None,

@@ -66,6 +66,7 @@ impl FileDynamoDb {
             is_like_local: false,
             separates_tables: false,
             starts_archive: false,
+            policy: None,
             allowed_origins,
             https,
             drain: self.drain_seconds.map(|it| Duration::from_secs(it.into())),

@@ -239,6 +239,7 @@ fn serve(
     let mut recovering = Some(Recovery::new());
     let mut warnings = Warnings::new(!running.is_dev());
     let mut jobs = background::Publisher::default();
+    let mut access = super::access_upkeep::AccessUpkeep::default();
     let mut shutdown: Option<GracefulShutdown> = None;
     let mut drained_at: Option<Instant> = None;
     let mut manager = ServiceManager::find(Instant::now());
@@ -256,6 +257,7 @@ fn serve(
             archivers.step(&*running);
             services.step(&running.nodes());
             jobs.step(&running.nodes());
+            access.step(&running.nodes());
         }
         if let Some(failure) = running.failure().or(stepped) {
             drop(recovering);

@@ -11,6 +11,7 @@
 //! | `succession` | stops the nodes of a cluster that a recovery has replaced |
 //! | [`warnings`], `systemd`, `shutdown` | periodic warnings, the watchdog, the wait before a stop |
 
+mod access_upkeep;
 mod archive;
 mod background;
 pub mod canary;

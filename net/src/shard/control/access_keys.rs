@@ -1,8 +1,11 @@
-//! Handlers for access keys, on the shard that leads the system group.
+//! Handlers for access keys, policies, roles and issuers, on the shard that leads the system group.
+
+use forebay_dynamodb::auth::{AccessAnswer, AccessCommand};
 
 use super::System;
 use super::admin::accepted;
 use crate::admin::{AdminAnswer, KeyCommand, KeyList};
+use crate::cluster::security::access;
 use crate::refusal::Refusal;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -10,6 +13,34 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 
 impl System {
+    /// Proposes the writes that no request has asked for. The running request's audit record must not bind to them.
+    fn settle_access(&mut self, groups: &mut Groups, requests: &mut Requests) {
+        let Some(lead) = self.leader_mut().filter(|it| !it.context.has_writes()) else { return };
+        let request = lead.context.audit.request.take();
+        access::settle(lead, groups.now);
+        self.propose_writes(groups, requests);
+        self.leader_mut()
+            .into_iter()
+            .for_each(|lead| lead.context.audit.request.clone_from(&request));
+    }
+
+    /// Responds only with what is chosen, as [`System::key_command`] does.
+    pub(super) fn access_command(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        command: AccessCommand,
+    ) -> Result<Outcome, Refusal> {
+        once_chosen!(self.serve(groups, requests));
+        self.settle_access(groups, requests);
+        let now = groups.now;
+        let answer = access::run(once_chosen!(self.serve(groups, requests)), command, now);
+        let answer = answer.map(|it| it.map_or(AdminAnswer::Accepted, AdminAnswer::Access));
+        once_chosen!(self.serve(groups, requests));
+        Ok(requests.answer_or_reject(caller, answer))
+    }
+
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
     pub(super) fn key_command(
         &mut self,
@@ -18,6 +49,8 @@ impl System {
         caller: Caller,
         command: KeyCommand,
     ) -> Result<Outcome, Refusal> {
+        once_chosen!(self.serve(groups, requests));
+        self.settle_access(groups, requests);
         let now = groups.now;
         let lead = once_chosen!(self.serve(groups, requests));
         // A standalone node may send no reports. A change's audit record must not bind to this write.
@@ -35,10 +68,25 @@ impl System {
             KeyCommand::SetRetryIds { id, retry_ids } => {
                 accepted(lead.credentials.set_retry_ids(&mut lead.context, &id, retry_ids, now))
             }
-            KeyCommand::List => {
-                Ok(AdminAnswer::KeyInfos(stored.keys.iter().map(|key| key.info.clone()).collect()))
+            KeyCommand::List => Ok(AdminAnswer::KeyInfos(
+                lead.credentials.keys().iter().map(|key| key.info.clone()).collect(),
+            )),
+            KeyCommand::Fetch { after: Some(after), .. }
+                if lead.credentials.has_access_list(&lead.context) =>
+            {
+                Ok(AdminAnswer::Access(AccessAnswer::Page(lead.credentials.page(after))))
             }
-            KeyCommand::Fetch { revision } => {
+            KeyCommand::Fetch { revision, .. }
+                if lead.credentials.has_access_list(&lead.context) =>
+            {
+                let list = KeyList::undeniable(
+                    revision,
+                    lead.credentials.revision(),
+                    lead.credentials.access(),
+                );
+                Ok(AdminAnswer::Keys(KeyList { drives_encrypted: stored.drives_encrypted, ..list }))
+            }
+            KeyCommand::Fetch { revision, .. } => {
                 Ok(AdminAnswer::Keys(match lead.credentials.check_unwrapped() {
                     Ok(()) => KeyList {
                         drives_encrypted: stored.drives_encrypted,

@@ -227,6 +227,9 @@ impl Control {
             AdminCommand::Keys(command) => {
                 return self.system.key_command(groups, requests, caller, command);
             }
+            AdminCommand::Access(command) => {
+                return self.system.access_command(groups, requests, caller, *command);
+            }
             AdminCommand::Regions(command) => {
                 return self.system.region_command(groups, requests, caller, *command);
             }

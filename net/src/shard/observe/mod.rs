@@ -186,6 +186,9 @@ impl Shard {
         metrics.pending_replies.set(self.requests.waiting.counts().chosen as u64);
         metrics.waiting_writes.set(self.requests.waiting.counts().space as u64);
         let archive = self.control.system.leader().and_then(|lead| lead.archiving.archive());
+        let needs_upkeep =
+            self.control.system.leader().is_some_and(|it| it.credentials.needs_upkeep());
+        metrics.access_upkeep_wanted.set(needs_upkeep.into());
         metrics.archive_configured.set(archive.is_some().into());
         metrics
             .archive_wanted

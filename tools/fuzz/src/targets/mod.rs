@@ -31,6 +31,7 @@ pub mod page;
 pub mod partiql;
 pub mod partition;
 pub mod peer;
+pub mod policy;
 pub mod recovery;
 pub mod shard;
 pub mod signature;
@@ -88,6 +89,7 @@ targets! {
     operation: 100_000,
     expression: 50_000,
     partiql: 50_000,
+    policy: 20_000,
     signature: 50_000,
     archive: 50_000,
 }

@@ -140,6 +140,7 @@ fn router(seed: u64) -> Router {
         is_like_local: false,
         separates_tables: false,
         starts_archive: false,
+        policy: None,
         allowed_origins: Vec::new(),
         https: None,
         drain: None,

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use forebay_core::calendar;
 use forebay_core::version::ClusterVersion;
-use forebay_dynamodb::auth::{AccessKey, KeyInfo, RetryIds, Rights, check_key_name, check_pattern};
+use forebay_dynamodb::auth::{
+    AccessCommand, AccessKey, Entry, Grants, KeyInfo, RetryIds, Rights, check_key_name,
+    check_pattern,
+};
 use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::client::availability::unix_seconds;
 use forebay_server::admin_client::{Cluster, resolve, unexpected};
@@ -12,12 +15,14 @@ use forebay_server::console;
 use forebay_server::exit::{Exit, Failure};
 use rand::Rng as _;
 
+use super::policies;
 use crate::cli::connection::Connection;
 
 const EXAMPLES: &str = "Examples:
   forebay admin keys create shop --read 'shop-*' --write 'shop-*' --node 10.0.0.1:4700
   forebay admin keys create deploy --read '*' --write '*' --admin '*' > deploy.env
   . deploy.env; forebay admin keys create deploy --import --read '*' --node 10.1.0.1:4700
+  forebay admin keys create acme --policy tenant --tag tenant=acme
   forebay admin keys list
   forebay admin keys set shop --retry-ids off
   forebay admin keys revoke shop
@@ -54,6 +59,12 @@ enum Command {
         /// Tables that it may create, change, tag and delete; may be repeated
         #[arg(long, value_name = "PATTERN", group = "rights", value_delimiter = ',', value_parser = pattern)]
         admin: Vec<String>,
+        /// A policy of `forebay admin policies` that it has; may be repeated
+        #[arg(long, value_name = "NAME", group = "rights", value_delimiter = ',')]
+        policy: Vec<String>,
+        /// A value of aws:PrincipalTag in its policies; may be repeated
+        #[arg(long, value_name = "KEY=VALUE", value_parser = policies::tag)]
+        tag: Vec<(String, String)>,
         /// Store the key in $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY instead of a new one, so that one key works in
         /// several regions
         #[arg(long, conflicts_with = "json")]
@@ -65,20 +76,27 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// List the keys and their rights, without secrets
+    /// List the keys with their rights and policies, without secrets
     List {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Change a key's setting; routers follow it within a second
+    /// Change a key's setting or tags; routers follow within a second
+    #[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
     Set {
         /// The key's name or id
         key: String,
         /// Whether an SDK's retry is recognised by its id: `off` for processes that are restored from one snapshot, `on`
         /// for C++ and Rust programs that never fork, or `auto`; see docs/guides/retries.md
-        #[arg(long, value_name = "auto|on|off", value_parser = retry_ids)]
-        retry_ids: RetryIds,
+        #[arg(long, value_name = "auto|on|off", value_parser = retry_ids, group = "changes")]
+        retry_ids: Option<RetryIds>,
+        /// Set a value of aws:PrincipalTag; may be repeated
+        #[arg(long, value_name = "KEY=VALUE", value_parser = policies::tag, group = "changes")]
+        tag: Vec<(String, String)>,
+        /// Remove a tag; may be repeated
+        #[arg(long, value_name = "KEY", group = "changes")]
+        untag: Vec<String>,
     },
     /// Revoke a key permanently; routers reject it within a second
     Revoke {
@@ -104,7 +122,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     let node = resolve(connection.any_node())?;
     let cluster = Cluster::requiring(node, "access keys", ClusterVersion::ACCESS_KEYS)?;
     match &args.command {
-        Command::Create { name, read, write, admin, import, retry_ids, json } => {
+        Command::Create { name, read, write, admin, policy, tag, import, retry_ids, json } => {
             // An older leader would drop the setting.
             if *retry_ids != RetryIds::Auto {
                 Cluster::requiring(node, "settings of keys", ClusterVersion::RETRY_IDS)?;
@@ -118,7 +136,15 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
                 key.info.id = variable("AWS_ACCESS_KEY_ID")?;
                 key.secret = variable("AWS_SECRET_ACCESS_KEY")?.as_str().into();
             }
-            change(&cluster, KeyCommand::Create(Box::new(key.clone())))?;
+            match (Grants { policies: policy.clone(), tags: tag.iter().cloned().collect() }) {
+                grants if grants == Grants::default() => {
+                    change(&cluster, KeyCommand::Create(Box::new(key.clone())))?
+                }
+                grants => policies::change(
+                    &policies::connect(connection)?,
+                    [AccessCommand::CreateKey(key.clone(), grants)],
+                )?,
+            }
             if *import {
                 console::note(&format!("imported the key {name} ({})", key.info.id));
             } else {
@@ -126,13 +152,37 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
                 console::note(&format!("created the key {name}; its secret cannot be shown again"));
             }
         }
-        Command::List { json: true } => console::print_json(&list(&cluster)?),
-        Command::List { json: false } => console::print(&table(&list(&cluster)?)),
-        Command::Set { key, retry_ids } => {
+        Command::List { json } => {
+            // A cluster of an earlier version has no policies.
+            let access = policies::connect(connection)
+                .ok()
+                .map(|it| policies::read_list(&it))
+                .transpose()?
+                .unwrap_or_default();
+            let keys = Vec::from_iter(list(&cluster)?.into_iter().map(|info| {
+                let grants = access.get(&format!("key/{}", info.id)).and_then(Entry::grants);
+                Listed { info, grants: grants.cloned().unwrap_or_default() }
+            }));
+            console::print_listing(*json, &keys, || table(&keys));
+        }
+        Command::Set { key, retry_ids, tag, untag } => {
             let cluster = Cluster::requiring(node, "settings of keys", ClusterVersion::RETRY_IDS)?;
             let KeyInfo { id, name, .. } = find(&cluster, key)?;
-            change(&cluster, KeyCommand::SetRetryIds { id, retry_ids: *retry_ids })?;
-            console::print(&format!("the key {name} has retry ids {}\n", retry_ids.name()));
+            if !tag.is_empty() || !untag.is_empty() {
+                let (to, add) = (
+                    format!("key/{id}"),
+                    Grants { tags: tag.iter().cloned().collect(), ..Grants::default() },
+                );
+                policies::change(
+                    &cluster,
+                    [AccessCommand::Grant { to, add, detach: Vec::new(), untag: untag.clone() }],
+                )?;
+                console::print(&format!("changed the tags of the key {name}\n"));
+            }
+            if let Some(retry_ids) = *retry_ids {
+                change(&cluster, KeyCommand::SetRetryIds { id, retry_ids })?;
+                console::print(&format!("the key {name} has retry ids {}\n", retry_ids.name()));
+            }
         }
         Command::Revoke { key } => {
             let KeyInfo { id, name, .. } = find(&cluster, key)?;
@@ -148,7 +198,7 @@ pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     Ok(())
 }
 
-fn find(cluster: &Cluster, key: &str) -> Result<KeyInfo, Failure> {
+pub(super) fn find(cluster: &Cluster, key: &str) -> Result<KeyInfo, Failure> {
     list(cluster)?.into_iter().find(|it| it.id == key || it.name == key).ok_or_else(|| {
         let message = format!("no key has the name or id {key}; see `forebay admin keys list`");
         Failure::new(Exit::Usage, message)
@@ -185,18 +235,30 @@ fn credentials(key: &AccessKey, json: bool) -> String {
     }
 }
 
-fn table(keys: &[KeyInfo]) -> String {
+/// A key as `list` shows it.
+#[derive(serde::Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    info: KeyInfo,
+    #[serde(flatten)]
+    grants: Grants,
+}
+
+fn table(keys: &[Listed]) -> String {
     if keys.is_empty() {
         return "no access keys; `forebay admin keys create` makes one\n".to_owned();
     }
-    let width = keys.iter().map(|key| key.name.len()).fold("name".len(), usize::max);
+    let width = keys.iter().map(|key| key.info.name.len()).fold("name".len(), usize::max);
     let line = |name: &str, id: &str, created: &str, rights: &str| {
         format!("{name:width$}  {id:20}  {created:20}  {rights}\n")
     };
-    let row = |KeyInfo { id, name, created_unix_seconds, rights, retry_ids }: &KeyInfo| {
-        let rights = match retry_ids {
-            RetryIds::Auto => rights.to_string(),
-            _ => format!("{rights} (retry ids {})", retry_ids.name()),
+    let row = |Listed { info, grants }: &Listed| {
+        let KeyInfo { id, name, created_unix_seconds, rights, retry_ids } = info;
+        let parts =
+            [rights.to_string(), grants.to_string()].into_iter().filter(|it| !it.is_empty());
+        let rights = match (Vec::from_iter(parts).join("; "), retry_ids) {
+            (rights, RetryIds::Auto) => rights,
+            (rights, _) => format!("{rights} (retry ids {})", retry_ids.name()),
         };
         line(name, id, &calendar::utc(*created_unix_seconds), &rights)
     };

@@ -12,6 +12,7 @@
 //! | `drain`, `maintenance`, `can_stop` | `drain`, `moves`; `maintenance`; `can-stop` |
 //! | `leadership` | `lease`, `leading-zones` |
 //! | `keys` | the access keys of the DynamoDB API |
+//! | `policies`, `roles` | `policies`; `roles`, `issuers` |
 //! | `rights` | the rights of certificates |
 //! | `regions` | the pairings with other regions |
 //! | `encryption` | the cluster keys and the drives |
@@ -29,15 +30,18 @@ mod keys;
 mod leadership;
 mod maintenance;
 mod nodes;
+mod policies;
 mod rebuild_index;
 mod recover;
 mod regions;
 mod replace_transactions;
 mod rights;
+mod roles;
 mod routes;
 mod split;
 mod table;
 
+pub(crate) use roles::offer_session_key;
 pub(crate) use routes::standalone_partitions;
 pub(crate) use table::capacity;
 
@@ -53,7 +57,7 @@ pub(crate) const GROUPS: &Groups = &[
     ("Maintain and upgrade", &["can-stop", "maintenance", "move-leader", "finish-upgrade"]),
     ("Tables and regions", &["table", "split", "rebuild-index", "regions"]),
     ("Zones far apart", &["leading-zones", "lease"]),
-    ("Security", &["keys", "rights", "end-plain-text"]),
+    ("Security", &["keys", "policies", "roles", "issuers", "rights", "end-plain-text"]),
     ("After a loss", &["recover", "replace-transactions"]),
 ];
 
@@ -264,6 +268,9 @@ enum Command {
     LeadingZones(leadership::ZonesArgs),
     Lease(leadership::LeaseArgs),
     Keys(keys::Args),
+    Policies(policies::Args),
+    Roles(roles::Args),
+    Issuers(roles::IssuerArgs),
     Rights(rights::Args),
     Regions(regions::Args),
     /// Show replica moves in progress, drains and totals
@@ -406,6 +413,9 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
         Command::LeadingZones(args) => leadership::leading_zones(args, connection),
         Command::Lease(args) => leadership::lease(args, connection),
         Command::Keys(args) => keys::run(args, connection),
+        Command::Policies(args) => policies::run(args, connection),
+        Command::Roles(args) => roles::run(args, connection),
+        Command::Issuers(args) => roles::run_issuers(args, connection),
         Command::Rights(args) => rights::run(args, connection),
         Command::Regions(args) => regions::run(args, connection),
     }

@@ -1,6 +1,7 @@
-//! The part of `restore --all` that brings back the access keys and the rights of certificates.
+//! The part of `restore --all` that brings back the access keys, the policies and the rights of certificates.
 
-use forebay_dynamodb::auth::{AccessKey, Rights};
+use forebay_archive::{Archive, ClusterId};
+use forebay_dynamodb::auth::{AccessCommand, AccessKey, Change, Entry, Grants, Rights};
 use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::rights::{Limit, Policy, RightsCommand};
 use forebay_net::tls::Role;
@@ -11,37 +12,119 @@ use forebay_server::node::canary::KEY_NAME as CANARY_KEY;
 use forebay_services::backup::SystemClient;
 
 use super::unexpected;
+use crate::cli::admin::offer_session_key;
 
-/// Creates the keys whose ids the target lacks.
-pub(super) async fn restore(
-    mut keys: Vec<AccessKey>,
+/// The archived keys with their policies, and the other entries of the access list.
+#[derive(Default)]
+pub(super) struct Archived {
+    keys: Vec<(AccessKey, Grants)>,
+    entries: Vec<Entry>,
+}
+
+impl Archived {
+    /// None if the cluster has archived no keys.
+    pub(super) async fn read(
+        archive: &Archive,
+        cluster: ClusterId,
+    ) -> Result<Option<Archived>, forebay_archive::Error> {
+        let mut archived = Archived::default();
+        let Some(changes) = archive.folder(cluster).access_list::<Vec<Change>>().await? else {
+            let keys = archive.folder(cluster).access_keys::<Vec<AccessKey>>().await?;
+            let keys =
+                keys.map(|all| all.into_iter().map(|key| (key, Grants::default())).collect());
+            return Ok(keys.map(|keys| Archived { keys, ..archived }));
+        };
+        for entry in changes.into_iter().filter_map(|it| it.entry) {
+            match std::sync::Arc::unwrap_or_clone(entry) {
+                Entry::Key(key, grants) => archived.keys.push((key, grants)),
+                Entry::SessionKeys(_) => {}
+                other => archived.entries.push(other),
+            }
+        }
+        Ok(Some(archived))
+    }
+
+    /// Restores the policies and issuers, and the resource policies of these tables. No table or key may exist before
+    /// the policies that bind it.
+    pub(super) async fn restore_policies(
+        &self,
+        tables: &[&str],
+        target: &SystemClient,
+    ) -> Result<(), Failure> {
+        let is_wanted = |entry: &&Entry| match entry {
+            Entry::Resource(policy) => tables.contains(&policy.resource.table.as_str()),
+            _ => !matches!(entry, Entry::Role(..)),
+        };
+        restore_entries(self.entries.iter().filter(is_wanted), target).await
+    }
+
+    /// Restores the roles and keys, which let applications in.
+    pub(super) async fn restore_callers(self, target: &SystemClient) -> Result<(), Failure> {
+        let roles = Vec::from_iter(self.entries.iter().filter(|it| matches!(it, Entry::Role(..))));
+        restore_entries(roles.iter().copied(), target).await?;
+        if !roles.is_empty() {
+            submit(target, AdminCommand::Access(Box::new(offer_session_key())), "the roles")
+                .await?;
+        }
+        restore(self.keys, target).await
+    }
+}
+
+async fn restore_entries(
+    entries: impl Iterator<Item = &Entry>,
     target: &SystemClient,
 ) -> Result<(), Failure> {
+    for entry in entries {
+        let name = if matches!(entry, Entry::Resource(_)) {
+            format!("the policy of {}", entry.name())
+        } else {
+            entry.name()
+        };
+        submit(
+            target,
+            AdminCommand::Access(Box::new(AccessCommand::Restore(entry.clone()))),
+            &name,
+        )
+        .await?;
+        console::note(&format!("restored {name}"));
+    }
+    Ok(())
+}
+
+async fn submit(target: &SystemClient, command: AdminCommand, what: &str) -> Result<(), Failure> {
+    match ask_leader(target, &command).await? {
+        AdminAnswer::Accepted => Ok(()),
+        AdminAnswer::Refused(reason) => Err(Failure::new(
+            Exit::Other,
+            format!("cannot restore {what}: {reason}. Repeat the command to resume"),
+        )),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Creates the keys whose ids the target lacks.
+async fn restore(mut keys: Vec<(AccessKey, Grants)>, target: &SystemClient) -> Result<(), Failure> {
     let AdminAnswer::KeyInfos(existing) =
         ask_leader(target, &AdminCommand::Keys(KeyCommand::List)).await?
     else {
         return Err(unexpected());
     };
-    keys.retain(|key| {
+    keys.retain(|(key, _)| {
         key.info.name != CANARY_KEY && existing.iter().all(|it| it.id != key.info.id)
     });
     let count = keys.len();
-    for mut key in keys {
+    for (mut key, grants) in keys {
         // The installation gives every cluster keys of the same names.
         if existing.iter().any(|it| it.name == key.info.name) {
             key.info.name = format!("{:.43}-{}", key.info.name, key.info.id);
         }
         let name = key.info.name.clone();
-        match ask_leader(target, &AdminCommand::Keys(KeyCommand::Create(Box::new(key)))).await? {
-            AdminAnswer::Accepted => console::note(&format!("restored the access key {name}")),
-            AdminAnswer::Refused(reason) => {
-                let message = format!(
-                    "cannot restore the access key {name}: {reason}. Repeat the command to resume"
-                );
-                return Err(Failure::new(Exit::Other, message));
-            }
-            _ => return Err(unexpected()),
-        }
+        let create = match grants == Grants::default() {
+            true => AdminCommand::Keys(KeyCommand::Create(Box::new(key))),
+            false => AdminCommand::Access(Box::new(AccessCommand::CreateKey(key, grants))),
+        };
+        submit(target, create, &format!("the access key {name}")).await?;
+        console::note(&format!("restored the access key {name}"));
     }
     if count > 0 && target.archive_state().await?.encryption.key.is_none() {
         console::note(

@@ -47,7 +47,11 @@ pub(super) async fn run(
             .update(done, 0);
     };
     let plan = selection.plan(&archive, &target, show).await?;
-    let keys = if skips_keys { Ok(None) } else { archive.folder(cluster).access_keys().await };
+    let keys = if skips_keys {
+        Ok(None)
+    } else {
+        super::access_keys::Archived::read(&archive, cluster).await
+    };
     let rights = if skips_keys { Ok(None) } else { archive.folder(cluster).rights().await };
     let (keys, rights) = keys.and_then(|keys| Ok((keys, rights?))).map_err(|error| {
         let Failure { exit, message, .. } = Failure::from(error);
@@ -84,6 +88,13 @@ pub(super) async fn run(
     if let Some(rights) = rights {
         super::access_keys::restore_rights(rights, &target).await?;
     }
+    if let Some(keys) = &keys {
+        keys.restore_policies(
+            &Vec::from_iter(plan.tables.iter().map(|it| it.name.as_str())),
+            &target,
+        )
+        .await?;
+    }
     restore(&plan, &access, &target, is_here).await?;
 
     console::note(&format!("{what} restored and verified; later writes are not restored"));
@@ -112,10 +123,11 @@ pub(super) async fn run(
     }
     plan.tables.iter().for_each(|it| note_ttl(&it.found.table.definition, &it.name));
     match keys {
-        Some(keys) => super::access_keys::restore(keys, &target).await?,
+        Some(keys) => keys.restore_callers(&target).await?,
         None if skips_keys => {}
         None => console::note(
-            "access keys are not archived without a cluster key: create them again with `forebay admin keys create`",
+            "access keys are not archived without a cluster key: create them again with `forebay admin keys create`, \
+             and likewise any policies and roles",
         ),
     }
     let backups = Server::Here(Box::new(Catalog { archive, own: None, only: Some(cluster) }))

@@ -11,6 +11,7 @@ use forebay_core::table::{Index, KeySchema};
 use super::super::capacity::Report;
 use super::super::clauses::Clauses;
 use super::super::index_read::IndexRead;
+use super::super::needs::{Asked, Asker, Need};
 use super::super::statement::Prepared;
 use super::super::{Context, Next, Operation};
 use super::{Bound, Page, Progress, Range, Stage};
@@ -74,6 +75,21 @@ impl Select {
 
     pub(in crate::operations) fn index_table_name(&self) -> Option<&String> {
         self.page.index_table_name()
+    }
+
+    /// Asks for each key range that [`Select::start`] has planned, or for the scan.
+    pub(in crate::operations) fn ask(&self, asker: &Asker<'_>, prepared: &Prepared) -> Asked {
+        let (attributes, index) = (prepared.attributes(), prepared.statement.index.as_deref());
+        let ask = |range: Option<&KeyRange>| {
+            let need = prepared.need(self.page.report).naming(&attributes);
+            let need = need.paging(asker, index, range.map(|it| &it.condition));
+            let need = need.selecting(asker, None, prepared.has_columns());
+            asker.ask(&Need { is_full_scan: Some(range.is_none()), ..need })
+        };
+        match self.ranges.as_deref() {
+            None | Some([]) => ask(None),
+            Some(ranges) => ranges.iter().try_for_each(|range| ask(Some(range))),
+        }
     }
 
     pub(in crate::operations) fn start(

@@ -24,10 +24,12 @@ use super::capacity::Report;
 use super::index_definition::index_name;
 use super::index_read::{IndexRead, await_route};
 use super::names::table_name;
+use super::needs::{Asked, Asker, Need};
 use super::page::Stage;
 use super::page_request::PageRequest;
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
+use crate::auth::Right;
 use crate::call::Placement;
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params};
@@ -97,6 +99,14 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
 }
 
 impl Operation for SearchVectors {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        let need =
+            Need::new(asker.action(), Right::Read, &self.table_name[0]).reporting(self.report);
+        let index =
+            IndexRead::of_vectors(asker.context).filter(|_| asker.is_valid).map(|it| it.index);
+        self.request.ask(asker, Need { part: Some(("index", &self.index_name)), ..need }, index)
+    }
+
     fn table_names(&self) -> &[String] {
         &self.table_name
     }

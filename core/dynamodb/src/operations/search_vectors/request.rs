@@ -16,6 +16,7 @@ use crate::expression::{
 };
 use crate::json::{ObjectWriter, Params, decode_value};
 use crate::native::{self, unreadable};
+use crate::operations::needs::{Asked, Asker, Keys, Need, key_text};
 
 const CONDITION: &str = "SearchConditionExpression";
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -85,6 +86,20 @@ impl Request {
             .transpose()?;
         placeholders.finish()?;
         Ok(Request { vector, top_k: top_k as u8, terms, projection, projected })
+    }
+
+    /// Completes the need with the search's partition key and attributes, and asks for it.
+    pub(super) fn ask(&self, asker: &Asker<'_>, need: Need<'_>, index: Option<&Index>) -> Asked {
+        let hash = |index: &Index| {
+            let name = &index.schema.vector()?.hash?.name;
+            key_text(self.terms.iter().find_map(|term| equated(term, name))?)
+        };
+        let keys = index.map_or(Keys::Pending, |it| hash(it).map_or(Keys::All, Keys::One));
+        let tested = Vec::from_iter(self.terms.iter().flat_map(Node::attributes));
+        let mut need = Need { keys, ..need }.naming(&tested).naming(&self.projected);
+        // The scores reveal the vectors.
+        need.attributes.extend(index.and_then(|it| Some(it.schema.vector()?.attribute)));
+        asker.ask(&need.projecting(self.projection.is_some()))
     }
 
     pub(super) fn bind(&self, table: &TableRecord, index: &Index) -> Result<Bound> {

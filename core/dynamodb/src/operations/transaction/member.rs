@@ -4,15 +4,18 @@ use forebay_core::admission::Units;
 use forebay_core::expression::Condition;
 use forebay_core::item::ItemRef;
 use forebay_core::limits::FRAME_BYTES_MAX;
+use forebay_core::message::ReturnValues;
 use forebay_core::message::transact::{self, Address, Get, Verb};
 use forebay_core::table::TableRecord;
 use forebay_core::transaction::BYTES_MAX;
 use rkyv::rancor::Failure;
 
+use crate::auth::Right;
 use crate::error::{Error, Result};
 use crate::json::ObjectWriter;
 use crate::operations::Context;
 use crate::operations::key::{key_of_batch_item, key_of_key};
+use crate::operations::needs::Need;
 use crate::operations::statement::{ItemAction, ItemRead, Prepared};
 use crate::operations::write_request::{Action, WriteRequest};
 
@@ -51,6 +54,29 @@ impl Member {
             | Member::Select(ItemRead { key, .. })
             | Member::Check { key, .. } => key,
             Member::Write(write) => &write.attributes,
+        }
+    }
+
+    /// What the member asks of policies, without the attributes of its condition or projection.
+    pub(super) fn need<'a>(&'a self, name: &'a str, table: Option<&TableRecord>) -> Need<'a> {
+        use forebay_policy::Action::{
+            ConditionCheckItem, DeleteItem, GetItem, PutItem, UpdateItem,
+        };
+        let read = |action| Need::new(action, Right::Read, name).item(table, self.attributes());
+        match self {
+            Member::Get(get) => read(GetItem).projecting(get.projection.is_some()),
+            Member::Check { return_old_on_failure, .. } => {
+                read(ConditionCheckItem).returning(ReturnValues::None, *return_old_on_failure)
+            }
+            Member::Write(write) => {
+                let action = match write.action {
+                    Action::Put => PutItem,
+                    Action::Update(_) => UpdateItem,
+                    Action::Delete => DeleteItem,
+                };
+                Need::new(action, Right::Write, name).writing(table, write)
+            }
+            Member::Select(_) => unreachable!("a statement asks for itself"),
         }
     }
 

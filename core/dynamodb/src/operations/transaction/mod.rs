@@ -31,6 +31,7 @@ use forebay_core::transaction::{
 use super::capacity::{Consumed, Report};
 use super::clauses::Containers;
 use super::collection_metrics::CollectionMetrics;
+use super::needs::{Asked, Asker};
 use super::statement::Prepared;
 use super::{Context, Next, Operation};
 use crate::auth::Right;
@@ -64,8 +65,8 @@ struct Transaction {
     /// Of an ExecuteTransaction. They become members once the tables' schemas are known.
     statements: Vec<Prepared>,
     members: Vec<Member>,
-    /// For each member, unless they are statements.
-    containers: Vec<Containers>,
+    /// For each member, unless they are statements: its containers, and the attributes of its condition or projection.
+    attributes: Vec<(Containers, Vec<String>)>,
     addresses: Vec<Address>,
     token: Option<String>,
     report: Report,
@@ -79,6 +80,17 @@ struct Transaction {
 }
 
 impl Operation for Transaction {
+    fn ask(&self, asker: &Asker<'_>) -> Asked {
+        self.targets.iter().enumerate().try_for_each(|(position, (place, _))| {
+            let table = asker.table(*place);
+            if let Some(statement) = self.statements.get(position) {
+                return statement.ask(asker, table, self.report);
+            }
+            let need = self.members[position].need(&self.table_names[*place], table);
+            asker.ask(&need.naming(&self.attributes[position].1).reporting(self.report))
+        })
+    }
+
     fn table_names(&self) -> &[String] {
         &self.table_names
     }
@@ -188,7 +200,7 @@ impl Transaction {
         let address = |(member, table): (&Member, _)| member.address(context, table);
         self.addresses =
             cancellation::unless_invalid(self.members.iter().zip(tables()).map(address))?;
-        let checked = self.containers.iter().zip(tables()).map(|(it, table)| it.check(table));
+        let checked = self.attributes.iter().zip(tables()).map(|(it, table)| it.0.check(table));
         cancellation::unless_invalid(checked).map(drop)
     }
 

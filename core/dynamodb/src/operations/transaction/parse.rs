@@ -73,11 +73,22 @@ impl<'a> Element<'a> {
         }
     }
 
-    fn compile(self, all_containers: &mut Vec<Containers>) -> Result<Member> {
+    fn compile(self, named: &mut Vec<(Containers, Vec<String>)>) -> Result<Member> {
         let Element { verb, attributes, source, return_old_on_failure, .. } = self;
         let key = decode_item(attributes.expect("its absence is a violated constraint"))?;
-        let Clauses { update, condition, projection, containers, .. } = source.compile()?;
-        all_containers.push(containers);
+        let Clauses {
+            update,
+            condition,
+            projection,
+            containers,
+            condition_attributes,
+            projection_attributes,
+            ..
+        } = source.compile()?;
+        named.push((
+            containers,
+            if verb == Verb::Get { projection_attributes } else { condition_attributes },
+        ));
         let action = match verb {
             Verb::Get => return Ok(Member::Get(Get { key, projection })),
             Verb::ConditionCheck => {
@@ -177,9 +188,9 @@ pub(super) fn in_statement(position: usize, error: &Error) -> Error {
 
 fn of_elements(elements: Vec<Element<'_>>, is_write: bool, report: Report) -> Result<Transaction> {
     let transaction = new(elements.iter().map(|it| (&it.table_name, it.right())), is_write, report);
-    let (mut size, mut containers) = (Size::default(), Vec::new());
-    let members = elements.into_iter().map(|element| size.count(element.compile(&mut containers)?));
-    Ok(Transaction { members: members.collect::<Result<_>>()?, containers, ..transaction })
+    let (mut size, mut attributes) = (Size::default(), Vec::new());
+    let members = elements.into_iter().map(|element| size.count(element.compile(&mut attributes)?));
+    Ok(Transaction { members: members.collect::<Result<_>>()?, attributes, ..transaction })
 }
 
 /// A transaction with these tables and rights, by position.
@@ -202,7 +213,7 @@ fn new<'n>(
         is_write,
         statements: Vec::new(),
         members: Vec::new(),
-        containers: Vec::new(),
+        attributes: Vec::new(),
         addresses: Vec::new(),
         token: None,
         report,

@@ -13,6 +13,7 @@ use forebay_core::keyring::{KeyId, Keyring, is_wrapped};
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::auth::{AccessList, Change};
 
 use crate::cluster::archive::protocol::{ArchiverReport, EncryptionReport, EncryptionState};
 use crate::cluster::nodes::topology::peer_of;
@@ -63,6 +64,18 @@ impl Secrets for AccessKeys {
     }
 }
 
+impl Secrets for Change {
+    fn replace_secrets(&mut self, mut replace: impl FnMut(&str, &str) -> Option<String>) {
+        let Some(entry) = self.entry.as_mut().filter(|it| !it.secrets().is_empty()) else { return };
+        let (owner, secrets) = Arc::make_mut(entry).secrets_mut();
+        for secret in secrets {
+            if let Some(replaced) = replace(owner, secret.expose()) {
+                *secret = replaced.as_str().into();
+            }
+        }
+    }
+}
+
 impl Secrets for Pairings {
     fn replace_secrets(&mut self, mut replace: impl FnMut(&str, &str) -> Option<String>) {
         for (region, pairing) in &mut self.peers {
@@ -79,6 +92,7 @@ impl Secrets for Pairings {
 #[derive(Debug, Default)]
 pub struct Credentials {
     pub(crate) access_keys: AccessKeys,
+    pub(super) access: AccessList,
     pub(crate) pairings: Pairings,
     /// The regions that have contacted this leader. The set is not stored, because a copy of the cluster must not have
     /// it.
@@ -116,7 +130,11 @@ impl Credentials {
         let of_keys = self.access_keys.keys.iter().map(|it| it.secret.expose());
         let of_regions =
             self.pairings.peers.values().flat_map(|it| &it.tls).map(|it| it.key.as_str());
-        if of_keys.chain(of_regions).any(is_wrapped) { Err(KEY_MISSING.to_owned()) } else { Ok(()) }
+        if self.access.lacks_secrets() || of_keys.chain(of_regions).any(is_wrapped) {
+            Err(KEY_MISSING.to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     /// The shard that should lead instead, because its node has the active key and this one does not.
@@ -203,6 +221,7 @@ impl Credentials {
         if self.pairings.peers.values().any(|it| it.tls.is_some()) {
             self.store_pairings(context, self.pairings.clone(), Some(key))?;
         }
+        self.rewrap_entries(context, key, now)?;
         self.store_keys_item(
             context,
             AccessKeys { cluster_key: Some(key), ..self.access_keys.clone() },

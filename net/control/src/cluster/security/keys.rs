@@ -1,9 +1,10 @@
-//! The access keys of the DynamoDB API: one item of the system group.
+//! The access keys of the DynamoDB API. Before cluster version 17 they share one item of the system group; afterwards
+//! they are entries of the [access list](super::access).
 
 use forebay_core::keyring::KeyId;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
-use forebay_dynamodb::auth::{AccessKey, RetryIds};
+use forebay_dynamodb::auth::{AccessKey, Entry, Grants, RetryIds};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::items::{ACCESS_KEYS_KEY, Known, access_keys_item};
@@ -16,7 +17,7 @@ pub struct AccessKeys {
     /// A number that grows with every change. It follows the wall clock, so that a recreated cluster does not repeat a
     /// revision that routers still hold.
     pub revision: u64,
-    /// The keys, in the order of their creation.
+    /// The keys, in the order of their creation. From cluster version 17 on, they move to the access list.
     pub keys: Vec<AccessKey>,
     /// The active cluster key. Since cluster version 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -27,7 +28,7 @@ pub struct AccessKeys {
 }
 
 impl Credentials {
-    /// The access keys, including changes that are not chosen yet.
+    /// The item `/keys`, including changes that are not chosen yet.
     pub fn access_keys(&self) -> &AccessKeys {
         &self.access_keys
     }
@@ -60,6 +61,7 @@ impl Credentials {
         id: &str,
         now: Nanos,
     ) -> Result<(), String> {
+        self.set_entry(context, format!("key/{id}"), None, now)?;
         let mut keys = self.access_keys.keys.clone();
         keys.retain(|key| key.info.id != id);
         let next = AccessKeys { keys, ..self.access_keys };
@@ -75,13 +77,13 @@ impl Credentials {
         now: Nanos,
     ) -> Result<(), Rejected> {
         context.require("this setting of access keys requires", ClusterVersion::RETRY_IDS)?;
-        let mut next = self.access_keys.clone();
-        let key = next.keys.iter_mut().find(|key| key.info.id == id);
-        key.ok_or("there is no such key")?.info.retry_ids = retry_ids;
-        if next != self.access_keys {
-            self.store_keys_item(context, next, now)?;
-        }
-        Ok(())
+        self.move_keys(context, now)?;
+        let Some(Entry::Key(mut key, grants)) = self.access.get(&format!("key/{id}")).cloned()
+        else {
+            return Err("there is no such key".into());
+        };
+        key.info.retry_ids = retry_ids;
+        Ok(self.put(context, Entry::Key(key, grants), now)?)
     }
 
     /// Stores the item with a new revision.
@@ -91,10 +93,9 @@ impl Credentials {
         mut next: AccessKeys,
         now: Nanos,
     ) -> Result<(), String> {
-        let unix_millis = context.unix_millis(now);
-        next.revision = unix_millis.max(self.access_keys.revision + 1);
+        next.revision = self.next_revision(context, now);
         let item = access_keys_item(&self.wrapped(&next, next.cluster_key)?)
-            .ok_or("all access keys together must fit into 400 KB; revoke some first")?;
+            .ok_or("all access keys together must fit into 400 KB; revoke some first, or finish the upgrade")?;
         context.store(ACCESS_KEYS_KEY, item);
         self.access_keys = next;
         Ok(())
@@ -108,13 +109,28 @@ impl Credentials {
         key: AccessKey,
         now: Nanos,
     ) -> Result<(), Rejected> {
+        self.create_key_with(context, archiving, key, Grants::default(), now)
+    }
+
+    /// The same for a key with policies or tags, which need cluster version 17.
+    pub(super) fn create_key_with(
+        &mut self,
+        context: &mut Context,
+        archiving: &Archiving,
+        key: AccessKey,
+        grants: Grants,
+        now: Nanos,
+    ) -> Result<(), Rejected> {
         context.require("access keys require", ClusterVersion::ACCESS_KEYS)?;
         if key.info.retry_ids != RetryIds::Auto {
             context.require("this setting of access keys requires", ClusterVersion::RETRY_IDS)?;
         }
         key.validate()?;
-        let mut keys = self.access_keys.keys.clone();
-        match keys.iter().find(|it| it.info.id == key.info.id || it.info.name == key.info.name) {
+        self.check_grants(&grants)?;
+        let all = self.access_keys.keys.iter().chain(self.access.keys().map(|it| it.0));
+        let is_same = |it: &&AccessKey| it.info.id == key.info.id || it.info.name == key.info.name;
+        let stored = { all }.find(is_same);
+        match stored {
             Some(stored) if *stored == key => return Ok(()),
             Some(stored) => {
                 let name = &stored.info.name;
@@ -123,9 +139,12 @@ impl Credentials {
                 )
                 .into());
             }
-            None => keys.push(key),
+            None => self.check_new_secret(context, archiving)?,
         }
-        self.check_new_secret(context, archiving)?;
+        if context.check_version(ClusterVersion::POLICIES).is_ok() {
+            return Ok(self.put(context, Entry::Key(key, grants), now)?);
+        }
+        let keys = [&self.access_keys.keys[..], &[key]].concat();
         Ok(self.store_keys_item(context, AccessKeys { keys, ..self.access_keys }, now)?)
     }
 }

@@ -1,5 +1,6 @@
-//! Access keys, the cluster key, the rights of certificates, and the audit log.
+//! Access keys and policies, the cluster key, the rights of certificates, and the audit log.
 
+pub mod access;
 pub(super) mod audit;
 pub mod encryption;
 pub(super) mod keys;

@@ -80,7 +80,7 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
     {
         assert_eq!(world.restart_with(&files.map(node)), id(active));
         world.create_key(key(2), world.now).unwrap();
-        assert_eq!(world.state.credentials.access_keys().keys, [key(1), key(2)]);
+        assert_eq!(world.state.credentials.keys(), [&key(1), &key(2)]);
         assert_eq!(world.state.credentials.pairings().peers["us"], pairing);
         for secret in [key(1).secret.expose(), key(2).secret.expose(), "PRIVATE"] {
             assert!(!world.stores_text(secret));
@@ -153,7 +153,7 @@ fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
             .unwrap();
     }
     world.restart_with(&[node("1")]);
-    assert_eq!(world.state.credentials.access_keys().keys, [key(3)]);
+    assert_eq!(world.state.credentials.keys(), [&key(3)]);
 
     // The key is lost for good.
     world.restart_with(&["2"; 3].map(node));

@@ -25,9 +25,9 @@ fn keys_survive_a_leader_change_and_every_change_has_a_higher_revision() {
         assert_eq!(world.state.context.writes.len(), 1, "a repeated request writes nothing");
         world.turn();
         world.lead_anew();
-        let stored = world.state.credentials.access_keys();
-        assert!(std::mem::replace(&mut revision, stored.revision) < stored.revision);
-        stored.keys.clone()
+        let stored = &world.state.credentials;
+        assert!(std::mem::replace(&mut revision, stored.revision()) < stored.revision());
+        Vec::from_iter(stored.keys().into_iter().cloned())
     };
     (0..2).for_each(|_| world.create_key(key("a", 1), NOW).unwrap());
     assert_eq!(stored(&mut world), [key("a", 1)]);
@@ -49,7 +49,7 @@ fn a_key_is_rejected_before_the_upgrade_under_a_taken_name_and_beyond_the_items_
         world.create_key(key, NOW).err().map_or(String::new(), |it| it.message)
     };
     assert!(error(&mut World::new(ClusterVersion(7)), key("a", 1)).contains("finish-upgrade"));
-    let mut world = World::new(ClusterVersion::NEWEST);
+    let mut world = World::new(ClusterVersion(16));
     assert!(error(&mut world, key("a b", 1)).contains("name has 1 to 64"));
     (0..15).for_each(|n| assert_eq!(error(&mut world, key(&n.to_string(), n)), ""));
     assert!(error(&mut world, key("0", 77)).contains("a key named 0 exists"));

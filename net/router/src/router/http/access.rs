@@ -1,4 +1,4 @@
-//! A router thread's access keys for the DynamoDB API, which it polls from two MemDS servers.
+//! A router thread's access keys and policies for the DynamoDB API, which it polls from two MemDS servers.
 
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::Verifier;
@@ -6,8 +6,8 @@ use forebay_dynamodb::http::{Request, Response};
 use forebay_dynamodb::{Call, Options};
 
 use super::super::Router;
-use crate::access_keys::KeyCache;
-use crate::admin::{AdminCommand, KeyCommand, KeyList};
+use crate::access_keys::{AccessCache, Update};
+use crate::admin::{AdminAnswer, AdminCommand};
 use crate::frame::Frame;
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
@@ -19,7 +19,7 @@ const POLL_BIT: u64 = 1 << 63;
 /// The cached access keys, and the state of their polling.
 #[derive(Debug)]
 pub(in crate::router) struct Access {
-    cache: KeyCache,
+    cache: AccessCache,
     verifier: Verifier,
     /// The wall clock. It is read for every request, because it may be set while the router runs.
     pub(super) unix_seconds: fn() -> u64,
@@ -30,18 +30,29 @@ pub(in crate::router) struct Access {
 
 impl Access {
     pub(in crate::router) fn new(unix_seconds: fn() -> u64) -> Access {
-        let (cache, verifier) = (KeyCache::default(), Verifier::default());
+        let (cache, verifier) = (AccessCache::default(), Verifier::default());
         Access { cache, verifier, unix_seconds, poll_at: Nanos(0), started_at: None }
     }
 
     pub(super) fn has_keys(&self) -> bool {
-        self.cache.revision().is_some()
+        self.cache.has_list()
     }
 
-    /// Verifies a request's signature and its key's rights, and creates its call.
+    /// Verifies a request's signature and creates its call. The error may also be the response of STS.
     pub(super) fn call(&mut self, request: Request, options: Options) -> Result<Call, Response> {
         let key = self.verifier.verify(&request, (self.unix_seconds)())?;
         Call::signed(request, options, key)
+    }
+}
+
+fn apply(update: &Update, verifier: &mut Verifier) {
+    match update {
+        Update::Keys(keys) => *verifier = Verifier::new(keys),
+        Update::List(entries) => {
+            *verifier = Verifier::default();
+            verifier.apply(entries);
+        }
+        Update::Changes(changes) => verifier.apply(changes),
     }
 }
 
@@ -57,7 +68,7 @@ impl Router {
         let started_at = *access.started_at.get_or_insert(now);
         let age_nanos = access.cache.age_nanos(now).unwrap_or(now.since(started_at));
         self.context.metrics.access_keys_age_seconds.set(age_nanos / Nanos::PER_SECOND);
-        let command = AdminCommand::Keys(KeyCommand::Fetch { revision: access.cache.revision() });
+        let command = AdminCommand::Keys(access.cache.poll());
         for server in self.lookups.chosen(&self.upstreams) {
             self.upstreams.append(server, now, |out| command.append_to(out, POLL_BIT | now.0));
         }
@@ -65,16 +76,24 @@ impl Router {
 
     /// Takes a MemDS server's response to a poll. An error changes nothing: the server has no list yet.
     pub(in crate::router) fn keys_polled(&mut self, frame: &Frame<'_>) {
-        let (Some(list), Some(access)) = (KeyList::in_frame(frame), &mut self.http.access) else {
+        let (Some(answer), Some(access)) = (AdminAnswer::in_frame(frame), &mut self.http.access)
+        else {
             return;
         };
         let asked_at = Nanos(frame.correlation & !POLL_BIT);
-        if let Some(keys) = access.cache.update(list, asked_at, self.now) {
-            access.verifier = Verifier::new(keys);
-            self.context.metrics.access_keys.set(keys.len() as u64);
+        let (update, is_paging) = access.cache.update(answer, asked_at, self.now);
+        if is_paging {
+            access.poll_at = self.now;
+        }
+        if let Some(update) = update {
+            apply(&update, &mut access.verifier);
+            self.context.metrics.access_keys.set(access.verifier.key_count() as u64);
             if self.http.worker.is_some() {
-                let verifier = Verifier::new(keys);
-                self.http.offload(0, |state| state.verifier = verifier, |_, (), _| {});
+                self.http.offload(
+                    0,
+                    move |state| apply(&update, &mut state.verifier),
+                    |_, (), _| {},
+                );
             }
         }
         self.http.options.accepts_encryption =

@@ -66,6 +66,7 @@ fn call_time(now: Nanos) -> Nanos {
 #[derive(Debug, Default)]
 pub(super) struct Http {
     pub(super) options: Options,
+    pub(super) is_https: bool,
     /// The access keys. None in `dev`, which accepts any credentials.
     pub(super) access: Option<Access>,
     /// The faults to inject. Only `dev` has them, and it serves the API on one thread.
@@ -346,6 +347,7 @@ impl Router {
 
     fn http_request(&mut self, conn: ConnId, mut request: Request, fx: &mut Effects) {
         request.unix_seconds = self.http.unix_micros() / 1_000_000;
+        (request.source, request.is_https) = (self.senders.source(conn), self.http.is_https);
         let (framing, body_bytes) = (request.framing, body_bytes(&request));
         self.http.turn_bytes += body_bytes;
         // After a drain the port is closed, and each connection brings at most one more request.

@@ -1,8 +1,10 @@
-//! Keeps the cluster's access keys in the archive, for `restore --all`.
+//! Keeps the cluster's access keys, policies, roles and issuers in the archive, for `restore --all`.
 
 use std::time::{Duration, Instant};
 
 use forebay_archive::{Archive, ClusterId};
+use forebay_core::time::Nanos;
+use forebay_dynamodb::auth::{AccessAnswer, AccessList, Entry, Follower};
 use forebay_net::admin::{AdminAnswer, AdminCommand, KeyCommand, KeyList};
 
 use super::report::Report;
@@ -15,33 +17,59 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// No verification reads the object, so it is replaced in case it was lost.
 const REWRITE_INTERVAL: Duration = Duration::from_secs(3600);
 
+const KEY_MISSING: &str =
+    "the system group's leader lacks their cluster key; see `forebay admin encryption`";
+
 /// Runs until it is dropped.
 pub(super) async fn keep(target: &Target, archive: Archive, report: &Report) {
     let (cluster, id) = (target.connect(), ClusterId(target.archive.cluster_id));
-    let mut stored: Option<(u64, Instant)> = None;
+    let (mut stored, mut follower, started) =
+        (None::<(u64, Instant)>, Follower::default(), Instant::now());
     loop {
         let revision = stored.filter(|(_, at)| at.elapsed() < REWRITE_INTERVAL).map(|it| it.0);
-        let problem = match ask_leader(
-            &cluster,
-            &AdminCommand::Keys(KeyCommand::Fetch { revision }),
-        )
-        .await
-        {
+        let (after, asked_at) = (follower.after(), Nanos(started.elapsed().as_nanos() as u64));
+        let fetch = AdminCommand::Keys(KeyCommand::Fetch { revision, after: Some(after) });
+        let result = match ask_leader(&cluster, &fetch).await {
             Ok(AdminAnswer::Keys(KeyList { revision, keys: Some(keys), .. })) => {
                 let result = archive.folder(id).put_access_keys(revision, &keys).await;
                 stored = result.is_ok().then(|| (revision, Instant::now()));
-                result.err().map(|error| error.to_string())
+                result.map_err(|error| error.to_string())
             }
-            Ok(AdminAnswer::Keys(KeyList { remaining: Some(_), .. })) => Some(
-                "the system group's leader lacks their cluster key; see `forebay admin encryption`"
-                    .to_owned(),
-            ),
-            Ok(AdminAnswer::Refused(reason)) => Some(reason),
-            Ok(_) => None,
-            Err(error) => Some(error.message),
+            Ok(AdminAnswer::Access(AccessAnswer::Page(page))) => {
+                let is_changed = follower.take(page, asked_at, asked_at).is_some();
+                match follower.list() {
+                    _ if !is_changed && follower.after() > after => continue,
+                    Some(list) if list.lacks_secrets() => Err(KEY_MISSING.to_owned()),
+                    Some(list) if is_changed || revision != Some(list.revision()) => {
+                        let result = put_list(&archive, id, list).await;
+                        stored = result.is_ok().then(|| (list.revision(), Instant::now()));
+                        result.map_err(|error| error.to_string())
+                    }
+                    _ => Ok(()),
+                }
+            }
+            Ok(AdminAnswer::Keys(KeyList { remaining: Some(_), .. })) => {
+                Err(KEY_MISSING.to_owned())
+            }
+            Ok(AdminAnswer::Refused(reason)) => Err(reason),
+            Ok(_) => Ok(()),
+            Err(error) => Err(error.message),
         };
-        report
-            .set_problem(SOURCE, problem.map(|it| format!("cannot archive the access keys: {it}")));
+        report.set_problem(
+            SOURCE,
+            result.err().map(|it| format!("cannot archive the access keys: {it}")),
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The policies come first, so that no key is archived without them. The keys that seal sessions are never archived.
+async fn put_list(
+    archive: &Archive,
+    id: ClusterId,
+    list: &AccessList,
+) -> Result<(), forebay_archive::Error> {
+    let changes = Vec::from_iter(list.changes().filter(|it| it.name != Entry::SESSION_KEYS));
+    archive.folder(id).put_access_list(list.revision(), &changes).await?;
+    archive.folder(id).put_access_keys(list.revision(), &list.undeniable_keys()).await
 }

@@ -51,7 +51,7 @@ impl Configured {
     fn fetch_key(&self, leader: SocketAddr) -> Result<(), Failure> {
         let ask = |command| try_ask(leader, &AdminCommand::Keys(command)).map_err(|it| it.failure);
         let revision = lock(&self.fetched).as_ref().map(|(_, revision)| *revision);
-        let AdminAnswer::Keys(list) = ask(KeyCommand::Fetch { revision })? else {
+        let AdminAnswer::Keys(list) = ask(KeyCommand::Fetch { revision, after: None })? else {
             return Err(unexpected(leader));
         };
         let Some(keys) = list.keys else { return Ok(()) };

@@ -262,9 +262,13 @@ impl Names<'_> {
                 about("", &format!("{id}: retry ids {}", retry_ids.name()))
             }
             AdminCommand::Keys(KeyCommand::Revoke { id }) => {
-                let mut keys = self.lead.iter().flat_map(|it| &it.credentials.access_keys().keys);
+                let mut keys = self.lead.iter().flat_map(|it| it.credentials.keys());
                 let key = keys.find(|key| key.info.id == id);
                 about("", &key.map(|it| format!("{} ({id})", it.info.name)).unwrap_or_default())
+            }
+            AdminCommand::Access(command) => {
+                let (table, detail) = command.summary();
+                about(table, &detail)
             }
             AdminCommand::Rights(RightsCommand::Set { name, limit }) => match limit {
                 Some(Limit::Restricted(rights)) => about("", &format!("{name}: {rights}")),

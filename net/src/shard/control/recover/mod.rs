@@ -258,6 +258,9 @@ impl Control {
             RecoverStep::RestoreKeys(id, ballot, revision, keys) => forced(groups, id, ballot)
                 .map(|it| self.system.restore_keys(groups, it, revision, keys))
                 .transpose()?,
+            RecoverStep::RestoreAccess(id, ballot, changes) => forced(groups, id, ballot)
+                .map(|it| self.system.restore_access(groups, it, &changes))
+                .transpose()?,
             RecoverStep::KeepSecrets(id) => reports::find(groups, id)
                 .filter(|it| id.group == GroupId::SYSTEM && groups.store.has_rows(*it))
                 .map(|it| self.recovering.secrets.keep(groups, it)),

@@ -1,0 +1,317 @@
+//! What an operation asks of the [decision](crate::auth): an action on a resource, with the keys and attributes that it
+//! reaches. A batch or a transaction asks once for each member.
+//!
+//! **Rule (fail closed).** A condition on keys or attributes holds for every way to name or return one. So a request
+//! that returns whole items, or items that it does not name, has [`Values::Unbounded`] for them.
+
+use std::borrow::Cow;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use forebay_core::item::{ItemRef, Value, ValueRef};
+use forebay_core::message::ReturnValues;
+use forebay_core::table::{KeyAttribute, Projected, TableRecord};
+use forebay_policy::{Action, Facts, Key, Values};
+
+use super::capacity::Report;
+use super::index_read::IndexRead;
+use super::write_request::{self, WriteRequest};
+use super::{Context, Operation};
+use crate::auth::{Authority, Reason, Right};
+use crate::error::{Error, Exception};
+use crate::expression::KeyCondition;
+
+/// The error is the denial, and the name of its table.
+pub(crate) type Asked = Result<(), Box<(Error, String)>>;
+
+/// Puts an operation's needs to the policies of its caller.
+#[derive(Clone, Copy)]
+pub(crate) struct Asker<'a> {
+    pub(crate) authority: &'a Authority,
+    pub(crate) context: &'a Context,
+    /// The operation's name.
+    pub(crate) name: &'a str,
+    pub(crate) right: Option<Right>,
+    /// Whether the tables were found, and the request fits them. Otherwise the call fails in any case, and the decision
+    /// only chooses between that error and a denial.
+    pub(crate) is_valid: bool,
+}
+
+/// The partition keys that a request reaches.
+#[derive(Debug, Default)]
+pub(super) enum Keys<'a> {
+    /// The request is about no item.
+    #[default]
+    None,
+    /// One value, as in every table.
+    One(Cow<'a, str>),
+    /// The values of the attributes of an index's partition key.
+    Parts(Vec<Cow<'a, str>>),
+    All,
+    /// The request reads nothing before it is decided again.
+    Pending,
+}
+
+/// One action on one resource.
+#[derive(Debug)]
+pub(super) struct Need<'a> {
+    pub(super) action: Action,
+    pub(super) table: &'a str,
+    /// What follows the table in the ARN, such as `index` and the index's name.
+    pub(super) part: Option<(&'static str, &'a str)>,
+    /// The right that suffices, and its table. None if any key with rights may act.
+    pub(super) right: Option<(Right, &'a str)>,
+    pub(super) keys: Keys<'a>,
+    /// The top-level attributes that the request names or returns.
+    pub(super) attributes: Vec<&'a str>,
+    /// Whether the request also returns attributes that it does not name.
+    pub(super) returns_all: bool,
+    pub(super) select: Option<&'static str>,
+    pub(super) return_values: &'static [&'static str],
+    pub(super) is_full_scan: Option<bool>,
+    pub(super) report: Option<Report>,
+    pub(super) tags: &'a [(String, String)],
+    pub(super) tag_keys: Vec<&'a str>,
+}
+
+impl<'a> Need<'a> {
+    pub(super) fn new(action: Action, right: Right, table: &'a str) -> Need<'a> {
+        Need {
+            action,
+            table,
+            part: None,
+            right: Some((right, table)),
+            keys: Keys::None,
+            attributes: Vec::new(),
+            returns_all: false,
+            select: None,
+            return_values: &[],
+            is_full_scan: None,
+            report: None,
+            tags: &[],
+            tag_keys: Vec::new(),
+        }
+    }
+
+    pub(super) fn reporting(self, report: Report) -> Need<'a> {
+        Need { report: Some(report), ..self }
+    }
+
+    pub(super) fn tagging(self, tags: &'a [(String, String)]) -> Need<'a> {
+        Need { tags, tag_keys: tags.iter().map(|it| &*it.0).collect(), ..self }
+    }
+
+    pub(super) fn naming(mut self, attributes: impl IntoIterator<Item = &'a String>) -> Need<'a> {
+        self.attributes.extend(attributes.into_iter().map(String::as_str));
+        self
+    }
+
+    /// The need concerns one item, whose key is among these encoded attributes.
+    pub(super) fn item(mut self, table: Option<&TableRecord>, attributes: &'a [u8]) -> Need<'a> {
+        let item = ItemRef::trusted(attributes);
+        self.attributes.extend(item.iter().map(|(name, _)| name));
+        self.keys =
+            table.map_or(Keys::Pending, |table| match item.get(&table.schema.partition.name) {
+                Some(ValueRef::S(text)) => Keys::One(text.into()),
+                Some(ValueRef::N(number)) => Keys::One(number.to_string().into()),
+                Some(ValueRef::B(bytes)) => Keys::One(BASE64_STANDARD.encode(bytes).into()),
+                _ => Keys::All,
+            });
+        self
+    }
+
+    /// The need is a read of the attributes that were named, or without a projection of all.
+    pub(super) fn projecting(self, has_projection: bool) -> Need<'a> {
+        let select = Some(if has_projection { "SPECIFIC_ATTRIBUTES" } else { "ALL_ATTRIBUTES" });
+        Need { select, returns_all: !has_projection, ..self }
+    }
+
+    /// The same for a page, after [`Need::paging`]. An absent `Select` counts as its effective value.
+    pub(super) fn selecting(
+        self,
+        asker: &Asker<'a>,
+        select: Option<&'static str>,
+        has_projection: bool,
+    ) -> Need<'a> {
+        let projected = IndexRead::of(asker.context).map(|it| &it.index.projected);
+        let select = select
+            .or((self.part.is_some() && !has_projection).then_some("ALL_PROJECTED_ATTRIBUTES"));
+        match (select, projected) {
+            (None, _) => self.projecting(has_projection),
+            (Some("ALL_PROJECTED_ATTRIBUTES"), Some(Projected::Include(names))) => {
+                Need { select, ..self }.naming(names)
+            }
+            (Some("ALL_PROJECTED_ATTRIBUTES"), Some(Projected::KeysOnly))
+            | (Some("COUNT" | "SPECIFIC_ATTRIBUTES"), _) => Need { select, ..self },
+            _ => Need { select, returns_all: true, ..self },
+        }
+    }
+
+    /// The need is a write or a check. An item that a failed condition returns counts as `ALL_OLD`.
+    pub(super) fn returning(self, values: ReturnValues, old_on_failure: bool) -> Need<'a> {
+        let both: &[&str] = match values {
+            ReturnValues::None if old_on_failure => &["ALL_OLD"],
+            ReturnValues::None => &["NONE"],
+            ReturnValues::AllOld => &["ALL_OLD"],
+            ReturnValues::AllNew => &["ALL_NEW", "ALL_OLD"],
+            ReturnValues::UpdatedOld => &["UPDATED_OLD", "ALL_OLD"],
+            ReturnValues::UpdatedNew => &["UPDATED_NEW", "ALL_OLD"],
+        };
+        let returns_all =
+            old_on_failure || matches!(values, ReturnValues::AllOld | ReturnValues::AllNew);
+        Need { return_values: if old_on_failure { both } else { &both[..1] }, returns_all, ..self }
+    }
+
+    /// The need is this write. The caller adds the attributes of its condition.
+    pub(super) fn writing(self, table: Option<&TableRecord>, write: &'a WriteRequest) -> Need<'a> {
+        let need = self
+            .item(table, &write.attributes)
+            .returning(write.return_values, write.return_old_on_failure);
+        match &write.action {
+            write_request::Action::Update(update) => need.naming(update.attributes()),
+            _ => need,
+        }
+    }
+
+    /// The need is a page of the call's table or of an index, with a key condition unless it is a scan. A page also
+    /// returns the key attributes, in `LastEvaluatedKey`.
+    pub(super) fn paging(
+        mut self,
+        asker: &Asker<'a>,
+        index: Option<&'a str>,
+        key: Option<&'a KeyCondition>,
+    ) -> Need<'a> {
+        self.part = index.map(|name| ("index", name));
+        let (table, found) =
+            (asker.table(0), asker.is_valid.then(|| IndexRead::of(asker.context)).flatten());
+        let Some(table) = table.filter(|_| index.is_none() || found.is_some()) else {
+            return Need { keys: Keys::Pending, ..self };
+        };
+        let index = found.map(|it| &it.index.schema);
+        let partition =
+            index.map_or(std::slice::from_ref(&table.schema.partition), |it| &it.partition);
+        let value = |attribute: &KeyAttribute| key_text(key?.equal_value(&attribute.name)?);
+        self.keys =
+            partition.iter().map(value).collect::<Option<_>>().map_or(Keys::All, Keys::Parts);
+        self.naming(
+            table.schema.keys().chain(index.iter().flat_map(|it| it.keys())).map(|it| &it.name),
+        )
+    }
+}
+
+/// A key's value as a policy has it.
+pub(super) fn key_text(value: &Value) -> Option<Cow<'_, str>> {
+    match value {
+        Value::S(text) => Some(text.into()),
+        Value::N(number) => Some(number.to_string().into()),
+        Value::B(bytes) => Some(BASE64_STANDARD.encode(bytes).into()),
+        _ => None,
+    }
+}
+
+/// The condition keys of one need.
+struct Asking<'a>(&'a Asker<'a>, &'a Need<'a>);
+
+impl Facts for Asking<'_> {
+    fn get(&self, key: &Key) -> Values<'_> {
+        let Asking(asker, need) = self;
+        match (key, &need.keys) {
+            (Key::PartitionKey(_) | Key::Attributes | Key::FullTableScan, Keys::Pending) => {
+                Values::Pending
+            }
+            (Key::PartitionKey(_), Keys::All) => Values::Unbounded,
+            (Key::PartitionKey(0), Keys::One(value)) => Some(&**value).into(),
+            (Key::PartitionKey(at), Keys::Parts(values)) => values.get(*at).map(|it| &**it).into(),
+            (Key::PartitionKey(_), _) => Values::Absent,
+            (Key::Attributes, _) if need.returns_all => Values::Unbounded,
+            (Key::Attributes, _) => Values::Many(&need.attributes),
+            (Key::Select, _) => need.select.into(),
+            (Key::ReturnValues, _) => Values::Many(need.return_values),
+            (Key::ReturnConsumedCapacity, _) => need.report.map(Report::name).into(),
+            (Key::FullTableScan, _) => {
+                need.is_full_scan.map(|it| if it { "true" } else { "false" }).into()
+            }
+            (Key::EnclosingOperation, _) => {
+                Some(asker.name).filter(|it| it.contains("Transact")).into()
+            }
+            (Key::TagKeys, _) => Values::Many(&need.tag_keys),
+            (Key::RequestTag(name), _) => {
+                // A table's tags can differ only in case, which a policy cannot tell apart.
+                let mut tags = need.tags.iter().filter(|it| it.0.to_lowercase() == *name);
+                match (tags.next(), tags.next()) {
+                    (tag, None) => tag.map(|it| &*it.1).into(),
+                    _ => Values::Unbounded,
+                }
+            }
+            _ => asker.authority.get(key),
+        }
+    }
+}
+
+impl<'a> Asker<'a> {
+    /// The record at this place of [`Operation::table_names`], unless the request is invalid.
+    pub(super) fn table(&self, place: usize) -> Option<&'a TableRecord> {
+        self.context.tables.get(place).filter(|_| self.is_valid).map(AsRef::as_ref)
+    }
+
+    /// The action that has the operation's name.
+    pub(super) fn action(&self) -> Action {
+        Action::named(self.name)
+            .expect("transactions and statements name the actions of their members")
+    }
+
+    /// The last part of the need's ARN.
+    pub(super) fn resource(&self, need: &Need<'_>) -> String {
+        let table = self.context.namespace.unqualified(need.table);
+        match need.part {
+            Some((kind, name)) => ["table/", table, "/", kind, "/", name].concat(),
+            None => ["table/", table].concat(),
+        }
+    }
+
+    pub(super) fn ask(&self, need: &Need<'_>) -> Asked {
+        let (principal, resource, facts) =
+            (&self.authority.principal, self.resource(need), Asking(self, need));
+        let has_right = need.right.map_or_else(
+            || principal.may_list(),
+            |(right, table)| principal.rights.allow(right, table),
+        );
+        let decision = self
+            .authority
+            .decide(&self.authority.question(need.action, &resource, &facts), has_right);
+        decision.map_err(|reason| self.denial(need, reason))
+    }
+
+    fn denial(&self, need: &Need<'_>, reason: Reason) -> Box<(Error, String)> {
+        let arn = self.context.table_arn(&self.resource(need)["table/".len()..]);
+        let message = reason.message(&self.authority.principal.caller_arn, need.action, &arn);
+        Box::new((Error::new(Exception::AccessDenied, message), need.table.to_owned()))
+    }
+
+    /// Asks for the operation's own action on each table for which it needs a right. `adjust` completes each need.
+    pub(super) fn ask_for_tables<'o>(
+        &self,
+        operation: &'o (impl Operation + ?Sized),
+        adjust: impl Fn(Need<'o>) -> Need<'o>,
+    ) -> Asked {
+        use Action::{DescribeStream, GetRecords, GetShardIterator, ListStreams};
+        let action = self.action();
+        // A shard iterator can be rewritten to name any stream of its table, so policies do not tell those apart.
+        let part = matches!(action, DescribeStream | GetRecords | GetShardIterator | ListStreams)
+            .then_some(("stream", "*"));
+        let on_all = Need { part, right: None, ..Need::new(action, Right::Describe, "*") };
+        let Some(right) = self.right else { return self.ask(&on_all) };
+        let needed = operation.needed_rights(right);
+        if needed.is_empty() {
+            return Err(self.denial(&on_all, Reason::NO_ALLOW));
+        }
+        needed.into_iter().try_for_each(|(right, table)| {
+            let need = Need { part, ..Need::new(action, right, table) };
+            let reaches_items = matches!(right, Right::Read | Right::Write);
+            self.ask(&adjust(if reaches_items {
+                Need { keys: Keys::All, returns_all: true, ..need }
+            } else {
+                need
+            }))
+        })
+    }
+}

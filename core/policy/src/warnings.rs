@@ -1,0 +1,68 @@
+//! Finds the actions that a statement's conditions on keys and attributes cannot confine.
+
+use crate::action::Action::{self, *};
+use crate::key::Key;
+use crate::{Policy, Statement};
+
+/// These return whole items with any key.
+const COPYING: &[Action] =
+    &[GetRecords, ExportTableToPointInTime, RestoreTableFromBackup, RestoreTableToPointInTime];
+/// These name no item, but affect all of them, or the policy itself.
+const ON_TABLES: &[Action] = &[
+    CreateBackup,
+    DeleteBackup,
+    DeleteResourcePolicy,
+    DeleteTable,
+    ImportTable,
+    PutResourcePolicy,
+    UpdateContinuousBackups,
+    UpdateTable,
+    UpdateTimeToLive,
+];
+/// These remove attributes that they do not name.
+const REPLACING: &[Action] = &[BatchWriteItem, DeleteItem, PartiQLDelete, PutItem];
+
+impl Policy {
+    /// What the policy's author should know, although the policy is valid.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let allowing = self.statements.iter().filter(|it| it.is_allow);
+        self.notes.iter().cloned().chain(allowing.flat_map(Statement::warnings)).collect()
+    }
+}
+
+impl Statement {
+    fn warnings(&self) -> Vec<String> {
+        let has_keys = self.conditions.iter().any(|it| matches!(it.key, Key::PartitionKey(_)));
+        let has_attributes = self.conditions.iter().any(|it| it.key == Key::Attributes);
+        let mut warnings = Vec::new();
+        let mut warn = |applies: bool, key: &str, actions: &[Action], consequence: &str| {
+            let listed = actions.iter().filter(|it| applies && self.actions.contains(**it));
+            let names = Vec::from_iter(listed.map(|it| format!("{it:?}"))).join(", ");
+            if !names.is_empty() {
+                warnings.push(format!(
+                    "{}: dynamodb:{key} cannot confine {names}; {consequence}",
+                    self.label
+                ));
+            }
+        };
+        let either = if has_keys { "LeadingKeys" } else { "Attributes" };
+        let never =
+            "the statement allows no such request here, although AWS may allow it on all items";
+        warn(has_keys, either, &[Scan], never);
+        warn(has_keys || has_attributes, either, COPYING, never);
+        warn(
+            has_keys || has_attributes,
+            either,
+            ON_TABLES,
+            "such a request affects the whole table",
+        );
+        warn(
+            has_attributes,
+            "Attributes",
+            REPLACING,
+            "such a request also removes the item's other attributes",
+        );
+        warnings
+    }
+}

@@ -1,0 +1,549 @@
+//! The [access list](AccessList) on the system group's leader: one item for each key, role, policy and issuer.
+//!
+//! Before cluster version 17, all keys share the item `/keys`. The first leader at that version moves them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use forebay_core::ids::TableId;
+use forebay_core::keyring::{KeyId, to_hex};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::auth::{
+    AccessAnswer, AccessCommand, AccessKey, AccessList, AccessPage, Change, Document, Entry,
+    Grants, Issuer, IssuerKeys, NamedPolicy, Owner, Policy, PolicyKind, Resource, ResourcePolicy,
+    Role, SESSION_SECONDS_MAX, Secret, SessionKeys, check_name, check_tag,
+};
+
+use super::encryption::NodeEncryption;
+use super::keys::AccessKeys;
+use crate::cluster::items::{Known, access_item, access_key};
+use crate::cluster::{Catalog, Context, Credentials, Rejected, SystemState, Write};
+
+/// The most entries. Every router thread holds all of them.
+const ENTRIES_MAX: usize = 50_000;
+/// The most policies and tags of one key or role. They bound the work of a decision.
+const POLICIES_MAX: usize = 20;
+const TAGS_MAX: usize = 50;
+const URL_BYTES_MAX: usize = 255;
+/// The key that seals sessions is replaced after this time. Its predecessor's sessions have expired by then.
+const ROTATION_SECONDS: u64 = 2 * SESSION_SECONDS_MAX;
+/// How long the policy of a CreateTable waits for its table.
+const CREATION_MILLIS: u64 = 60_000;
+/// How long a restored policy waits for its table.
+const RESTORE_MILLIS: u64 = 7 * 86_400_000;
+const SESSION_SECONDS_DEFAULT: u64 = 3600;
+
+impl Credentials {
+    /// The keys, roles, policies and issuers, including changes that are not chosen yet.
+    pub fn access(&self) -> &AccessList {
+        &self.access
+    }
+
+    /// All access keys, oldest first.
+    pub fn keys(&self) -> Vec<&AccessKey> {
+        let shared = self.access_keys.keys.iter().filter(|it| !self.has_moved(it));
+        let mut keys = Vec::from_iter(shared.chain(self.access.keys().map(|it| it.0)));
+        keys.sort_by_key(|it| it.info.created_unix_seconds);
+        keys
+    }
+
+    /// A revision that changes with any key, policy or setting that routers receive.
+    pub fn revision(&self) -> u64 {
+        self.access.revision().max(self.access_keys.revision)
+    }
+
+    /// The changes of the access list that follow a revision.
+    pub fn page(&self, after: u64) -> AccessPage {
+        AccessPage {
+            drives_encrypted: self.access_keys.drives_encrypted,
+            ..self.access.page(after)
+        }
+    }
+
+    /// Whether [`AccessCommand::Sources`] and [`AccessCommand::OfferSessionKey`] have work to do from time to time.
+    pub fn needs_upkeep(&self) -> bool {
+        ["role/", "issuer/"].iter().any(|kind| self.access.entries(kind).next().is_some())
+    }
+
+    /// Whether routers get the access list, instead of only the keys in `/keys`.
+    pub fn has_access_list(&self, context: &Context) -> bool {
+        context.check_version(ClusterVersion::POLICIES).is_ok() && self.access_keys.keys.is_empty()
+    }
+
+    fn has_moved(&self, key: &AccessKey) -> bool {
+        self.access.change(&format!("key/{}", key.info.id)).is_some()
+    }
+
+    pub(crate) fn load_change(&mut self, change: Change) {
+        self.access.apply(self.unwrapped(change));
+    }
+
+    /// Encodes the item of an archived change. None if the `stored` one is at least as new. `keys` is the item `/keys`.
+    pub fn restored_change(
+        node: &NodeEncryption,
+        [keys, stored]: [Option<Known>; 2],
+        change: &Change,
+    ) -> Result<Option<Vec<u8>>, String> {
+        if matches!(stored, Some(Known::Access(it)) if it.revision >= change.revision) {
+            return Ok(None);
+        }
+        let active = if let Some(Known::AccessKeys(it)) = keys { it.cluster_key } else { None };
+        let mut credentials = Credentials::default();
+        credentials.node.clone_from(node);
+        Ok(access_item(&credentials.wrapped(change, active.or(node.keys.ids().last().copied()))?))
+    }
+
+    fn write_change(
+        &self,
+        context: &mut Context,
+        change: &Change,
+        key: Option<KeyId>,
+    ) -> Result<(), String> {
+        let item =
+            access_item(&self.wrapped(change, key)?).ok_or("the entry must fit into 400 KB")?;
+        context.write(TableId(0), None, item, access_key(&change.name));
+        Ok(())
+    }
+
+    /// Writes all entries with secrets again, for a new cluster key. Their new revisions make the archive follow.
+    pub(super) fn rewrap_entries(
+        &mut self,
+        context: &mut Context,
+        key: KeyId,
+        now: Nanos,
+    ) -> Result<(), String> {
+        let has_secrets =
+            |it: &&Change| it.entry.as_ref().is_some_and(|it| !it.secrets().is_empty());
+        for change in Vec::from_iter(self.access.changes().filter(has_secrets).cloned()) {
+            let change = Change { revision: self.next_revision(context, now), ..change };
+            self.write_change(context, &change, Some(key))?;
+            self.access.apply(change);
+        }
+        Ok(())
+    }
+
+    /// Stores an entry, or a tombstone in its place, unless that changes nothing.
+    pub(super) fn set_entry(
+        &mut self,
+        context: &mut Context,
+        name: String,
+        entry: Option<Entry>,
+        now: Nanos,
+    ) -> Result<(), String> {
+        match self.access.get(&name) {
+            stored if stored == entry.as_ref() => return Ok(()),
+            None if self.access.entry_count() >= ENTRIES_MAX => {
+                return Err(format!(
+                    "a cluster has at most {ENTRIES_MAX} keys, roles and policies; delete some first"
+                ));
+            }
+            _ => {}
+        }
+        let change =
+            Change { name, revision: self.next_revision(context, now), entry: entry.map(Arc::new) };
+        self.write_change(context, &change, self.access_keys.cluster_key)?;
+        if let Some(displaced) = self.access.apply(change) {
+            let key = access_key(&displaced);
+            context.writes.push_back(Write {
+                key,
+                item: None,
+                table: TableId(0),
+                then: None,
+                shows: false,
+            });
+        }
+        Ok(())
+    }
+
+    pub(super) fn next_revision(&self, context: &Context, now: Nanos) -> u64 {
+        context.unix_millis(now).max(self.revision() + 1)
+    }
+
+    pub(super) fn put(
+        &mut self,
+        context: &mut Context,
+        entry: Entry,
+        now: Nanos,
+    ) -> Result<(), String> {
+        self.set_entry(context, entry.name(), Some(entry), now)
+    }
+
+    /// Gives the keys in `/keys` items of their own. That item is written last, so that the next leader repeats an
+    /// interrupted move.
+    pub(super) fn move_keys(&mut self, context: &mut Context, now: Nanos) -> Result<(), String> {
+        if self.access_keys.keys.is_empty() {
+            return Ok(());
+        }
+        for key in self.access_keys.keys.clone() {
+            if !self.has_moved(&key) {
+                self.put(context, Entry::Key(key, Grants::default()), now)?;
+            }
+        }
+        self.store_keys_item(context, AccessKeys { keys: Vec::new(), ..self.access_keys }, now)
+    }
+
+    pub(super) fn check_grants(&self, grants: &Grants) -> Result<(), String> {
+        if let Some(name) =
+            grants.policies.iter().find(|it| self.access.get(&format!("policy/{it}")).is_none())
+        {
+            return Err(format!(
+                "no policy has the name {name}; see `forebay admin policies list`"
+            ));
+        }
+        if grants.policies.len() > POLICIES_MAX || grants.tags.len() > TAGS_MAX {
+            return Err(format!(
+                "a key or role has at most {POLICIES_MAX} policies and {TAGS_MAX} tags"
+            ));
+        }
+        let distinct =
+            std::collections::BTreeSet::from_iter(grants.tags.keys().map(|it| it.to_lowercase()));
+        if distinct.len() < grants.tags.len() {
+            return Err("the keys of two tags must differ in more than case".to_owned());
+        }
+        grants.tags.iter().try_for_each(|(key, value)| check_tag(key, value))
+    }
+
+    /// Parses a policy, and binds its principals to their present ids. `own` is a role that is being stored.
+    fn document(
+        &self,
+        text: String,
+        kind: PolicyKind,
+        own: Option<(&str, &str)>,
+    ) -> Result<Document, String> {
+        let mut policy =
+            Policy::parse(&text, kind).map_err(|it| format!("invalid policy document: {it}"))?;
+        let (mut principals, mut unknown) = (BTreeMap::new(), None);
+        policy.bind(|name| {
+            let id = match (name.strip_prefix("user/"), self.access.get(name)) {
+                (Some(user), _) => {
+                    self.access.keys().find(|it| it.0.info.name == user).map(|it| &*it.0.info.id)
+                }
+                (_, Some(Entry::Role(role, _))) => Some(&*role.id),
+                _ => own.filter(|it| it.0 == name).map(|it| it.1),
+            };
+            match id {
+                Some(id) => _ = principals.insert(name.to_owned(), id.to_owned()),
+                None => {
+                    unknown =
+                        Some(format!("invalid principal in policy document: {name} does not exist"))
+                }
+            }
+            None
+        });
+        unknown.map_or(Ok(Document { text, has_deny: policy.has_deny(), principals }), Err)
+    }
+
+    fn new_policy(
+        &self,
+        context: &Context,
+        name: String,
+        text: String,
+        now: Nanos,
+    ) -> Result<Entry, String> {
+        check_name(&name)?;
+        let id = match self.access.get(&format!("policy/{name}")) {
+            Some(Entry::Policy(stored)) => stored.id,
+            _ => self.next_revision(context, now),
+        };
+        Ok(Entry::Policy(NamedPolicy {
+            id,
+            name,
+            document: self.document(text, PolicyKind::Identity, None)?,
+        }))
+    }
+
+    fn new_role(
+        &self,
+        id: String,
+        name: String,
+        trust: Option<String>,
+        seconds: Option<u64>,
+    ) -> Result<Entry, String> {
+        check_name(&name).and(check_name(&id))?;
+        let path = format!("role/{name}");
+        let (mut role, grants) = match self.access.get(&path) {
+            Some(Entry::Role(role, grants)) => (role.clone(), grants.clone()),
+            _ if trust.is_none() => {
+                return Err(format!("no role has the name {name}; a new one needs a trust policy"));
+            }
+            _ => (
+                Role {
+                    id,
+                    name,
+                    trust: Document::default(),
+                    session_seconds_max: SESSION_SECONDS_DEFAULT,
+                },
+                Grants::default(),
+            ),
+        };
+        if let Some(text) = trust {
+            role.trust = self.document(text, PolicyKind::Trust, Some((&path, &role.id)))?;
+        }
+        role.session_seconds_max = seconds.unwrap_or(role.session_seconds_max);
+        match (SESSION_SECONDS_DEFAULT..=SESSION_SECONDS_MAX).contains(&role.session_seconds_max) {
+            true => Ok(Entry::Role(role, grants)),
+            false => Err("a role's longest session is from 1 to 12 hours".to_owned()),
+        }
+    }
+
+    fn granted(
+        &self,
+        to: &str,
+        add: Grants,
+        detach: &[String],
+        untag: &[String],
+    ) -> Result<Entry, String> {
+        let mut entry = self.access.get(to).cloned();
+        let Some(Entry::Key(_, grants) | Entry::Role(_, grants)) = &mut entry else {
+            return Err(format!("{to} does not exist"));
+        };
+        grants.policies.extend(add.policies);
+        grants.policies.retain(|it| !detach.contains(it));
+        grants.policies.sort();
+        grants.policies.dedup();
+        grants.tags.extend(add.tags);
+        grants.tags.retain(|key, _| !untag.contains(key));
+        self.check_grants(grants)?;
+        Ok(entry.expect("the entry was found"))
+    }
+
+    fn check_unused(&self, name: &str) -> Result<(), String> {
+        let Some(policy) = name.strip_prefix("policy/") else { return Ok(()) };
+        let has_it =
+            |it: &&Entry| it.grants().is_some_and(|it| it.policies.iter().any(|it| it == policy));
+        match self.access.entries("").find(has_it) {
+            Some(Entry::Key(key, _)) => {
+                Err(format!("the key {} has the policy; detach it first", key.info.name))
+            }
+            Some(Entry::Role(role, _)) => {
+                Err(format!("the role {} has the policy; detach it first", role.name))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The session keys with `secret` as the newest. None if no rotation is due.
+    fn rotated(&self, context: &Context, secret: Secret, now: Nanos) -> Option<Entry> {
+        let cluster =
+            context.topology.as_ref().map_or("standalone".to_owned(), |it| to_hex(&it.cluster_id));
+        let (rotated_unix_seconds, mut secrets) = (context.unix_millis(now) / 1000, vec![secret]);
+        self.access.entries("role/").next()?;
+        match self.access.get(Entry::SESSION_KEYS) {
+            // A copy of a cluster does not accept the original's sessions.
+            Some(Entry::SessionKeys(stored)) if stored.cluster == cluster => {
+                if rotated_unix_seconds < stored.rotated_unix_seconds + ROTATION_SECONDS {
+                    return None;
+                }
+                secrets.extend(stored.secrets.first().cloned());
+            }
+            _ => {}
+        }
+        Some(Entry::SessionKeys(SessionKeys { cluster, rotated_unix_seconds, secrets }))
+    }
+
+    /// An archived entry as it is stored. None if the cluster has it already.
+    fn restored(
+        &self,
+        context: &Context,
+        mut entry: Entry,
+        now: Nanos,
+    ) -> Result<Option<Entry>, String> {
+        let name = entry.name();
+        let is_equal = match (&entry, self.access.get(&name)) {
+            (Entry::Key(..) | Entry::SessionKeys(_), _) => {
+                return Err(format!("{name} cannot be restored"));
+            }
+            (_, None) => {
+                entry.grants().map(|it| self.check_grants(it)).transpose()?;
+                if let Entry::Resource(policy) = &mut entry {
+                    policy.owner = Owner::Awaited(context.unix_millis(now) + RESTORE_MILLIS);
+                }
+                return Ok(Some(entry));
+            }
+            (Entry::Policy(new), Some(Entry::Policy(old))) => new.document == old.document,
+            (Entry::Resource(new), Some(Entry::Resource(old))) => new.document == old.document,
+            (Entry::Issuer(new), Some(Entry::Issuer(old))) if new.source.is_some() => {
+                new.source == old.source
+            }
+            (new, Some(old)) => new == old,
+        };
+        // The restored keys would otherwise be bound by other rules than those that they had.
+        if is_equal {
+            Ok(None)
+        } else {
+            Err(format!("this cluster has another {name}; delete it first"))
+        }
+    }
+
+    fn resource_policy(&self, resource: &Resource) -> Option<&ResourcePolicy> {
+        if let Entry::Resource(policy) = self.access.get(&resource.entry_name())? {
+            Some(policy)
+        } else {
+            None
+        }
+    }
+
+    fn resource_answer(&self, resource: &Resource) -> AccessAnswer {
+        AccessAnswer::ResourcePolicy(
+            self.resource_policy(resource).map(|it| (it.document.text.clone(), it.revision_id)),
+        )
+    }
+}
+
+fn check_issuer(Issuer { url, keys, source }: &Issuer) -> Result<(), String> {
+    let is_valid = |url: &str| {
+        url.starts_with("https://")
+            && url.len() <= URL_BYTES_MAX
+            && url.is_ascii()
+            && !url.contains(char::is_whitespace)
+    };
+    if !is_valid(url)
+        || url.contains(['?', '#', '*', '$'])
+        || source.as_ref().is_some_and(|it| !is_valid(&it.url))
+    {
+        return Err(format!(
+            "an issuer's URLs begin with https://, and have at most {URL_BYTES_MAX} characters"
+        ));
+    }
+    IssuerKeys::parse(keys).map(drop)
+}
+
+fn table_id(catalog: &Catalog, resource: &Resource) -> Option<u64> {
+    catalog.named(&resource.table).map(|it| it.id.0)
+}
+
+/// Moves the keys of earlier cluster versions, and lets resource policies follow their tables: a policy binds to the
+/// table that it has awaited, and ends with its table.
+pub fn settle(state: &mut SystemState, now: Nanos) {
+    let SystemState { credentials, context, catalog, .. } = state;
+    // A leader that cannot wrap a secret leaves the move to one that can.
+    if context.check_version(ClusterVersion::POLICIES).is_err()
+        || credentials.move_keys(context, now).is_err()
+    {
+        return;
+    }
+    let changed = credentials.access.entries("table/").filter_map(|entry| {
+        let Entry::Resource(policy) = entry else { return None };
+        let owner = match (policy.owner, table_id(catalog, &policy.resource)) {
+            (Owner::Table(id), found) if found == Some(id) => return None,
+            (Owner::Awaited(until), None) if context.unix_millis(now) < until => return None,
+            (Owner::Awaited(_), Some(id)) => Some(Owner::Table(id)),
+            _ => None,
+        };
+        Some((
+            entry.name(),
+            owner.map(|owner| Entry::Resource(ResourcePolicy { owner, ..policy.clone() })),
+        ))
+    });
+    for (name, entry) in Vec::from_iter(changed) {
+        credentials
+            .set_entry(context, name, entry, now)
+            .expect("the entry has fitted before, and has no secret");
+    }
+}
+
+/// Runs a command, after [`settle`]. Repeating a command changes nothing. None means that it is accepted.
+pub fn run(
+    state: &mut SystemState,
+    command: AccessCommand,
+    now: Nanos,
+) -> Result<Option<AccessAnswer>, Rejected> {
+    let SystemState { credentials, context, catalog, archiving, .. } = state;
+    let respond = |answer| Ok(Some(answer));
+    if !command.is_read() {
+        context.require("policies, roles and issuers require", ClusterVersion::POLICIES)?;
+    }
+    let entry = match command {
+        AccessCommand::List(after) => {
+            return respond(AccessAnswer::Page(credentials.page(after).without_secrets()));
+        }
+        AccessCommand::Sources => {
+            let issuers = credentials.access.entries("issuer/").filter_map(|entry| match entry {
+                Entry::Issuer(issuer) if issuer.source.is_some() => Some(issuer.clone()),
+                _ => None,
+            });
+            return respond(AccessAnswer::Sources(issuers.collect()));
+        }
+        AccessCommand::CreateKey(key, grants) => {
+            credentials.create_key_with(context, archiving, key, grants, now)?;
+            None
+        }
+        AccessCommand::PutPolicy { name, text } => {
+            Some(credentials.new_policy(context, name, text, now)?)
+        }
+        AccessCommand::PutRole { id, name, trust, session_seconds_max } => {
+            Some(credentials.new_role(id, name, trust, session_seconds_max)?)
+        }
+        AccessCommand::PutIssuer(issuer) => {
+            Some(check_issuer(&issuer).map(|()| Entry::Issuer(issuer))?)
+        }
+        AccessCommand::RefreshIssuer(issuer) => {
+            check_issuer(&issuer)?;
+            let stored =
+                credentials.access.get(&format!("issuer/{}", Issuer::name_of(&issuer.url)));
+            matches!(stored, Some(Entry::Issuer(it)) if it.source == issuer.source)
+                .then_some(Entry::Issuer(issuer))
+        }
+        AccessCommand::Grant { to, add, detach, untag } => {
+            Some(credentials.granted(&to, add, &detach, &untag)?)
+        }
+        AccessCommand::Delete(name) => {
+            credentials.check_unused(&name)?;
+            credentials.set_entry(context, name, None, now)?;
+            None
+        }
+        AccessCommand::OfferSessionKey(secret) => {
+            if secret.expose().len() != Secret::BYTES {
+                return Err("the key for sessions has the wrong length".into());
+            }
+            let rotated = credentials.rotated(context, secret, now);
+            rotated.iter().try_for_each(|_| credentials.check_new_secret(context, archiving))?;
+            rotated
+        }
+        AccessCommand::Restore(entry) => credentials.restored(context, entry, now)?,
+        AccessCommand::GetResourcePolicy(resource) => {
+            return respond(match table_id(catalog, &resource) {
+                Some(_) => credentials.resource_answer(&resource),
+                None => AccessAnswer::NoTable,
+            });
+        }
+        AccessCommand::PutResourcePolicy { resource, text, expected, is_new } => {
+            let awaited = Owner::Awaited(context.unix_millis(now) + CREATION_MILLIS);
+            let owner = match (table_id(catalog, &resource), is_new) {
+                (Some(id), false) => Owner::Table(id),
+                (None, true) => awaited,
+                (Some(_), true) => return respond(AccessAnswer::TableExists),
+                (None, false) => return respond(AccessAnswer::NoTable),
+            };
+            let document = credentials.document(text, PolicyKind::Resource, None)?;
+            let stored = credentials.resource_policy(&resource);
+            // An awaiting policy of an earlier attempt may be about to expire.
+            let lasts = |it: Owner| !matches!(it, Owner::Awaited(until) if until < context.unix_millis(now) + CREATION_MILLIS / 2);
+            if !stored.is_some_and(|it| it.document == document && lasts(it.owner)) {
+                let revision =
+                    stored.map_or("NO_POLICY".to_owned(), |it| it.revision_id.to_string());
+                if expected.is_some_and(|it| it != revision) {
+                    return respond(AccessAnswer::OtherRevision);
+                }
+                let revision_id = credentials.next_revision(context, now);
+                let policy =
+                    ResourcePolicy { resource: resource.clone(), owner, document, revision_id };
+                credentials.put(context, Entry::Resource(policy), now)?;
+            }
+            return respond(credentials.resource_answer(&resource));
+        }
+        AccessCommand::DeleteResourcePolicy { resource, revision_id } => {
+            if credentials
+                .resource_policy(&resource)
+                .is_some_and(|it| it.revision_id != revision_id)
+            {
+                return respond(AccessAnswer::OtherRevision);
+            }
+            credentials.set_entry(context, resource.entry_name(), None, now)?;
+            return respond(AccessAnswer::ResourcePolicy(None));
+        }
+    };
+    entry.map(|entry| credentials.put(context, entry, now)).transpose()?;
+    Ok(None)
+}

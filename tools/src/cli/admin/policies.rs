@@ -1,0 +1,324 @@
+//! `admin policies`: IAM policies of access keys and roles, and what the other commands on the access list share.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::auth::{
+    AccessAnswer, AccessCommand, AccessList, Caller, Directory, Entry, Follower, Grants,
+    PolicyKind, Resource, check_name, check_tag,
+};
+use forebay_net::admin::{AdminAnswer, AdminCommand};
+use forebay_net::client::availability::unix_seconds;
+use forebay_server::admin_client::{Cluster, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
+use serde_json::json;
+
+use super::keys::PROPAGATION;
+use crate::cli::connection::Connection;
+use crate::common::read_policy;
+
+const EXAMPLES: &str = "Examples:
+  forebay admin policies put tenant tenant.json
+  forebay admin keys create acme --policy tenant --tag tenant=acme
+  forebay admin policies attach tenant --role shop
+  forebay admin policies explain --key acme GetItem orders dynamodb:LeadingKeys=acme dynamodb:Attributes=total
+  forebay admin policies delete --table orders
+
+Routers follow a change within a second. Policies bind the DynamoDB API, not certificates; see docs/operate/policies.md.";
+
+/// Store, attach and explain the IAM policies of the DynamoDB API
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create a policy from a JSON file, or replace its text
+    Put {
+        /// A name for the policy
+        #[arg(value_parser = name)]
+        name: String,
+        /// The policy document
+        file: PathBuf,
+    },
+    /// List the policies with their keys and roles, and the tables that have resource policies
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print a policy's document
+    Show(Which),
+    /// Delete a policy that no key or role has, or a table's resource policy
+    Delete(Which),
+    /// Give a key or a role a policy
+    Attach(Attachment),
+    /// Take a policy from a key or a role
+    Detach(Attachment),
+    /// Show whether an action is allowed, by which statement, and which condition fails
+    #[command(after_help = EXAMPLES)]
+    #[command(group = clap::ArgGroup::new("caller").required(true))]
+    Explain {
+        /// Decide for the key with this name or id
+        #[arg(long, group = "caller")]
+        key: Option<String>,
+        /// Decide for a session of this role
+        #[arg(long, group = "caller")]
+        role: Option<String>,
+        /// Decide for a key that has only this policy document; needs no cluster
+        #[arg(long, group = "caller")]
+        file: Option<PathBuf>,
+        /// The action, as a denial names it: GetItem or dynamodb:GetItem
+        action: String,
+        /// A table's name, TABLE/index/INDEX, or an ARN
+        resource: String,
+        /// Condition keys of the request; repeat a key for several values. Without dynamodb:LeadingKeys or
+        /// dynamodb:Attributes, the request reaches all of them
+        #[arg(value_name = "KEY=VALUE", value_parser = pair)]
+        context: Vec<(String, String)>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+/// A policy of keys and roles, or a resource policy.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct Which {
+    /// The policy's name
+    name: Option<String>,
+    /// The resource policy of this table
+    #[arg(long)]
+    table: Option<String>,
+    /// The resource policy of this table's streams
+    #[arg(long, value_name = "TABLE")]
+    streams: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("holder").required(true))]
+struct Attachment {
+    /// The policy's name
+    name: String,
+    /// The key's name or id
+    #[arg(long, group = "holder")]
+    key: Option<String>,
+    /// The role's name
+    #[arg(long, group = "holder")]
+    role: Option<String>,
+}
+
+impl Which {
+    fn entry_name(&self) -> String {
+        match self.table.as_ref().or(self.streams.as_ref()) {
+            Some(table) => {
+                Resource { table: table.clone(), is_stream: self.streams.is_some() }.entry_name()
+            }
+            None => format!("policy/{}", self.name.as_deref().unwrap_or_default()),
+        }
+    }
+}
+
+pub(super) fn name(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned())
+}
+
+fn pair(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+pub(super) fn tag(text: &str) -> Result<(String, String), String> {
+    pair(text).and_then(|(key, value)| check_tag(&key, &value).map(|()| (key, value)))
+}
+
+pub(super) fn connect(connection: &Connection) -> Result<Cluster, Failure> {
+    Cluster::requiring(resolve(connection.any_node())?, "policies", ClusterVersion::POLICIES)
+}
+
+/// Returns when the changes are durable, and routers have had time to learn of them.
+pub(super) fn change(
+    cluster: &Cluster,
+    commands: impl IntoIterator<Item = AccessCommand>,
+) -> Result<(), Failure> {
+    commands.into_iter().try_for_each(|it| cluster.submit(&AdminCommand::Access(Box::new(it))))?;
+    std::thread::sleep(PROPAGATION);
+    Ok(())
+}
+
+/// Reads the access list, which has no secrets.
+pub(super) fn read_list(cluster: &Cluster) -> Result<AccessList, Failure> {
+    let mut follower = Follower::default();
+    loop {
+        match cluster.ask(&AdminCommand::Access(Box::new(AccessCommand::List(follower.after()))))? {
+            (_, AdminAnswer::Access(AccessAnswer::Page(page))) => {
+                follower.take(page, Nanos(0), Nanos(0));
+            }
+            (leader, _) => return Err(unexpected(leader)),
+        }
+        if let Some(list) = follower.list() {
+            return Ok(list.clone());
+        }
+    }
+}
+
+/// The entry with this name. `command` lists the entries of its kind.
+pub(super) fn find<'l>(
+    list: &'l AccessList,
+    name: &str,
+    command: &str,
+) -> Result<&'l Entry, Failure> {
+    let missing = || format!("{name} does not exist; see `forebay admin {command} list`");
+    list.get(name).ok_or_else(|| Failure::new(Exit::Usage, missing()))
+}
+
+pub(super) fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
+    match &args.command {
+        Command::Put { name, file } => {
+            let (text, _) = read_policy(file, PolicyKind::Identity)?;
+            change(&connect(connection)?, [AccessCommand::PutPolicy { name: name.clone(), text }])?;
+            console::print(&format!("stored the policy {name}\n"));
+        }
+        Command::List { json } => print_list(&read_list(&connect(connection)?)?, *json),
+        Command::Show(which) => {
+            match find(&read_list(&connect(connection)?)?, &which.entry_name(), "policies")? {
+                Entry::Policy(policy) => {
+                    console::print(&format!("{}\n", policy.document.text.trim_end()))
+                }
+                Entry::Resource(policy) => {
+                    console::print(&format!("{}\n", policy.document.text.trim_end()))
+                }
+                _ => {}
+            }
+        }
+        Command::Delete(which) => {
+            let (cluster, name) = (connect(connection)?, which.entry_name());
+            find(&read_list(&cluster)?, &name, "policies")?;
+            change(&cluster, [AccessCommand::Delete(name.clone())])?;
+            console::print(&format!("deleted the policy of {name}\n").replace("of policy/", ""));
+        }
+        Command::Attach(attachment) => attach(&connect(connection)?, attachment, true)?,
+        Command::Detach(attachment) => attach(&connect(connection)?, attachment, false)?,
+        Command::Explain { key, role, file, action, resource, context, json } => {
+            let mut directory = Directory::default();
+            if file.is_none() {
+                directory
+                    .apply(Vec::from_iter(read_list(&connect(connection)?)?.changes()).into_iter());
+            }
+            let caller = caller(&directory, key.as_deref(), role.as_deref(), file.as_deref())?;
+            let path = resource.split_once(":table/").map_or(resource.as_str(), |it| it.1);
+            let explanation =
+                caller.explain(action, &format!("table/{path}"), context, unix_seconds());
+            let explanation = explanation.map_err(|problem| Failure::new(Exit::Usage, problem))?;
+            console::print_listing(*json, &explanation, || {
+                let details = explanation.details.iter().map(|line| format!("  {line}\n"));
+                format!("{}\n{}", explanation.summary, String::from_iter(details))
+            });
+        }
+    }
+    Ok(())
+}
+
+fn caller<'d>(
+    directory: &'d Directory,
+    key: Option<&str>,
+    role: Option<&str>,
+    file: Option<&Path>,
+) -> Result<Caller<'d>, Failure> {
+    let missing = |kind: &str| {
+        Failure::new(
+            Exit::Usage,
+            format!("there is no such {kind}; see `forebay admin {kind}s list`"),
+        )
+    };
+    match (file, role) {
+        (Some(file), _) => {
+            Ok(Caller::with_policy("user", &Arc::new(read_policy(file, PolicyKind::Identity)?.1)))
+        }
+        (_, Some(role)) => directory.role(role).ok_or_else(|| missing("role")),
+        _ => directory.key(key.unwrap_or_default()).ok_or_else(|| missing("key")),
+    }
+}
+
+fn attach(
+    cluster: &Cluster,
+    Attachment { name, key, role }: &Attachment,
+    is_added: bool,
+) -> Result<(), Failure> {
+    find(&read_list(cluster)?, &format!("policy/{name}"), "policies")?;
+    let (to, holder) = match (key, role.as_deref().unwrap_or_default()) {
+        (Some(key), _) => super::keys::find(cluster, key)
+            .map(|it| (format!("key/{}", it.id), format!("key {}", it.name)))?,
+        (None, role) => (format!("role/{role}"), format!("role {role}")),
+    };
+    let named = |is_meant: bool| Vec::from_iter(is_meant.then(|| name.clone()));
+    let add = Grants { policies: named(is_added), ..Grants::default() };
+    change(
+        cluster,
+        [AccessCommand::Grant { to, add, detach: named(!is_added), untag: Vec::new() }],
+    )?;
+    console::print(&format!(
+        "the {holder} {} the policy {name}\n",
+        if is_added { "has" } else { "does not have" }
+    ));
+    Ok(())
+}
+
+fn print_list(list: &AccessList, json: bool) {
+    let holders = |policy: &str| {
+        let has_it =
+            |it: &&Entry| it.grants().is_some_and(|it| it.policies.iter().any(|it| it == policy));
+        Vec::from_iter(list.entries("").filter(has_it).map(|entry| match entry {
+            Entry::Key(key, _) => format!("user/{}", key.info.name),
+            _ => entry.name(),
+        }))
+    };
+    let rows = Vec::from_iter(list.entries("").filter_map(|entry| match entry {
+        Entry::Policy(policy) => Some((Some(policy.name.as_str()), holders(&policy.name))),
+        Entry::Resource(_) => Some((None, vec![entry.name()])),
+        _ => None,
+    }));
+    let objects = Vec::from_iter(
+        rows.iter().map(|(name, holders)| json!({ "name": name, "attached_to": holders })),
+    );
+    console::print_listing(json, &objects, || {
+        let rows = rows.iter().map(|(name, holders)| {
+            [name.unwrap_or("(resource policy)").to_owned(), holders.join(", ")]
+        });
+        columns(
+            ["name", "attached to"],
+            rows.collect(),
+            "no policies; `forebay admin policies put` stores one",
+        )
+    });
+}
+
+/// A table with aligned columns, or the text for none.
+pub(super) fn columns<const N: usize>(
+    titles: [&str; N],
+    mut rows: Vec<[String; N]>,
+    none: &str,
+) -> String {
+    if rows.is_empty() {
+        return format!("{none}\n");
+    }
+    rows.insert(0, titles.map(str::to_owned));
+    let widths: [usize; N] =
+        std::array::from_fn(|at| rows.iter().map(|it| it[at].len()).max().unwrap_or(0));
+    let line = |row: &[String; N]| {
+        let cells = String::from_iter(
+            row.iter()
+                .zip(widths)
+                .map(|(cell, width)| cell.clone() + &" ".repeat(width + 2 - cell.len())),
+        );
+        format!("{}\n", cells.trim_end())
+    };
+    rows.iter().map(line).collect()
+}
