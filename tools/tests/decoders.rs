@@ -78,6 +78,7 @@ each_alone! {
     operation,
     expression,
     partiql,
+    policy,
     signature,
     archive,
 }
