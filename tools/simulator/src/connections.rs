@@ -142,6 +142,8 @@ impl World {
                     }
                     let (shell, machine) = self.connected_machine(host);
                     if shell.conns.get(conn).is_some_and(|conn| !conn.closing) {
+                        #[cfg(test)]
+                        shell.thread.iter_mut().for_each(|thread| thread.received(bytes.len()));
                         machine.received(conn, &bytes, shell.clock.local(now), &mut shell.fx);
                         self.turn_soon(host);
                     }

@@ -50,7 +50,7 @@
 //! | `repair` | checks that corruption is repaired, and that lost members never return |
 //! | `leases` | checks for one leaseholder at a time, and no needless elections |
 //! | `outage` | one node's death and return, at any cluster size |
-//! | `overload` | tests of latency and goodput on a device of bounded throughput |
+//! | `overload` | tests of latency and goodput with devices and cores of bounded throughput |
 //! | `heavy` | bursts of expensive requests, in turns that take time |
 //! | `disk_faults` | one disk at a time hangs, is slow or is full, and writes must continue |
 //! | `rolling_restart` | restarts one node after another, sometimes at new addresses |

@@ -313,6 +313,18 @@ impl World {
         host.checked_sub(self.nodes.len())
     }
 
+    /// Adds a process that a script starts, to a world in which nothing runs yet. Returns its number.
+    #[cfg(test)]
+    pub(super) fn add_role(&mut self) -> usize {
+        let (number, seed) = (self.roles.len(), self.options.seed);
+        let mut role = Role::new(number, Duty::Scripted, mixed(seed, 600 + number as u64));
+        // Its machine may share cores with others, and so needs the world's time.
+        role.shell.clock = Clock::new(0, 0, 0);
+        self.roles.push(role);
+        self.network = super::network::Network::new(self.last_place() + 1, mixed(seed, 2));
+        number
+    }
+
     /// Where a machine is on the network.
     pub(super) fn place_of(&self, host: Host) -> Place {
         match self.role_of(host) {
@@ -426,8 +438,9 @@ impl World {
         (shell.turn_at, shell.wants_turn_at) = (None, None);
         shell.give_back(machine, now);
         machine.turn(shell.clock.local(now), &mut shell.fx);
-        shell.carry_out(now, network, queue, random);
-        self.call(host, now);
+        let end = shell.end_turn(now);
+        shell.carry_out(end, network, queue, random);
+        self.call(host, end);
         self.look_at_questions(number);
     }
 

@@ -104,6 +104,9 @@ pub(super) struct Shell {
     pub(super) conns: Conns,
     pub(super) pending: Vec<Pending>,
     pub(super) fx: Effects,
+    /// The cost of its turns. None: they take no time.
+    #[cfg(test)]
+    pub(super) thread: Option<super::overload::Thread>,
 }
 
 impl Shell {
@@ -119,7 +122,19 @@ impl Shell {
             conns: Conns::default(),
             pending: Vec::new(),
             fx: Effects::default(),
+            #[cfg(test)]
+            thread: None,
         }
+    }
+
+    /// Returns when the turn ends that has produced the present effects. The machine handles no event before then.
+    pub(super) fn end_turn(&mut self, now: u64) -> u64 {
+        #[cfg(test)]
+        if let Some(thread) = &mut self.thread {
+            self.paused_until = thread.charge_turn(&self.fx, now);
+            return self.paused_until;
+        }
+        now
     }
 
     /// The process is gone, and what it had to do with it.

@@ -651,6 +651,7 @@ impl World {
             end += steps * super::heavy::STEP_NANOS;
             self.nodes[number].shell.paused_until = end;
         }
+        let end = self.nodes[number].shell.end_turn(end);
         self.carry_out(number, end);
         mail.into_iter().for_each(|mail| self.post(number, mail));
         if !self.plots.is_empty() {

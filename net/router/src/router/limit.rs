@@ -46,6 +46,11 @@ impl ConnectionLimit {
 }
 
 impl Router {
+    /// Sets the most connections of this thread, those to shards and MemDS servers included.
+    pub fn limit_connections(&mut self, connections_max: usize) {
+        self.limit.connections_max = Some(connections_max);
+    }
+
     pub(super) fn find_crowding_table(&mut self) {
         let (calls_max, mut calls) = (self.limit.calls_max(), BTreeMap::<u64, usize>::new());
         if self.requests.count() > calls_max / 2 {

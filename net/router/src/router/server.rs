@@ -204,7 +204,7 @@ impl RouterConfig {
                 machine.http.drain = shared.drain;
                 machine.http.throttled_calls = shared.throttled_calls;
                 (machine.paths.findings, machine.paths.own_node) = (shared.paths, own_node);
-                machine.limit.connections_max = Some(connections_max as usize);
+                machine.limit_connections(connections_max as usize);
                 if let Some(config) = &dynamodb {
                     machine.serve_dynamodb(config);
                     machine.paths.probes = number == 0 && !config.is_dev;

@@ -1,8 +1,9 @@
 //! The simulated cluster of these tests, and its operator.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_archive::{LocalBoxFuture, Runtime};
@@ -12,14 +13,18 @@ use forebay_core::table::{Features, Index, KeySchema, KeyType, Projected, from_j
 use forebay_core::time::Nanos;
 use forebay_net::machine::Machine;
 use forebay_net::metrics::ShardMetrics;
-use forebay_router::router::{DynamoDbConfig, Router, RouterContext};
+use forebay_router::router::{DynamoDbConfig, Router, RouterContext, RouterMetrics};
 use forebay_services::{CallError, Coordinator, Pump, PumpOptions, Reply, Request, Transport};
 
-use super::clients::{Clients, Load};
+use super::clients::{Clients, Sdk};
+use super::cpu::{Cores, Thread, Work};
 use super::device::Device;
+use super::https::WithHttps;
+use super::load::{Load, Operation, Pace, Stream};
 use crate::indexes::Shared;
 use crate::indexes::auditor::Auditor;
 use crate::process::{Host, Process, unix_micros};
+use crate::shell::Host as HostId;
 use crate::world::World;
 use crate::{Options, roles};
 
@@ -28,10 +33,39 @@ pub(super) const TABLE: &str = "busy";
 pub(super) const OTHER: &str = "other";
 const STEP_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const WAIT_NANOS_MAX: u64 = 200 * Nanos::PER_SECOND;
-/// The numbers of roles; the clients take the second router's.
-const ROUTER: usize = 0;
-const CLIENTS: usize = 1;
+/// A router thread's default.
+const CONNECTIONS_MAX: usize = 4_096;
+/// The numbers of these servers' roles.
 const MEMDS_AND_GAC: std::ops::Range<usize> = 2..6;
+
+/// The routers and the main application of a bench.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Site {
+    pub(super) routers: usize,
+    pub(super) is_https: bool,
+    pub(super) sdk: Sdk,
+    /// The cores that all threads share, the clients' included. None: each has its own, and a router shares that with
+    /// its handshaker.
+    pub(super) shared_cores: Option<usize>,
+}
+
+impl Site {
+    /// One router without TLS, for a bench whose CPU time stays free.
+    pub(super) const FREE: Site =
+        Site { routers: 1, is_https: false, sdk: Sdk::RELENTLESS, shared_cores: None };
+}
+
+/// How many times slower than on the measured machine each part is. At 0, a thread's turns take no time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slowdowns {
+    /// By node. Each node gets a device of its own.
+    pub(super) devices: [u64; 3],
+    pub(super) shards: [u64; 3],
+    pub(super) indexers: u64,
+    pub(super) routers: u64,
+    /// MemDS and GAC, and the main application if it shares their cores.
+    pub(super) others: u64,
+}
 
 /// What the test and the operator tell each other.
 #[derive(Default)]
@@ -41,10 +75,21 @@ pub(super) struct Desk {
     pub(super) statuses: Option<Vec<QueueStatus>>,
 }
 
-/// Three nodes on one device, with their indexers, a router, and clients.
+/// Three nodes with their indexers, routers, and applications. Until [`Bench::slow_down`], the nodes share one device
+/// and turns take no time.
 pub(super) struct Bench {
     world: World,
+    site: Site,
+    shared_cores: Option<Cores>,
+    /// Each router's role, cores and metrics.
+    routers: Vec<(usize, Cores, Arc<RouterMetrics>)>,
+    /// The main application's role, and the CPU time that it has counted.
+    application: (usize, Rc<Cell<u64>>),
+    /// The main application's requests.
     pub(super) load: Rc<RefCell<Load>>,
+    /// The requests of two more applications, whose CPU time is free: a light one, and one without a pool's limit.
+    pub(super) neighbour: Rc<RefCell<Load>>,
+    pub(super) crowd: Rc<RefCell<Load>>,
     pub(super) desk: Rc<RefCell<Desk>>,
     /// The highest index lag since the test has last reset it.
     pub(super) lag_micros_max: u64,
@@ -119,19 +164,20 @@ async fn operate(auditor: Auditor, desk: Rc<RefCell<Desk>>) {
     }
 }
 
-fn router(seed: u64) -> Router {
+fn router(role: usize, seed: u64, metrics: Arc<RouterMetrics>) -> Router {
     let mut router = Router::new(RouterContext {
-        node_id: [1; 16],
-        ports: vec![roles::address(ROUTER).port()],
+        node_id: u128::from(seed).to_be_bytes(),
+        ports: vec![roles::address(role).port()],
         memds: MEMDS_AND_GAC.take(2).map(roles::address).collect(),
         zone: None,
         forget_nanos: None,
         asks_on_miss_only: false,
         random_seed: seed,
-        metrics: Default::default(),
+        metrics,
     });
+    router.limit_connections(CONNECTIONS_MAX);
     router.serve_dynamodb(&DynamoDbConfig {
-        listen: roles::address(ROUTER),
+        listen: roles::address(role),
         may_move: false,
         enforce_capacity: true,
         staleness_max_millis: None,
@@ -150,29 +196,150 @@ fn router(seed: u64) -> Router {
 
 impl Bench {
     /// Returns when both tables exist.
-    pub(super) fn start(seed: u64) -> Bench {
+    pub(super) fn start(seed: u64, site: Site) -> Bench {
         let options = Options { routers: true, indexes: true, ..Options::new(seed, 3) };
-        let (mut world, device) = (World::scripted(&options, 0, Vec::new(), 0), Device::default());
+        let (mut world, device) = (World::scripted(&options, 0, Vec::new(), 0), Device::new(1));
+        let auditor = world.roles.len() - 1;
+        let shared_cores = site.shared_cores.map(Cores::new);
+        let cores = || shared_cores.clone().unwrap_or_else(|| Cores::new(1));
+        let routers =
+            Vec::from_iter((0..site.routers).map(|_| (world.add_role(), cores(), Arc::default())));
+        let applications = [(); 3].map(|()| world.add_role());
         world.healed_at = 0;
         for place in 0..options.nodes {
             world.nodes[place].prepare_for_load(device.clone());
             world.start(place);
         }
         MEMDS_AND_GAC.for_each(|role| world.start_role(role));
-        let (load, desk, lag_micros_max) = Default::default();
-        let mut bench = Bench { world, load, desk, lag_micros_max };
+        let (load, neighbour, crowd, desk, lag_micros_max) = Default::default();
+        let application = (applications[0], Rc::default());
+        let mut bench = Bench {
+            world,
+            site,
+            shared_cores,
+            routers,
+            application,
+            load,
+            neighbour,
+            crowd,
+            desk,
+            lag_micros_max,
+        };
         bench.inform();
-        bench.spawn(ROUTER, Box::new(router(seed)));
-        let api = SocketAddr::from(([127, 0, 1, 1], roles::address(ROUTER).port()));
-        bench.spawn(CLIENTS, Box::new(Clients::new(api, Rc::clone(&bench.load), seed)));
+        (0..site.routers).for_each(|number| bench.start_router(number));
+        // A router serves the DynamoDB API at its second address.
+        let api =
+            |it: &(usize, _, _)| SocketAddr::from(([127, 0, 1, 1], roles::address(it.0).port()));
+        let addresses = Vec::from_iter(bench.routers.iter().map(api));
+        let loads = [&bench.load, &bench.neighbour, &bench.crowd].map(Rc::clone);
+        let sdks = [
+            site.sdk,
+            Sdk::STANDARD,
+            Sdk { pool: usize::MAX, timeout_millis: 10_000, handshake_micros: 0, ..Sdk::STANDARD },
+        ];
+        let counters = [Rc::clone(&bench.application.1), Rc::default(), Rc::default()];
+        for (((role, load), sdk), counter) in
+            applications.into_iter().zip(loads).zip(sdks).zip(counters)
+        {
+            let seed = crate::mixed(seed, role as u64);
+            bench.spawn(
+                role,
+                Box::new(Clients::new(
+                    (addresses.clone(), site.is_https),
+                    sdk,
+                    load,
+                    counter,
+                    seed,
+                )),
+            );
+        }
         for (place, role) in bench.world.indexers().into_iter().enumerate() {
             bench.spawn_task(role, place, |host| Box::pin(index(host)));
         }
-        let (last_role, desk) = (bench.world.roles.len() - 1, Rc::clone(&bench.desk));
-        bench.spawn_task(last_role, 0, |host| Box::pin(operate(Auditor(host), desk)));
+        let desk = Rc::clone(&bench.desk);
+        bench.spawn_task(auditor, 0, |host| Box::pin(operate(Auditor(host), desk)));
         bench.wait("the tables", |it| it.desk.borrow().statuses.is_some());
         bench.pass(2);
         bench
+    }
+
+    pub(super) fn start_router(&mut self, number: usize) {
+        let (role, cores, metrics) = self.routers[number].clone();
+        let router = router(role, self.world.random.bits(), metrics);
+        match self.site.is_https {
+            true => self.spawn(role, Box::new(WithHttps::new(router, cores))),
+            false => self.spawn(role, Box::new(router)),
+        }
+    }
+
+    pub(super) fn kill_router(&mut self, number: usize) {
+        self.world.kill_role(self.routers[number].0);
+    }
+
+    /// Stops all servers for so long, as SIGSTOP would. The applications go on.
+    pub(super) fn stall(&mut self, seconds: u64) {
+        let until = self.world.now + seconds * Nanos::PER_SECOND;
+        for host in 0..self.world.nodes.len() + self.application.0 {
+            self.world.shell(host).paused_until = until;
+        }
+    }
+
+    /// Gives each node a device of its own, and makes turns take time.
+    pub(super) fn slow_down(&mut self, slowdowns: Slowdowns) {
+        let nodes = self.world.nodes.len();
+        let cores = || self.shared_cores.clone().unwrap_or_else(|| Cores::new(1));
+        let mut threads = Vec::new();
+        for (place, node) in self.world.nodes.iter_mut().enumerate() {
+            node.disk.device = Some(Device::new(slowdowns.devices[place]));
+            threads.push((
+                place,
+                Work::Shard(Arc::clone(&node.metrics)),
+                cores(),
+                slowdowns.shards[place],
+            ));
+        }
+        for (role, cores, metrics) in self.routers.clone() {
+            threads.push((nodes + role, Work::Router(metrics), cores, slowdowns.routers));
+        }
+        for role in self.world.indexers() {
+            threads.push((nodes + role, Work::Indexer, cores(), slowdowns.indexers));
+        }
+        threads.extend(
+            MEMDS_AND_GAC.map(|role| (nodes + role, Work::Messages, cores(), slowdowns.others)),
+        );
+        let (role, counter) = self.application.clone();
+        threads.extend(
+            self.shared_cores
+                .clone()
+                .map(|cores| (nodes + role, Work::Counted(counter), cores, slowdowns.others)),
+        );
+        for (host, work, cores, slowdown) in threads {
+            self.world.shell(host).thread = Some(Thread::new(work, cores, slowdown));
+        }
+    }
+
+    /// The CPU time so far of the shards, the routers, the indexers, MemDS with GAC, and the main application.
+    pub(super) fn busy_nanos(&mut self) -> [u64; 5] {
+        let nodes = self.world.nodes.len();
+        let of_roles =
+            |roles: Vec<usize>| Vec::from_iter(roles.into_iter().map(|role| nodes + role));
+        let kinds: [Vec<HostId>; 5] = [
+            (0..nodes).collect(),
+            of_roles(self.routers.iter().map(|it| it.0).collect()),
+            of_roles(self.world.indexers()),
+            of_roles(MEMDS_AND_GAC.collect()),
+            of_roles(vec![self.application.0]),
+        ];
+        let mut busy = |host| self.world.shell(host).thread.as_ref().map_or(0, |it| it.busy_nanos);
+        kinds.map(|hosts| hosts.into_iter().map(&mut busy).sum())
+    }
+
+    pub(super) fn load_items(&mut self, table: &'static str, keys: u64) {
+        let stream =
+            Stream { table, operation: Operation::BatchPut, keys, pace: Pace::InFlight(8) };
+        self.load.borrow_mut().start(table, stream);
+        self.wait(table, |it| 25 * it.load.borrow_mut().tally(table).successes >= keys);
+        self.load.borrow_mut().stop(table);
     }
 
     fn spawn(&mut self, number: usize, machine: Box<dyn Machine>) {

@@ -1,7 +1,7 @@
-//! Applications that call the DynamoDB API, as an SDK does: a connection for each request in flight, a timeout, and a
-//! few attempts.
+//! An application that calls the DynamoDB API as an SDK does: from a pool of connections that it opens on demand, with
+//! a timeout, a few attempts, and a quota of retries. Its one thread handles events in their order.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -10,323 +10,291 @@ use forebay_core::time::Nanos;
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_storage::sim_disk::SimRandom;
 
+use super::https::{CERTIFICATE, FINISHED, HELLO};
+use super::load::{Load, Request};
 use crate::between;
 
-const TIMEOUT_NANOS: u64 = Nanos::PER_SECOND;
-const ATTEMPTS_MAX: u32 = 3;
-/// The longest pause before the second attempt. It doubles for the third.
+/// The longest pause before the second attempt. It doubles for each further one.
 const BACKOFF_NANOS: u64 = 50 * Nanos::PER_MILLI;
-/// New streams start within this time.
-const LOOK_NANOS: u64 = 10 * Nanos::PER_MILLI;
+/// What a retry takes from the quota, after a response and after none.
+const RETRY_TOKENS: u64 = 5;
+const TIMEOUT_RETRY_TOKENS: u64 = 10;
+/// The CPU time of an attempt, besides its I/O.
+const ATTEMPT_NANOS: u64 = 30_000;
 
-/// What a stream's requests do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
-    /// Puts 1 KB under a random key.
-    Put,
-    /// The same for the next 25 keys in order.
-    BatchPut,
-    Get,
-    /// Creates the table with so many write units, once.
-    Create(u64),
-    /// Gives the table so many write units, once.
-    Provision(u64),
-}
-
-/// How a stream's requests are timed.
+/// An SDK's settings.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Pace {
-    /// An open loop.
-    PerSecond(u64),
-    /// A closed loop.
-    InFlight(u64),
+pub(super) struct Sdk {
+    /// The most connections.
+    pub(super) pool: usize,
+    /// The limit on an attempt with its handshake. A request that has waited so long for the pool fails.
+    pub(super) timeout_millis: u64,
+    pub(super) attempts: u32,
+    /// The quota of retries, which successes refill. None: no limit.
+    pub(super) retry_tokens: Option<u64>,
+    pub(super) obeys_retry_after: bool,
+    /// How long the client's side of a handshake keeps its thread busy, half of it for each flight.
+    pub(super) handshake_micros: u64,
 }
 
-/// One application's requests.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Stream {
-    pub(super) table: &'static str,
-    pub(super) operation: Operation,
-    pub(super) keys: u64,
-    pub(super) pace: Pace,
+impl Sdk {
+    /// The SDKs' standard retry mode, with a large pool and a short timeout.
+    pub(super) const STANDARD: Sdk = Sdk {
+        pool: 1_000,
+        timeout_millis: 2_000,
+        attempts: 3,
+        retry_tokens: Some(500),
+        obeys_retry_after: true,
+        handshake_micros: 1_000,
+    };
+    /// So many processes that neither pools nor quotas restrain them.
+    pub(super) const RELENTLESS: Sdk = Sdk {
+        pool: usize::MAX,
+        timeout_millis: 1_000,
+        attempts: 3,
+        retry_tokens: None,
+        obeys_retry_after: false,
+        handshake_micros: 0,
+    };
 }
 
-/// What a stream has seen.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Tally {
-    /// Of each request that has ended, from when it was due. It is `u64::MAX` if the request has failed.
-    pub(super) latencies_nanos: Vec<u64>,
-    pub(super) successes: u64,
-    pub(super) attempts: u64,
-    pub(super) throttles: u64,
-    /// Attempts that timed out, or got another error than a throttle.
-    pub(super) errors: u64,
-}
-
-impl Tally {
-    pub(super) fn p99_micros(&self) -> u64 {
-        let mut sorted = self.latencies_nanos.clone();
-        sorted.sort_unstable();
-        sorted.get(sorted.len() * 99 / 100).map_or(u64::MAX, |nanos| nanos / 1_000)
-    }
-}
-
-#[derive(Default)]
-struct Running {
-    next_at: Option<Nanos>,
-    started: u64,
-    in_flight: u64,
-    tally: Tally,
-}
-
-/// The streams by name. The script changes them while the clients run.
-#[derive(Default)]
-pub(super) struct Load {
-    streams: BTreeMap<&'static str, Stream>,
-    running: BTreeMap<&'static str, Running>,
-}
-
-impl Load {
-    pub(super) fn start(&mut self, name: &'static str, stream: Stream) {
-        self.streams.insert(name, stream);
-        self.running.entry(name).or_default().next_at = None;
-    }
-
-    pub(super) fn stop(&mut self, name: &str) {
-        self.streams.remove(name);
-    }
-
-    pub(super) fn tally(&mut self, name: &'static str) -> &mut Tally {
-        &mut self.running.entry(name).or_default().tally
-    }
-}
-
-struct Request {
-    stream: &'static str,
-    /// Its number in the stream.
-    number: u64,
-    /// What follows the SDK's headers.
-    bytes: Vec<u8>,
-    due: Nanos,
-    attempts: u32,
-}
-
-impl Request {
-    /// The request line of the next attempt, and the headers with which an SDK names it.
-    fn first_lines(&self) -> String {
-        let (Request { stream, number, .. }, attempt) = (self, self.attempts + 1);
-        format!(
-            "POST / HTTP/1.1\r\namz-sdk-invocation-id: {stream}-{number}\r\namz-sdk-request: attempt={attempt}\r\n"
-        )
-    }
-}
-
-/// An attempt on a connection.
-struct Sent {
+/// An attempt that is under way.
+struct Attempt {
     request: Request,
-    number: u64,
+    /// None while its connection is being opened.
+    conn: Option<ConnId>,
     response: Vec<u8>,
 }
 
+enum Event {
+    /// With the number of the attempt that has asked for the connection.
+    Connected(ConnId, u64),
+    ConnectFailed(u64),
+    Received(ConnId, Vec<u8>),
+    Closed(ConnId),
+}
+
+/// How an attempt has ended.
+enum Outcome<'a> {
+    Response { head: &'a str, body: &'a str },
+    Timeout,
+    ConnectionLost,
+}
+
 pub(super) struct Clients {
-    router: SocketAddr,
+    routers: Vec<SocketAddr>,
+    is_https: bool,
+    sdk: Sdk,
     load: Rc<RefCell<Load>>,
+    cpu_nanos: Rc<Cell<u64>>,
     random: SimRandom,
+    events: VecDeque<Event>,
+    /// The end of the handshake's computation that occupies the thread.
+    busy_until: Nanos,
     /// Requests that wait for their time, and those that wait for a connection.
     paused: BTreeMap<(Nanos, u64), Request>,
     ready: VecDeque<Request>,
     idle: Vec<ConnId>,
-    dialing: usize,
-    /// By slot.
-    sent: BTreeMap<u32, Sent>,
-    deadlines: VecDeque<(Nanos, ConnId, u64)>,
+    /// By number.
+    attempts: BTreeMap<u64, Attempt>,
+    numbers: BTreeMap<ConnId, u64>,
+    deadlines: VecDeque<(Nanos, u64)>,
+    spent_tokens: u64,
     last_number: u64,
-}
-
-fn item(key: u64, random: &mut SimRandom) -> String {
-    let (indexed, text) = (random.bits(), "x".repeat(900));
-    format!(r#"{{"id":{{"S":"{key}"}},"v":{{"S":"{indexed:x}"}},"text":{{"S":"{text}"}}}}"#)
-}
-
-impl Stream {
-    fn request(&self, number: u64, random: &mut SimRandom) -> Vec<u8> {
-        let (table, key) = (self.table, random.bits() % self.keys);
-        let (action, members) = match self.operation {
-            Operation::Put => {
-                ("PutItem", format!(r#""TableName":"{table}","Item":{}"#, item(key, random)))
-            }
-            Operation::BatchPut => {
-                let keys = (25 * number..).take(25).map(|key| key % self.keys);
-                let put = |key| format!(r#"{{"PutRequest":{{"Item":{}}}}}"#, item(key, random));
-                let puts = Vec::from_iter(keys.map(put)).join(",");
-                ("BatchWriteItem", format!(r#""RequestItems":{{"{table}":[{puts}]}}"#))
-            }
-            Operation::Get => {
-                ("GetItem", format!(r#""TableName":"{table}","Key":{{"id":{{"S":"{key}"}}}}"#))
-            }
-            Operation::Provision(units) => (
-                "UpdateTable",
-                format!(
-                    r#""TableName":"{table}","ProvisionedThroughput":{{"ReadCapacityUnits":1,"WriteCapacityUnits":{units}}}"#
-                ),
-            ),
-            Operation::Create(units) => (
-                "CreateTable",
-                format!(
-                    r#""TableName":"{table}","KeySchema":[{{"AttributeName":"id","KeyType":"HASH"}}],
-                    "AttributeDefinitions":[{{"AttributeName":"id","AttributeType":"S"}}],
-                    "ProvisionedThroughput":{{"ReadCapacityUnits":1,"WriteCapacityUnits":{units}}}"#
-                ),
-            ),
-        };
-        let head = format!(
-            "Host: forebay\r\nX-Amz-Target: DynamoDB_20120810.{action}\r\n\
-             Content-Type: application/x-amz-json-1.0\r\nAuthorization: AWS4-HMAC-SHA256 \
-             Credential=key/20230101/local/dynamodb/aws4_request, SignedHeaders=host, Signature=0\r\n\
-             Content-Length: {}",
-            members.len() + 2
-        );
-        format!("{head}\r\n\r\n{{{members}}}").into_bytes()
-    }
 }
 
 /// The head and the body, once all of the response has arrived.
 fn parse(response: &[u8]) -> Option<(&str, &str)> {
     let (head, body) = std::str::from_utf8(response).ok()?.split_once("\r\n\r\n")?;
-    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "))?;
-    (length.parse() == Ok(body.len())).then_some((head, body))
+    (number_in(head, "Content-Length: ")? == body.len() as u64).then_some((head, body))
+}
+
+fn number_in(head: &str, name: &str) -> Option<u64> {
+    head.lines().find_map(|line| line.strip_prefix(name))?.parse().ok()
+}
+
+fn send(conn: ConnId, flight: &[u8], request: Option<&Request>, fx: &mut Effects) {
+    let mut out = SendBuf::new();
+    out.extend_from_slice(flight);
+    if let Some(request) = request {
+        out.extend_from_slice(request.first_lines().as_bytes());
+        out.extend_from_slice(&request.bytes);
+    }
+    fx.send.push((conn, out));
 }
 
 impl Clients {
-    pub(super) fn new(router: SocketAddr, load: Rc<RefCell<Load>>, seed: u64) -> Clients {
-        let (paused, ready, idle, dialing, sent, deadlines, last_number) = Default::default();
-        let random = SimRandom::new(seed);
-        Clients { router, load, random, paused, ready, idle, dialing, sent, deadlines, last_number }
-    }
-
-    /// Starts the requests that are due. Returns when the next one is.
-    fn start_requests(&mut self, now: Nanos) -> Nanos {
-        let (Load { streams, running }, mut wake_at) =
-            (&mut *self.load.borrow_mut(), now + LOOK_NANOS);
-        for (name, stream) in streams {
-            let running = running.get_mut(name).expect("it has started");
-            loop {
-                let due = match stream.pace {
-                    _ if matches!(
-                        stream.operation,
-                        Operation::Create(_) | Operation::Provision(_)
-                    ) && running.started > 0 =>
-                    {
-                        break;
-                    }
-                    Pace::InFlight(count) if running.in_flight >= count => break,
-                    Pace::InFlight(_) => now,
-                    Pace::PerSecond(rate) => {
-                        let due = *running.next_at.get_or_insert(now);
-                        if due > now {
-                            wake_at = wake_at.min(due);
-                            break;
-                        }
-                        let pause = between(&mut self.random, 0, 2 * Nanos::PER_SECOND / rate);
-                        running.next_at = Some(due + pause);
-                        due
-                    }
-                };
-                let number = running.started;
-                let bytes = stream.request(number, &mut self.random);
-                self.ready.push_back(Request { stream: name, number, bytes, due, attempts: 0 });
-                running.started += 1;
-                running.in_flight += 1;
-            }
+    pub(super) fn new(
+        (routers, is_https): (Vec<SocketAddr>, bool),
+        sdk: Sdk,
+        load: Rc<RefCell<Load>>,
+        cpu_nanos: Rc<Cell<u64>>,
+        seed: u64,
+    ) -> Clients {
+        Clients {
+            routers,
+            is_https,
+            sdk,
+            load,
+            cpu_nanos,
+            random: SimRandom::new(seed),
+            events: VecDeque::new(),
+            busy_until: Nanos(0),
+            paused: BTreeMap::new(),
+            ready: VecDeque::new(),
+            idle: Vec::new(),
+            attempts: BTreeMap::new(),
+            numbers: BTreeMap::new(),
+            deadlines: VecDeque::new(),
+            spent_tokens: 0,
+            last_number: 0,
         }
-        wake_at
     }
 
-    /// Ends an attempt, which has timed out if it has no response.
-    fn end_attempt(&mut self, mut request: Request, response: Option<(&str, &str)>, now: Nanos) {
+    fn handle(&mut self, event: Event, now: Nanos, fx: &mut Effects) {
+        let flight_nanos = self.sdk.handshake_micros * Nanos::PER_MICRO / 2;
+        match event {
+            Event::Connected(conn, number) => {
+                let Some(attempt) = self.attempts.get_mut(&number) else {
+                    return fx.close.push(conn);
+                };
+                attempt.conn = Some(conn);
+                self.numbers.insert(conn, number);
+                match self.is_https {
+                    true => {
+                        self.busy_until = now + flight_nanos;
+                        send(conn, &[HELLO], None, fx);
+                    }
+                    false => send(conn, &[], Some(&attempt.request), fx),
+                }
+            }
+            Event::ConnectFailed(number) => self.end_attempt(number, Outcome::ConnectionLost, now),
+            Event::Received(conn, bytes) => {
+                let Some(&number) = self.numbers.get(&conn) else { return };
+                let attempt = self.attempts.get_mut(&number).expect("its connection is in use");
+                if bytes == [CERTIFICATE] {
+                    self.busy_until = now + flight_nanos;
+                    return send(conn, &[FINISHED], Some(&attempt.request), fx);
+                }
+                attempt.response.extend_from_slice(&bytes);
+                let response = std::mem::take(&mut attempt.response);
+                let Some((head, body)) = parse(&response) else {
+                    return attempt.response = response;
+                };
+                self.end_attempt(number, Outcome::Response { head, body }, now);
+                if head.contains("Connection: close") { &mut fx.close } else { &mut self.idle }
+                    .push(conn);
+            }
+            Event::Closed(conn) => match self.numbers.get(&conn) {
+                Some(&number) => self.end_attempt(number, Outcome::ConnectionLost, now),
+                None => self.idle.retain(|it| *it != conn),
+            },
+        }
+    }
+
+    fn end_attempt(&mut self, number: u64, outcome: Outcome<'_>, now: Nanos) {
+        let Some(Attempt { mut request, conn, .. }) = self.attempts.remove(&number) else { return };
+        conn.and_then(|conn| self.numbers.remove(&conn));
+        let (head, body, tokens) = match outcome {
+            Outcome::Response { head, body } => (head, body, RETRY_TOKENS),
+            Outcome::Timeout | Outcome::ConnectionLost => ("", "", TIMEOUT_RETRY_TOKENS),
+        };
+        let has_succeeded = head.starts_with("HTTP/1.1 200");
+        let is_throttled =
+            body.contains("#ThrottlingException") || body.contains("#ProvisionedThroughput");
+        assert!(is_throttled || !head.starts_with("HTTP/1.1 4"), "{head} {body}");
         let mut load = self.load.borrow_mut();
-        let running = load.running.get_mut(request.stream).expect("it has started");
-        let has_succeeded = response.is_some_and(|(head, _)| head.starts_with("HTTP/1.1 200"));
-        let is_throttled = response.is_some_and(|(_, body)| {
-            body.contains("#ThrottlingException") || body.contains("#ProvisionedThroughput")
-        });
-        let is_invalid = response.is_some_and(|(head, _)| head.starts_with("HTTP/1.1 4"));
-        assert!(is_throttled || !is_invalid, "{response:?}");
-        let tally = &mut running.tally;
+        let tally = load.tally(request.stream);
         tally.attempts += 1;
-        tally.successes += u64::from(has_succeeded);
         tally.throttles += u64::from(is_throttled);
         tally.errors += u64::from(!has_succeeded && !is_throttled);
+        tally.timeouts += u64::from(matches!(outcome, Outcome::Timeout));
+        tally.connections_lost += u64::from(matches!(outcome, Outcome::ConnectionLost));
         request.attempts += 1;
-        if has_succeeded || request.attempts == ATTEMPTS_MAX {
-            let nanos = if has_succeeded { now.since(request.due) } else { u64::MAX };
-            tally.latencies_nanos.push(nanos);
-            running.in_flight -= 1;
-        } else {
-            let pause = between(&mut self.random, 0, BACKOFF_NANOS << (request.attempts - 1));
+        if has_succeeded {
+            self.spent_tokens = self.spent_tokens.saturating_sub(request.retry_tokens.max(1));
+        }
+        let has_tokens = self.sdk.retry_tokens.is_none_or(|it| self.spent_tokens + tokens <= it);
+        if has_succeeded || request.attempts == self.sdk.attempts || !has_tokens {
+            return load.end(&request, has_succeeded, now);
+        }
+        (self.spent_tokens, request.retry_tokens) = (self.spent_tokens + tokens, tokens);
+        let asked = number_in(head, "x-amz-retry-after: ").filter(|_| self.sdk.obeys_retry_after);
+        let backoff = between(&mut self.random, 0, BACKOFF_NANOS << (request.attempts - 1));
+        self.paused
+            .insert((now + backoff.max(asked.unwrap_or(0) * Nanos::PER_MILLI), number), request);
+    }
+
+    /// Begins an attempt for each waiting request that the pool has a connection for.
+    fn begin_attempts(&mut self, now: Nanos, fx: &mut Effects) {
+        let timeout_nanos = self.sdk.timeout_millis * Nanos::PER_MILLI;
+        let is_late = |it: &mut Request| it.attempts == 0 && now.since(it.due) > timeout_nanos;
+        while let Some(request) = self.ready.pop_front_if(is_late) {
+            self.load.borrow_mut().end(&request, false, now);
+        }
+        while self.attempts.len() < self.sdk.pool
+            && let Some(request) = self.ready.pop_front()
+        {
             self.last_number += 1;
-            self.paused.insert((now + pause, self.last_number), request);
+            let (number, conn) = (self.last_number, self.idle.pop());
+            match conn {
+                Some(conn) => send(conn, &[], Some(&request), fx),
+                None => {
+                    fx.connect.push((number, self.routers[self.random.below(self.routers.len())]))
+                }
+            }
+            self.numbers.extend(conn.map(|conn| (conn, number)));
+            self.deadlines.push_back((now + timeout_nanos, number));
+            self.attempts.insert(number, Attempt { request, conn, response: Vec::new() });
+            self.cpu_nanos.set(self.cpu_nanos.get() + ATTEMPT_NANOS);
         }
     }
 }
 
 impl Machine for Clients {
-    fn connected(&mut self, conn: ConnId, _: usize, _: Option<u64>, _: Nanos) {
-        self.dialing -= 1;
-        self.idle.push(conn);
+    fn connected(&mut self, conn: ConnId, _: usize, token: Option<u64>, _: Nanos) {
+        self.events.push_back(Event::Connected(conn, token.expect("it has no listener")));
     }
 
-    fn connect_failed(&mut self, _: u64, errno: i32, _: Nanos) {
-        panic!("the router takes no connection: errno {errno}");
+    fn connect_failed(&mut self, token: u64, _: i32, _: Nanos) {
+        self.events.push_back(Event::ConnectFailed(token));
     }
 
-    fn received(&mut self, conn: ConnId, bytes: &[u8], now: Nanos, _: &mut Effects) {
-        let Some(mut sent) = self.sent.remove(&conn.slot) else { return };
-        sent.response.extend_from_slice(bytes);
-        match parse(&sent.response) {
-            Some(response) => {
-                self.end_attempt(sent.request, Some(response), now);
-                self.idle.push(conn);
-            }
-            None => _ = self.sent.insert(conn.slot, sent),
-        }
+    fn received(&mut self, conn: ConnId, bytes: &[u8], _: Nanos, _: &mut Effects) {
+        self.events.push_back(Event::Received(conn, bytes.to_vec()));
     }
 
     fn sent(&mut self, _: ConnId, _: SendBuf, _: Nanos) {}
 
-    fn closed(&mut self, _: ConnId, reason: CloseReason, _: Nanos) {
-        assert_eq!(reason, CloseReason::Asked, "the router has closed a connection");
+    fn closed(&mut self, conn: ConnId, _: CloseReason, _: Nanos) {
+        self.events.push_back(Event::Closed(conn));
     }
 
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
-        while let Some((_, conn, number)) = self.deadlines.pop_front_if(|(at, ..)| *at <= now) {
-            if self.sent.get(&conn.slot).is_some_and(|sent| sent.number == number) {
-                let sent = self.sent.remove(&conn.slot).expect("it was just found");
-                self.end_attempt(sent.request, None, now);
-                fx.close.push(conn);
-            }
+        while self.busy_until <= now
+            && let Some(event) = self.events.pop_front()
+        {
+            self.handle(event, now, fx);
+        }
+        while let Some((_, number)) = self.deadlines.pop_front_if(|(at, _)| *at <= now) {
+            fx.close.extend(self.attempts.get(&number).and_then(|it| it.conn));
+            self.end_attempt(number, Outcome::Timeout, now);
         }
         while let Some(first) = self.paused.first_entry().filter(|it| it.key().0 <= now) {
             self.ready.push_back(first.remove());
         }
-        let start_at = self.start_requests(now);
-        while !self.ready.is_empty()
-            && let Some(conn) = self.idle.pop()
-        {
-            let (request, mut out) =
-                (self.ready.pop_front().expect("there is one"), SendBuf::new());
-            out.extend_from_slice(request.first_lines().as_bytes());
-            out.extend_from_slice(&request.bytes);
-            fx.send.push((conn, out));
-            self.last_number += 1;
-            let number = self.last_number;
-            self.deadlines.push_back((now + TIMEOUT_NANOS, conn, number));
-            self.sent.insert(conn.slot, Sent { request, number, response: Vec::new() });
-        }
-        while self.dialing < self.ready.len() {
-            self.dialing += 1;
-            fx.connect.push((0, self.router));
-        }
-        fx.wake_at = Some(self.paused.keys().next().map_or(start_at, |it| it.0.min(start_at)));
+        let start_at =
+            self.load.borrow_mut().start_requests(&mut self.ready, &mut self.random, now);
+        self.begin_attempts(now, fx);
+        let resume_at = self.events.front().map(|_| self.busy_until);
+        fx.wake_at = self
+            .paused
+            .keys()
+            .next()
+            .map(|it| it.0)
+            .into_iter()
+            .chain(resume_at)
+            .chain([start_at])
+            .min();
     }
 }

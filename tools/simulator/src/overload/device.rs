@@ -13,12 +13,18 @@ const READ_NANOS: u64 = 70_000;
 const FLUSH_NANOS: u64 = 150_000;
 
 /// Clones are the same device.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Device {
     busy_until: Rc<Cell<u64>>,
+    slowdown: u64,
 }
 
 impl Device {
+    /// A device whose throughput is so many times lower than the measured disk's.
+    pub(super) fn new(slowdown: u64) -> Device {
+        Device { busy_until: Rc::default(), slowdown }
+    }
+
     /// Queues an operation, and returns when it ends.
     pub(crate) fn submit(&self, op: &DiskOp, now: u64) -> u64 {
         match op {
@@ -34,7 +40,7 @@ impl Device {
     }
 
     fn transfer(&self, bytes: usize, now: u64) -> u64 {
-        let nanos = OPERATION_NANOS + bytes as u64 * 1_000 / BYTES_PER_MICRO;
+        let nanos = (OPERATION_NANOS + bytes as u64 * 1_000 / BYTES_PER_MICRO) * self.slowdown;
         self.busy_until.set(self.busy_until.get().max(now) + nanos);
         self.busy_until.get()
     }
@@ -44,7 +50,7 @@ impl Device {
 #[test]
 fn a_flushed_write_beside_page_writes_takes_about_as_long_as_on_the_measured_disk() {
     let micros = [0, 4, 16].map(|page_writes| {
-        let device = Device::default();
+        let device = Device::new(1);
         (0..page_writes).for_each(|_| _ = device.transfer(128 << 10, 0));
         (device.transfer(4 << 10, 0) + FLUSH_NANOS) / 1_000
     });

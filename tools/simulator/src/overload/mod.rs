@@ -1,15 +1,31 @@
 //! Tests of latency and goodput under overload and background work, in simulated time.
 //!
 //! ```text
-//!   clients ─ HTTP ─► router ─► three nodes, their indexers ─► one device of bounded throughput
+//!   applications ─ HTTP or HTTPS ─► routers ─► three nodes, their indexers ─► devices of bounded throughput
 //! ```
 //!
-//! The table has a global index, and is several times larger than the nodes' memory. Turns take no time, so the device
-//! is the only limit. `--nocapture` prints the measurements.
+//! | file | contents |
+//! |---|---|
+//! | `scenario` | a scenario as data, its run and its report |
+//! | `limits` | scenarios in which a device, a shard's CPU, a follower or an index is the limit |
+//! | `door` | scenarios of a router's connections and CPU time |
+//! | `tests` | a backfill and a table's own limit, with free CPU time |
+//! | `bench` | the cluster and its operator |
+//! | `cpu`, `device`, `https` | the costs of turns, disk operations and handshakes |
+//! | `load`, `clients` | what applications ask for, and how their SDK sends it |
+//!
+//! `--nocapture` prints the measurements. `FOREBAY_OVERLOAD_SEED` selects another seed.
 
 mod bench;
 mod clients;
+mod cpu;
 mod device;
+mod door;
+mod https;
+mod limits;
+mod load;
+mod scenario;
 mod tests;
 
+pub(crate) use cpu::Thread;
 pub(crate) use device::Device;

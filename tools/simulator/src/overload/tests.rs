@@ -5,8 +5,8 @@ use std::mem::take;
 use forebay_net::metrics::{ShardMetrics, Stage};
 use forebay_net::shard::METRIC_NAMES;
 
-use super::bench::{Bench, OTHER, TABLE};
-use super::clients::{Operation, Pace, Stream, Tally};
+use super::bench::{Bench, OTHER, Site, TABLE};
+use super::load::{Operation, Pace, Stream, Tally};
 
 const ITEMS: u64 = 20_000;
 const OTHER_ITEMS: u64 = 500;
@@ -44,14 +44,6 @@ struct Period {
 }
 
 impl Bench {
-    fn load_items(&mut self, table: &'static str, keys: u64) {
-        let stream =
-            Stream { table, operation: Operation::BatchPut, keys, pace: Pace::InFlight(8) };
-        self.load.borrow_mut().start(table, stream);
-        self.wait(table, |it| 25 * it.load.borrow_mut().tally(table).successes >= keys);
-        self.load.borrow_mut().stop(table);
-    }
-
     /// Loads both tables, and starts a light client of the other one.
     fn populate(&mut self) {
         self.load_items(OTHER, OTHER_ITEMS);
@@ -148,7 +140,7 @@ impl Bench {
 #[test]
 fn latency_stays_flat_through_a_backfill_and_overload() {
     let seed = std::env::var("FOREBAY_OVERLOAD_SEED").map_or(1, |it| it.parse().unwrap());
-    let (mut bench, mut findings) = (Bench::start(seed), Findings::default());
+    let (mut bench, mut findings) = (Bench::start(seed, Site::FREE), Findings::default());
     bench.populate();
     bench.backfill(&mut findings);
     let peak = bench.peak(&mut findings);
@@ -180,13 +172,13 @@ fn latency_stays_flat_through_a_backfill_and_overload() {
 fn routers_keep_most_of_a_throttled_tables_requests_from_the_shards() {
     const LIMIT: u64 = 200;
     const SECONDS: u64 = 5;
-    let mut bench = Bench::start(2);
+    let mut bench = Bench::start(2, Site::FREE);
     let limited = |operation, pace| Stream { table: "limited", operation, keys: ITEMS, pace };
-    bench.load.borrow_mut().start("create", limited(Operation::Create(1), Pace::InFlight(1)));
+    bench.load.borrow_mut().start("create", limited(Operation::Create(1), Pace::Burst(1)));
     bench.wait("the table", |it| it.load.borrow_mut().tally("create").successes == 1);
     // A table begins with a burst of its first capacity, so this one has almost none.
     bench.pass(1);
-    bench.load.borrow_mut().start("raise", limited(Operation::Provision(LIMIT), Pace::InFlight(1)));
+    bench.load.borrow_mut().start("raise", limited(Operation::Provision(LIMIT), Pace::Burst(1)));
     bench.wait("the limit", |it| it.load.borrow_mut().tally("raise").successes == 1);
     bench.load.borrow_mut().start("puts", limited(Operation::Put, Pace::PerSecond(10 * LIMIT)));
     bench.pass(3);
