@@ -25,6 +25,7 @@ pub mod limits;
 mod listed_enum;
 pub mod liveness;
 pub mod message;
+pub mod overload;
 pub mod paxos;
 pub mod planted;
 pub mod plural;

@@ -42,6 +42,12 @@ pub trait Kept: Default {
         1024 * 1024
     }
 
+    /// Whether the server holds back this client's reads itself while the outbox is full, and the client is not paused.
+    #[inline]
+    fn holds_reads(&self, _all_bytes: usize) -> bool {
+        false
+    }
+
     /// Whether this state requires the client to be paused.
     #[inline]
     fn is_full(&self) -> bool {
@@ -123,8 +129,8 @@ struct Client<K> {
 }
 
 impl<K: Kept> Client<K> {
-    fn is_full(&self, outbox_bytes_max: usize) -> bool {
-        self.outbox.len() > outbox_bytes_max
+    fn is_full(&self, all_bytes: usize) -> bool {
+        self.outbox.len() > K::outbox_bytes_max(all_bytes) && !self.kept.holds_reads(all_bytes)
             || self.unanswered > self.kept.unanswered_max()
             || self.kept.is_full()
     }
@@ -284,13 +290,20 @@ impl<K: Kept> Clients<K> {
     /// Whether the client's next request may be handled. If not, it is paused.
     #[inline]
     pub fn wants_requests(&mut self, conn: ConnId) -> bool {
-        let outbox_bytes_max = K::outbox_bytes_max(self.outbox_bytes);
+        let all_bytes = self.outbox_bytes;
         let Some(client) = self.get(conn).filter(|client| !client.paused) else { return false };
-        if !client.is_full(outbox_bytes_max) {
+        if !client.is_full(all_bytes) {
             return true;
         }
         self.pause(conn);
         false
+    }
+
+    /// The server's state for a client whose outbox is full.
+    #[inline]
+    pub fn kept_if_full(&self, conn: ConnId) -> Option<&K> {
+        let client = self.slots.get(conn.slot as usize)?;
+        self.kept(conn).filter(|_| client.outbox.len() > K::outbox_bytes_max(self.outbox_bytes))
     }
 
     /// Whether the connection has closed, or its outbox was full before this turn and still cannot be sent.

@@ -12,6 +12,7 @@ use forebay_core::expression::ExpressionError;
 use forebay_core::item::ItemError;
 use forebay_core::key::KeyError;
 use forebay_core::message::{ErrorCause, ErrorCode, ErrorDetail, ErrorReply, compat};
+use forebay_core::overload::Overload;
 use forebay_core::table::TableError;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::CONFLICT;
@@ -82,9 +83,9 @@ impl Refusal {
         Refusal { detail, ..Refusal::new(ErrorCode::Overloaded, message) }
     }
 
-    pub(crate) fn shed() -> Refusal {
+    pub(crate) fn shed(overload: Option<Overload>) -> Refusal {
         Refusal {
-            detail: ErrorDetail::SHED,
+            detail: ErrorDetail { overload, ..ErrorDetail::SHED },
             ..Refusal::constant(ErrorCode::Overloaded, OVERLOAD_THROTTLE)
         }
     }

@@ -281,15 +281,21 @@ fn throttled(limit: ExceededLimit, detail: &ErrorDetail, arn: &str) -> Error {
     let arn = index.map_or_else(|| arn.to_owned(), |name| format!("{arn}/index/{name}"));
     let mut reason =
         limit.name().replace("Table", if arn.contains("/index/") { "Index" } else { "Table" });
+    let overloaded;
     let (exception, member, message) = if limit.is_on_demand_max {
         reason = reason.replace("Provisioned", "MaxOnDemand");
         let message =
             "Throughput exceeds the maximum OnDemandThroughput configured on table or index";
         (Exception::Throttling, "throttlingReasons", message)
     } else if detail.cause == ErrorCause::Shed {
-        let message = "Throughput exceeds the current capacity of your table or index. The shard that serves \
-                       the key is overloaded; write more slowly, or add nodes.";
-        (Exception::Throttling, "throttlingReasons", message)
+        let bottleneck =
+            detail.overload.map(|it| [" It is limited by ", it.bottleneck.words(), "."].concat());
+        overloaded = format!(
+            "Throughput exceeds the current capacity of your table or index. The shard that serves the key is \
+             overloaded; write more slowly, or add nodes.{}",
+            bottleneck.unwrap_or_default()
+        );
+        (Exception::Throttling, "throttlingReasons", overloaded.as_str())
     } else if index.is_some() {
         let message = "The level of configured provisioned throughput for one or more global secondary indexes of \
                        the table was exceeded. Consider increasing your provisioning level for the \

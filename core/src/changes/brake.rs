@@ -1,14 +1,7 @@
 //! Slows a partition's writes to the rate at which an index or a stream takes them.
 //!
-//! ```text
-//!   writes allowed for     1.75 ┤·.
-//!   each delivered record  1.25 ┤  ˙ · .
-//!                             1 ┤        ˙ · .
-//!                           0.5 ┤              ˙ · .____
-//!                               └───────1───────2───────3──► seconds of lag
-//! ```
-//!
-//! Under overload, the lag settles at about 1.5 s. ScyllaDB delays base writes for its views in a similar way.
+//! Each delivered record allows [`rate_factor`] further writes, so under overload the lag settles at its target. ScyllaDB
+//! delays base writes for its views in a similar way.
 //!
 //! The oldest record's age stays high long after the backlog has shrunk. A brake that followed only that age would empty
 //! the backlog, release itself, and let the next flood in. So it follows the time that the backlog needs at the recent
@@ -18,24 +11,10 @@
 //! *excused* if it arose while the consumer was throttled or unreachable, or before the pump began. The brake then acts
 //! only if the lag grows beyond that, and [`Limits`](super::Limits) bound the rest.
 
-/// The brake applies from this lag on.
-const LAG_MICROS_MIN: u64 = 1_000_000;
-/// Each quarter of a write for each record costs this much more lag.
-const MICROS_PER_QUARTER: u64 = 500_000;
-/// An applied brake is released below this lag, if the writes have not used up its allowance.
-const RELEASE_MICROS: u64 = 500_000;
-/// Without a further delivery, the brake is released after the lag or three rounds of deliveries, and at most this. On an
-/// overloaded shard a round can take over a second, and a release in each round would let the lag grow without bound.
-const HOLD_MICROS_MAX: u64 = 3_000_000;
+use crate::overload::rate_factor;
 
-/// What a brake allows until the next delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Allowance {
-    /// The writes that may follow.
-    pub writes: u64,
-    /// The brake is released after this time, unless a delivery renews it.
-    pub hold_micros: u64,
-}
+/// The lag at which writes equal deliveries. The brake applies from half of it on.
+const TARGET_MICROS: u64 = 1_500_000;
 
 /// One consumer's brake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,6 +31,7 @@ struct Applied {
     /// The log may grow up to this position.
     position: u64,
     from_micros: u64,
+    /// The brake is released then, unless a delivery renews it.
     until_micros: u64,
     /// The recent deliveries, and the time that they took. Both sums decay.
     records: u64,
@@ -78,8 +58,7 @@ impl Brake {
             lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
         let last = self.applied.take();
         let is_used_up = backlog > 0 && last.is_some_and(|it| head >= it.position);
-        let threshold_micros = if last.is_some() { RELEASE_MICROS } else { LAG_MICROS_MIN };
-        if was_impeded || lag_micros - self.excused_micros < threshold_micros && !is_used_up {
+        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS / 2 && !is_used_up {
             return;
         }
         let round_micros = last.map_or(0, |it| now_micros.saturating_sub(it.from_micros));
@@ -88,11 +67,11 @@ impl Brake {
         let expected_micros =
             recent.map_or(lag_micros, |(records, micros)| backlog.saturating_mul(micros) / records);
         let unexcused = lag_micros.min(expected_micros).saturating_sub(self.excused_micros);
-        let quarters_micros = 7 * MICROS_PER_QUARTER - unexcused.min(5 * MICROS_PER_QUARTER);
-        let writes = (records * quarters_micros).div_ceil(4 * MICROS_PER_QUARTER);
-        // Writes that the shard has released may be logged after the limit was reached.
+        let writes = (records as f64 * rate_factor(unexcused, TARGET_MICROS)).ceil() as u64;
+        // Commits of transactions are logged although the limit was reached.
         let overdrawn = last.map_or(0, |it| head.saturating_sub(it.position)).min(records);
-        let hold_micros = unexcused.max(3 * round_micros).clamp(LAG_MICROS_MIN, HOLD_MICROS_MAX);
+        // On an overloaded shard a round can take seconds. A release in each round would let the lag grow without bound.
+        let hold_micros = unexcused.max(3 * round_micros).clamp(TARGET_MICROS, 2 * TARGET_MICROS);
         let (records, micros) = recent.unwrap_or_default();
         self.applied = Some(Applied {
             position: head + writes - overdrawn,
@@ -103,12 +82,12 @@ impl Brake {
         });
     }
 
-    /// What may follow `head`; None if the brake is released.
-    pub(super) fn allowance(&self, head: u64, now_micros: u64) -> Option<Allowance> {
-        let Applied { position, until_micros, .. } =
-            self.applied.filter(|it| now_micros < it.until_micros)?;
-        let hold_micros = HOLD_MICROS_MAX.min(until_micros - now_micros);
-        Some(Allowance { writes: position.saturating_sub(head), hold_micros })
+    /// Whether the record after `head` has to wait. A clock that was set back releases the brake.
+    #[inline]
+    pub(super) fn holds(&self, head: u64, now_micros: u64) -> bool {
+        self.applied.is_some_and(|it| {
+            head >= it.position && (it.from_micros..it.until_micros).contains(&now_micros)
+        })
     }
 }
 
@@ -133,8 +112,8 @@ mod tests {
     impl Log {
         /// Returns how many of the offered writes were allowed.
         fn write(&mut self, offered: u64) -> u64 {
-            let allowed = self.brake.allowance(self.head, self.now_micros).map(|it| it.writes);
-            let writes = offered.min(allowed.unwrap_or(offered));
+            let is_allowed = |ahead: &u64| !self.brake.holds(self.head + ahead, self.now_micros);
+            let writes = (0..offered).take_while(is_allowed).count() as u64;
             self.times.extend((0..writes).map(|_| self.now_micros));
             (self.head, self.now_micros) = (self.head + writes, self.now_micros + ROUND_MICROS);
             writes
@@ -169,7 +148,7 @@ mod tests {
         let mut log = Log::default();
         for round in 0..600 {
             let (writes, lag_micros) = (log.write(1_000), log.deliver(false));
-            assert!(round < 12 || writes <= 175, "{writes} writes in round {round}");
+            assert!(round < 12 || writes <= 200, "{writes} writes in round {round}");
             assert!(round < 300 || lag_micros < 2 * SECOND, "{lag_micros} µs in round {round}");
         }
         (0..30).for_each(|_| _ = (log.write(40), log.deliver(false)));

@@ -68,7 +68,6 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use brake::Allowance;
 pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
 pub use consumer::{Consumer, LAG_THROTTLE};
 pub use cursor::{Cursor, Cursors};

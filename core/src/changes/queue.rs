@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::brake::{Acknowledged, Allowance};
+use super::brake::Acknowledged;
 use super::consumer::{self, Delivery};
 use super::{
     Body, Change, Config, Consumer, ConsumerStatus, Control, Cursors, Lag, Note, Place,
@@ -549,30 +549,27 @@ impl Queue {
         }
     }
 
-    /// Sets the consumer's brake after a [delivery](Queue::note_delivered) of so many records. Returns
-    /// whether that brake holds writes, or did until now.
+    /// Sets the consumer's brake after a [delivery](Queue::note_delivered) of so many records.
     pub fn update_brake(
         &mut self,
         consumer: Consumer,
         records: u64,
         was_impeded: bool,
         now_micros: u64,
-    ) -> bool {
+    ) {
         let (head, mut deliveries) = (self.head.position, self.deliveries.iter());
-        let Some(at) = deliveries.position(|it| it.consumer == consumer) else { return false };
+        let Some(at) = deliveries.position(|it| it.consumer == consumer) else { return };
         let lag_micros = self.lag(&self.deliveries[at], now_micros).micros;
         let backlog = self.due.saturating_sub(self.deliveries[at].cursor.position);
-        let brake = &mut self.deliveries[at].brake;
-        let was_applied = brake.allowance(head, now_micros).is_some();
-        brake.update(Acknowledged { records, backlog, lag_micros, was_impeded }, head, now_micros);
-        was_applied || brake.allowance(head, now_micros).is_some()
+        let delivery = Acknowledged { records, backlog, lag_micros, was_impeded };
+        self.deliveries[at].brake.update(delivery, head, now_micros);
     }
 
-    /// What the consumers' brakes allow until their next deliveries; None if no brake is applied.
+    /// Whether clients' writes wait for the next delivery to a lagging consumer.
+    #[inline]
     #[must_use]
-    pub fn allowance(&self, now_micros: u64) -> Option<Allowance> {
-        let allowed = |it: &Delivery| it.brake.allowance(self.head.position, now_micros);
-        self.deliveries.iter().filter_map(allowed).min()
+    pub fn is_braked(&self, now_micros: u64) -> bool {
+        self.deliveries.iter().any(|it| it.brake.holds(self.head.position, now_micros))
     }
 
     /// **Rule (rising timestamps).** Timestamps rise, whatever a new leader's clock says.

@@ -18,9 +18,11 @@
 //! | 10 | string | `index_units` | a reply |
 //! | 11 | 24 | `absent`: see [`Absent`] | a reply |
 //! | 12 | 2 + string | `error`: [`ErrorCause`], [`ExceededLimit`] or 0, the index's name or nothing | a reply |
+//! | 13 | 1 + 2 | the error's [`Overload`]: its bottleneck and its rate | a reply |
+//! | 14 | 2 | `queued_millis` | a request |
 //!
 //! **Adding a field.** Take the lowest unused bit. A reader ignores the bits that it does not know, and their values
-//! come after all that it knows. So a hint such as a deadline or a rate needs no new agreement. A field that the
+//! come after all that it knows. So a hint needs no new agreement. A field that the
 //! receiver must not ignore needs a cluster version.
 //!
 //! A peer whose [`Encoding`] is `Released` gets the same information in [older forms](super::compat).
@@ -29,6 +31,7 @@ use rkyv::util::AlignedVec;
 
 use super::{ErrorCause, ErrorDetail, ExceededLimit, Kind, PageBudget};
 use crate::admission::Units;
+use crate::overload::{Bottleneck, Overload};
 use crate::retry::{Absent, Stamp};
 
 const SHEDDABLE: u32 = 1 << 0;
@@ -44,6 +47,8 @@ const BYTES_READ: u32 = 1 << 9;
 const INDEX_UNITS: u32 = 1 << 10;
 const ABSENT: u32 = 1 << 11;
 const ERROR: u32 = 1 << 12;
+const OVERLOAD: u32 = 1 << 13;
+const QUEUED: u32 = 1 << 14;
 
 const _: () = assert!(Stamp::BYTES == 48 && PageBudget::BYTES == 5 && Absent::BYTES == 24);
 
@@ -133,6 +138,8 @@ pub struct Envelope<'a> {
     /// The meaning of an [`ErrorReply`](super::ErrorReply), of a transaction's rejected step, or of a refused admin
     /// command.
     pub error: Option<ErrorDetail<&'a str>>,
+    /// How long a sheddable request has waited at its router. A shard deducts that from the time that it may queue.
+    pub queued_millis: u16,
 }
 
 impl<'a> Envelope<'a> {
@@ -150,6 +157,7 @@ impl<'a> Envelope<'a> {
         index_units: None,
         absent: None,
         error: None,
+        queued_millis: 0,
     };
 
     /// The envelope of an error.
@@ -216,10 +224,19 @@ impl<'a> Envelope<'a> {
             fields |= ABSENT;
             out.extend_from_slice(&absent.to_bytes());
         }
-        if let Some(ErrorDetail { cause, limit, index }) = self.error {
+        if let Some(ErrorDetail { cause, limit, index, overload }) = self.error {
             fields |= ERROR;
             out.extend_from_slice(&[cause as u8, limit.map_or(0, ExceededLimit::to_wire)]);
             write_string(out, index.unwrap_or_default().as_bytes());
+            if let Some(Overload { bottleneck, rate_percent }) = overload {
+                fields |= OVERLOAD;
+                out.push(bottleneck as u8);
+                out.extend_from_slice(&rate_percent.to_le_bytes());
+            }
+        }
+        if self.queued_millis > 0 {
+            fields |= QUEUED;
+            out.extend_from_slice(&self.queued_millis.to_le_bytes());
         }
         fields
     }
@@ -272,7 +289,19 @@ impl<'a> Envelope<'a> {
                 cause: ErrorCause::from_wire(cause),
                 limit: ExceededLimit::from_wire(limit),
                 index: Some(index).filter(|it| !it.is_empty()),
+                overload: None,
             });
+        }
+        if has(OVERLOAD) {
+            let [number, low, high] = *take(rest)?;
+            let rate_percent = u16::from_le_bytes([low, high]);
+            if let Some(error) = &mut envelope.error {
+                let known = Bottleneck::ALL.get(usize::from(number));
+                error.overload = known.map(|&bottleneck| Overload { bottleneck, rate_percent });
+            }
+        }
+        if has(QUEUED) {
+            envelope.queued_millis = u16::from_le_bytes(*take(rest)?);
         }
         Some(envelope)
     }

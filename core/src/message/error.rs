@@ -8,6 +8,7 @@ use rkyv::{Archive, Serialize};
 use crate::admission::{Cause, Operation};
 use crate::expression::ExpressionError;
 use crate::item::ItemError;
+use crate::overload::Overload;
 
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
@@ -244,6 +245,8 @@ pub struct ErrorDetail<S = Box<str>> {
     pub limit: Option<ExceededLimit>,
     /// The lagging global index that a throttle blames.
     pub index: Option<S>,
+    /// The state of the shard that has refused a write because of overload. Released shards send none.
+    pub overload: Option<Overload>,
 }
 
 impl<S> ErrorDetail<S> {
@@ -252,18 +255,19 @@ impl<S> ErrorDetail<S> {
         cause: ErrorCause::Shed,
         limit: Some(ExceededLimit::new(Cause::KeyRange, Operation::Write)),
         index: None,
+        overload: None,
     };
 
     /// A throttle by this limit.
     #[must_use]
     pub fn throttled(limit: ExceededLimit) -> ErrorDetail<S> {
-        ErrorDetail { cause: ErrorCause::Throttled, limit: Some(limit), index: None }
+        ErrorDetail { limit: Some(limit), ..ErrorCause::Throttled.into() }
     }
 }
 
 impl<S> From<ErrorCause> for ErrorDetail<S> {
     fn from(cause: ErrorCause) -> ErrorDetail<S> {
-        ErrorDetail { cause, limit: None, index: None }
+        ErrorDetail { cause, limit: None, index: None, overload: None }
     }
 }
 
@@ -271,7 +275,8 @@ impl ErrorDetail {
     /// The detail for an envelope.
     #[must_use]
     pub fn borrowed(&self) -> ErrorDetail<&str> {
-        ErrorDetail { cause: self.cause, limit: self.limit, index: self.index.as_deref() }
+        let ErrorDetail { cause, limit, overload, .. } = *self;
+        ErrorDetail { cause, limit, index: self.index.as_deref(), overload }
     }
 }
 
@@ -279,7 +284,8 @@ impl ErrorDetail<&str> {
     /// A copy that outlives its envelope.
     #[must_use]
     pub fn owned(self) -> ErrorDetail {
-        ErrorDetail { cause: self.cause, limit: self.limit, index: self.index.map(Box::from) }
+        let ErrorDetail { cause, limit, index, overload } = self;
+        ErrorDetail { cause, limit, index: index.map(Box::from), overload }
     }
 }
 

@@ -29,6 +29,7 @@ pub use disk_io::{DiskIo, DiskTask};
 use forebay_client::availability::TableCounts;
 use forebay_core::ids::ShardId;
 use forebay_core::message::peer::HelloRefusal;
+use forebay_core::overload::Bottleneck;
 pub use histogram::{LatencyHistogram, LatencySum};
 pub use notes::{ConditionNote, LeaveNote, RiskNote};
 pub use partition::PartitionStatus;
@@ -191,6 +192,8 @@ macro_rules! shard_metrics {
             pub replies: Box<[Counter]>,
             /// Frames refused, by reason index.
             pub refusals: Box<[Counter]>,
+            /// The writes refused because of overload, by [`Bottleneck`].
+            pub bottlenecks: [Counter; Bottleneck::ALL.len()],
             /// Time from the frame's arrival to the reply's hand-over, by request kind index.
             pub latency: Box<[LatencyHistogram]>,
             /// The latencies of item requests, by stage.
@@ -233,6 +236,7 @@ macro_rules! shard_metrics {
                     requests: names.requests.iter().map(|_| Counter::default()).collect(),
                     replies: names.replies.iter().map(|_| Counter::default()).collect(),
                     refusals: names.refusals.iter().map(|_| Counter::default()).collect(),
+                    bottlenecks: Default::default(),
                     latency: names.requests.iter().map(|_| Default::default()).collect(),
                     timings: Timings::default(),
                     disk_io: DiskIo::default(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use forebay_core::overload::Bottleneck;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
@@ -22,6 +23,8 @@ pub(crate) struct Agenda {
     pub(crate) has_news: bool,
     pub(crate) feed_news: FeedNews,
     pub(crate) holds: Holds,
+    /// The resource that has just stalled a write. None if the write waits for its group or its key instead.
+    pub(crate) bottleneck: Option<Bottleneck>,
     pub(super) buffers: Buffers,
 }
 

@@ -2,6 +2,7 @@
 
 use forebay_core::ids::Slot;
 use forebay_core::message::ErrorCode;
+use forebay_core::overload::Bottleneck;
 use forebay_core::retry::RetryRecord;
 use forebay_core::time::Nanos;
 use forebay_core::trim::TRIM_BYTES_MAX;
@@ -121,6 +122,7 @@ impl Log<'_> {
     ) -> Result<Mark, Blocked> {
         let (group, holds) = (self.group, &self.agenda.holds);
         if self.replication.holds_writes_of(self.store, group) && !self.is_trimming {
+            self.agenda.bottleneck = Some(Bottleneck::Follower);
             return Err(self.explain(NotProposed::Changing, entry));
         }
         if !holds.is_empty() && entry.has_key(|key| holds.has(key)) {
@@ -143,7 +145,11 @@ impl Log<'_> {
             NotProposed::Changing if entry.has_key(|key| self.replica().is_fenced(key)) => {
                 Refusal::at_fence(self.group).into()
             }
-            NotProposed::Changing | NotProposed::Refused(Refused::Overloaded) => Blocked::Stalled,
+            NotProposed::Changing => Blocked::Stalled,
+            NotProposed::Refused(Refused::Overloaded) => {
+                self.agenda.bottleneck = Some(Bottleneck::Checkpoint);
+                Blocked::Stalled
+            }
             NotProposed::Refused(Refused::Failed) => {
                 Refusal::not_started(self.replication.topology().is_some()).into()
             }

@@ -171,7 +171,7 @@ impl Shard {
 
     /// Sets for how long an overloaded table's writes may wait before further ones are refused.
     pub fn set_write_queue_nanos(&mut self, nanos: u64) {
-        self.requests.overload.target_nanos = nanos;
+        self.requests.controller.target_nanos = nanos;
     }
 
     /// Sets the throughput limits of partitions and of this shard. Call it before the shard serves

@@ -10,8 +10,8 @@
 //! | module | state | job |
 //! |---|---|---|
 //! | `request` | `Requests` | connections, dispatch, waiting requests, responses |
-//! | `admission` | `Metering` | capacity units, throttling, fair queuing, hot partitions |
-//! | `scheduler` | | the order of writes that wait for space; refuses writes under overload |
+//! | `admission` | `Metering` | capacity units, throttling, hot partitions |
+//! | `scheduler` | `Controller` | the order of waiting requests; refuses writes under overload |
 //! | `items` | `Items` | handlers for reads and writes |
 //! | `groups` | `Groups` | the store, the Paxos members and their leases; finds the partition of a key |
 //! | `control` | `Control` | tables, nodes, replica replacement, splits, routes, admin commands |
@@ -49,7 +49,7 @@ pub use crate::cluster::CapacityNotice;
 pub use groups::siblings::Siblings;
 pub use message::{Mail, ShardMessage};
 pub use observe::METRIC_NAMES;
-pub(crate) use scheduler::overload::TARGET_MILLIS as WRITE_QUEUE_MILLIS;
+pub(crate) use scheduler::controller::TARGET_MILLIS as WRITE_QUEUE_MILLIS;
 
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::ShardMetrics;
@@ -148,8 +148,6 @@ pub struct Shard {
     events: Vec<Event>,
     /// Pages that arrived since the last turn.
     arrived: Vec<PageId>,
-    /// A reused buffer for the lanes with stalled writes, each paired with its tenant's lag.
-    stalled_lanes: Vec<(u64, scheduler::Lane)>,
     /// The deadline for a stopping shard's leader transfers.
     hand_over_until: Option<Nanos>,
     /// When to stop even if clients have not read their last responses.
@@ -172,7 +170,6 @@ impl Shard {
             observer: Observer::default(),
             events: Vec::new(),
             arrived: Vec::new(),
-            stalled_lanes: Vec::new(),
             hand_over_until: None,
             stop_deadline: None,
         }

@@ -33,7 +33,7 @@ impl Shard {
             self.fail_everything(now);
             None
         } else {
-            self.resume_stalled_before_followers();
+            self.serve_lanes_before_followers();
             self.begin_replicating(now, fx);
             self.resume_waiting_requests(now)
         };
@@ -46,11 +46,10 @@ impl Shard {
             self.resume_queue_waits(),
         ]);
         let locks_at = self.resume_lock_waits();
-        let writes_at =
-            earliest([self.groups.brakes.due_at, self.elastic_due_at(), self.expiry_due_at()]);
+        let lanes_at = self.lanes_due_at();
         let store_at = self.write_proposals(now, fx);
         fx.wake_at =
-            earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at, writes_at]);
+            earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at, lanes_at]);
         self.run_again_if_work_remains(now, fx);
         self.stop_if_drained(now, fx);
         self.end_replicating(now, fx);
@@ -69,7 +68,6 @@ impl Shard {
     /// Stops the Paxos members and fails every waiting request, after a store failure.
     fn fail_everything(&mut self, now: Nanos) {
         self.arrived.clear();
-        self.groups.brakes = Default::default();
         self.groups.fail_replicas(now);
         self.requests.fail_all(&self.groups.not_started());
         self.observer.report_failure(&self.groups);
@@ -161,11 +159,7 @@ impl Shard {
         let fence_at = self.resume_fenced();
         self.resume_all(Wait::Chosen(Mark::Ticket(self.groups.store.wal.durable_ticket())));
         self.control.resume_system(&mut self.groups, &mut self.requests, now);
-        self.shed_expired();
-        self.resume_gated();
-        self.resume_stalled();
-        self.resume_braked();
-        self.resume_fair_queue();
+        self.serve_lanes();
         self.resume_slices();
         fence_at
     }
@@ -231,7 +225,8 @@ impl Shard {
         fx.run_again |= self.control.has_work(&self.groups, now);
         // Another reader may have loaded an awaited page during this turn.
         self.collect_loaded_pages();
-        let is_queued = self.requests.fair.end_turn(self.items.metering.admission.served_halves());
+        let is_queued =
+            self.requests.controller.end_turn(self.items.metering.admission.served_halves());
         fx.run_again |= is_queued || !self.arrived.is_empty();
         fx.run_again |= self.requests.waiting.counts().turn > 0;
         fx.run_again |= self.groups.agenda.holds.forget_ended();
@@ -285,7 +280,9 @@ impl Shard {
         let throttles_at = self.requests.connections.release_throttles(now);
         fx.wake_at = earliest([fx.wake_at, frames_at, throttles_at]);
         self.requests.connections.flush(fx);
-        debug_assert!(self.requests.overload.is_empty() || !self.requests.waiting.is_drained());
+        debug_assert!(
+            self.requests.controller.has_ended_all() || !self.requests.waiting.is_drained()
+        );
     }
 
     /// Stops the shard if a peer has shown that the WAL lost writes. The shell reopens the store.

@@ -7,7 +7,7 @@ use forebay_core::message::compat::{ROUTER_PROTOCOL_VERSION, SHEDDABLE};
 use forebay_core::message::transact::{
     Action, Address, Attempt, Decide, Identity, Step, TransactReply, Verb,
 };
-use forebay_core::message::{DescribeNodeRequest, PutRequest, ReturnValues};
+use forebay_core::message::{BatchGetRequest, DescribeNodeRequest, PutRequest, ReturnValues};
 use forebay_core::time::Nanos;
 use forebay_net::frame;
 use forebay_net::machine::SendBuf;
@@ -163,4 +163,42 @@ fn slow_page_reads_do_not_hold_an_overloaded_tables_writes_far_beyond_the_target
     assert_eq!(sent_at.len(), 0);
     // The disk completes its reads in a random order, so a single one can take as long as the target.
     assert!(millis_max < 3 * TARGET_MILLIS && written > 500, "{millis_max} ms; {written} written");
+}
+
+#[test]
+fn another_tables_get_does_not_wait_for_a_burst_of_large_replies_on_a_routers_connection() {
+    const BATCHES: usize = 100;
+    let (mut sim, [(router, busy), (_, quiet)]) = two_tables_on(Sim::new(SimConfig::LARGE, 1));
+    greet_as_router(&mut sim, router);
+    let names = Vec::from_iter((0..4).map(|it| it.to_string()));
+    for name in &names {
+        sim.call(router, &put(busy, &bytes(&item(name, vec![7_u8; 250_000]))));
+    }
+    let keys = Vec::from_iter(names.iter().map(|it| key(it)));
+    let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
+    let batch = BatchGetRequest { table: busy, epoch: 0, keys, projection: None };
+    let burst = Vec::from_iter((0..BATCHES).map(|_| sim.ask(router, &batch)));
+    let small = sim.ask(router, &get(quiet, &key("a")));
+    // The router takes a megabyte in each step.
+    let (mut answered, mut taken_bytes, mut ahead) = (0, sim.peer(router).taken_bytes, None);
+    for _ in 0..100_000 {
+        taken_bytes += 1 << 20;
+        sim.peer(router).takes_replies = sim.peer(router).taken_bytes < taken_bytes;
+        sim.step();
+        for (correlation, reply) in std::mem::take(&mut sim.peer(router).replies) {
+            assert_eq!(reply.code(), None);
+            match correlation == small {
+                true => ahead = Some(answered),
+                false => answered += 1,
+            }
+        }
+        if answered == burst.len() && ahead.is_some() {
+            break;
+        }
+    }
+    assert!(
+        answered == BATCHES && ahead.is_some_and(|it| it <= 12),
+        "{ahead:?} of {answered} came first"
+    );
+    assert!(!sim.peer(router).was_paused);
 }

@@ -38,7 +38,12 @@ pub fn cause_of(code: u16, message: &str) -> ErrorCause {
 #[must_use]
 pub fn detail_of(code: u16, message: &str) -> ErrorDetail<&str> {
     let index = message.strip_prefix(INDEX_THROTTLE).and_then(|rest| rest.split(' ').next());
-    ErrorDetail { cause: cause_of(code, message), limit: exceeded_limit(message), index }
+    ErrorDetail {
+        cause: cause_of(code, message),
+        limit: exceeded_limit(message),
+        index,
+        overload: None,
+    }
 }
 
 /// A throttle's message starts with DynamoDB's name for the limit.

@@ -18,6 +18,7 @@ const THROTTLE: ErrorDetail<&str> = ErrorDetail {
     cause: ErrorCause::Throttled,
     limit: Some(ExceededLimit::new(Cause::Provisioned, Operation::Write)),
     index: Some("i"),
+    overload: None,
 };
 const FULL: Envelope<'static> = Envelope {
     is_sheddable: true,
@@ -32,6 +33,7 @@ const FULL: Envelope<'static> = Envelope {
     index_units: Some(b"[]"),
     absent: Some(THE_ABSENT),
     error: Some(THROTTLE),
+    queued_millis: 0,
 };
 
 fn encoded(envelope: &Envelope<'_>) -> (u32, Vec<u8>) {
@@ -58,6 +60,19 @@ fn every_field_has_its_golden_bytes() {
     assert_eq!(encoded(&Envelope { report: Report::Indexes, ..EMPTY }), (4, Vec::new()));
     assert_eq!(encoded(&EMPTY), (0, Vec::new()));
     assert!((0..golden.len()).all(|end| Envelope::read(0x1ffb, &golden[..end]).is_none()));
+}
+
+#[test]
+fn an_overload_and_a_routers_wait_have_their_golden_bytes() {
+    let overload = Some(Overload { bottleneck: Bottleneck::Index, rate_percent: 0x0102 });
+    let error = Envelope::of_error(ErrorDetail { overload, ..ErrorDetail::SHED });
+    let (envelope, mut golden) =
+        (Envelope { queued_millis: 9, ..error }, *b"\x03\x05\0\0\0\0\x02\x02\x01\x09\0");
+    assert_eq!(encoded(&envelope), (0x7000, golden.to_vec()));
+    assert_eq!(Envelope::read(0x7000, &golden), Some(envelope));
+    // The bottleneck of a later release.
+    golden[6] = 200;
+    assert_eq!(Envelope::read(0x7000, &golden).unwrap().error, Some(ErrorDetail::SHED));
 }
 
 #[test]
@@ -91,9 +106,9 @@ fn every_subset_of_the_fields_has_its_own_bits() {
 #[test]
 fn fields_and_causes_of_a_later_release_are_skipped() {
     let (fields, values) = encoded(&FULL);
-    let values = [&values[..], b"a deadline and a rate"].concat();
-    assert_eq!(Envelope::read(fields | 1 << 13 | 1 << 31, &values), Some(FULL));
-    assert_eq!(Envelope::read(1 << 13, b"a deadline"), Some(EMPTY));
+    let values = [&values[..], b"later fields"].concat();
+    assert_eq!(Envelope::read(fields | 1 << 15 | 1 << 31, &values), Some(FULL));
+    assert_eq!(Envelope::read(1 << 15, b"a later field"), Some(EMPTY));
     assert_eq!(Envelope::read(ERROR, &[200, 0, 0, 0, 0, 0]).unwrap().cause(), ErrorCause::Other);
 }
 

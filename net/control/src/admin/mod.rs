@@ -642,6 +642,10 @@ pub struct ShardLoad {
     /// A histogram like `answered` for each DynamoDB operation at the node's router. Only shard 0 reports them.
     #[serde(default)]
     pub api: std::collections::BTreeMap<String, Vec<u64>>,
+    /// The writes refused because of overload since the shard started, by
+    /// [`Bottleneck`](forebay_core::overload::Bottleneck). Older releases send none.
+    #[serde(default)]
+    pub bottlenecks: Vec<u64>,
     /// Tables that were used here during the last second, and those with a limit.
     pub tables: Vec<TableLoad>,
     /// Recent decisions about splitting busy partitions, newest first.

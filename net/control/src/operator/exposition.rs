@@ -180,12 +180,18 @@ impl Scrape {
     fn encode_labelled(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         type Row<'a> = (&'a [&'static str], &'a [Counter]);
         type Select = for<'a> fn(&'a ShardMetrics) -> Row<'a>;
-        let families: [(&str, &str, &str, Select); 3] = [
+        let families: [(&str, &str, &str, Select); 4] = [
             ("shard_requests", "Requests received", "kind", |m| (m.names().requests, &m.requests)),
             ("shard_replies", "Responses sent", "code", |m| (m.names().replies, &m.replies)),
             ("shard_frames_refused", "Invalid client frames that were rejected", "reason", |m| {
                 (m.names().refusals, &m.refusals)
             }),
+            (
+                "shard_overload_refusals",
+                "Writes refused because of overload, by the resource that limited them",
+                "bottleneck",
+                |m| (&forebay_core::overload::Bottleneck::NAMES, &m.bottlenecks),
+            ),
         ];
         for (name, help, label, select) in families {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;

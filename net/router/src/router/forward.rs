@@ -19,7 +19,7 @@ use super::refusal::Refusal;
 use super::requests::{Caller, Origin, Stage};
 use super::retry;
 use super::routes::Route;
-use super::throttles;
+use super::throttles::Keys;
 use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame, Header};
 
@@ -156,7 +156,11 @@ impl Router {
         if !self.admit(slot) {
             return;
         }
-        let now = self.now;
+        let (now, request) = (self.now, self.requests.at(slot));
+        if request.caller.is_sheddable && request.caller.writes_item() {
+            let millis = now.since(request.caller.asked_at) / Nanos::PER_MILLI;
+            request.queued_millis = millis.try_into().unwrap_or(u16::MAX);
+        }
         self.begin_attempt(slot);
         let step = self.decide(slot, |attempt, known| attempt.next(now, known));
         self.carry_out(slot, step);
@@ -171,7 +175,7 @@ impl Router {
         false
     }
 
-    /// Rejects the request in the router if its partition has recently throttled requests, or if it is a write to a
+    /// Rejects the request in the router if one of its token buckets is empty, or if it is a write to a
     /// table that occupies most client connections.
     #[inline]
     fn throttle(&mut self, slot: u32) -> Result<(), Refusal> {
@@ -183,22 +187,24 @@ impl Router {
         if request.is_in_doubt() {
             return self.admit_lookup(slot, is_crowded);
         }
-        match throttles::key_of(request) {
-            Some((_, true)) if is_crowded => Err(Refusal::shed().retry_after(FULL_NANOS)),
-            key => key.map_or(Ok(()), |key| self.throttles.admit(key, self.now)),
+        match Keys::of(request) {
+            Some(_) if is_crowded && request.caller.writes_item() => {
+                Err(Refusal::shed().retry_after(FULL_NANOS))
+            }
+            keys => keys.map_or(Ok(()), |keys| self.throttles.admit(keys, self.now)),
         }
     }
 
-    /// Updates the request's token bucket from a shard's final response.
-    fn update_bucket(&mut self, slot: u32, reply: &Reply<'_>) {
+    /// Updates the request's token buckets from a shard's final response.
+    fn update_buckets(&mut self, slot: u32, reply: &Reply<'_>) {
         let is_throttle = reply.envelope.cause().is_throttle();
         if !is_throttle && self.throttles.is_empty() {
             return;
         }
-        let Some(key) = throttles::key_of(self.requests.at(slot)) else { return };
+        let Some(keys) = Keys::of(self.requests.at(slot)) else { return };
         match is_throttle.then(|| reply.refusal()).flatten() {
-            Some(refusal) => self.throttles.throttled(key, refusal, self.now),
-            None => self.throttles.accepted(key),
+            Some(refusal) => self.throttles.throttled(keys, &refusal, self.now),
+            None => self.throttles.accepted(keys),
         }
     }
 
@@ -282,6 +288,7 @@ impl Router {
                     stamp,
                     budget: caller.budget,
                     tag: request.sender.as_deref().map(Tag),
+                    queued_millis: request.queued_millis,
                     ..Envelope::EMPTY
                 };
                 let version = staleness_max.map_or(caller.version, |_| EVENTUAL_VERSION);
@@ -410,7 +417,7 @@ impl Router {
                 if request.needs_leader && !request.caller.is_eventual() {
                     self.http.health.leader_responded(self.now);
                 }
-                self.update_bucket(slot, reply);
+                self.update_buckets(slot, reply);
                 return self.reply(slot, reply);
             }
             Some(Answer::Refused(refusal)) => refusal,
@@ -481,7 +488,7 @@ impl Router {
                 self.give_up(slot, &Reason::Refused);
             }
             _ => {
-                self.update_bucket(slot, reply);
+                self.update_buckets(slot, reply);
                 self.pass_error(slot, code, reply);
             }
         }

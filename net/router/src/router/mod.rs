@@ -28,7 +28,7 @@
 //! | `drain` | leaving a load balancer before a stop |
 //! | `senders` | clients' identities, for rights and the audit log |
 //! | `limit` | the limit on client connections |
-//! | `throttles` | token buckets for the partitions that throttle |
+//! | `throttles` | token buckets for the tables and partitions that shards throttle |
 //! | `requests` | the table of requests in flight |
 //! | `describe` | table descriptions for clients |
 //! | `api`, `http`, `names` | the DynamoDB API: its port; connections, access keys and calls; tables by name |

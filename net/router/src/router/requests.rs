@@ -128,6 +128,8 @@ pub(super) struct Request {
     pub(super) sender: Option<Arc<str>>,
     pub(super) table: u64,
     pub(super) needs_leader: bool,
+    /// A sheddable write's wait before its first attempt. The search for a leader does not count.
+    pub(super) queued_millis: u16,
     /// When a replica first refused it as [too stale](super::staleness).
     pub(super) refused_stale_at: Option<Nanos>,
     /// Its last send had no limit on staleness, because it had found no fresh replica.
@@ -214,6 +216,7 @@ impl Requests {
                 sender: None,
                 table: 0,
                 needs_leader: true,
+                queued_millis: 0,
                 refused_stale_at: None,
                 accepts_stale: false,
                 has_checked_table: false,
@@ -233,6 +236,7 @@ impl Requests {
         });
         let request = &mut self.slots[slot as usize];
         request.ticket = request.ticket.wrapping_add(1);
+        request.queued_millis = 0;
         (request.caller, request.stage) = (caller, Stage::Route);
         (request.deadline, request.until) = (deadline, deadline);
         request.payload.extend_from_slice(payload);

@@ -79,8 +79,7 @@ impl Router {
     /// limit behind a load balancer, that would be the usual response of a table that merely exceeds its capacity.
     pub(super) fn admit_lookup(&mut self, slot: u32, is_crowded: bool) -> Result<(), Refusal> {
         let request = self.requests.at(slot);
-        let group = request.route.as_ref().expect("its route is known").record().group;
-        let is_throttled = is_crowded || self.throttles.has_bucket((group, true));
+        let is_throttled = is_crowded || self.throttles.is_throttling(request.table);
         if !is_throttled
             || request.write.is_some_and(|it| it.is_lost())
             || self.requests.begin_bypass(slot)

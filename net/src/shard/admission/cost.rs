@@ -1,5 +1,5 @@
-//! Finds a request's partition and minimum cost before its handler runs. Throttling and the fair
-//! queue need both.
+//! Finds a request's partition and minimum cost before its handler runs. Throttling and the
+//! scheduler need both.
 
 use forebay_core::admission::{Operation, Units};
 use forebay_core::derived;

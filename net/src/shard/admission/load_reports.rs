@@ -123,6 +123,7 @@ impl Metering {
             answered: answered.counts(),
             stages,
             api,
+            bottlenecks: metrics.bottlenecks.iter().map(|it| it.get()).collect(),
             tables,
             splits: self.split_notes(groups, None),
         }

@@ -201,7 +201,7 @@ impl Metering {
             let mut tables = active.filter_map(|group| groups.tables.table_of(group));
             let first = tables.next();
             let is_shared = tables.any(|table| Some(table) != first);
-            requests.fair.set_shared(is_shared);
+            requests.controller.is_shared = is_shared;
         }
         if self.capacities.is_empty() || groups.now < self.refresh_at {
             return;

@@ -6,7 +6,6 @@
 //! | [`cost`] | finds a request's partition and minimum cost |
 //! | [`metering`] | charges the final cost; receives capacities and GAC grants |
 //! | [`error_pacing`] | limits the rate at which throttling errors are sent |
-//! | [`fair_queue`] | shares a saturated shard between tables |
 //! | [`large_frames`] | limits the memory for partly received requests |
 //! | [`sample`], [`load_reports`], [`load_splits`] | finds hot keys and partitions, reports them, and splits them |
 //! | [`warm_splits`] | splits partitions in advance, for a warm throughput |
@@ -15,7 +14,6 @@
 
 pub(super) mod cost;
 pub(super) mod error_pacing;
-pub(super) mod fair_queue;
 pub(super) mod large_frames;
 mod load_reports;
 mod load_splits;

@@ -31,7 +31,7 @@ use forebay_core::message::{ErrorCode, Lag};
 use forebay_core::paxos::{Az, Configuration, MemberId};
 use forebay_core::table::PartitionDescription;
 use forebay_core::time::Nanos;
-use forebay_storage::store::{GroupOrdinal, Refused, Tenant, Ticket};
+use forebay_storage::store::{GroupOrdinal, Refused, Ticket};
 
 use crate::frame::PROTOCOL_VERSION;
 use crate::machine::ConnId;
@@ -40,7 +40,6 @@ use crate::refusal::Refusal;
 use crate::replication::{MemberState, Replication, ReplicationIdentity, peer_of};
 use crate::shard::ShardContext;
 use crate::shard::items::read::Consistency;
-use crate::shard::scheduler::brakes::Brakes;
 use crate::shard::scheduler::elastic::Guarantee;
 use forebay_core::message::{DescribeNodeReply, ShardAddress};
 use forebay_storage::store::Store;
@@ -63,7 +62,6 @@ pub(super) struct Groups {
     pub(super) agenda: Agenda,
     pub(super) watch: watch::Watch,
     pub(super) lock_waits: LockWaits,
-    pub(super) brakes: Brakes,
     pub(super) guarantee: Guarantee,
     pub(super) clock: clock::Timekeeping,
     /// Each group's current term, by ordinal.
@@ -99,7 +97,6 @@ impl Groups {
             partitions,
             agenda,
             lock_waits,
-            brakes: Brakes::default(),
             guarantee: Guarantee::default(),
             clock: clock::Timekeeping::default(),
             terms,
@@ -166,7 +163,6 @@ impl Groups {
     /// Ends the current term, so that its marks are never reached.
     pub(super) fn end_term(&mut self, group: GroupOrdinal) {
         self.partitions.remove(group, &mut self.agenda);
-        self.brakes.set(group, None, self.now);
         self.agenda.report_status(group);
         self.agenda.feed_news.note_loss(self.now);
         let index = group.0 as usize;
@@ -179,13 +175,6 @@ impl Groups {
     /// The error that a failed shard returns for a request that it has not started.
     pub(super) fn not_started(&self) -> Refusal {
         Refusal::not_started(self.is_clustered())
-    }
-
-    /// Whether the tenant's stalled writes may be able to resume.
-    pub(super) fn has_space(&self, tenant: Tenant) -> bool {
-        let is_held = self.replication.as_deref().is_some_and(Replication::holds_writes);
-        (!is_held || self.store.checkpointer.shares.is_within_share(tenant))
-            && self.store.has_room(tenant)
     }
 
     /// Whether this member is about to become the leader, so that requests can wait for it.

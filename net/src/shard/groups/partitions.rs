@@ -7,6 +7,7 @@ use forebay_core::changes::{Cause, Queue, QueuePhase};
 use forebay_core::entry::Write;
 use forebay_core::ids::IdMap;
 use forebay_core::message::ErrorCode;
+use forebay_core::overload::Bottleneck;
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Locks;
@@ -77,6 +78,9 @@ impl Groups {
         request: ItemWrite<'_>,
     ) -> Result<Proposed, Blocked> {
         let proposed = if self.needs_partition(group) && self.leads(group) {
+            if matches!(request.cause, Cause::Client | Cause::Remote) && self.is_braked(group) {
+                return Err(Blocked::Stalled);
+            }
             self.load_queue(group)
                 .and_then(|(partition, mut log)| partition.propose(&mut log, request))
         } else {
@@ -87,6 +91,16 @@ impl Groups {
             mark.map(|mark| Proposed { mark, index_units: Vec::new() })
         };
         proposed.map_err(|blocked| self.on_blocked(group, blocked, Some(request)))
+    }
+
+    /// Whether clients' writes to the group wait for a lagging index or stream, which is then the bottleneck.
+    pub(in crate::shard) fn is_braked(&mut self, group: GroupOrdinal) -> bool {
+        let is_braked =
+            self.queue(group).is_some_and(|it| it.is_braked(self.unix_micros())) && !self.stopping;
+        if is_braked {
+            self.agenda.bottleneck = Some(Bottleneck::Index);
+        }
+        is_braked
     }
 
     /// Proposes a row that needs no change record: a reserved row, or an item of the system group. None if the write

@@ -168,9 +168,8 @@ fn queue_position(groups: &Groups, group: GroupOrdinal, consumer: Consumer) -> u
 fn update_brake(groups: &mut Groups, group: GroupOrdinal, read: &LogRead, before: u64) {
     let records = queue_position(groups, group, read.consumer) - before;
     let (now_micros, queue) = (groups.unix_micros(), groups.loaded(group).0.queue());
-    if records > 0 && queue.update_brake(read.consumer, records, read.was_impeded, now_micros) {
-        let allowance = queue.allowance(now_micros);
-        groups.brakes.set(group, allowance, groups.now);
+    if records > 0 {
+        queue.update_brake(read.consumer, records, read.was_impeded, now_micros);
     }
 }
 

@@ -450,6 +450,9 @@ impl Leader for Leading<'_> {
         if demand.begins_to_hold && self.groups.is_draining_locks(target.group) {
             return Err(WAITS_FOR_LOCKS);
         }
+        if demand.is_write && self.groups.is_braked(target.group) {
+            return Err(STALLED);
+        }
         let (cost, operation, limits) = match demand.is_write {
             true => {
                 (RequestCost::writes(target, count), Operation::Write, self.check_limits(count))

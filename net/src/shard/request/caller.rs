@@ -19,8 +19,12 @@ pub(in crate::shard) struct Caller {
     pub(in crate::shard) mode: Mode,
     pub(in crate::shard) report: Report,
     pub(in crate::shard) budget: Option<PageBudget>,
-    /// A router has sent it as [sheddable](forebay_core::message::Envelope::is_sheddable), whatever its `mode` is.
+    /// A router has sent it as [sheddable](forebay_core::message::Envelope::is_sheddable).
     pub(in crate::shard) may_be_shed: bool,
+    /// The [controller](crate::shard::scheduler::controller) counts the write until its response.
+    pub(in crate::shard) is_timed: bool,
+    /// The request's wait at its router.
+    pub(super) queued_millis: u16,
     /// The request has waited, and the copy of its payload begins with its stamp. A stamp is too large for this struct.
     pub(super) has_saved_stamp: bool,
     /// The capacity consumed so far, in half units.
@@ -58,12 +62,8 @@ pub(in crate::shard) enum Mode {
     Plain,
     /// An [`Eventual`](forebay_core::message::Eventual) read, whose response reports how stale it may be.
     Eventual,
-    /// A write that is [refused under overload](crate::shard::scheduler::overload), and counts there until its response.
-    Sheddable,
     /// A write with a [`Stamp`](forebay_core::retry::Stamp).
     Stamped,
-    /// Both of these.
-    StampedSheddable,
     /// A write whose stamp names no term. It is only looked up, so it passes no throttle and no queue.
     Lookup,
 }
@@ -74,14 +74,15 @@ impl Caller {
         self.mode == Mode::Eventual
     }
 
+    /// When the request began to wait, at its router or here.
     #[inline]
-    pub(in crate::shard) fn is_sheddable(self) -> bool {
-        matches!(self.mode, Mode::Sheddable | Mode::StampedSheddable)
+    pub(in crate::shard) fn queued_since(self) -> Nanos {
+        Nanos(self.arrived_at.0.saturating_sub(u64::from(self.queued_millis) * Nanos::PER_MILLI))
     }
 
     #[inline]
     pub(in crate::shard) fn is_stamped(self) -> bool {
-        matches!(self.mode, Mode::Stamped | Mode::StampedSheddable | Mode::Lookup)
+        matches!(self.mode, Mode::Stamped | Mode::Lookup)
     }
 
     #[inline]
@@ -100,6 +101,8 @@ impl Caller {
             report: Report::Nothing,
             budget: None,
             may_be_shed: false,
+            is_timed: false,
+            queued_millis: 0,
             has_saved_stamp: false,
             consumed_halves: 0,
             arrived_at: Nanos(0),

@@ -8,8 +8,8 @@
 //!
 //! A router sends all tables' requests over one connection, so pausing it for one table's writes would delay the others.
 //! A connection that greets the shard as a router's is therefore never paused for waiting requests; the
-//! [scheduler](crate::shard::scheduler) refuses writes instead. Another connection that has carried several tables is paused
-//! for stalls only while the shard's queues are crowded.
+//! [scheduler](crate::shard::scheduler) refuses writes instead, and lets reads wait for their table's turn while the
+//! outbox is full. Another connection that has carried several tables is paused for stalls only while the shard's queues are crowded.
 
 use std::ops::{Deref, DerefMut};
 
@@ -52,7 +52,7 @@ pub(in crate::shard) struct Connection {
     /// The certificate is a region's, or the policy names it.
     is_limited: bool,
     is_router: bool,
-    /// Clients' writes that wait for space in the store, or for a brake.
+    /// Clients' writes that wait for space.
     stalled: u32,
     /// The last table that a request named, and whether an earlier one named another.
     table: u64,
@@ -82,6 +82,11 @@ impl Kept for Connection {
     #[inline]
     fn outbox_bytes_max(all_bytes: usize) -> usize {
         if all_bytes > OUTBOXES_BYTES_MAX { OUTBOX_PAUSE_BYTES_LOW } else { OUTBOX_PAUSE_BYTES }
+    }
+
+    #[inline]
+    fn holds_reads(&self, all_bytes: usize) -> bool {
+        self.is_router && all_bytes <= OUTBOXES_BYTES_MAX
     }
 
     #[inline]
@@ -255,6 +260,12 @@ impl Connections {
     #[inline]
     pub(super) fn is_router(&self, conn: ConnId) -> bool {
         self.clients.kept(conn).is_some_and(|connection| connection.is_router)
+    }
+
+    /// Whether the connection is a router's, and its outbox is full.
+    #[inline]
+    pub(in crate::shard) fn is_backlogged_router(&self, conn: ConnId) -> bool {
+        self.clients.kept_if_full(conn).is_some_and(|connection| connection.is_router)
     }
 
     /// Records the table of a request; 0 if it has none.

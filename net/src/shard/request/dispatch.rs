@@ -2,7 +2,7 @@
 //! request's handler.
 //!
 //! ```text
-//!   frame ─► envelope, kind ─► rights ─► admit ─► overload ─► throttle ─► brake, fair queue ─► handler ─► Outcome
+//!   frame ─► envelope, kind ─► rights ─► admit ─► overload ─► throttle ─► lane ─► handler ─► Outcome
 //! ```
 //!
 //! Responses on one connection can be sent in any order. Writes start in the order in which they
@@ -45,8 +45,7 @@ use crate::shard::items::restore::not_an_operator;
 use crate::shard::items::rows::StoredRows;
 use crate::shard::items::transact::Extents;
 use crate::shard::items::write::BatchProgress;
-use crate::shard::scheduler::Class;
-use crate::shard::scheduler::stalls::must_queue;
+use crate::shard::scheduler::{Class, Lane};
 use crate::shard::{Caller, Shard};
 
 /// The result of a handler: what the shard does next with the request.
@@ -173,7 +172,11 @@ pub(in crate::shard) fn table_named(caller: Caller, payload: &[u8]) -> Result<u6
     })
 }
 
-fn is_write(kind: Kind) -> bool {
+pub(in crate::shard) fn is_read(kind: Kind) -> bool {
+    matches!(kind, Kind::Get | Kind::BatchGet | Kind::Query | Kind::Scan)
+}
+
+pub(in crate::shard) fn is_write(kind: Kind) -> bool {
     matches!(kind, Kind::Put | Kind::Delete | Kind::Update | Kind::BatchWrite | Kind::Restore)
 }
 
@@ -248,6 +251,8 @@ impl Shard {
             report: envelope.report,
             budget: envelope.budget,
             may_be_shed: envelope.is_sheddable && self.requests.connections.is_router(conn),
+            is_timed: false,
+            queued_millis: envelope.queued_millis,
             has_saved_stamp: false,
             consumed_halves: 0,
             arrived_at: now,
@@ -287,29 +292,30 @@ impl Shard {
         if caller.mode == Mode::Lookup {
             return self.run(caller, Payload::Arrived(frame.payload), None);
         }
+        let mut is_gated = false;
         if caller.may_be_shed && Class::of(kind, frame.payload) == Class::Client {
-            if !self.requests.overload.admit(table, now) {
-                return self.shed(caller, Payload::Arrived(frame.payload));
+            match self.requests.controller.admit(table, caller.queued_since(), now) {
+                Ok(must_wait) => (caller.is_timed, is_gated) = (true, must_wait),
+                Err(overload) => {
+                    return self.requests.shed(
+                        caller,
+                        Payload::Arrived(frame.payload),
+                        Some(overload),
+                    );
+                }
             }
-            caller.mode =
-                if caller.is_stamped() { Mode::StampedSheddable } else { Mode::Sheddable };
         }
-        let is_saturated =
-            self.requests.fair.is_saturated(self.items.metering.admission.served_halves());
+        let wait = self.wait_on_arrival(caller, frame.payload, is_gated);
         let Shard { items, groups, requests, .. } = self;
         items.begin_request(frame.payload.len(), None);
-        groups.has_checked_lease = false;
+        (groups.has_checked_lease, groups.agenda.bottleneck) = (false, None);
         // Fast paths: Gets and Puts are most of the load, so they look up their partition only
         // once, for both throttling and the handler.
         let outcome = match kind {
-            Kind::Get if !is_saturated && !caller.is_eventual() && !caller.reports_consumed() => {
+            Kind::Get if wait.is_none() && !caller.is_eventual() && !caller.reports_consumed() => {
                 items.queue_get(groups, requests, caller, frame.payload)
             }
-            Kind::Put
-                if !is_saturated
-                    && groups.brakes.is_empty()
-                    && !must_queue(groups, requests, caller, frame.payload) =>
-            {
+            Kind::Put if wait.is_none() => {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
             // Reject this before it can wait for space, so that the audit log still gets its sender.
@@ -318,7 +324,7 @@ impl Shard {
                 let progress = Progress::Audited(requests.connections.sender(conn, tag));
                 return self.run(caller, Payload::Arrived(frame.payload), Some(Box::new(progress)));
             }
-            _ => return self.throttle_and_run(caller, frame.payload, is_saturated),
+            _ => return self.throttle_and_run(caller, frame.payload, wait),
         };
         if outcome.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::UnknownTable) {
             // Another shard of this node may have the table.
@@ -342,30 +348,25 @@ impl Shard {
         }
     }
 
-    /// The general path: throttles the request, queues it if its partition is braked or the shard is saturated, and otherwise
-    /// runs it.
-    fn throttle_and_run(&mut self, caller: Caller, payload: &[u8], is_saturated: bool) {
+    /// The general path: throttles the request, and then queues or runs it.
+    fn throttle_and_run(&mut self, caller: Caller, payload: &[u8], wait: Option<Wait>) {
         let target = match self.items.throttle(&self.groups, caller, payload) {
             Ok(target) => target,
             Err(refusal) => return self.requests.refuse(caller, &refusal),
         };
-        if let Some(group) = self.braked_by(caller, payload) {
-            self.items.metering.admission.count_queued(group.0);
-            return self.suspend(Wait::Brake(group), caller, Payload::Arrived(payload), None);
-        }
-        if is_saturated
-            && let Some(target) =
-                target.or_else(|| self.items.target_of(&self.groups, caller, payload))
-        {
-            let wait = Wait::Share(target.group);
-            let can_queue = self.requests.waiting.can_queue(wait, payload.len());
-            if can_queue {
-                self.requests.fair.push(target);
-                self.items.metering.admission.count_queued(target.group.0);
+        if let Some(wait @ (Wait::Share(lane) | Wait::Stalled(lane))) = wait {
+            let mut is_exempt = false;
+            if self.suggests_split(wait) {
+                match target.or_else(|| self.items.target_of(&self.groups, caller, payload)) {
+                    Some(target) => self.items.metering.admission.count_queued(target.group.0),
+                    // The request is free, invalid, or for another shard.
+                    None => is_exempt = !caller.is_timed,
+                }
             }
-            // If the queue is full, a table with less than its share of the queue is served at
-            // once.
-            if can_queue || self.requests.fair.holds_its_share(target.table) {
+            // If other tables have filled the queue, the request is served at once.
+            let may_wait = self.requests.waiting.can_queue(wait, payload.len())
+                || self.requests.controller.has(lane);
+            if may_wait && !is_exempt {
                 return self.suspend(wait, caller, Payload::Arrived(payload), None);
             }
         }
@@ -405,11 +406,15 @@ impl Shard {
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
-        if is_write(caller.kind)
+        // A write that has waited elsewhere must not take the space of owed work, or of another table's turn.
+        if !self.requests.controller.is_idle()
+            && is_write(caller.kind)
             && caller.mode != Mode::Lookup
-            && must_queue(&self.groups, &self.requests, caller, payload.bytes())
         {
-            return self.suspend(Wait::Space, caller, payload, progress);
+            let lane = Lane::of(&self.groups, caller, payload.bytes());
+            if let Some(wait) = self.requests.wait_behind(lane) {
+                return self.suspend(wait, caller, payload, progress);
+            }
         }
         let outcome = self.dispatch(caller, payload.bytes(), progress);
         self.apply_outcome(caller, payload, outcome);
@@ -421,7 +426,7 @@ impl Shard {
         payload: &[u8],
         mut progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        self.groups.has_checked_lease = false;
+        (self.groups.has_checked_lease, self.groups.agenda.bottleneck) = (false, None);
         if let Some(Progress::Audited(sender)) = progress.as_deref_mut() {
             return self.run_audited(caller, payload, std::mem::take(sender));
         }

@@ -38,10 +38,10 @@ use crate::metrics::{ShardMetrics, SlowLog, TableCounter};
 use crate::refusal::Refusal;
 use crate::rights::Policy;
 use crate::shard::Caller;
-use crate::shard::admission::fair_queue::FairQueue;
 use crate::shard::control::audit::Recorder;
 use crate::shard::observe::{METRIC_NAMES, reply_index, request_index};
-use crate::shard::scheduler::overload::Overload;
+use crate::shard::scheduler::controller::Controller;
+use crate::shard::scheduler::run::Queued;
 use connections::Connections;
 use dispatch::Payload;
 use waiting::Waiting;
@@ -52,14 +52,13 @@ use waiting::{Request, Then, Wait};
 pub(super) struct Requests {
     pub(super) connections: Connections,
     pub(super) waiting: Waiting,
-    pub(super) fair: FairQueue,
-    pub(super) overload: Overload,
+    pub(super) controller: Controller<Queued>,
     pub(super) policy: Arc<Policy>,
     pub(super) recorder: Recorder,
     leased: Vec<leased::Leased>,
     /// The reply to a write that returns nothing.
     written: Template,
-    metrics: Arc<ShardMetrics>,
+    pub(super) metrics: Arc<ShardMetrics>,
     pub(super) by_table: TableCounter,
     pub(super) slow: SlowLog<Caller>,
     /// The time of the current event, at which latency measurements end.
@@ -68,13 +67,13 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(metrics: Arc<ShardMetrics>, now: Nanos) -> Requests {
-        let (connections, waiting, fair, by_table, policy, recorder, slow) = Default::default();
+        let (connections, waiting, controller, by_table, policy, recorder, slow) =
+            Default::default();
         let written = Template::of(&WriteReply { attributes: None });
         Requests {
             connections,
             waiting,
-            fair,
-            overload: Overload::default(),
+            controller,
             policy,
             recorder,
             leased: Vec::new(),
@@ -212,10 +211,9 @@ impl Requests {
             ErrorCode::ShardFailed,
             "the shard's disk failed while this write was in flight; its outcome is not known",
         );
-        for request in self.waiting.drain() {
+        for request in self.waiting.drain().chain(self.controller.drain().map(|(_, it)| it)) {
             self.fail(request, &unknown, not_started);
         }
-        self.fair = FairQueue::default();
         self.connections.unstall_all();
     }
 
@@ -263,8 +261,8 @@ impl Requests {
 
     /// Records a successful response in the metrics.
     pub(super) fn answered(&mut self, caller: Caller) {
-        if caller.is_sheddable() {
-            self.overload.end(caller, false, self.now);
+        if caller.is_timed {
+            self.controller.end(caller.table, true, self.now);
         }
         self.by_table.count(caller.table, caller.kind, Outcome::Succeeded);
         self.count_response(caller, 0);
@@ -280,8 +278,8 @@ impl Requests {
 
     /// Records an error response in the metrics.
     pub(super) fn count_refusal(&mut self, caller: Caller, code: ErrorCode) {
-        if caller.is_sheddable() {
-            self.overload.end(caller, code != ErrorCode::ConditionFailed, self.now);
+        if caller.is_timed {
+            self.controller.end(caller.table, code == ErrorCode::ConditionFailed, self.now);
         }
         if code == ErrorCode::NotLeader {
             // A redirected request was not served here, so it has no latency.

@@ -6,22 +6,23 @@
 //! BatchGet continues after the last key that it read.) This is correct whatever changed meanwhile,
 //! because the first run decided nothing.
 //!
-//! A write for which the store has no space right now is [stalled](crate::shard::scheduler::stalls).
+//! A write for which the store has no space right now waits in its [lane](crate::shard::scheduler).
 //!
 //! **Rule (fence).** A request for a key that a split is moving waits until the fence ends. If
 //! the fence's queue is full, the request gets `NotLeader` with a retry delay, which clients of
 //! every version retry until their timeout.
 
-use forebay_core::ids::{Slot, TableId};
+use forebay_core::ids::Slot;
 use forebay_core::message::{
-    AdminReply, BatchWriteReply, Envelope, ErrorCause, ErrorCode, Kind, WriteReply,
+    AdminReply, BatchWriteReply, Envelope, ErrorCause, ErrorCode, WriteReply,
 };
+use forebay_core::overload::Bottleneck;
 use forebay_core::planted::{self, Bug};
 use forebay_core::retry::Stamp;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, LongReads};
 
-use super::dispatch::{Outcome, Payload, Progress};
+use super::dispatch::{Outcome, Payload, Progress, is_read};
 use super::waiting::{Request, Then, Wait};
 use crate::partition::Mark;
 use crate::refusal::Refusal;
@@ -43,10 +44,6 @@ fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
     Refusal::constant(ErrorCode::Overloaded, words).retry_after(retry_millis * Nanos::PER_MILLI)
 }
 
-fn is_read(kind: Kind) -> bool {
-    matches!(kind, Kind::Get | Kind::BatchGet | Kind::Query | Kind::Scan)
-}
-
 impl Shard {
     /// Acts on a handler's outcome: responds, or makes the request wait.
     #[inline(always)]
@@ -64,11 +61,6 @@ impl Shard {
             Ok(Outcome::Answer(mark, request)) => self.wait(Wait::Chosen(mark), request),
             Ok(Outcome::Wait(wait, progress)) => {
                 return self.suspend(wait, caller, payload, progress);
-            }
-            Ok(Outcome::Fetch(_, progress))
-                if caller.is_sheddable() && !self.is_gate_open(caller.table) =>
-            {
-                return self.suspend(Wait::Gate(caller.table), caller, payload, progress);
             }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
                 // Writes of tables above their share get no priority for page reads, because they wait for the merge
@@ -113,21 +105,31 @@ impl Shard {
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
-        if wait == Wait::Space {
-            wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
+        let mut bottleneck = None;
+        match wait {
+            Wait::Space => {
+                wait = Wait::Stalled(Lane::of(&self.groups, caller, payload.bytes()));
+                bottleneck = self.groups.agenda.bottleneck.take();
+            }
+            Wait::Share(Lane { class: Class::Client | Class::Read, .. }) => {
+                bottleneck = Some(Bottleneck::Cpu)
+            }
+            Wait::Fence(_) | Wait::Locks => self.requests.untime(&mut caller),
+            _ => {}
         }
         let stamp = (caller.is_stamped() && !caller.has_saved_stamp).then_some(self.items.stamp);
         let bytes = stamp.map_or(0, |_| Stamp::BYTES)
             + payload.len()
             + progress.as_deref().map_or(0, Progress::bytes);
         let waiting = &self.requests.waiting;
-        if wait.is_client_stall()
+        if let Wait::Stalled(lane @ Lane { class: Class::Client, .. }) = wait
             && progress.is_none()
             && !waiting.may_stall_routed()
-            && waiting.has(wait)
+            && self.requests.controller.has(lane)
             && self.requests.connections.is_router(caller.conn)
         {
-            return self.shed(caller, payload);
+            let overload = self.requests.controller.overload(lane, caller.table);
+            return self.requests.shed(caller, payload, overload);
         }
         let is_sliced_read = matches!(wait, Wait::Turn(_)) && is_read(caller.kind);
         if !waiting.can_queue(wait, bytes) || is_sliced_read && !waiting.can_hold_result(bytes) {
@@ -149,12 +151,14 @@ impl Shard {
             self.cut_short(caller, progress, &refusal);
             return self.requests.done_with(payload);
         }
-        if wait.is_client_stall() {
-            self.begin_stall(caller);
-        }
         caller.has_saved_stamp = caller.is_stamped();
         let then = Then::Run(self.requests.keep(stamp, payload), progress);
-        self.wait(wait, Request { caller, then });
+        match wait {
+            Wait::Share(_) | Wait::Stalled(_) => {
+                self.requests.enqueue(wait, Request { caller, then }, bottleneck)
+            }
+            _ => self.wait(wait, Request { caller, then }),
+        }
     }
 
     /// Ends a request that cannot wait, and returns any partial result.
@@ -359,7 +363,7 @@ impl Shard {
             let outcome = self.dispatch(caller, &payload, progress);
             self.apply_outcome(caller, Payload::Copied(payload), outcome);
             let halves = self.items.metering.admission.served_halves() - before;
-            self.requests.fair.charge_slice(TableId(caller.table), halves);
+            self.charge_slice(caller, halves);
         }
         self.requests.waiting.rotate_turns();
         self.items.budget.renew();
@@ -372,23 +376,15 @@ impl Shard {
             && self.requests.waiting.counts().outbox < DEFERRED_MAX;
         if may_wait && !self.groups.stopping && !progress.as_deref().is_some_and(Progress::has_read)
         {
+            if self.requests.connections.is_router(caller.conn) {
+                let lane = Lane::of(&self.groups, caller, payload.bytes()).of_replies(caller);
+                return self.suspend(Wait::Share(lane), caller, payload, progress);
+            }
             self.requests.connections.pause(caller.conn);
             return self.suspend(Wait::Outbox(caller.conn), caller, payload, progress);
         }
         self.cut_short(caller, progress, &overloaded("the read cannot continue", 10));
         self.requests.done_with(payload);
-    }
-
-    /// Runs requests from the fair queue until this turn's budget is spent.
-    pub(in crate::shard) fn resume_fair_queue(&mut self) {
-        let mut served = self.items.metering.admission.served_halves();
-        while let Some(target) = self.requests.fair.next(served) {
-            let request = self.requests.waiting.pop(Wait::Share(target.group));
-            self.resume(request.expect("it was counted when it came"));
-            let before =
-                std::mem::replace(&mut served, self.items.metering.admission.served_halves());
-            self.requests.fair.charge(target.table, served - before);
-        }
     }
 
     /// Handles the loss of leadership: fails the requests that wait for the group's slots.

@@ -3,23 +3,23 @@
 //!
 //! ```text
 //!   Wait::Page(7)         ─► request ─► request       one queue per awaited event,
-//!   Wait::Stalled(lane)   ─► request                  linked through one array of nodes
+//!   Wait::Fence(group 2)  ─► request                  linked through one array of nodes
 //!   Wait::Chosen(group 3) ─► response ─► response
 //! ```
 //!
 //! A request that will run again keeps a copy of its payload, because the frame's bytes belong to
 //! the connection. Nodes and copies are reused, so a warm shard allocates nothing here.
-//! [`Waiting::can_queue`] enforces the limits.
+//! [`Waiting::can_queue`] enforces the limits. They include the requests in the [scheduler](crate::shard::scheduler)'s
+//! lanes, which are only counted here.
 //!
 //! **Rule (waiting writes).** Requests at a fence have separate limits, so they cannot crowd out
 //! other requests. A leader whose disk hangs keeps its fence for as long as the hang lasts, and
 //! serves the lower half meanwhile.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use forebay_core::admission::Units;
-use forebay_core::ids::{IdMap, TableId};
+use forebay_core::ids::TableId;
 use forebay_core::message::StepIndexUnits;
 use forebay_core::message::transact::TransactReply;
 use forebay_core::message::{ChangeReply, FeedReply};
@@ -37,7 +37,7 @@ use crate::shard::scheduler::{Class, Lane};
 
 /// The most requests that may wait for pages or for space in the store, over all connections.
 const STALLED_MAX: usize = 8_192;
-/// The most requests in the fair queue.
+/// The most requests that may wait for their turn.
 const SHARING_MAX: usize = 32_768;
 /// The most requests that may wait at fences.
 const FENCED_MAX: usize = 2_048;
@@ -56,8 +56,8 @@ const POOL_MAX: usize = 1_024;
 /// The event that a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::shard) enum Wait {
-    /// This partition's turn in the fair queue of a saturated shard.
-    Share(GroupOrdinal),
+    /// This lane's turn on a saturated shard, or on a router's connection.
+    Share(Lane),
     /// A page from the disk.
     Page(PageId),
     /// Space in the store, or the end of a change of members or leader. The shard queues such a write as
@@ -65,10 +65,6 @@ pub(in crate::shard) enum Wait {
     Space,
     /// Space in the store, behind the earlier writes of this lane.
     Stalled(Lane),
-    /// Deliveries to this partition's lagging index or stream.
-    Brake(GroupOrdinal),
-    /// Other writes' page reads, at this overloaded table's [gate](crate::shard::scheduler::gate).
-    Gate(u64),
     /// The end of this group's split, or the group's first election.
     Fence(GroupOrdinal),
     /// Log entries to be chosen and applied.
@@ -88,7 +84,7 @@ pub(in crate::shard) enum Wait {
 impl Wait {
     /// Whether a client's write that waits here counts as stalled.
     pub(in crate::shard) fn is_client_stall(self) -> bool {
-        matches!(self, Wait::Brake(_) | Wait::Stalled(Lane { class: Class::Client, .. }))
+        matches!(self, Wait::Stalled(Lane { class: Class::Client, .. }))
     }
 
     #[inline(always)]
@@ -96,7 +92,7 @@ impl Wait {
         match self {
             Wait::Chosen(_) => Stage::Quorum,
             Wait::Page(_) => Stage::PageRead,
-            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) | Wait::Gate(_) => Stage::Pacer,
+            Wait::Space | Wait::Stalled(_) => Stage::Pacer,
             Wait::Share(_)
             | Wait::Fence(_)
             | Wait::Outbox(_)
@@ -208,9 +204,7 @@ impl Counts {
         match wait {
             Wait::Share(_) => (&mut self.share, &mut self.held_bytes),
             Wait::Page(_) => (&mut self.page, &mut self.held_bytes),
-            Wait::Space | Wait::Stalled(_) | Wait::Brake(_) | Wait::Gate(_) => {
-                (&mut self.space, &mut self.held_bytes)
-            }
+            Wait::Space | Wait::Stalled(_) => (&mut self.space, &mut self.held_bytes),
             Wait::Fence(_) => (&mut self.fence, &mut self.fence_bytes),
             Wait::Chosen(_) => (&mut self.chosen, &mut self.held_bytes),
             Wait::Outbox(_) => (&mut self.outbox, &mut self.outbox_bytes),
@@ -259,10 +253,6 @@ impl Queue {
 /// All queues. Those on the write path are found without hashing.
 #[derive(Debug, Default)]
 struct Queues {
-    /// The stalled writes, by lane. Empty queues are removed.
-    stalled: BTreeMap<Lane, Queue>,
-    /// The writes at gates, by table. Empty queues are removed.
-    gates: BTreeMap<u64, Queue>,
     tickets: Queue,
     /// The requests that wait for slots to be chosen, indexed by group.
     slots: Vec<Queue>,
@@ -275,8 +265,6 @@ impl Queues {
     #[inline(always)]
     fn of(&mut self, wait: Wait) -> &mut Queue {
         match wait {
-            Wait::Stalled(lane) => self.stalled.entry(lane).or_default(),
-            Wait::Gate(table) => self.gates.entry(table).or_default(),
             Wait::Chosen(Mark::Ticket(_)) => &mut self.tickets,
             Wait::Chosen(Mark::Slot(group, ..)) => {
                 let index = group.0 as usize;
@@ -301,8 +289,6 @@ pub(in crate::shard) struct Waiting {
     free: Vec<u32>,
     queues: Queues,
     counts: Counts,
-    /// The number of sheddable writes that wait for pages, by table. Zero counts are removed.
-    reading_writes: IdMap<u64, u32>,
     pool: Vec<SendBuf>,
     /// The time of the current event, at which waits end.
     pub(super) now: Nanos,
@@ -329,35 +315,14 @@ impl Waiting {
     /// Whether the shard has finished every request that it can finish alone. Outboxes and table
     /// changes depend on others.
     pub(in crate::shard) fn is_drained(&self) -> bool {
-        self.nodes.len() - self.free.len() == self.counts.outbox + self.counts.table
+        let Counts { share, space, outbox, table, .. } = self.counts;
+        self.nodes.len() - self.free.len() + share + space == outbox + table
     }
 
     /// Whether one more request may wait for a page, or for space in the store.
     pub(super) fn may_stall(&self) -> bool {
         self.counts.page + self.counts.space < STALLED_MAX
             && self.counts.held_bytes < HELD_BYTES_MAX
-    }
-
-    /// Whether any write waits in this lane, or for this brake.
-    pub(in crate::shard) fn has(&self, wait: Wait) -> bool {
-        match wait {
-            Wait::Stalled(lane) => self.queues.stalled.contains_key(&lane),
-            _ => self.queues.others.contains_key(&wait),
-        }
-    }
-
-    /// The tables that have writes at their gates.
-    pub(in crate::shard) fn gates(&self) -> impl Iterator<Item = u64> {
-        self.queues.gates.keys().copied()
-    }
-
-    /// The number of the table's sheddable writes that wait for pages.
-    pub(in crate::shard) fn reading_writes(&self, table: u64) -> u32 {
-        self.reading_writes.get(&table).copied().unwrap_or(0)
-    }
-
-    pub(in crate::shard) fn lanes(&self) -> impl Iterator<Item = Lane> {
-        self.queues.stalled.keys().copied()
     }
 
     /// Whether waiting requests use a quarter of their limits.
@@ -376,9 +341,7 @@ impl Waiting {
         let counts = &self.counts;
         match wait {
             Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
-            Wait::Page(_) | Wait::Space | Wait::Stalled(_) | Wait::Brake(_) | Wait::Gate(_) => {
-                self.may_stall()
-            }
+            Wait::Page(_) | Wait::Space | Wait::Stalled(_) => self.may_stall(),
             Wait::Locks => counts.locks < STALLED_MAX,
             Wait::Turn(_) => counts.turn < STALLED_MAX && counts.held_bytes < HELD_BYTES_MAX,
             Wait::Queues => counts.queues < STALLED_MAX,
@@ -415,15 +378,27 @@ impl Waiting {
         turns.rotate_left(turns.len().min(1));
     }
 
-    /// Appends a request to the queue for `wait`.
+    /// Counts a request that begins to wait.
     #[inline(always)]
-    pub(in crate::shard) fn push(&mut self, wait: Wait, request: Request) {
+    pub(in crate::shard) fn count(&mut self, wait: Wait, request: &Request) {
         let (count, bytes) = self.counts.of(wait);
         *count += 1;
         *bytes += request.then.bytes();
-        if matches!(wait, Wait::Page(_)) && request.caller.is_sheddable() {
-            *self.reading_writes.entry(request.caller.table).or_default() += 1;
-        }
+    }
+
+    /// Ends the wait of a request that was counted.
+    #[inline(always)]
+    pub(in crate::shard) fn uncount(&mut self, wait: Wait, request: &mut Request) {
+        request.caller.end_wait(wait.stage(), self.now);
+        let (count, bytes) = self.counts.of(wait);
+        *count -= 1;
+        *bytes -= request.then.bytes();
+    }
+
+    /// Appends a request to the queue for `wait`.
+    #[inline(always)]
+    pub(in crate::shard) fn push(&mut self, wait: Wait, request: Request) {
+        self.count(wait, &request);
         let node = Node { wait, request: Some(request), next: 0 };
         let at = match self.free.pop() {
             Some(at) => {
@@ -450,13 +425,8 @@ impl Waiting {
     /// wait again joins a new queue, so it is not seen twice. For [`Wait::Chosen`], stops at the
     /// first request with a later mark.
     pub(in crate::shard) fn take(&mut self, over: Wait) -> Queue {
-        let reached = match over {
-            Wait::Chosen(reached) => reached,
-            Wait::Stalled(lane) => {
-                return self.queues.stalled.remove(&lane).unwrap_or_default();
-            }
-            Wait::Gate(table) => return self.queues.gates.remove(&table).unwrap_or_default(),
-            _ => return self.queues.others.remove(&over).unwrap_or_default(),
+        let Wait::Chosen(reached) = over else {
+            return self.queues.others.remove(&over).unwrap_or_default();
         };
         let rest = self.queues.of(over);
         let mut due = Queue { first: rest.first, ..Queue::default() };
@@ -478,25 +448,14 @@ impl Waiting {
         let node = &mut self.nodes[queue.first as usize];
         queue.first = node.next;
         let mut request = node.request.take().expect("a queue names requests that wait");
-        request.caller.end_wait(node.wait.stage(), self.now);
-        let (count, bytes) = self.counts.of(node.wait);
-        *count -= 1;
-        *bytes -= request.then.bytes();
-        if matches!(node.wait, Wait::Page(_))
-            && request.caller.is_sheddable()
-            && let Entry::Occupied(mut writes) = self.reading_writes.entry(request.caller.table)
-        {
-            *writes.get_mut() -= 1;
-            if *writes.get() == 0 {
-                writes.remove();
-            }
-        }
+        let wait = node.wait;
+        self.uncount(wait, &mut request);
         Some(request)
     }
 
     /// Reattaches the rest of a detached queue, behind the requests that were queued again.
     #[inline]
-    pub(in crate::shard) fn put_back(&mut self, wait: Wait, rest: Queue) {
+    fn put_back(&mut self, wait: Wait, rest: Queue) {
         if rest.len > 0 {
             self.queues.of(wait).append(rest, &mut self.nodes);
         }

@@ -1,34 +1,28 @@
-//! The write scheduler: decides which writes go first when the shard cannot take all of them.
+//! The scheduler: decides which requests go first when the shard cannot take all of them, and which writes it refuses.
 //!
 //! ```text
-//!                  owed work ─────────────────────────────────────► lane ─┐ first
-//!   backfills, restores, sweeps ── slack, or a guaranteed minimum ─► lane ─┼─► pacer, flow control ─► log
-//!   clients' writes ─► overload? ─► index lags? ─► brake's queue ──► lane ─┘ last
-//!                         └─► throttle
+//!                    checkpoint, followers, index lag, started writes, the turn's work
+//!                                                     │ each has space until its backlog reaches its target
+//!   arrival ─► can it finish in time? ─► lane ─► by class, then by virtual time ─► handler
+//!                     └─► throttle, with the bottleneck and a rate for the router
 //! ```
 //!
-//! The store's pacer and the followers' flow control set how much the shard writes, and tables get equal shares of that.
-//! A write that finds no space waits in the [`Lane`] of its table and [`Class`].
+//! A request runs at once if there is space. Otherwise it waits in the [`Lane`] of its table and [`Class`]. A backlog that
+//! drains makes space, so writes follow the rate of the slowest resource.
 //!
 //! | module | job |
 //! |---|---|
-//! | [`stalls`] | queues writes, and resumes them in order |
-//! | [`overload`] | decides when a table's writes wait longer than a target time |
-//! | [`gate`] | lets only a few of that table's writes wait for page reads |
-//! | [`expiry`] | refuses those that have waited too long |
-//! | [`brakes`] | holds clients' writes while an index or a stream lags |
+//! | [`controller`] | the state machine that orders and refuses |
+//! | [`run`] | connects it to the shard |
 //! | [`elastic`] | limits background work to the slack, and a minimum |
 //!
 //! Followers' appends, the system group and trims do not pass through here.
 //!
 //! **Rule (refused writes).** A write is refused only before it has had any effect.
 
-pub(super) mod brakes;
+pub(super) mod controller;
 pub(super) mod elastic;
-mod expiry;
-pub(super) mod gate;
-pub(super) mod overload;
-pub(super) mod stalls;
+pub(super) mod run;
 
 use forebay_core::ids::GroupId;
 use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest};
@@ -42,7 +36,7 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::{message, table_named};
 
-/// The kinds of writes, in the order in which a table's lanes are served.
+/// The kinds of requests that have separate lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Class {
     /// Writes that follow from acknowledged ones: rows of indexes and streams, commits, aborts, cursors and the
@@ -52,9 +46,13 @@ pub(super) enum Class {
     Elastic,
     /// Clients' writes, and those of other regions.
     Client,
+    /// Reads.
+    Read,
+    /// Reads that wait until the router at this connection slot has taken earlier responses.
+    Replies(u32),
 }
 
-/// A queue of writes that wait for space.
+/// A queue of requests that wait for space or for their turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Lane {
     pub(super) tenant: Tenant,
@@ -65,6 +63,7 @@ impl Class {
     pub(super) fn of(kind: Kind, payload: &[u8]) -> Class {
         match kind {
             Kind::Put | Kind::Delete | Kind::Update | Kind::BatchWrite => Class::Client,
+            Kind::Get | Kind::BatchGet | Kind::Query | Kind::Scan => Class::Read,
             Kind::Restore => Class::Elastic,
             Kind::Transact => match message(payload).map(|it: &ArchivedTransactRequest| &it.step) {
                 Ok(ArchivedStep::Prepare(..)) => Class::Client,
@@ -77,6 +76,19 @@ impl Class {
             },
             _ => Class::Owed,
         }
+    }
+
+    /// Lanes of a lower rank go first. Elastic work may, because its supply is only the slack and its minimum.
+    fn rank(self) -> usize {
+        match self {
+            Class::Owed => 0,
+            Class::Elastic => 1,
+            Class::Client | Class::Read | Class::Replies(_) => 2,
+        }
+    }
+
+    fn is_for_clients(self) -> bool {
+        !matches!(self, Class::Owed | Class::Elastic)
     }
 
     /// The priority of this class's page reads.
@@ -110,6 +122,11 @@ impl Lane {
             None => groups.tables.tenant(table_named(caller, payload).unwrap_or(0)),
         };
         Lane { tenant, class: Class::of(caller.kind, payload) }
+    }
+
+    /// The lane in which the same table's reads wait for the caller's connection.
+    pub(super) fn of_replies(self, caller: Caller) -> Lane {
+        Lane { class: Class::Replies(caller.conn.slot), ..self }
     }
 }
 

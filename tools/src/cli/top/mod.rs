@@ -13,6 +13,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use forebay_core::admission::Capacity;
+use forebay_core::overload::Bottleneck;
 use forebay_core::size::ByteSize;
 use forebay_net::admin::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, TableLoad};
 use forebay_server::admin_client::{all_shards, ask_all, resolve};
@@ -171,7 +172,7 @@ fn screen(before: &Sample, now: &Sample, alarms: &mut AlarmReader) -> Vec<(Strin
 fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
     let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
     let a_second = |count: u64| format!("{:.0}", count as f64 / seconds);
-    let (mut shards, mut all) = (Vec::new(), Histogram::default());
+    let (mut shards, mut overloads, mut all) = (Vec::new(), Vec::new(), Histogram::default());
     let mut tables: BTreeMap<&str, TableLoad> = BTreeMap::new();
     for (at, load) in &now.shards {
         let Some(load) = load else {
@@ -179,7 +180,9 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
             continue;
         };
         let earlier = before.shards.iter().find(|(other, _)| other == at);
-        let earlier = earlier.and_then(|(_, load)| Some(&load.as_ref()?.answered));
+        let earlier = earlier.and_then(|(_, load)| load.as_ref());
+        overloads.extend(earlier.and_then(|it| overload_line(*at, it, load, seconds)));
+        let earlier = earlier.map(|it| &it.answered);
         let mut answered = Histogram::default();
         answered.add_between(earlier, &load.answered);
         all.add_between(earlier, &load.answered);
@@ -220,6 +223,7 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
         ),
     ];
     lines.extend(cut(shards));
+    lines.extend(cut(overloads));
     lines.extend(latency_lines(before, now, seconds));
     lines.push((String::new(), Style::Plain));
     let head = format!("{:<20} {:>10} {:>10} {:>10}", "table", "RCU/s", "WCU/s", "throttled");
@@ -230,6 +234,27 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
     lines.extend(region_lines(now));
     lines.extend(split_lines(now));
     lines
+}
+
+/// The rate of a shard's refusals because of overload, with the resource that has caused most of them.
+fn overload_line(
+    at: SocketAddr,
+    before: &ShardLoad,
+    now: &ShardLoad,
+    seconds: f64,
+) -> Option<(String, Style)> {
+    let counts = now
+        .bottlenecks
+        .iter()
+        .zip(&before.bottlenecks)
+        .map(|(now, before)| now.saturating_sub(*before));
+    let (bottleneck, _) = Bottleneck::ALL
+        .into_iter()
+        .zip(counts.clone())
+        .filter(|it| it.1 > 0)
+        .max_by_key(|it| it.1)?;
+    let rate = counts.sum::<u64>() as f64 / seconds;
+    Some((format!("{at} refuses {rate:.0}/s, limited by {}", bottleneck.words()), Style::Alarm))
 }
 
 /// The latency of the API's operations, and of the shards' stages.
@@ -380,6 +405,7 @@ mod tests {
             phase: "serving".to_owned(),
             leads: 3,
             api: [("BatchExecuteStatement".to_owned(), answered.clone())].into(),
+            bottlenecks: vec![0, 2, answered.iter().sum()],
             answered,
             tables,
             splits: vec![SplitNote {
@@ -431,6 +457,7 @@ mod tests {
         for words in [
             "3 shards, 60 requests/s; wait in the shard: p50 none, p99 8 us",
             "255.255.255.255:2     is unreachable",
+            "255.255.255.255:65535 refuses 60/s, limited by a lagging index or stream",
             "API: BatchExecuteStatement                     60      none      8 us",
             "          3         14         14",
             "the table's limit: 1000000 read units",

@@ -1,0 +1,183 @@
+//! Golden traces of the controller's decisions, in `testdata/`.
+//!
+//! A line that begins with `>` is a command for a model of a shard, and the lines below it are the output.
+//! `FOREBAY_UPDATE_PAGES=1` rewrites the output.
+//!
+//! | command | meaning |
+//! |---|---|
+//! | `offer TABLE RATE` | an application sends so many timed writes a second |
+//! | `load TABLE WRITES` | a loader keeps so many timed writes in flight |
+//! | `owe TABLE RATE` | so many index rows arrive each second |
+//! | `checkpoint RATE` | the checkpoint makes space for so many writes a second |
+//! | `quorum RATE` | the followers acknowledge so many writes a second |
+//! | `elect MILLIS` | no write can be proposed for so long |
+//! | `run MILLIS` | time passes; prints what each lane has seen |
+
+use std::fmt::Write as _;
+
+use forebay_storage::store::Tenant;
+
+use super::*;
+
+const WRITE_COST: u64 = 6;
+
+#[derive(Clone, Copy, Debug)]
+struct Write {
+    lane: Lane,
+    since: Nanos,
+    is_timed: bool,
+}
+
+#[derive(Default)]
+struct Source {
+    per_second: u64,
+    concurrency: u64,
+    in_flight: u64,
+}
+
+#[derive(Default)]
+struct Seen {
+    completed: u64,
+    refused: u64,
+    expired: u64,
+    millis_max: u64,
+    overload: Option<Overload>,
+}
+
+/// A shard in steps of a millisecond.
+#[derive(Default)]
+struct Model {
+    controller: Controller<Write>,
+    now: Nanos,
+    sources: BTreeMap<Lane, Source>,
+    seen: BTreeMap<Lane, Seen>,
+    checkpoint_rate: u64,
+    quorum_rate: u64,
+    elected_at: Nanos,
+    proposed: VecDeque<Write>,
+}
+
+impl Model {
+    /// The events of this millisecond, at so many a second.
+    fn due(&self, per_second: u64) -> u64 {
+        let millis = self.now.0 / Nanos::PER_MILLI;
+        millis * per_second / 1_000 - (millis - 1) * per_second / 1_000
+    }
+
+    fn arrive(&mut self, lane: Lane) {
+        let (write, table) =
+            (Write { lane, since: self.now, is_timed: lane.class == Class::Client }, lane.tenant.0);
+        if write.is_timed
+            && let Err(overload) = self.controller.admit(table, self.now, self.now)
+        {
+            let seen = self.seen.entry(lane).or_default();
+            return (seen.refused, seen.overload) = (seen.refused + 1, Some(overload));
+        }
+        self.sources.entry(lane).or_default().in_flight += 1;
+        let entry =
+            Entry { since: self.now, unstarted: write.is_timed.then_some(table), request: write };
+        self.controller.push(lane, entry, None);
+    }
+
+    fn end(&mut self, write: Write, is_completed: bool) -> &mut Seen {
+        if write.is_timed {
+            self.controller.end(write.lane.tenant.0, is_completed, self.now);
+        }
+        self.sources.entry(write.lane).or_default().in_flight -= 1;
+        self.seen.entry(write.lane).or_default()
+    }
+
+    fn step(&mut self) {
+        self.now = self.now + Nanos::PER_MILLI;
+        for _ in 0..self.due(self.quorum_rate) {
+            let Some(write) = self.proposed.pop_front() else { break };
+            let millis = self.now.since(write.since) / Nanos::PER_MILLI;
+            let seen = self.end(write, true);
+            (seen.completed, seen.millis_max) = (seen.completed + 1, seen.millis_max.max(millis));
+        }
+        for lane in Vec::from_iter(self.sources.keys().copied()) {
+            let Source { per_second, concurrency, in_flight } = self.sources[&lane];
+            (0..self.due(per_second) + concurrency.saturating_sub(in_flight))
+                .for_each(|_| self.arrive(lane));
+        }
+        for (write, overload) in self.controller.expire(self.now) {
+            let seen = self.end(write, false);
+            (seen.expired, seen.overload) = (seen.expired + 1, Some(overload));
+        }
+        self.pass();
+        self.controller.end_turn(0);
+    }
+
+    fn pass(&mut self) {
+        let (mut space, is_electing) = (self.due(self.checkpoint_rate), self.now < self.elected_at);
+        let started = Started { bottleneck: Bottleneck::Follower, transit_nanos: 0 };
+        let supply = |space| {
+            if space > 0 {
+                Supply::Available
+            } else {
+                Supply::Exhausted(Some(Bottleneck::Checkpoint))
+            }
+        };
+        self.controller.begin_pass();
+        while let Some((lane, mut entry)) = self.controller.next(started, |_, _| supply(space)) {
+            if is_electing {
+                if let Some(table) = entry.unstarted.take() {
+                    self.controller.end(table, false, self.now);
+                    entry.request.is_timed = false;
+                }
+                self.controller.passed_over(lane, entry, None);
+            } else {
+                space -= 1;
+                self.proposed.push_back(entry.request);
+                self.controller.served(lane, WRITE_COST);
+            }
+        }
+    }
+
+    fn command(&mut self, line: &str, out: &mut String) {
+        let words = Vec::from_iter(line.split(' '));
+        let number: u64 = words[words.len() - 1].parse().unwrap();
+        let lane = |class| Lane { tenant: Tenant(words[1].as_bytes()[0].into()), class };
+        match words[0] {
+            "offer" => self.sources.entry(lane(Class::Client)).or_default().per_second = number,
+            "load" => self.sources.entry(lane(Class::Client)).or_default().concurrency = number,
+            "owe" => self.sources.entry(lane(Class::Owed)).or_default().per_second = number,
+            "checkpoint" => self.checkpoint_rate = number,
+            "quorum" => self.quorum_rate = number,
+            "elect" => self.elected_at = self.now + number * Nanos::PER_MILLI,
+            "run" => {
+                (0..number).for_each(|_| self.step());
+                for (Lane { tenant, class }, seen) in std::mem::take(&mut self.seen) {
+                    let Seen { completed, refused, expired, millis_max, overload } = seen;
+                    let (table, rate) = (char::from(tenant.0 as u8), completed * 1_000 / number);
+                    write!(out, "{table} {class:?}: {rate}/s within {millis_max} ms").unwrap();
+                    if let Some(Overload { bottleneck, rate_percent }) = overload {
+                        let refusals =
+                            format!("{refused} refused on arrival, {expired} in the queue");
+                        write!(out, "; {refusals}; {bottleneck:?}, send {rate_percent} %").unwrap();
+                    }
+                    out.push('\n');
+                }
+            }
+            other => panic!("unknown command {other}"),
+        }
+    }
+}
+
+#[test]
+fn the_controller_decides_as_its_traces_show() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/shard/scheduler/controller/testdata");
+    for path in std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()) {
+        let (golden, mut out) = (std::fs::read_to_string(&path).unwrap(), String::new());
+        let mut model =
+            Model { checkpoint_rate: 1_000_000, quorum_rate: 1_000_000, ..Model::default() };
+        for line in golden.lines().filter(|it| it.is_empty() || it.starts_with(['#', '>'])) {
+            writeln!(out, "{line}").unwrap();
+            line.strip_prefix("> ").into_iter().for_each(|it| model.command(it, &mut out));
+        }
+        match std::env::var_os("FOREBAY_UPDATE_PAGES") {
+            Some(_) => std::fs::write(&path, out).unwrap(),
+            None => assert!(out == golden, "{} is now:\n{out}", path.display()),
+        }
+    }
+}
