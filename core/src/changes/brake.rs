@@ -13,7 +13,7 @@
 
 use crate::overload::rate_factor;
 
-/// The lag at which writes equal deliveries. The brake applies from half of it on.
+/// The lag at which writes equal deliveries. Braking starts from a quarter of it on: a flood multiplies the lag in each round.
 const TARGET_MICROS: u64 = 1_500_000;
 
 /// One consumer's brake.
@@ -57,8 +57,8 @@ impl Brake {
         self.excused_micros =
             lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
         let last = self.applied.take();
-        let is_used_up = backlog > 0 && last.is_some_and(|it| head >= it.position);
-        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS / 2 && !is_used_up {
+        let is_used_up = last.is_some_and(|it| head >= it.position);
+        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS / 4 && !is_used_up {
             return;
         }
         let round_micros = last.map_or(0, |it| now_micros.saturating_sub(it.from_micros));
@@ -71,7 +71,7 @@ impl Brake {
         // Commits of transactions are logged although the limit was reached.
         let overdrawn = last.map_or(0, |it| head.saturating_sub(it.position)).min(records);
         // On an overloaded shard a round can take seconds. A release in each round would let the lag grow without bound.
-        let hold_micros = unexcused.max(3 * round_micros).clamp(TARGET_MICROS, 2 * TARGET_MICROS);
+        let hold_micros = 2 * TARGET_MICROS;
         let (records, micros) = recent.unwrap_or_default();
         self.applied = Some(Applied {
             position: head + writes - overdrawn,

@@ -122,10 +122,10 @@ impl Shard {
             + payload.len()
             + progress.as_deref().map_or(0, Progress::bytes);
         let waiting = &self.requests.waiting;
-        if let Wait::Stalled(lane @ Lane { class: Class::Client, .. }) = wait
+        if let Wait::Share(lane) | Wait::Stalled(lane) = wait
+            && lane.class == Class::Client
             && progress.is_none()
-            && !waiting.may_stall_routed()
-            && self.requests.controller.has(lane)
+            && !waiting.may_stall_routed(self.requests.controller.waiting_in(lane))
             && self.requests.connections.is_router(caller.conn)
         {
             let overload = self.requests.controller.overload(lane, caller.table);

@@ -330,10 +330,11 @@ impl Waiting {
         self.counts.space >= STALLED_MAX / 4 || self.counts.held_bytes >= HELD_BYTES_MAX / 4
     }
 
-    /// Whether one more write from a router may be stalled. The rest of the limits is reserved for other tables, and
-    /// for the results of reads.
-    pub(super) fn may_stall_routed(&self) -> bool {
-        self.counts.space < STALLED_MAX / 2 && self.counts.held_bytes < HELD_BYTES_MAX / 8 * 3
+    /// Whether one more write from a router may wait behind `ahead` in its lane. The rest of the limits is reserved for
+    /// other tables, and for the results of reads.
+    pub(super) fn may_stall_routed(&self, ahead: usize) -> bool {
+        let Counts { space, held_bytes, .. } = self.counts;
+        ahead == 0 || space.max(ahead) < STALLED_MAX / 2 && held_bytes < HELD_BYTES_MAX / 8 * 3
     }
 
     /// Whether one more request of this size may wait.

@@ -13,8 +13,8 @@
 //! | refuse on arrival | The writes in flight need longer than the target. |
 //! | refuse in the queue | A write has not started, and its time is up. That happens if the rate has fallen. |
 //!
-//! Nothing is refused while a table has at most [`LOADER_WRITES`] in flight. The controller keeps nothing about a table
-//! without writes in flight.
+//! A write is never refused if its table has at most [`LOADER_WRITES`] in flight for as long as it waits. The controller
+//! keeps nothing about a table without writes in flight.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -33,8 +33,9 @@ const LOADER_WRITES: u32 = 256;
 const STARTED_PART: u64 = 3;
 /// The writes of a table that may always have started, which keeps the device busy.
 const STARTED_WRITES_MIN: u32 = 32;
-/// The work for clients in one turn, in half read units. A 1 KB write costs six, so a turn can fill WAL blocks well.
-const TURN_COST: u64 = 1_024;
+/// The work for arriving requests in one turn, in half read units. Clients' lanes get as much again. A 1 KB write costs
+/// six, so a turn can fill WAL blocks well.
+const TURN_COST: u64 = 512;
 
 /// A request in a lane.
 #[derive(Debug)]
@@ -77,6 +78,8 @@ struct Queue<T> {
 struct Load {
     writes: u32,
     unstarted: u32,
+    /// When the writes were last more than [`LOADER_WRITES`].
+    exceeded_at: Option<Nanos>,
     /// The lane in which the writes have last waited.
     lane: Option<Lane>,
     /// The recent completions, and the time that they took. Both sums decay within the target time.
@@ -179,6 +182,9 @@ impl<T> Controller<T> {
         }
         let must_wait = load.has_started_enough(LOADER_WRITES, target_nanos / STARTED_PART);
         load.writes += 1;
+        if load.writes > LOADER_WRITES {
+            load.exceeded_at = Some(now);
+        }
         Ok(must_wait)
     }
 
@@ -197,14 +203,17 @@ impl<T> Controller<T> {
     /// Removes the unstarted writes whose time is up. The caller refuses and [ends](Controller::end) them.
     pub(super) fn expire(&mut self, now: Nanos) -> Vec<(T, Overload)> {
         let (mut expired, target_nanos) = (Vec::new(), self.target_nanos);
-        for (table, load) in self.loads.iter_mut().filter(|it| it.1.writes > LOADER_WRITES) {
+        for (table, load) in &mut self.loads {
+            let Some(exceeded_at) = load.exceeded_at else { continue };
             let Some(queue) = load.lane.and_then(|it| self.lanes.get_mut(&it)) else { continue };
             let Some(bottleneck) = queue.bottleneck else { continue };
             load.measure(target_nanos, now);
             let started_nanos =
                 load.nanos_for(load.writes - load.unstarted).min(target_nanos / STARTED_PART);
             let overload = load.overload(bottleneck, target_nanos);
-            let is_late = |it: &mut Entry<T>| now.since(it.since) + started_nanos > target_nanos;
+            let is_late = |it: &mut Entry<T>| {
+                it.since <= exceeded_at && now.since(it.since) + started_nanos > target_nanos
+            };
             while let Some(entry) = queue.entries.pop_front_if(is_late) {
                 if entry.unstarted == Some(*table) {
                     load.unstarted -= 1;
@@ -239,6 +248,11 @@ impl<T> Controller<T> {
 
     pub(in crate::shard) fn has(&self, lane: Lane) -> bool {
         self.lanes.contains_key(&lane)
+    }
+
+    /// The number of requests in the lane.
+    pub(in crate::shard) fn waiting_in(&self, lane: Lane) -> usize {
+        self.lanes.get(&lane).map_or(0, |it| it.entries.len())
     }
 
     pub(super) fn bottleneck(&self, lane: Lane) -> Option<Bottleneck> {

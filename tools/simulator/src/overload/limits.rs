@@ -15,7 +15,7 @@ use super::scenario::{Disturbance, Run, Scenario, seed};
 
 const SHARD_CPU: Scenario = Scenario::PRODUCTION;
 const DEVICE: Scenario = slowed(Slowdowns { devices: [20; 3], shards: [5; 3], ..SHARD_CPU.slowdowns });
-const FOLLOWER: Scenario = slowed(Slowdowns { devices: [8, 8, 20], shards: [5; 3], ..SHARD_CPU.slowdowns });
+const FOLLOWER: Scenario = slowed(Slowdowns { devices: [10, 10, 28], shards: [5; 3], ..SHARD_CPU.slowdowns });
 const INDEX: Scenario = slowed(Slowdowns { shards: [5; 3], indexers: 120, ..SHARD_CPU.slowdowns });
 /// Everything on two cores, as in a benchmark on one small machine.
 const SHARED_CORES: Scenario = Scenario {
