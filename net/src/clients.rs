@@ -20,7 +20,7 @@ use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
 
 /// The limit on unsent reply bytes over all clients. Above it, reads are rejected where possible.
-const OUTBOXES_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const OUTBOXES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A buffer that grew beyond this for a large reply goes to the thread's pool.
 const KEEP_BYTES: usize = 128 * 1024;
 const INBOXES_FULL: &str = "the server's memory for partly received requests is full";

@@ -121,7 +121,8 @@ impl Source {
     /// Everything before the unit tests at the end; nothing of a file of tests.
     fn production(&self) -> &str {
         let name = self.path.rsplit('/').next().unwrap();
-        if name == "tests.rs" || self.path.contains("/tests/") || self.path.contains("/benches/") {
+        let folders = ["/tests/", "/benches/", "tools/simulator/src/overload/"];
+        if name == "tests.rs" || folders.iter().any(|folder| self.path.contains(folder)) {
             return "";
         }
         let tests = ["#[cfg(test)]\nmod tests {", "#[cfg(test)]\nmod test {", ") mod tests {"];

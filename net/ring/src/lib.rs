@@ -4,9 +4,11 @@
 //! drives it in production, and the simulator drives the same code.
 #![allow(missing_docs, reason = "this is no API: an item is public only for the servers' crates")]
 
+pub mod accept;
 pub mod lane;
 pub mod large_buffers;
 pub mod link;
+pub mod lobby;
 pub mod machine;
 pub mod rejections;
 pub mod ring;

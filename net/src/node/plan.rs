@@ -22,7 +22,7 @@ const THREADS_PER_MEMDS_THREAD: usize = 8;
 /// The least memory for which a new node gets a further shard.
 const SHARD_BYTES: u64 = 256 << 20;
 /// The memory that is left for each thread of the router and MemDS.
-const THREAD_BYTES: u64 = 32 << 20;
+pub const THREAD_BYTES: u64 = 32 << 20;
 /// New WALs take at most this part of a drive's free space, unless they have the smallest default size.
 const WAL_PART: u64 = 10;
 const WAL_BYTES_MIN: u64 = 256 << 20;

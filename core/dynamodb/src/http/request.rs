@@ -175,6 +175,12 @@ impl Decoder {
         self.unread().len() + self.partial.as_ref().map_or(0, |partial| partial.request.body.len())
     }
 
+    /// The request whose head has been decoded, and whose body is still arriving.
+    #[must_use]
+    pub fn unfinished(&self) -> Option<&Request> {
+        self.partial.as_ref().map(|partial| &partial.request)
+    }
+
     /// Whether no part of a request has arrived.
     #[must_use]
     pub fn is_idle(&self) -> bool {

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   accept ──(connections_max)──► hyper, one task a connection ──(work_max)──► blocking thread
-//!             over: closed          header bytes and seconds,                   asks the source;
-//!             and counted           lifetime: connection closed                 panic: 500, counted
+//!             over: the longest     header bytes and seconds,                   asks the source;
+//!             silent one is closed  lifetime: connection closed                 panic: 500, counted
 //! ```
 //!
 //! The source is called on tokio's blocking threads. A panic there ends only that task, and a source that hangs
@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use forebay_ring::accept::Seat;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
@@ -31,6 +32,10 @@ use tokio::sync::Semaphore;
 
 use super::pages::{OfNode, OfRole, Pages, RoleSource};
 use super::{ControlSource, exposition};
+
+/// How long a connection may be silent before it has to make room. A client sends its request as soon as it connects,
+/// and health checks commonly time out after a second.
+const PATIENCE_NANOS: u64 = 100_000_000;
 
 /// The address and the limits of the control lane. The defaults suit every node.
 #[derive(Clone, Debug)]
@@ -125,7 +130,7 @@ impl ControlCounters {
         self.timeouts.load(Relaxed)
     }
 
-    /// Connections over the limit.
+    /// Connections that were closed to make room at the limit.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
@@ -277,42 +282,29 @@ impl std::fmt::Debug for Service {
 }
 
 async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
-    let slots = Arc::new(Semaphore::new(service.config.connections_max));
-    loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(_) => {
-                // The process is out of descriptors, which needs a pause, or the client has already left.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-        };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            service.counters.refused.fetch_add(1, Relaxed);
-            // A best-effort write into the empty send buffer. If it fails, the client only sees the close.
-            let busy = b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\
-                         connection: close\r\nretry-after: 1\r\n\r\n";
-            let _ = stream.try_write(busy);
-            continue;
-        };
+    let (seats, counters) = (service.config.connections_max, Arc::clone(&service.counters));
+    let evicted = move |_| _ = counters.refused.fetch_add(1, Relaxed);
+    let serve = move |stream, _, seat: Seat| {
         let service = Arc::clone(&service);
-        tokio::spawn(async move {
+        async move {
             let config = &service.config;
             let mut http = http1::Builder::new();
             http.timer(TokioTimer::new())
                 .header_read_timeout(config.header_timeout)
                 .max_buf_size(config.header_bytes_max)
                 .max_headers(config.headers_max);
-            let respond = service_fn(|request| {
-                let service = Arc::clone(&service);
-                async move { Ok::<_, Infallible>(service.respond(request).await) }
+            let respond = service_fn(|request| async {
+                seat.serve();
+                let response = service.respond(request).await;
+                seat.progress();
+                Ok::<_, Infallible>(response)
             });
             let connection = http.serve_connection(TokioIo::new(stream), respond);
             // Any error is the client's, and hyper has already responded with 4xx where it could.
             let _ = tokio::time::timeout(config.connection_lifetime, connection).await;
-            drop(slot);
-        });
-    }
+        }
+    };
+    forebay_ring::accept::accept(listener, (seats, PATIENCE_NANOS), || false, evicted, serve).await;
 }
 
 const PATHS: &str = "/health   whether the server is serving\n/ready    whether its replicas have caught up too\n\

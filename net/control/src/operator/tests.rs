@@ -249,23 +249,17 @@ fn a_client_that_sends_its_head_slowly_is_cut_off() {
 }
 
 #[test]
-fn connections_over_the_limit_are_refused_and_room_returns() {
+fn idle_connections_at_the_limit_make_room_for_a_health_check() {
     let (server, _fake) = start(|c| {
         c.connections_max = 4;
-        c.header_timeout = Duration::from_millis(400);
+        c.header_timeout = Duration::from_secs(60);
     });
     let at = server.local_addr();
-    let idle: Vec<_> = (0..4).map(|_| TcpStream::connect(at).unwrap()).collect();
-    // The listener accepts in order, so these are over the limit.
-    let answers: Vec<_> = (0..16).map(|_| raw(at, b"")).collect();
-    assert!(answers.iter().all(|answer| code(answer) == "503"), "{answers:?}");
-    assert_eq!(server.counters().refused(), 16);
-    drop(idle);
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while code(&get(at, "/health")) != "200" {
-        assert!(Instant::now() < deadline, "room did not return");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let mut idle: Vec<_> = (0..6).map(|_| TcpStream::connect(at).unwrap()).collect();
+    assert_eq!(code(&get(at, "/health")), "200");
+    // The listener accepts in order, so the first three have been silent longest.
+    assert!(idle[..3].iter_mut().all(|it| it.read(&mut [0]).unwrap() == 0));
+    assert_eq!(server.counters().refused(), 3);
 }
 
 #[test]

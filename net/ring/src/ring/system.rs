@@ -185,7 +185,7 @@ fn limits(resource: libc::__rlimit_resource_t) -> libc::rlimit {
 
 /// A ring's file table may be as large as RLIMIT_NOFILE: raises the soft limit towards the hard one, as far
 /// as `wanted`, and returns how much of that there is.
-pub(super) fn open_files(wanted: u64) -> u64 {
+pub(crate) fn open_files(wanted: u64) -> u64 {
     let mut limit = limits(libc::RLIMIT_NOFILE);
     if limit.rlim_cur < wanted.min(limit.rlim_max) {
         limit.rlim_cur = wanted.min(limit.rlim_max);

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   Port (a shard's) ─ accept ─┐                          ┌─ rejected: counted, and sent the reason
-//!                              ├─► handshake, with a ─────┤
-//!   Dial (a link's) ──── dial ─┘   deadline and a limit   └─► Mailbox: the shard's queue and waker
+//!                              ├─► handshake, in a seat ──┤
+//!   Dial (a link's) ──── dial ─┘   of the port's lobby    └─► Mailbox: the shard's queue and waker
 //! ```
 //!
-//! It has its own threads, so a flood of unauthenticated connections does not slow a shard. Concurrent handshakes
-//! are limited separately for clients, peers and dials, so that clients cannot lock out peers. Each handshake's
-//! time and bytes are limited, and so is the queue to each shard.
+//! It has its own threads, so a flood of unauthenticated connections does not slow a shard. Each port has its own
+//! [lobby](crate::lobby), so that clients cannot lock out peers. Each handshake's time and bytes are limited, and so is
+//! the queue to each shard.
 //!
 //! While a cluster enables TLS ([`NodeTls::accepts_plain_text`]), both plaintext and TLS are accepted, and the
 //! first byte tells them apart. Otherwise a plaintext connection gets a plaintext error in the port's own protocol.
@@ -28,22 +28,22 @@ use forebay_core::message::{ErrorCode, ErrorReply};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
+use super::accepted::{accept_handshakes, shake_accepted};
 use super::refusals::Log;
 use super::{
     NodeTls, RecordError, Records, Refusal, Refusals, Role, ShakeError, TlsError, begins_tls, shake,
 };
+use crate::accept::Seat;
 use crate::frame;
 use crate::lane::{Sender, Waker};
 use crate::machine::SendBuf;
 
-/// The limit on concurrent handshakes per port and event loop. Each holds a few kilobytes.
-const HANDSHAKES_MAX: usize = 256;
-/// The handshake timeout: enough for two round trips on any supported network.
-pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
+/// The seats for handshakes, per port and event loop. Each holds a few kilobytes.
+pub(super) const HANDSHAKES_MAX: usize = 256;
 /// The timeout for a dial and its handshake. It matches the links' own.
 const DIAL_MAX: Duration = Duration::from_secs(1);
 /// The capacity of the queue of dials.
@@ -54,8 +54,6 @@ pub const ARRIVALS_QUEUE: usize = 256;
 const LINGER_MAX: Duration = Duration::from_millis(500);
 /// How often rejections are logged.
 const LOG_TICK: Duration = Duration::from_secs(1);
-/// The retry delay after an accept failed for lack of memory or files.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The threads for the handshakes of so many event loops. They sleep except when many clients connect at once.
 pub fn handshake_threads(event_loops: usize) -> usize {
@@ -88,10 +86,10 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// Returns false if the mailbox is full.
-    pub(super) fn send(mailbox: &Mutex<Mailbox>, arrival: Arrival) -> bool {
+    /// Returns the arrival if the mailbox is full.
+    pub(super) fn send(mailbox: &Mutex<Mailbox>, arrival: Arrival) -> Result<(), Arrival> {
         let mut mailbox = mailbox.lock().unwrap_or_else(PoisonError::into_inner);
-        let taken = mailbox.arrivals.try_send(arrival).is_ok();
+        let taken = mailbox.arrivals.try_send(arrival).map_err(|full| full.0);
         mailbox.waker.wake();
         taken
     }
@@ -186,15 +184,16 @@ impl Handshaker {
                 listener.set_nonblocking(true)?;
                 let (shared, refusals) = (Arc::clone(&shared), shared.tls.shared_refusals());
                 let accepted = AtomicUsize::new(0);
-                tokio::spawn(accept(
-                    refusals,
-                    if shard.is_some() { 1 } else { loops },
+                tokio::spawn(accept_handshakes(
                     TcpListener::from_std(listener)?,
-                    move |stream, from| {
+                    HANDSHAKES_MAX * if shard.is_some() { 1 } else { loops },
+                    || false,
+                    refusals,
+                    move |stream, from, seat| {
                         let shared = Arc::clone(&shared);
                         let shard = shard
                             .unwrap_or_else(|| accepted.fetch_add(1, Ordering::Relaxed) % loops);
-                        async move { shared.receive(stream, from, shard, which).await }
+                        async move { shared.receive(stream, from, &seat, shard, which).await }
                     },
                 ));
             }
@@ -227,35 +226,6 @@ impl Handshaker {
         spawn_tasks().map_err(TlsError::Threads)?;
         drop(inside);
         Ok(Handshaker { runtime: Some(runtime) })
-    }
-}
-
-/// Runs `receive` for each connection, at most [`HANDSHAKES_MAX`] at a time for each of the port's event loops.
-pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
-    refusals: Arc<Refusals>,
-    event_loops: usize,
-    listener: TcpListener,
-    receive: impl Fn(TcpStream, SocketAddr) -> F,
-) {
-    let slots = Arc::new(Semaphore::new(HANDSHAKES_MAX * event_loops));
-    loop {
-        let (stream, from) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(_) => {
-                // Out of files or memory, or the other side has left already.
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            refusals.count(Refusal::TooManyHandshakes, || format!("from {from}"));
-            continue;
-        };
-        let received = receive(stream, from);
-        tokio::spawn(async move {
-            received.await;
-            drop(slot);
-        });
     }
 }
 
@@ -292,18 +262,15 @@ impl Shared {
         &self,
         mut stream: TcpStream,
         from: SocketAddr,
+        seat: &Seat,
         shard: usize,
         which: PortKind,
     ) {
         let whom = || format!("from {from}");
         if self.tls.accepts_plain_text() {
             let mut first = [0];
-            match timeout(HANDSHAKE_MAX, stream.peek(&mut first)).await {
-                Ok(Ok(1)) if !begins_tls(first[0]) => {
-                    return self.hand_over(stream, None, which, shard, None, whom);
-                }
-                Ok(_) => {}
-                Err(_) => return self.tls.refusals().count(Refusal::HandshakeTimeout, whom),
+            if matches!(stream.peek(&mut first).await, Ok(1)) && !begins_tls(first[0]) {
+                return self.hand_over(stream, None, which, shard, None, whom);
             }
         }
         let loaded = self.tls.loaded();
@@ -312,12 +279,11 @@ impl Shared {
             PortKind::Peer => &loaded.peers,
         };
         let mut records = Records::serving(Arc::clone(config));
-        let mut early = Vec::new();
-        let shaken = timeout(HANDSHAKE_MAX, shake(&mut stream, &mut records, &mut early)).await;
         let refusals = self.tls.refusals();
-        match shaken {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
+        // A chain of certificates may be as long as `records` allows.
+        match shake_accepted(&mut stream, &mut records, usize::MAX, seat).await {
+            Ok(early) => self.hand_over(stream, Some((records, early)), which, shard, None, whom),
+            Err(error) => {
                 if let Some(refusal) = judge(&error) {
                     let whom = match which {
                         PortKind::Native => "a client",
@@ -328,11 +294,8 @@ impl Shared {
                 if let ShakeError::Records(error) = error {
                     tell(&mut stream, &error, which).await;
                 }
-                return;
             }
-            Err(_) => return refusals.count(Refusal::HandshakeTimeout, whom),
         }
-        self.hand_over(stream, Some((records, early)), which, shard, None, whom);
     }
 
     /// Connects to a peer for a shard.
@@ -430,7 +393,7 @@ impl Shared {
 
     /// Returns false if the shard's mailbox is full. If a dial's result is lost, its link times out.
     fn send(&self, shard: usize, arrival: Arrival) -> bool {
-        Mailbox::send(&self.mailboxes[shard], arrival)
+        Mailbox::send(&self.mailboxes[shard], arrival).is_ok()
     }
 }
 

@@ -10,14 +10,22 @@ use forebay_client::tls::https_server;
 use forebay_dynamodb::http::{CommonHeaders, Framing, Response};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::time::sleep;
 
+use super::accepted::{accept_handshakes, shake_accepted};
 use super::handshaker::{
-    ARRIVALS_QUEUE, Adopted, Arrival, HANDSHAKE_MAX, Handshaker, Mailbox, Secured, accept, judge,
-    linger, log, to_blocking,
+    ARRIVALS_QUEUE, Adopted, Arrival, Handshaker, Mailbox, Secured, judge, linger, log, to_blocking,
 };
-use super::{RecordError, Records, Refusal, Refusals, Role, RoleTls, ShakeError, TlsError, shake};
+use super::{RecordError, Records, Refusal, Refusals, Role, RoleTls, ShakeError, TlsError};
+use crate::accept::{ACCEPT_PAUSE, Seat};
 use crate::lane::{Waker, channel};
+
+/// The seats for handshakes. They take at most a quarter of the process's files.
+pub const HTTPS_HANDSHAKES_MAX: usize = 4096;
+/// What a client may send during its handshake, which has no certificate.
+const HANDSHAKE_BYTES_MAX: usize = 16 * 1024;
+/// The memory of all seats. Each holds its client's bytes, and less than twice as much in buffers and state.
+pub const HTTPS_MEMORY_BYTES: usize = HTTPS_HANDSHAKES_MAX * 3 * HANDSHAKE_BYTES_MAX;
 
 /// The server's certificate chain and private key, in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +43,14 @@ impl HttpsFiles {
     /// A file is wrong; the error says which and how.
     pub fn check(&self) -> Result<Option<u64>, TlsError> {
         https_server(&self.certificate, &self.key).map(|(_, ends_at)| ends_at)
+    }
+
+    /// Sessions resume by tickets, because a server's cache would be too small just when all clients reconnect.
+    fn load(&self) -> Result<(Arc<ServerConfig>, Option<u64>), TlsError> {
+        let (mut config, ends_at) = https_server(&self.certificate, &self.key)?;
+        let ticketer = rustls::crypto::ring::Ticketer::new();
+        Arc::make_mut(&mut config).ticketer = ticketer.expect("the system provides random numbers");
+        Ok((config, ends_at))
     }
 }
 
@@ -58,13 +74,13 @@ struct Threads {
 
 impl Https {
     pub fn read(files: &HttpsFiles) -> Result<Https, TlsError> {
-        let loaded = RwLock::new(https_server(&files.certificate, &files.key)?);
+        let loaded = RwLock::new(files.load()?);
         Ok(Https { files: files.clone(), loaded, refusals: Arc::default() })
     }
 
     /// Reads the files again, for new connections. After an error nothing has changed.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let loaded = https_server(&self.files.certificate, &self.files.key)?;
+        let loaded = self.files.load()?;
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(())
     }
@@ -75,11 +91,13 @@ impl Https {
     }
 
     /// Accepts connections on `socket` for as long as the handshaker is kept. There is one `RoleTls` for each waker.
+    /// Handshakes wait while the router `is_jammed`.
     pub fn accept(
         self: &Arc<Https>,
         socket: std::net::TcpListener,
         listener: usize,
         wakers: Vec<Waker>,
+        is_jammed: impl Fn() -> bool + Send + 'static,
     ) -> Result<(Handshaker, Vec<RoleTls>), TlsError> {
         let ends = wakers.into_iter().map(|waker| {
             let (arrived, arrivals) = channel(ARRIVALS_QUEUE);
@@ -93,13 +111,15 @@ impl Https {
             socket.set_nonblocking(true)?;
             let (https, refusals) = (Arc::clone(self), Arc::clone(&self.refusals));
             tokio::spawn(log(Arc::clone(&refusals)));
-            tokio::spawn(accept(
-                refusals,
-                loops,
+            let files = crate::ring::open_files(4 * HTTPS_HANDSHAKES_MAX as u64) as usize;
+            tokio::spawn(accept_handshakes(
                 TcpListener::from_std(socket)?,
-                move |stream, from| {
+                files / 4,
+                is_jammed,
+                refusals,
+                move |stream, from, seat| {
                     let (https, threads) = (Arc::clone(&https), Arc::clone(&threads));
-                    async move { https.receive(stream, from, &threads).await }
+                    async move { https.receive(stream, from, &seat, &threads).await }
                 },
             ));
             Ok(())
@@ -107,13 +127,20 @@ impl Https {
         Ok((handshaker, per_thread))
     }
 
-    async fn receive(&self, mut stream: TcpStream, from: SocketAddr, threads: &Threads) {
+    async fn receive(
+        &self,
+        mut stream: TcpStream,
+        from: SocketAddr,
+        seat: &Seat,
+        threads: &Threads,
+    ) {
         let whom = || format!("an HTTPS client at {from}");
         let config = Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner).0);
-        let (mut records, mut early) = (Records::serving(config), Vec::new());
-        match timeout(HANDSHAKE_MAX, shake(&mut stream, &mut records, &mut early)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
+        let mut records = Records::serving(config);
+        let early = match shake_accepted(&mut stream, &mut records, HANDSHAKE_BYTES_MAX, seat).await
+        {
+            Ok(early) => early,
+            Err(error) => {
                 if let Some(refusal) = judge(&error) {
                     self.refusals.count(refusal, || format!("{}: {error}", whom()));
                 }
@@ -126,8 +153,7 @@ impl Https {
                 }
                 return linger(&mut stream, &reply).await;
             }
-            Err(_) => return self.refusals.count(Refusal::HandshakeTimeout, whom),
-        }
+        };
         let Ok(descriptor) = to_blocking(stream) else {
             return self.refusals.count(Refusal::BrokenOff, whom);
         };
@@ -135,9 +161,14 @@ impl Https {
         let secured =
             Some(Secured { role: Some(Role::Client), name: String::new(), records, early });
         let adopted = Adopted { descriptor, listener: threads.listener, dialed: None, secured };
-        let thread = threads.next.fetch_add(1, Ordering::Relaxed) % threads.mailboxes.len();
-        if !Mailbox::send(&threads.mailboxes[thread], Arrival::Connection(Box::new(adopted))) {
-            self.refusals.count(Refusal::ShardFull, whom);
+        let mut arrival = Arrival::Connection(Box::new(adopted));
+        // The seat stays taken, so that further connections wait in the listen queue while the threads are busy.
+        seat.serve();
+        loop {
+            let thread = threads.next.fetch_add(1, Ordering::Relaxed) % threads.mailboxes.len();
+            let Err(returned) = Mailbox::send(&threads.mailboxes[thread], arrival) else { return };
+            arrival = returned;
+            sleep(ACCEPT_PAUSE).await;
         }
     }
 }

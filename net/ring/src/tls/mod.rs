@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A handshake costs hundreds of microseconds, and any unauthenticated party can start one. So handshakes run on
-//! separate threads, with deadlines and a concurrency limit. Afterwards the connection belongs to the shard: its
+//! separate threads, in the seats of a [lobby](crate::lobby). Afterwards the connection belongs to the shard: its
 //! descriptor is a fixed file of the ring, its keys are in the shard's `layer`, and a failure of the control lane
 //! does not affect it. The shard and the links see only plaintext, so the simulator drives the same code.
 //!
@@ -30,12 +30,14 @@
 //! | `trust` | checks open connections again when the CAs change |
 //! | `role_thread` | connects a router, MemDS or GAC thread to the handshaker |
 //! | `handshaker` | accepts, dials and runs handshakes in the control lane |
+//! | `accepted` | the server's side of a handshake |
 //! | `https` | the port of the DynamoDB API, where clients present no certificate |
 //! | `plain_port` | a port without TLS that several threads share |
 //! | `refusals` | counts and logs rejected connections |
 //!
 //! Not supported: revocation lists (replace the CA instead), per-table client permissions, and kernel TLS.
 
+mod accepted;
 mod expiries;
 mod handshaker;
 mod https;
@@ -52,7 +54,7 @@ pub use forebay_client::tls::{
     ClientTls, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream, certificates_in,
     describe, full_name, hosts, is_older, validities,
 };
-pub use https::HttpsFiles;
+pub use https::{HTTPS_HANDSHAKES_MAX, HTTPS_MEMORY_BYTES, HttpsFiles};
 pub use node::NodeTls;
 pub use refusals::Refusals;
 

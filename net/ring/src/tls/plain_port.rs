@@ -5,8 +5,9 @@
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use super::handshaker::{ACCEPT_PAUSE, Adopted, to_blocking};
+use super::handshaker::{Adopted, to_blocking};
 use super::{ARRIVALS_QUEUE, Arrival, Handshaker, Mailbox, RoleTls, TlsError};
+use crate::accept::ACCEPT_PAUSE;
 use crate::lane::{Waker, channel};
 
 impl RoleTls {

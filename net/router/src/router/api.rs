@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use forebay_dynamodb::http::Origin;
@@ -59,6 +60,8 @@ pub(super) struct ApiShare {
     pub(super) listener: Option<TcpListener>,
     /// Otherwise it adopts them from the handshaker.
     pub(super) role_tls: Option<RoleTls>,
+    /// Handshakes wait while all threads have set this.
+    pub(super) is_jammed: Arc<AtomicBool>,
 }
 
 impl ApiPort {
@@ -68,27 +71,35 @@ impl ApiPort {
         let listener = bind(config)?;
         let addr = listener.local_addr().map_err(RoleError::Thread)?;
         let endpoint = Some(DynamoDbEndpoint { addr, is_https: https.is_some() });
+        let flags = Vec::from_iter(wakers.iter().map(|_| Arc::<AtomicBool>::default()));
         let (handshaker, per_thread) = match &https {
-            Some(https) => https.accept(listener, super::http::LISTENER, wakers)?,
+            Some(https) => {
+                let flags = flags.clone();
+                let is_jammed = move || flags.iter().all(|it| it.load(Relaxed));
+                https.accept(listener, super::http::LISTENER, wakers, is_jammed)?
+            }
             // The ring does not learn the clients' addresses, which the audit log needs.
             None if wakers.len() > 1 || !config.is_dev => {
                 RoleTls::share_plain(listener, super::http::LISTENER, wakers)?
             }
             None => {
-                let shares = vec![ApiShare { listener: Some(listener), role_tls: None }];
+                let shares = vec![ApiShare { listener: Some(listener), ..ApiShare::default() }];
                 return Ok(ApiPort { endpoint, shares, ..ApiPort::default() });
             }
         };
-        let shares = per_thread
-            .into_iter()
-            .map(|role_tls| ApiShare { listener: None, role_tls: Some(role_tls) });
+        let shares = per_thread.into_iter().zip(flags).map(|(role_tls, is_jammed)| ApiShare {
+            listener: None,
+            role_tls: Some(role_tls),
+            is_jammed,
+        });
         Ok(ApiPort { endpoint, https, handshaker: Some(handshaker), shares: shares.collect() })
     }
 }
 
 /// The threads share one socket. With SO_REUSEPORT, a second process would silently share the port as well.
 fn bind(config: &DynamoDbConfig) -> Result<TcpListener, RingError> {
-    let RingConfig { backlog, bind_retry, .. } = RingConfig::default();
+    // The kernel reduces the backlog to `somaxconn`. New connections wait nowhere more cheaply.
+    let (backlog, bind_retry) = (i32::MAX, RingConfig::default().bind_retry);
     let retry = if config.may_move { bind_retry / 20 } else { bind_retry };
     match listen(config.listen, backlog, retry) {
         Err(RingError::PortTaken { .. }) if config.may_move => {

@@ -671,7 +671,6 @@ impl Router {
         }
         if kind != Kind::ErrorReply as u16 {
             self.by_table.count(caller.table, caller.kind, Outcome::Succeeded);
-            self.http.note_success(caller);
             return self.context.metrics.answered();
         }
         let Some(code) = reply.error().and_then(|it| ErrorCode::from_wire(it.code.to_native()))

@@ -3,6 +3,7 @@
 //! The ring can only close a connection, because it knows neither HTTP nor TLS. It therefore has spare slots, in which
 //! the router tells the clients beyond the limit why. Its own connections to shards use those slots too.
 //!
+//! The last quarter of the connections is kept for clients that come later. Strangers are dismissed from it.
 //! An HTTP call holds its connection while it waits for a shard. If one table's calls hold most of the connections, its
 //! further writes are refused at once, so that its clients reuse their connections instead of taking the rest.
 
@@ -27,7 +28,7 @@ pub(super) struct ConnectionLimit {
     pub(super) connections_max: Option<usize>,
     /// The table whose calls held most of the connections at the last look.
     crowding_table: Option<u64>,
-    refused: u64,
+    pub(super) refused: u64,
     logged: u64,
     log_at: Nanos,
 }
@@ -60,11 +61,22 @@ impl Router {
             calls.into_iter().find(|it| it.1 > calls_max / 4 * 3).map(|it| it.0);
     }
 
+    fn open_connections(&self) -> usize {
+        let outward = self.context.metrics.connections_outward.get() as usize;
+        self.clients.open_count() + self.http.open_count + outward
+    }
+
+    /// The HTTP connections that all others leave to those without a signed call.
+    pub(super) fn connections_for_strangers(&self) -> usize {
+        self.limit
+            .calls_max()
+            .saturating_sub(self.open_connections() - self.http.door.unsigned_count())
+    }
+
     /// Takes a client's new connection, or rejects it.
     pub(super) fn accept(&mut self, conn: ConnId, listener: usize, now: Nanos) {
-        let outward = self.context.metrics.connections_outward.get() as usize;
-        let open = self.clients.open_count() + self.http.open_count + outward;
-        let is_refused = self.limit.connections_max.is_some_and(|max| open >= max);
+        let is_refused =
+            self.limit.connections_max.is_some_and(|max| self.open_connections() >= max);
         self.limit.refused += u64::from(is_refused);
         if listener == http::LISTENER {
             return self.http.opened(conn, is_refused, now);

@@ -344,7 +344,6 @@ impl Router {
         }
         self.late = late;
         self.throttles.expire(now);
-        self.http.expire_throttles(now);
         self.find_crowding_table();
         self.poll_policy();
         self.report_denials();
@@ -487,7 +486,7 @@ impl Machine for Router {
                 let ended = self.upstreams.closed(at, now, random);
                 self.ended(ended);
             }
-            None if self.http.owns(conn) => self.http.closed(conn, now),
+            None if self.http.owns(conn) => self.http.closed(conn),
             None if self.paths.owns(conn) => self.paths.closed(conn),
             None => self.clients.closed(conn),
         }

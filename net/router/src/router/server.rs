@@ -9,18 +9,21 @@ use forebay_client::guard::SharedGuard;
 
 use super::api::{ApiPort, ApiShare};
 use super::drain::Drain;
+use super::http::HELD_BYTES_MAX;
 use super::http::throttled_calls::ThrottledCalls;
 use super::http::worker::Worker;
 use super::limit::{FULL, SPARE_CONNECTIONS};
 use super::paths::Findings;
+use super::requests::REQUEST_BYTES_MAX;
 use super::{DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
+use crate::clients::{Kept as _, OUTBOXES_BYTES_MAX};
 use crate::frame;
 use crate::lane::Wakeup;
 use crate::machine::SendBuf;
 use crate::ring::RingConfig;
 use crate::role::AddressList;
 use crate::role::{RoleError, RoleServer, ServerPlan, THREADS_MAX, ThreadPlan};
-use crate::tls::{TlsFiles, WithTls};
+use crate::tls::{HTTPS_MEMORY_BYTES, TlsFiles, WithTls};
 
 /// A router's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +76,16 @@ impl RouterConfig {
             dynamodb: None,
             own_node: None,
         }
+    }
+
+    /// The most memory that clients can make the router hold, in requests, responses and handshakes.
+    #[must_use]
+    pub fn clients_bytes_max(&self) -> u64 {
+        let api_bytes = self.dynamodb.as_ref().map_or(0, |_| HELD_BYTES_MAX);
+        let thread_bytes =
+            api_bytes + REQUEST_BYTES_MAX + OUTBOXES_BYTES_MAX + <()>::INBOXES_BYTES_MAX;
+        let https = self.dynamodb.as_ref().and_then(|api| api.https.as_ref());
+        (usize::from(self.threads) * thread_bytes + https.map_or(0, |_| HTTPS_MEMORY_BYTES)) as u64
     }
 }
 
@@ -179,7 +192,7 @@ impl RouterConfig {
         context: RouterContext,
         shared: Shared,
     ) -> Result<ThreadPlan<WithTls<Router>>, RoleError> {
-        let ApiShare { listener, role_tls } = share;
+        let ApiShare { listener, role_tls, is_jammed } = share;
         let port = if self.listen.port() == 0 { 0 } else { self.listen.port() + number };
         let (dynamodb, connections_max) = (self.dynamodb.clone(), self.connections_max);
         let (guard, own_node) = (self.guard.clone(), self.own_node);
@@ -200,7 +213,7 @@ impl RouterConfig {
                 let ports = addrs.iter().map(SocketAddr::port).collect();
                 let mut machine = Router::new(RouterContext { ports, ..context }).guarded(guard);
                 machine.memds_list = shared.memds;
-                machine.http.worker = worker;
+                (machine.http.worker, machine.http.is_jammed) = (worker, is_jammed);
                 machine.http.drain = shared.drain;
                 machine.http.throttled_calls = shared.throttled_calls;
                 (machine.paths.findings, machine.paths.own_node) = (shared.paths, own_node);

@@ -100,7 +100,6 @@ impl Throttles {
 
     /// The error for a write whose key is not known yet, while most of the table's writes are throttled. It takes no
     /// token. One hot key can empty this bucket, so only a thread with a backlog of its own should ask.
-    #[cfg_attr(not(test), allow(dead_code))]
     pub(super) fn refusal_for_table(&mut self, table: u64, now: Nanos) -> Option<&Refusal> {
         let bucket = self.buckets.get_mut(&Key::Table(table))?;
         (!bucket.has_token(now)).then_some(&bucket.refusal)

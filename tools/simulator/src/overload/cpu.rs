@@ -21,6 +21,8 @@ use forebay_net::shard::METRIC_NAMES;
 use forebay_router::router::RouterMetrics;
 use forebay_storage::block::{DiskOp, ShardFile};
 
+/// The size of a handshake's flight, whose cost is the handshaker's and not the event loop's.
+const FLIGHT_BYTES: usize = 1;
 const TURN_NANOS: u64 = 5_000;
 const RECEIVE_NANOS: u64 = 2_000;
 const SEND_NANOS: u64 = 4_000;
@@ -144,7 +146,7 @@ impl Thread {
     }
 
     pub(crate) fn received(&mut self, bytes: usize) {
-        self.receives += 1;
+        self.receives += u64::from(bytes > FLIGHT_BYTES);
         self.received_bytes += bytes as u64;
     }
 
@@ -154,8 +156,11 @@ impl Thread {
             + self.received_bytes * NETWORK_BYTE_NANOS
             + self.work.total_nanos(self.received_bytes);
         let work_nanos = total_nanos - std::mem::replace(&mut self.charged_nanos, total_nanos);
-        let sends =
-            fx.send.iter().map(|(_, buf)| SEND_NANOS + buf.len() as u64 * NETWORK_BYTE_NANOS);
+        let sends = fx
+            .send
+            .iter()
+            .filter(|(_, buf)| buf.len() > FLIGHT_BYTES)
+            .map(|(_, buf)| SEND_NANOS + buf.len() as u64 * NETWORK_BYTE_NANOS);
         let io_nanos: u64 = sends.chain(fx.disk.iter().map(disk_nanos)).sum();
         let nanos = (TURN_NANOS + work_nanos + io_nanos) * self.slowdown;
         self.busy_nanos += nanos;

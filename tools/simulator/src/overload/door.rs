@@ -1,4 +1,4 @@
-//! Scenarios of a router's connections and CPU time.
+//! Scenarios of a router's connections and CPU time. Each names the mechanisms without which it fails.
 
 use super::bench::{Site, Slowdowns};
 use super::clients::Sdk;
@@ -14,14 +14,15 @@ const READS: Scenario = Scenario {
     has_index: false,
     peak: Some(1_400),
 };
+const IMPATIENT: Sdk = Sdk { pool: 3_000, ..Sdk::RELENTLESS };
 
-fn with_sdk(scenario: Scenario, sdk: Sdk) -> Run {
+fn start(scenario: Scenario, sdk: Sdk) -> Run {
     Run::start(Scenario { site: Site { sdk, ..scenario.site }, ..scenario }, seed())
 }
 
+/// The lobby has enough seats, and ends no handshake while it has free ones.
 #[test]
-#[ignore = "measures, and requires nothing"]
-fn storm() {
+fn a_client_with_slow_handshakes_loses_no_connection_after_a_stall() {
     let sdk = Sdk {
         pool: 1_500,
         timeout_millis: 30_000,
@@ -29,46 +30,40 @@ fn storm() {
         handshake_micros: 4_500,
         ..Sdk::STANDARD
     };
-    let mut run = with_sdk(READS, sdk);
+    let mut run = start(READS, sdk);
     run.settle(50, 1);
-    run.phase(50, 14, Disturbance::Stall(1));
+    let report = run.phase(50, 12, Disturbance::Stall(1));
+    assert_eq!(report.main.errors, 0);
+    assert!(report.recovery_seconds.is_some_and(|it| it <= 10));
 }
 
+/// Handshakes wait while the router has a backlog of new connections.
 #[test]
-#[ignore = "measures, and requires nothing"]
-fn crowd() {
-    let mut run = Run::start(Scenario { site: Scenario::PRODUCTION.site, ..READS }, seed());
-    run.settle(50, 1);
-    run.phase(50, 4, Disturbance::Connections(5_000));
-    run.phase(50, 4, Disturbance::RouterRestart);
-}
-
-#[test]
-#[ignore = "measures, and requires nothing"]
-fn slow_router() {
-    let slowdowns = Slowdowns { routers: 30, ..READS.slowdowns };
-    let mut run = with_sdk(
-        Scenario { slowdowns, peak: None, ..READS },
-        Sdk { pool: 3_000, ..Sdk::RELENTLESS },
+fn thousands_of_new_connections_are_served_and_do_not_delay_established_clients() {
+    let slowdowns = Slowdowns { routers: 10, ..READS.slowdowns };
+    let mut run = start(
+        Scenario { site: Site { routers: 2, ..READS.site }, slowdowns, ..READS },
+        Sdk::STANDARD,
     );
-    run.settle(150, 3);
-    run.phase(150, 5, Disturbance::Nothing);
-    run.phase(50, 6, Disturbance::Nothing);
+    run.settle(50, 1);
+    let report = run.phase(50, 4, Disturbance::Connections(5_000));
+    assert_eq!(
+        (report.crowd.successes, report.crowd.attempts, report.main.errors),
+        (5_000, 5_000, 0)
+    );
+    assert!(report.neighbour_gets.p99_micros() < 50_000);
+    let report = run.phase(50, 4, Disturbance::RouterRestart);
+    assert!(report.recovery_seconds.is_some_and(|it| it <= 2));
 }
 
+/// Handshakes wait for the router, the newest goes first, and a queue sheds but serves its newest requests.
 #[test]
-#[ignore = "measures, and requires nothing"]
-fn throttled_writes() {
-    let scenario = Scenario {
-        site: READS.site,
-        items: 1_000,
-        has_index: false,
-        peak: Some(400),
-        ..Scenario::PRODUCTION
-    };
-    let slowdowns = Slowdowns { shards: [50; 3], routers: 5, ..scenario.slowdowns };
-    let mut run =
-        with_sdk(Scenario { slowdowns, ..scenario }, Sdk { pool: 3_000, ..Sdk::RELENTLESS });
-    run.settle(500, 3);
-    run.phase(500, 5, Disturbance::Nothing);
+fn a_router_without_enough_cpu_time_keeps_serving_clients_that_time_out() {
+    let slowdowns = Slowdowns { routers: 30, ..READS.slowdowns };
+    let mut run = start(Scenario { slowdowns, peak: Some(880), ..READS }, IMPATIENT);
+    run.settle(150, 3);
+    assert!(run.phase(150, 5, Disturbance::Nothing).goodput > 0.4);
+    let after = run.phase(50, 8, Disturbance::Nothing);
+    assert!(after.recovery_seconds.is_some_and(|it| it <= 5));
+    assert!(after.neighbour_gets.p99_micros() < 1_000_000);
 }

@@ -1,13 +1,15 @@
 //! A router's HTTPS port without cryptography: each flight of a handshake is one byte, and costs CPU time.
 //!
 //! ```text
-//!   listen queue ─► accept ─► HELLO ─► the handshaker's thread ─► CERTIFICATE ─► FINISHED ─► router
+//!   listen queue ─► lobby ─► HELLO ─► the handshaker's thread ─► CERTIFICATE ─► FINISHED ─► router
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
 
 use forebay_core::time::Nanos;
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
+use forebay_net::tls::HTTPS_HANDSHAKES_MAX;
+use forebay_ring::lobby::{Lobby, PATIENCE_NANOS, Room};
 use forebay_router::router::Router;
 
 use super::cpu::{Cores, Debt};
@@ -23,7 +25,7 @@ const API_LISTENER: usize = 1;
 #[derive(Default)]
 struct Arriving {
     input: Vec<u8>,
-    accepted_at: Nanos,
+    is_seated: bool,
     is_closing: bool,
 }
 
@@ -32,72 +34,87 @@ pub(super) struct WithHttps {
     router: Router,
     cores: Cores,
     debt: Debt,
+    lobby: Lobby<ConnId>,
     arriving: BTreeMap<ConnId, Arriving>,
     listen_queue: VecDeque<ConnId>,
-    /// The connections with input for the handshaker, and those that it works on with the end of that work.
-    runnable: VecDeque<ConnId>,
+    /// The connections that may have input.
+    readable: VecDeque<ConnId>,
+    /// The end of the handshaker's computations, and the connections that wait for them.
     running: Option<(Nanos, Vec<ConnId>)>,
-    accepted: VecDeque<ConnId>,
+    turned_at: Nanos,
 }
 
 impl WithHttps {
     pub(super) fn new(router: Router, cores: Cores) -> WithHttps {
-        let (debt, arriving, listen_queue, runnable, running, accepted) = Default::default();
-        WithHttps { router, cores, debt, arriving, listen_queue, runnable, running, accepted }
-    }
-
-    fn close(&mut self, conn: ConnId, fx: &mut Effects) {
-        if let Some(arriving) = self.arriving.get_mut(&conn) {
-            arriving.is_closing = true;
-            fx.close.push(conn);
+        let (debt, lobby, arriving, listen_queue, readable, running, turned_at) =
+            Default::default();
+        WithHttps {
+            router,
+            cores,
+            debt,
+            lobby,
+            arriving,
+            listen_queue,
+            readable,
+            running,
+            turned_at,
         }
     }
 
-    fn shake(&mut self, now: Nanos, fx: &mut Effects) {
-        self.accepted.retain(|it| self.arriving.contains_key(it));
-        while let Some(conn) = self
-            .accepted
-            .pop_front_if(|it| now.since(self.arriving[it].accepted_at) > 3 * Nanos::PER_SECOND)
-        {
-            self.close(conn, fx);
-        }
-        while let Some(conn) = self.listen_queue.pop_front() {
-            let Some(arriving) = self.arriving.get_mut(&conn) else { continue };
-            arriving.accepted_at = now;
-            match self.accepted.len() < 256 {
-                true => self.accepted.push_back(conn),
-                false => self.close(conn, fx),
+    fn accept(&mut self, now: Nanos, fx: &mut Effects) {
+        while let Some(&conn) = self.listen_queue.front() {
+            if self.arriving.contains_key(&conn) {
+                match self.lobby.make_room(HTTPS_HANDSHAKES_MAX, PATIENCE_NANOS, now) {
+                    Room::Full => return,
+                    Room::Free => {}
+                    Room::Evicted(other) => {
+                        self.arriving.entry(other).and_modify(|it| it.is_closing = true);
+                        fx.close.push(other);
+                    }
+                }
+                self.lobby.enter(conn, now);
+                self.arriving.entry(conn).and_modify(|it| it.is_seated = true);
+                self.readable.push_back(conn);
             }
+            self.listen_queue.pop_front();
         }
-        let is_open = |it: &Arriving| !it.is_closing;
-        for conn in self.running.take_if(|(end, _)| *end <= now).into_iter().flat_map(|it| it.1) {
-            if self.arriving.get(&conn).is_some_and(is_open) {
-                let mut out = SendBuf::new();
-                out.push(CERTIFICATE);
-                fx.send.push((conn, out));
-            }
-        }
-        if self.running.is_some() {
-            return;
-        }
-        let mut hellos = Vec::new();
-        while let Some(conn) = self.runnable.pop_front() {
-            let Some(arriving) = self.arriving.get_mut(&conn).filter(|it| is_open(it)) else {
-                continue;
-            };
-            match &std::mem::take(&mut arriving.input)[..] {
-                [HELLO] => hellos.push(conn),
+    }
+
+    fn read(&mut self, now: Nanos, fx: &mut Effects) {
+        while let Some(conn) = self.readable.pop_front() {
+            let arriving = self.arriving.get_mut(&conn).filter(|it| it.is_seated && !it.is_closing);
+            match &arriving.map(|it| std::mem::take(&mut it.input)).unwrap_or_default()[..] {
+                [HELLO] => self.lobby.queue(conn, now),
                 [FINISHED, early @ ..] => {
                     self.arriving.remove(&conn);
+                    self.lobby.leave(conn);
                     self.router.connected(conn, API_LISTENER, None, now);
                     self.router.received(conn, early, now, fx);
                 }
                 _ => {}
             }
         }
-        if !hellos.is_empty() {
-            let end = self.cores.run(hellos.len() as u64 * HANDSHAKE_NANOS, &self.debt, now.0);
-            self.running = Some((Nanos(end), hellos));
+    }
+
+    /// The handshaker runs only within the router's turns here, so it takes the work for about one turn at a time.
+    fn compute(&mut self, now: Nanos, fx: &mut Effects) {
+        let turn_nanos = now.since(std::mem::replace(&mut self.turned_at, now));
+        for conn in self.running.take_if(|(end, _)| *end <= now).into_iter().flat_map(|it| it.1) {
+            if self.arriving.get(&conn).is_some_and(|it| !it.is_closing) {
+                let mut out = SendBuf::new();
+                out.push(CERTIFICATE);
+                fx.send.push((conn, out));
+            }
+        }
+        let count = if self.running.is_some() || self.router.is_jammed() {
+            0
+        } else {
+            1 + turn_nanos / 2 / HANDSHAKE_NANOS
+        };
+        let conns = Vec::from_iter((0..count).map_while(|_| self.lobby.next_queued(now)));
+        if !conns.is_empty() {
+            let end = self.cores.run(conns.len() as u64 * HANDSHAKE_NANOS, &self.debt, now.0);
+            self.running = Some((Nanos(end), conns));
         }
     }
 }
@@ -120,7 +137,7 @@ impl Machine for WithHttps {
             return self.router.received(conn, bytes, now, fx);
         };
         arriving.input.extend_from_slice(bytes);
-        self.runnable.push_back(conn);
+        self.readable.push_back(conn);
     }
 
     fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
@@ -130,13 +147,16 @@ impl Machine for WithHttps {
     }
 
     fn closed(&mut self, conn: ConnId, reason: CloseReason, now: Nanos) {
+        self.lobby.leave(conn);
         if self.arriving.remove(&conn).is_none() {
             self.router.closed(conn, reason, now);
         }
     }
 
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
-        self.shake(now, fx);
+        self.accept(now, fx);
+        self.read(now, fx);
+        self.compute(now, fx);
         self.router.turn(now, fx);
         fx.wake_at = fx.wake_at.into_iter().chain(self.running.as_ref().map(|(end, _)| *end)).min();
     }

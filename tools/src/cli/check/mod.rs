@@ -177,7 +177,7 @@ fn look(
     }
     add("memory", memory(config));
     add("clock", clock(root));
-    for (about, found) in plan::points(config, planned) {
+    for (about, found) in plan::points(config, colocated.router.as_ref(), planned) {
         add(about, found);
     }
     add("huge pages", huge_pages(root));
@@ -202,6 +202,8 @@ fn look_for_role(role: &Role, unit: &str, root: &Path) -> Vec<Point> {
     }
     if let Role::Router(config @ RouterConfig { connections_max, threads, .. }) = role {
         found.extend(https(config));
+        let machine_bytes = ring::Memory::unthrottled_bytes().unwrap_or(u64::MAX);
+        found.push(("total memory", plan::router_memory(config, machine_bytes)));
         found.push((
             "open files",
             Limits::of(unit, root).open_files((*connections_max).into(), (*threads).into()),

@@ -4,12 +4,18 @@ use forebay_core::plural::counted;
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::cores::{self, Unpinned};
+use forebay_net::node::plan::THREAD_BYTES;
+use forebay_router::router::RouterConfig;
 use forebay_server::config::auto::Planned;
 use forebay_server::node::preflight::job_resources;
 
 use super::{Found, bad, good, improve};
 
-pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, Found); 6] {
+pub(super) fn points(
+    config: &NodeConfig,
+    router: Option<&RouterConfig>,
+    planned: &Planned,
+) -> [(&'static str, Found); 6] {
     let Planned { hardware, plan, .. } = planned;
     let quota =
         hardware.quota_cpus.map_or_else(String::new, |cpus| format!(" (a quota of {cpus})"));
@@ -35,20 +41,35 @@ pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, 
     [
         ("machine", good(machine)),
         ("plan", summary),
-        ("total memory", total_memory(planned)),
+        ("total memory", total_memory(plan.total_bytes, router, hardware.memory_bytes)),
         ("scratch", scratch(config)),
         ("services", good(services)),
         ("cores", pinning),
     ]
 }
 
-fn total_memory(Planned { hardware, plan, .. }: &Planned) -> Found {
-    let total = format!("{} with the router and the background jobs", ByteSize(plan.total_bytes));
-    match plan.total_bytes <= hardware.memory_bytes {
-        true => good(total),
+/// The memory of a router that has its own process.
+pub(super) fn router_memory(router: &RouterConfig, machine_bytes: u64) -> Found {
+    total_memory(u64::from(router.threads) * THREAD_BYTES, Some(router), machine_bytes)
+}
+
+fn total_memory(planned_bytes: u64, router: Option<&RouterConfig>, machine_bytes: u64) -> Found {
+    let clients_bytes = router.map_or(0, RouterConfig::clients_bytes_max);
+    let (total, machine) = (ByteSize(planned_bytes + clients_bytes), ByteSize(machine_bytes));
+    let words = match router {
+        Some(_) => format!(
+            "{total} in all, of which {} only while clients fill the router's queues",
+            ByteSize(clients_bytes)
+        ),
+        None => format!("{total} with the background jobs"),
+    };
+    match planned_bytes + clients_bytes <= machine_bytes {
+        true => good(words),
+        false if router.is_none() => {
+            improve(format!("{words}, but the process may use {machine}: lower `memory`"))
+        }
         false => improve(format!(
-            "{total}, but the process may use {}: lower `memory`",
-            ByteSize(hardware.memory_bytes)
+            "{words}, but the process may use {machine}: lower a node's `memory`, or the router's `threads`"
         )),
     }
 }
@@ -90,4 +111,25 @@ fn list(cpus: &[usize]) -> String {
         _ => run[0].to_string(),
     };
     cpus.chunk_by(|cpu, next| cpu + 1 == *next).map(run).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Verdict;
+    use super::*;
+
+    #[test]
+    fn the_total_memory_includes_the_full_queues_of_every_router_thread() {
+        let router = RouterConfig {
+            threads: 2,
+            ..RouterConfig::new(([127, 0, 0, 1], 0).into(), Vec::new())
+        };
+        let (verdict, words) = total_memory(256 << 20, Some(&router), 1 << 30);
+        assert_eq!(
+            words,
+            "768 MiB in all, of which 512 MiB only while clients fill the router's queues"
+        );
+        assert_eq!(verdict, Verdict::Good);
+        assert_eq!(total_memory(640 << 20, Some(&router), 1 << 30).0, Verdict::Improve);
+    }
 }

@@ -18,7 +18,7 @@ use crate::lane::{Receiver, Wakeup, channel};
 use crate::machine::SendBuf;
 use crate::tls::NodeTls;
 use crate::tls::handshaker::{
-    Adopted, Arrival, Dial, Handshaker, HandshakerPlan, Mailbox, Port, PortKind,
+    Adopted, Arrival, Dial, HANDSHAKES_MAX, Handshaker, HandshakerPlan, Mailbox, Port, PortKind,
 };
 use crate::tls::{ClientTls, Records, Refusal, Role, TlsError, TlsFiles, shake};
 use forebay_client::{Client, ClientConfig, ClientError};
@@ -253,7 +253,7 @@ async fn a_tls_client_at_a_plain_port_says_so() {
 }
 
 #[tokio::test]
-async fn silence_and_half_handshakes_are_given_up_and_disturb_nobody() {
+async fn half_handshakes_that_take_all_seats_make_room_for_a_client() {
     let authority = Authority::new();
     let mut front = Front::open(authority.node("a"));
     // Looks whether the port is open: not worth a word.
@@ -262,12 +262,16 @@ async fn silence_and_half_handshakes_are_given_up_and_disturb_nobody() {
     half.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
     drop(half);
     assert_eq!(front.counted(Refusal::BrokenOff).await, 1);
-    let mut slow = TcpStream::connect(front.native).await.unwrap();
-    slow.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
+    let mut slow = Vec::new();
+    for _ in 0..HANDSHAKES_MAX {
+        let mut stream = TcpStream::connect(front.native).await.unwrap();
+        stream.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
+        slow.push(stream);
+    }
     dial(front.native, authority.client().records()).await.unwrap();
     let Arrival::Connection(adopted) = front.arrival() else { panic!() };
     assert_eq!((name_of(&adopted), adopted.listener, adopted.dialed), (Some("test"), 0, None));
-    assert_eq!(front.counted(Refusal::HandshakeTimeout).await, 1);
+    assert_eq!(front.counted(Refusal::TooManyHandshakes).await, 1);
     assert_eq!(front.tls.refusals().get(Refusal::BrokenOff), 1);
 }
 

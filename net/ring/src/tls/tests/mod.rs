@@ -3,5 +3,6 @@
 
 mod authority;
 mod handshake;
+mod https;
 mod layer;
 mod records;

@@ -1,11 +1,10 @@
 //! One HTTP connection: it reads a request, waits for the call, sends the response, and only then reads the next.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-
 use forebay_core::time::Nanos;
 use forebay_dynamodb::Call;
 use forebay_dynamodb::http::{CONTINUE, CommonHeaders, Decoder, Event, Framing, Request, Response};
 
+use super::admit::LastThrottle;
 use super::latency::Begun;
 use crate::large_buffers;
 use crate::machine::{ConnId, Effects, SendBuf};
@@ -14,7 +13,8 @@ use crate::machine::{ConnId, Effects, SendBuf};
 pub(in crate::router) const IDLE_NANOS: u64 = 300 * Nanos::PER_SECOND;
 /// How long a request may take to arrive after its first byte, and a response to be sent.
 pub(in crate::router) const TRANSFER_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// The pipelined input that a busy connection buffers before reading pauses.
+/// The pipelined input that a busy connection buffers before reading pauses, and the largest body that is read
+/// without a look at its access key.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
 /// The largest send buffer that a connection keeps for reuse.
 const KEEP_BYTES: usize = 32 * 1024;
@@ -51,14 +51,9 @@ pub(super) struct Connection {
     pub(super) counted_bytes: usize,
     pub(super) has_input_ended: bool,
     pub(super) begun: Option<Begun>,
-    /// The last table that has throttled one of this connection's writes.
-    pub(super) throttled_table: Option<u64>,
-    /// Whether the client has sent no request yet.
-    pub(super) is_new: bool,
-    /// The hash of the unverified access key id in the connection's first request.
-    pub(super) key_hash: Option<u64>,
-    /// When an event queued the connection for its next poll.
-    pub(super) queued_at: Option<Nanos>,
+    pub(super) last_throttle: Option<LastThrottle>,
+    /// Whether the head of the arriving request has been taken for a look at its access key.
+    is_head_taken: bool,
     is_paused: bool,
 }
 
@@ -75,16 +70,45 @@ impl Connection {
             counted_bytes: 0,
             has_input_ended: false,
             begun: None,
-            throttled_table: None,
-            is_new: true,
-            key_hash: None,
-            queued_at: None,
+            last_throttle: None,
+            is_head_taken: false,
             is_paused: false,
         }
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.decoder.buffered_bytes() + self.work_bytes
+        self.input_bytes() + self.work_bytes
+    }
+
+    pub(super) fn input_bytes(&self) -> usize {
+        self.decoder.buffered_bytes()
+    }
+
+    /// The arriving request without its body, once for each body that has become large.
+    pub(super) fn take_large_head(&mut self) -> Option<Request> {
+        let is_due = matches!(self.state, State::Receiving) && !self.is_head_taken;
+        let request =
+            self.decoder.unfinished().filter(|it| is_due && it.body.len() > READ_AHEAD_BYTES)?;
+        self.is_head_taken = true;
+        let Request { method, target, head, .. } = request;
+        Some(Request {
+            method: *method,
+            target: target.clone(),
+            head: head.clone(),
+            ..Request::unsigned("", &[])
+        })
+    }
+
+    /// Drops the input, and reads no more. Returns whether the caller must send the last response.
+    pub(super) fn dismiss(&mut self, fx: &mut Effects) -> bool {
+        let is_waiting = self.has_input();
+        (self.decoder, self.has_input_ended) = (Decoder::default(), true);
+        match self.state {
+            State::Idle | State::Receiving if is_waiting => return true,
+            State::Idle | State::Receiving | State::Sending { .. } => self.close(fx),
+            State::Calling { .. } | State::Waiting | State::Closed => {}
+        }
+        false
     }
 
     /// Whether a response is being made or sent.
@@ -107,7 +131,9 @@ impl Connection {
     }
 
     pub(super) fn received(&mut self, bytes: &[u8]) {
-        if !matches!(self.state, State::Closed | State::Sending { keep_alive: false }) {
+        if !self.has_input_ended
+            && !matches!(self.state, State::Closed | State::Sending { keep_alive: false })
+        {
             self.decoder.push(bytes);
         }
     }
@@ -133,10 +159,9 @@ impl Connection {
     pub(super) fn poll(
         &mut self,
         has_memory: bool,
-        now: Nanos,
+        (queued_at, now): (Nanos, Nanos),
         fx: &mut Effects,
     ) -> Option<Result<Request, Response>> {
-        let queued_at = self.queued_at.take().unwrap_or(now);
         let pause = self.is_busy() && self.decoder.buffered_bytes() > READ_AHEAD_BYTES;
         if std::mem::replace(&mut self.is_paused, pause) != pause {
             if pause { &mut fx.pause_receive } else { &mut fx.resume_receive }.push(self.id);
@@ -158,11 +183,7 @@ impl Connection {
         let is_over = self.has_input_ended || self.is_overdue(now);
         match self.decoder.next_event() {
             Some(Event::Request(request)) => {
-                self.begun = Begun::of(&request, queued_at);
-                if std::mem::take(&mut self.is_new) {
-                    let hasher = BuildHasherDefault::<DefaultHasher>::new();
-                    self.key_hash = request.key_id().map(|id| hasher.hash_one(id));
-                }
+                (self.begun, self.is_head_taken) = (Begun::of(&request, queued_at, now), false);
                 return Some(Ok(request));
             }
             Some(Event::Invalid(response)) => return Some(Err(response)),
@@ -186,6 +207,7 @@ impl Connection {
 
     /// Begins a call. The connection has no deadline meanwhile, because every task of a call has its own.
     pub(super) fn begin_call(&mut self, call: Call, framing: Framing) {
+        self.last_throttle = None;
         (self.state, self.deadline) =
             (State::Calling { call: Box::new(call), framing }, Nanos(u64::MAX));
     }

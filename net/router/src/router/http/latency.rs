@@ -36,7 +36,9 @@ pub(super) struct Begun {
     /// The index in [`OPERATIONS`].
     operation: usize,
     at: Nanos,
-    /// The table that has throttled one of its requests.
+    /// How long it has waited for the thread.
+    pub(super) queued_nanos: u64,
+    /// The table that has throttled it, if it writes one item.
     pub(super) throttled_table: Option<u64>,
     /// None until it has submitted a write with its client's id.
     pub(super) invocation: Option<Invocation>,
@@ -44,10 +46,16 @@ pub(super) struct Begun {
 
 impl Begun {
     /// None for health checks and preflight requests.
-    pub(super) fn of(request: &Request, now: Nanos) -> Option<Begun> {
+    pub(super) fn of(request: &Request, at: Nanos, now: Nanos) -> Option<Begun> {
         let name = request.target.rsplit('.').next().unwrap_or_default();
         let operation = OPERATIONS.iter().position(|it| *it == name).unwrap_or(OTHER);
-        let begun = Begun { operation, at: now, throttled_table: None, invocation: None };
+        let begun = Begun {
+            operation,
+            at,
+            queued_nanos: now.since(at),
+            throttled_table: None,
+            invocation: None,
+        };
         (request.method == Method::Post).then_some(begun)
     }
 

@@ -11,16 +11,17 @@
 //! wait for recovery.
 
 pub(super) mod access;
-mod backlog;
+mod admit;
 pub(super) mod connection;
+mod door;
 pub(super) mod health;
 pub(super) mod latency;
-mod stale;
 pub(super) mod throttled_calls;
 pub(super) mod worker;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use forebay_core::message::transact::Address;
 use forebay_core::message::{Kind, Report};
@@ -41,6 +42,7 @@ use crate::machine::{ConnId, Effects, SendBuf};
 use crate::metrics::{SlowLog, table_of};
 use access::Access;
 use connection::Connection;
+use door::{Door, Verdict};
 
 /// The index of the HTTP port among a router thread's listeners.
 pub(super) const LISTENER: usize = 1;
@@ -49,7 +51,7 @@ const TURN_BYTES: usize = 256 * 1024;
 /// The size up to which a request to a shard is never deferred to a later turn.
 const SMALL_BYTES: usize = 4 * 1024;
 /// The most memory that one thread holds in requests and responses. Beyond this, new work gets status 503.
-const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The most names of unknown JSON members that one thread logs.
 const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
@@ -87,15 +89,9 @@ pub(super) struct Http {
     orphans: Vec<(ConnId, Box<Call>, usize)>,
     /// Calls that began in a former cluster. All their further requests fail.
     stale_calls: HashSet<ConnId>,
-    /// Connections to poll in this turn.
-    ready: VecDeque<ConnId>,
-    /// Connections that are [polled last](backlog), because they have been writing to a throttled table.
-    deferred: VecDeque<ConnId>,
-    refusing: backlog::Refusing,
-    /// The calls that their clients have abandoned since the last check of the deadlines.
-    hangups: u32,
-    /// The time until which [stale] requests are rejected.
-    sheds_until: Nanos,
+    pub(super) door: Door,
+    /// [`Door::is_jammed`] after the last turn, for the handshaker.
+    pub(super) is_jammed: Arc<AtomicBool>,
     /// The results of calls' tasks, each with its connection and its task's index.
     completions: VecDeque<(ConnId, usize, Completion)>,
     /// Large requests to shards that exceeded their turn's budget, each with its caller.
@@ -112,7 +108,6 @@ pub(super) struct Http {
     turn_bytes: usize,
     sweep_at: Nanos,
     slow: SlowLog<latency::SlowCall>,
-    last_throttles: backlog::LastThrottles,
     pub(super) throttled_calls: Arc<throttled_calls::ThrottledCalls>,
 }
 
@@ -149,32 +144,40 @@ impl Http {
             self.connections.resize_with(slot + 1, || None);
         }
         self.connections[slot] = Some(Box::new(Connection::new(conn, now)));
+        self.door.opened(conn, now);
+    }
+
+    fn count_input(&mut self, conn: ConnId, now: Nanos) {
+        let bytes = self.get(conn).map_or(0, |it| it.input_bytes());
+        self.door.holds(conn, bytes, now);
     }
 
     pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8], now: Nanos) {
         if self.update(conn, |connection| connection.received(bytes)).is_some() {
-            self.queue_poll(conn, now);
+            self.count_input(conn, now);
+            self.door.queue(conn, now);
         }
     }
 
     pub(super) fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
         if self.update(conn, |connection| connection.sent(buf, now)) == Some(true) {
-            self.queue_poll(conn, now);
+            self.door.queue(conn, now);
         }
     }
 
     /// Handles the end of a connection's input. Returns true for an HTTP connection, which still gets the responses to
     /// its requests.
     pub(super) fn input_ended(&mut self, conn: ConnId, now: Nanos) -> bool {
-        self.note_hangup(conn, now);
+        self.note_hangup(conn);
         let ended = self.update(conn, |connection| connection.has_input_ended = true);
-        ended.map(|()| self.queue_poll(conn, now)).is_some()
+        ended.map(|()| self.door.queue(conn, now)).is_some()
     }
 
-    pub(super) fn closed(&mut self, conn: ConnId, now: Nanos) {
-        self.note_hangup(conn, now);
+    pub(super) fn closed(&mut self, conn: ConnId) {
+        self.note_hangup(conn);
         let Some(connection) = self.connections[conn.slot as usize].take() else { return };
         self.open_count -= 1;
+        self.door.closed(conn);
         let counted_bytes = connection.counted_bytes;
         match connection.into_unfinished_call() {
             Some(call) => self.orphans.push((conn, call, counted_bytes)),
@@ -259,8 +262,7 @@ impl Http {
             .chain(poll_at)
             .chain(self.health.wake_at())
             .min();
-        let has_events = !self.ready.is_empty() || !self.deferred.is_empty();
-        if self.completions.is_empty() && !has_events && self.unsent.is_empty() {
+        if self.completions.is_empty() && !self.door.has_queued() && self.unsent.is_empty() {
             timer
         } else {
             Some(now)
@@ -271,9 +273,9 @@ impl Http {
         let over = self.sleeps.extract_if(.., |(at, ..)| *at <= now);
         self.completions.extend(over.map(|(_, conn, index)| (conn, index, Completion::Slept)));
         if now >= self.sweep_at {
-            (self.sweep_at, self.hangups) = (now + SWEEP_NANOS, 0);
+            self.sweep_at = now + SWEEP_NANOS;
             let overdue = self.connections.iter().flatten().filter(|it| it.is_overdue(now));
-            self.ready.extend(overdue.map(|connection| connection.id));
+            overdue.for_each(|connection| self.door.queue(connection.id, now));
         }
     }
 }
@@ -302,10 +304,7 @@ impl Router {
         }
         self.send_unsent();
         self.take_results(fx);
-        let polls = self.shed_stale(fx);
-        self.http.turn_bytes = 0;
-        self.poll_some(polls, |http| http.ready.pop_front(), fx);
-        self.poll_deferred(fx);
+        self.poll_connections(fx);
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES
             && let Some((conn, index, completion)) = self.http.completions.pop_front()
@@ -330,26 +329,18 @@ impl Router {
         self.log_slow_calls();
     }
 
-    /// Begins the connection's next request, if it has one.
-    fn poll_connection(&mut self, conn: ConnId, fx: &mut Effects) {
-        let (has_memory, now) = (self.http.has_room(0), self.now);
-        let is_stale = self.http.refusing == backlog::Refusing::All;
-        match self.http.update(conn, |connection| connection.poll(has_memory, now, fx)).flatten() {
-            Some(Ok(request)) if request.compressed_body.is_none() || is_stale => {
-                self.http_request(conn, request, fx)
-            }
-            Some(Ok(request)) if has_memory => self.http.decompress_on_worker(conn, request),
-            Some(Ok(request)) => self.respond(conn, out_of_memory(), request.framing, fx),
-            Some(Err(response)) => self.respond(conn, response, Framing::default(), fx),
-            None => {}
-        }
-    }
-
-    fn http_request(&mut self, conn: ConnId, mut request: Request, fx: &mut Effects) {
+    fn http_request(
+        &mut self,
+        conn: ConnId,
+        mut request: Request,
+        verdict: Verdict,
+        fx: &mut Effects,
+    ) {
         request.unix_seconds = self.http.unix_micros() / 1_000_000;
         (request.source, request.is_https) = (self.senders.source(conn), self.http.is_https);
         let (framing, body_bytes) = (request.framing, body_bytes(&request));
         self.http.turn_bytes += body_bytes;
+        let needs_worker = request.compressed_body.is_some() || self.http.is_large(body_bytes);
         // After a drain the port is closed, and each connection brings at most one more request.
         let is_rejected = match self.http.drain.has_begun() {
             true => matches!(request.method, Method::Get),
@@ -373,17 +364,21 @@ impl Router {
                 return self.check_health(conn, framing);
             }
             Method::Get => Err(Response::unavailable("No MemDS server is ready yet")),
-            Method::Post if self.http.refusing == backlog::Refusing::All => {
-                Err(self.refuse_stale(conn, &request))
+            Method::Post if let Some(refusal) = self.refuse_unread(conn, &request, verdict) => {
+                // Refusals must not use up the turn, or no request would be read at all.
+                self.http.turn_bytes -= body_bytes;
+                Err(refusal)
             }
             Method::Post if !self.http.has_room(body_bytes) => Err(out_of_memory()),
-            Method::Post if self.http.is_large(body_bytes) => {
-                return self.http.parse_on_worker(conn, request, framing);
+            Method::Post if needs_worker => {
+                match self.http.door.may_offload(conn, body_bytes, self.http.job_bytes) {
+                    true => return self.http.parse_on_worker(conn, request, framing),
+                    false => Err(out_of_memory()),
+                }
             }
-            Method::Post => match (self.repeat_throttle(conn, &request), &mut self.http.access) {
-                (Some(throttle), _) => Err(throttle),
-                (None, Some(access)) => access.call(request, self.http.options),
-                (None, None) => Call::new(request, self.http.options),
+            Method::Post => match &mut self.http.access {
+                Some(access) => access.call(request, self.http.options),
+                None => Call::new(request, self.http.options),
             },
         };
         self.begin_call(conn, call, (framing, body_bytes), fx);
@@ -485,7 +480,16 @@ impl Router {
         let caller = Caller { kind, version, report, budget, ..caller };
         // A failed probe fails no call, so it does not count against the table's availability.
         let table = if caller.is_probe() { 0 } else { table_of(kind, version, payload) };
-        let caller = Caller { table, ..caller };
+        let mut caller = Caller { table, ..caller };
+        if table != 0 {
+            self.http.door.uses_table(caller.conn, table);
+        }
+        // A write's wait for this thread counts towards the time that it may queue on its shard.
+        if caller.writes_item() {
+            let begun = self.http.get(caller.conn).and_then(|it| it.begun);
+            caller.asked_at =
+                Nanos(caller.asked_at.0.saturating_sub(begun.map_or(0, |it| it.queued_nanos)));
+        }
         match self.http.stale_calls.contains(&caller.conn) {
             true => self.deliver_refusal(&caller, &super::identity::replaced()),
             false => self.submit_for_call(caller, payload, invocation),
@@ -509,7 +513,7 @@ impl Router {
             && !self.http.drain.has_begun()
             && !self.sends_client_away(response.status);
         if response.status == 400 {
-            self.http.keep_throttle(conn, &response, self.now);
+            self.http.keep_throttle(conn, &response);
         }
         self.time_call(conn, response.status);
         self.http.end_orphan(conn);

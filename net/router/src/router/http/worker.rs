@@ -1,7 +1,7 @@
 //! A router thread's worker thread, which does the work on large bodies (**Rule (bounded turns)**).
 //!
 //! ```text
-//!   event loop ── job ──► worker: decompress, verify and parse; advance a call; compress
+//!   event loop ── job ──► worker: verify, decompress and parse; advance a call; compress
 //!              ◄─ what to do with the result ──┘
 //! ```
 //!
@@ -112,32 +112,29 @@ impl Http {
         });
     }
 
-    pub(super) fn decompress_on_worker(&mut self, conn: ConnId, mut request: Request) {
-        let bytes = request.compressed_body.as_ref().map_or(0, Vec::len);
-        self.await_worker(conn, bytes);
-        let job = |_: &mut State| request.decompress().map(|()| request);
-        self.offload(bytes, job, move |router, request, fx| match request {
-            Ok(_) if !router.http.owns(conn) => {}
-            Ok(request) => router.http_request(conn, request, fx),
-            Err(response) => router.respond(conn, response, Framing::default(), fx),
-        });
-    }
-
-    pub(super) fn parse_on_worker(&mut self, conn: ConnId, request: Request, framing: Framing) {
+    /// The signature is checked first, because a small body can take seconds to decompress.
+    pub(super) fn parse_on_worker(&mut self, conn: ConnId, mut request: Request, framing: Framing) {
         let (bytes, options) = (super::body_bytes(&request), self.options);
         let verified_at = self.access.as_ref().map(|access| (access.unix_seconds)());
         self.await_worker(conn, bytes);
-        let job = move |state: &mut State| match verified_at {
-            Some(unix_seconds) => {
-                let key = state.verifier.verify(&request, unix_seconds)?;
-                Call::signed(request, options, key)
-            }
-            None => Call::new(request, options),
+        let job = move |state: &mut State| {
+            let key = verified_at.map(|unix_seconds| state.verifier.verify(&request, unix_seconds));
+            let key = key.transpose().map_err(|response| (response, framing))?;
+            request.decompress().map_err(|response| (response, Framing::default()))?;
+            let bytes = super::body_bytes(&request);
+            let call = match key {
+                Some(key) => Call::signed(request, options, key),
+                None => Call::new(request, options),
+            };
+            Ok((call, bytes))
         };
-        self.offload(bytes, job, move |router, call, fx| {
-            if router.http.owns(conn) {
-                router.begin_call(conn, call, (framing, bytes), fx);
+        self.offload(bytes, job, move |router, parsed, fx| match parsed {
+            _ if !router.http.owns(conn) => {}
+            Ok((_, all_bytes)) if all_bytes > bytes && !router.http.has_room(all_bytes - bytes) => {
+                router.respond(conn, super::out_of_memory(), framing, fx)
             }
+            Ok((call, bytes)) => router.begin_call(conn, call, (framing, bytes), fx),
+            Err((response, framing)) => router.respond(conn, response, framing, fx),
         });
     }
 

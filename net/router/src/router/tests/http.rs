@@ -125,9 +125,11 @@ fn unfinished_large_requests_are_rejected_beyond_the_memory_limit_and_small_ones
     let mut rejected = 0;
     for _ in 0..20 {
         let conn = world.connect_http();
+        world.send_http(conn, put("users", 0));
+        world.run_for(100 * MILLI);
         world.send_http(conn, large.clone());
         world.run_for(MILLI);
-        rejected += usize::from(world.take_statuses(conn) == [503]);
+        rejected += usize::from(world.take_statuses(conn) == [200, 503]);
     }
     assert_eq!(rejected, 3, "17 of them fit into 256 MiB");
     let conn = world.connect_http();
@@ -138,8 +140,8 @@ fn unfinished_large_requests_are_rejected_beyond_the_memory_limit_and_small_ones
     assert!(world.router.http.has_room(256 << 20), "all memory is accounted for");
 }
 
-#[test]
-fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
+/// A signed DescribeLimits, its key, and the clock at which it is valid.
+pub(super) fn signed_request() -> (&'static str, AccessKey, fn() -> u64) {
     // botocore signed it at this time.
     let unix_seconds = || 1_767_268_800;
     let signed = "POST / HTTP/1.1\r\nHost: db:8000\r\nX-Amz-Target: DynamoDB_20120810.DescribeLimits\r\n\
@@ -156,7 +158,12 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
         retry_ids: Default::default(),
     };
     let key = AccessKey { info, secret: "0123456789012345678901234567890123456789".into() };
+    (signed, key, unix_seconds)
+}
 
+#[test]
+fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
+    let (signed, key, unix_seconds) = signed_request();
     let mut world = World::new(5, 3, 1, None);
     world.router.http.access = Some(Access::new(unix_seconds));
     let mut jobs = add_worker(&mut world);
@@ -231,14 +238,14 @@ fn a_transaction_follows_cached_routes_and_outlives_its_client() {
     assert!(world.router.http.has_room(256 << 20) && !world.router.http.is_busy());
 }
 
-fn add_worker(world: &mut World) -> Jobs {
+pub(super) fn add_worker(world: &mut World) -> Jobs {
     let (worker, jobs) = Worker::new();
     world.router.http.worker = Some(worker);
     jobs
 }
 
 /// Runs the worker until it is idle. Nothing wakes the router here, so each result waits for its timer.
-fn run_jobs(world: &mut World, jobs: &mut Jobs) {
+pub(super) fn run_jobs(world: &mut World, jobs: &mut Jobs) {
     world.run_for(10 * MILLI);
     while jobs.run_next() {
         world.run_for(1_100 * MILLI);

@@ -10,6 +10,7 @@ mod reply;
 mod retry;
 mod senders;
 mod staleness;
+mod strangers;
 mod unreachable;
 mod unrouted;
 mod world;
