@@ -224,7 +224,7 @@ pub fn check_port(addr: SocketAddr) -> Result<(), RingError> {
 
 /// Makes the kernel send small messages at once, and hold few bytes that it cannot send yet. A backlog then stays in the
 /// process, where heartbeats overtake it. In the kernel's queue of several MiB, they would outwait a lease on a slow link.
-pub(super) fn set_low_latency(socket: &Socket) -> io::Result<()> {
+pub(crate) fn set_low_latency(socket: &Socket) -> io::Result<()> {
     const UNSENT_BYTES_MAX: u32 = 128 * 1024;
     // A sandbox's network stack may lack this option.
     let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);

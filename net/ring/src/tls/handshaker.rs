@@ -399,7 +399,7 @@ impl Shared {
 
 /// The ring needs blocking sockets: it waits for those in the kernel, and gets EAGAIN from others.
 pub(super) fn to_blocking(stream: TcpStream) -> io::Result<OwnedFd> {
-    stream.set_nodelay(true)?;
+    crate::ring::set_low_latency(&socket2::SockRef::from(&stream))?;
     let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
     Ok(stream.into())

@@ -288,7 +288,7 @@ impl Sockets {
                 continue;
             }
             // A sandbox's network stack may not pass the options on from the listener.
-            let _ = crate::ring::system::set_low_latency(&socket);
+            let _ = crate::ring::set_low_latency(&socket);
             machine.connected(self.insert(socket), listener, None, now());
         }
         Ok(())

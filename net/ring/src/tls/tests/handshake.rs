@@ -284,6 +284,10 @@ async fn a_dial_reaches_a_peer_and_both_shards_are_told_whom() {
     assert_eq!((name_of(&dialed), dialed.listener, dialed.dialed), (Some("b"), 1, Some(77)));
     let Arrival::Connection(accepted) = b.arrival() else { panic!() };
     assert_eq!((name_of(&accepted), accepted.listener, accepted.dialed), (Some("a"), 1, None));
+    for adopted in [&dialed, &accepted] {
+        let unsent_bytes_max = socket2::SockRef::from(&adopted.descriptor).tcp_notsent_lowat();
+        assert_eq!(unsent_bytes_max.unwrap(), 128 * 1024);
+    }
     // A dial that cannot come through is answered all the same.
     let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     a.dials.send(Dial { shard: 0, token: 78, address: nobody, is_plain: false }).await.unwrap();
