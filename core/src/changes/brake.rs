@@ -1,7 +1,7 @@
 //! Slows a partition's writes to the rate at which an index or a stream takes them.
 //!
-//! Each delivered record allows [`rate_factor`] further writes, so under overload the lag settles at its target. ScyllaDB
-//! delays base writes for its views in a similar way.
+//! Each delivered record allows [`rate_factor`] further writes, so under overload the lag settles at its target.
+//! ScyllaDB delays base writes for its views in a similar way.
 //!
 //! The oldest record's age stays high long after the backlog has shrunk. A brake that followed only that age would empty
 //! the backlog, release itself, and let the next flood in. So it follows the time that the backlog needs at the recent
@@ -13,8 +13,8 @@
 
 use crate::overload::rate_factor;
 
-/// The lag at which writes equal deliveries. Braking starts from a quarter of it on: a flood multiplies the lag in each round.
-const TARGET_MICROS: u64 = 1_500_000;
+/// The lag at which writes equal deliveries. Braking starts at a third of it, because each round multiplies a flood.
+const TARGET_MICROS: u64 = 1_000_000;
 
 /// One consumer's brake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Brake {
             lag_micros.min(self.excused_micros + if was_impeded { growth } else { 0 });
         let last = self.applied.take();
         let is_used_up = last.is_some_and(|it| head >= it.position);
-        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS / 4 && !is_used_up {
+        if was_impeded || lag_micros - self.excused_micros < TARGET_MICROS / 3 && !is_used_up {
             return;
         }
         let round_micros = last.map_or(0, |it| now_micros.saturating_sub(it.from_micros));
@@ -70,8 +70,8 @@ impl Brake {
         let writes = (records as f64 * rate_factor(unexcused, TARGET_MICROS)).ceil() as u64;
         // Commits of transactions are logged although the limit was reached.
         let overdrawn = last.map_or(0, |it| head.saturating_sub(it.position)).min(records);
-        // On an overloaded shard a round can take seconds. A release in each round would let the lag grow without bound.
-        let hold_micros = 2 * TARGET_MICROS;
+        // Under overload a round can take seconds. A release in each round would let the lag grow without bound.
+        let hold_micros = 3 * TARGET_MICROS;
         let (records, micros) = recent.unwrap_or_default();
         self.applied = Some(Applied {
             position: head + writes - overdrawn,
@@ -131,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn under_overload_the_lag_settles_at_one_and_a_half_seconds_and_writes_at_the_delivery_rate() {
+    fn under_overload_the_lag_settles_at_one_second_and_writes_at_the_delivery_rate() {
         for offered in [110, 200, 400] {
             let mut log = Log::default();
             let rounds = Vec::from_iter((0..900).map(|_| (log.write(offered), log.deliver(false))));
             assert!(rounds.iter().all(|(_, lag)| *lag < 5 * SECOND), "{offered} offered");
             for (writes, lag_micros) in &rounds[600..] {
                 assert!(writes.abs_diff(100) <= 5, "{writes} of {offered}");
-                assert!(lag_micros.abs_diff(3 * SECOND / 2) <= SECOND / 4, "{lag_micros} µs");
+                assert!(lag_micros.abs_diff(SECOND) <= SECOND / 4, "{lag_micros} µs");
             }
         }
     }

@@ -642,8 +642,7 @@ pub struct ShardLoad {
     /// A histogram like `answered` for each DynamoDB operation at the node's router. Only shard 0 reports them.
     #[serde(default)]
     pub api: std::collections::BTreeMap<String, Vec<u64>>,
-    /// The writes refused because of overload since the shard started, by
-    /// [`Bottleneck`](forebay_core::overload::Bottleneck). Older releases send none.
+    /// The total of refused writes for each [bottleneck](forebay_core::overload::Bottleneck). Older releases send none.
     #[serde(default)]
     pub bottlenecks: Vec<u64>,
     /// Tables that were used here during the last second, and those with a limit.

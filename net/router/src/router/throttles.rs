@@ -1,13 +1,13 @@
 //! Token buckets for the requests that shards throttle, so that most of the excess never reaches a shard.
 //!
-//! A request that is sent takes a token, and one that a shard accepts earns some. An overloaded shard's refusal says how
-//! many, as its [rate](Overload::rate_percent). Any other throttle means two, as in the adaptive throttling of Beyer et
-//! al., "Site Reliability Engineering", chapter 21. The router answers a request without a token with the shard's last
-//! error. A bucket ends soon after the shard's last throttle, so the shard remains the authority: no capacity stays
-//! unused, and no limit is exceeded.
+//! A request that is sent takes a token, and one that a shard accepts earns some. An overloaded shard's refusal says
+//! how many, as its [rate](Overload::rate_percent). Any other throttle means two, as in the adaptive throttling of
+//! Beyer et al., "Site Reliability Engineering", chapter 21. The router answers a request without a token with the
+//! shard's last error. A bucket ends soon after the shard's last throttle, so the shard remains the authority: no
+//! capacity stays unused, and no limit is exceeded.
 //!
-//! Buckets apply only to [sheddable](forebay_core::message::Envelope::is_sheddable) requests, because native clients obey
-//! the shard's retry delays.
+//! Buckets apply only to [sheddable](forebay_core::message::Envelope::is_sheddable) requests, because native clients
+//! obey the shard's retry delays.
 
 use forebay_core::ids::{GroupId, IdMap};
 use forebay_core::message::{ErrorCause, Kind, PageBudget};

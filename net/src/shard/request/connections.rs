@@ -9,7 +9,8 @@
 //! A router sends all tables' requests over one connection, so pausing it for one table's writes would delay the others.
 //! A connection that greets the shard as a router's is therefore never paused for waiting requests; the
 //! [scheduler](crate::shard::scheduler) refuses writes instead, and lets reads wait for their table's turn while the
-//! outbox is full. Another connection that has carried several tables is paused for stalls only while the shard's queues are crowded.
+//! outbox is full. Another connection that has carried several tables is paused for stalls only while the shard's
+//! queues are crowded.
 
 use std::ops::{Deref, DerefMut};
 

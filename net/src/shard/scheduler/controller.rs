@@ -13,8 +13,8 @@
 //! | refuse on arrival | The writes in flight need longer than the target. |
 //! | refuse in the queue | A write has not started, and its time is up. That happens if the rate has fallen. |
 //!
-//! A write is never refused if its table has at most [`LOADER_WRITES`] in flight for as long as it waits. The controller
-//! keeps nothing about a table without writes in flight.
+//! A write is never refused if its table has at most [`LOADER_WRITES`] in flight for as long as it waits. The
+//! controller keeps nothing about a table without writes in flight.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -66,6 +66,8 @@ pub(super) struct Started {
 
 #[derive(Debug)]
 struct Queue<T> {
+    /// When the lane was last empty.
+    since: Nanos,
     entries: VecDeque<Entry<T>>,
     /// The entries that this pass has tried in vain.
     passed: Vec<Entry<T>>,
@@ -174,8 +176,8 @@ impl<T> Controller<T> {
         // The rate shows what the shard can do only once writes have been queued for a while.
         if load.writes > LOADER_WRITES
             && let Some(queue) = load.lane.and_then(|it| self.lanes.get(&it))
-            && let (Some(bottleneck), Some(first)) = (queue.bottleneck, queue.entries.front())
-            && now.since(first.since) >= target_nanos / STARTED_PART
+            && let Some(bottleneck) = queue.bottleneck
+            && now.since(queue.since) >= target_nanos / STARTED_PART
             && load.nanos_for(load.writes) > target_nanos.saturating_sub(now.since(since))
         {
             return Err(load.overload(bottleneck, target_nanos));
@@ -275,8 +277,13 @@ impl<T> Controller<T> {
     pub(super) fn push(&mut self, lane: Lane, entry: Entry<T>, bottleneck: Option<Bottleneck>) {
         self.count(lane, &entry);
         let (entries, passed, virtual_time) = Default::default();
-        let queue =
-            self.lanes.entry(lane).or_insert(Queue { entries, passed, virtual_time, bottleneck });
+        let queue = self.lanes.entry(lane).or_insert(Queue {
+            since: entry.since,
+            entries,
+            passed,
+            virtual_time,
+            bottleneck,
+        });
         match queue.entries.back().is_some_and(|last| last.since > entry.since) {
             true => queue
                 .entries

@@ -7,8 +7,8 @@
 //!                     └─► throttle, with the bottleneck and a rate for the router
 //! ```
 //!
-//! A request runs at once if there is space. Otherwise it waits in the [`Lane`] of its table and [`Class`]. A backlog that
-//! drains makes space, so writes follow the rate of the slowest resource.
+//! A request runs at once if there is space. Otherwise it waits in the [`Lane`] of its table and [`Class`]. A backlog
+//! that drains makes space, so writes follow the rate of the slowest resource.
 //!
 //! | module | job |
 //! |---|---|

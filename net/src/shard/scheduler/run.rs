@@ -105,7 +105,8 @@ impl Requests {
 
     fn end_stall(&mut self, caller: Caller) {
         self.connections.unstalled(caller.conn, self.waiting.is_crowded());
-        // Arrival approximates the start of the stall: a write stalls in its first turn, or as soon as its page is read.
+        // Arrival approximates the start of the stall: a write stalls in its first turn, or as soon as its page is
+        // read.
         self.metrics.writes_stalled_nanoseconds.add(self.now.since(caller.arrived_at));
     }
 }

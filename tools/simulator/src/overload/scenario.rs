@@ -160,7 +160,7 @@ impl Run {
                 Stream { table: OTHER, operation, keys: OTHER_ITEMS, pace: Pace::PerSecond(rate) };
             run.bench.neighbour.borrow_mut().start(name, stream);
         }
-        run.peak = scenario.peak.unwrap_or_else(|| run.measure_peak());
+        run.peak = scenario.peak.unwrap_or_else(|| run.measure_peak(PEAK_SECONDS));
         run
     }
 
@@ -175,15 +175,15 @@ impl Run {
     }
 
     /// The rate of a closed loop, once it has filled the buffers. A growth of the index's lag counts as time.
-    fn measure_peak(&mut self) -> u64 {
+    pub(super) fn measure_peak(&mut self, seconds: u64) -> u64 {
         self.offer(Pace::InFlight(PEAK_IN_FLIGHT));
-        self.bench.pass(PEAK_SECONDS / 2);
+        self.bench.pass(seconds / 2);
         take(self.bench.load.borrow_mut().tally("main"));
         let (busy_before, lag_before) = (self.bench.busy_nanos(), self.bench.lag_micros());
-        self.bench.pass(PEAK_SECONDS);
+        self.bench.pass(seconds);
         let growth_seconds = (self.bench.lag_micros() as f64 - lag_before as f64) / 1e6;
         let Tally { successes, attempts, .. } = take(self.bench.load.borrow_mut().tally("main"));
-        let peak = successes as f64 / (PEAK_SECONDS as f64 + growth_seconds.max(0.0));
+        let peak = successes as f64 / (seconds as f64 + growth_seconds.max(0.0));
         let busy = self.bench.busy_nanos();
         let micros =
             [0, 1, 2, 3, 4].map(|at| (busy[at] - busy_before[at]) / 1_000 / successes.max(1));
