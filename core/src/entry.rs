@@ -11,12 +11,12 @@
 //! | 15 | queued | a [record](changes::Record) of the group's change queue, likewise |
 //! | 16 | retriable | a [`RetryRecord`], then the kind byte and the payload of an entry of kind 1, 2, 14 or 15 |
 //!
-//! A WAL record has the kind byte in its header; other kind bytes denote records that are not
-//! entries. A message carries the same payload with an [`EntryKind`], which does not distinguish
-//! puts from deletes. In a message, a delete therefore also has `key_bytes`, with the highest bit
-//! set, and a compound entry begins with two bytes of all ones, a queued one with FE FF.
-//! FD FF and a retry record may precede any of these.
-//! The checksum of the record or frame covers the payload.
+//! A WAL record has the kind byte in its header. Kind bytes that are not in the table denote WAL records that are not
+//! entries. A message carries the same payload with an [`EntryKind`], which does not distinguish puts, deletes,
+//! compound entries and queued entries. In a message, the first two bytes therefore tell these apart. A put begins with
+//! `key_bytes`, and a delete with `key_bytes` whose highest bit is set. A compound entry begins with FF FF, and a
+//! queued entry with FE FF. The bytes FD FF and a retry record may precede any of these four. The checksum of the WAL
+//! record or of the message's frame covers the payload.
 
 use crate::changes;
 use crate::changes::feed::ArchiveRecord;
@@ -68,7 +68,8 @@ impl Write<'_> {
     }
 }
 
-/// An entry, read in place. The code that decodes a configuration or a split validates it.
+/// An entry of a group's log, which borrows from the buffer that it was decoded from. The bytes of a configuration or a
+/// split are not validated here, but by the code that decodes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Entry<'a> {
     /// Every leader's first entry. It changes nothing.
@@ -194,10 +195,12 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// An entry as members log and send it. Only the entry itself reaches trees, change logs and the archive.
+/// An entry with its optional retry record, as members write it to the WAL and send it to each other. B-trees, change
+/// logs and the archive get only the entry, without the retry record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoggedEntry<'a> {
-    /// The retry record by which a retry is recognised. Only a write of the DynamoDB API has one.
+    /// The record by which a leader recognises a later retry of this write. Only a write of the DynamoDB API has a
+    /// retry record.
     pub retry_record: Option<RetryRecord<'a>>,
     /// The entry without its retry record.
     pub entry: Entry<'a>,

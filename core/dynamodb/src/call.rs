@@ -6,9 +6,9 @@
 //!                  └── once, uncached ───┘  unknown table, or a key that does not fit the schema
 //! ```
 //!
-//! The router's cache may hold a table that was deleted and created again with another id and schema. The symptom is an
-//! unknown table, or a key that does not fit. In both cases nothing was written, so the call starts again with fresh
-//! records.
+//! The router's cache may hold a table that was deleted and created again with another id and schema. A call that uses
+//! the stale entry fails with an unknown table, or with a key that does not fit the schema. In both cases nothing was
+//! written, so the call looks up its tables again without the cache, and starts over.
 //!
 //! A key's rights are checked when the request is parsed. Policies can depend on the key schema, so they are evaluated
 //! after the operation has made its first requests, and before those are sent.
@@ -35,11 +35,12 @@ use crate::sts;
 /// How a router serves the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether `SSESpecification` is accepted and described. That is so if all nodes' drives are encrypted, and in
-    /// `dev`.
+    /// Whether requests may contain `SSESpecification`, and table descriptions report it. True if the drives of all
+    /// nodes are encrypted, and in `forebay dev`.
     pub accepts_encryption: bool,
-    /// Whether enabling point-in-time recovery starts an archive in a cluster that has never had one. A new table's
-    /// recovery is then described as off. Only `dev` without `--archive` sets this.
+    /// Whether a request that enables point-in-time recovery starts an archive, in a cluster that has never had one. If
+    /// true, a new table reports point-in-time recovery as disabled until a client enables it. Only `forebay dev`
+    /// without `--archive` sets this option.
     pub starts_archive: bool,
     /// Whether to behave like DynamoDB Local: `GET /` gets status 400, and a table with indexes may define unused
     /// attributes.
@@ -61,14 +62,14 @@ pub enum Task {
     Resolve {
         /// The table's name.
         name: String,
-        /// Whether to bypass the cache, and wait for MemDS.
+        /// Whether the router must bypass its cache, and wait for the response of the metadata service (MemDS).
         is_fresh: bool,
     },
     /// Route a native request to its partition's shard.
     Send(NativeRequest),
     /// Wait for this many nanoseconds.
     Sleep(u64),
-    /// Find these keys in the route cache, without a lookup.
+    /// Find the partitions of these keys in the router's route cache, without asking the metadata service.
     Locate(Vec<Address>),
     /// Find where a partition begins, in the route cache.
     FindPartition {
@@ -125,7 +126,8 @@ pub enum Step {
 pub struct Call {
     operation: Box<dyn Operation>,
     context: Context,
-    /// The lookups' results, while some are outstanding.
+    /// The result of each table lookup, in the order of the tasks. An entry is None while its lookup is outstanding.
+    /// The vector is empty once all lookups are complete.
     resolving: Vec<Option<Result<Arc<TableRecord>>>>,
     is_fresh: bool,
     ignored: Vec<String>,
@@ -246,13 +248,14 @@ impl Call {
         self.administrator.as_deref()
     }
 
-    /// The first table whose items the call reads or writes, for the log.
+    /// The name of the first table whose items the call reads or writes. It is used in log messages.
     #[must_use]
     pub fn table_name(&self) -> Option<&str> {
         self.operation.table_names().first().map(String::as_str)
     }
 
-    /// The names of the request's unknown members, for the log.
+    /// The names of the request's JSON members that the parser did not know and has ignored. They are used in log
+    /// messages.
     #[must_use]
     pub fn ignored_members(&self) -> &[String] {
         &self.ignored
@@ -285,7 +288,7 @@ impl Call {
         Step::Submit(tasks)
     }
 
-    /// Sets the monotonic clock, for the completions that follow.
+    /// Sets the monotonic time that the operation sees when it handles the following task results.
     pub fn set_clock(&mut self, now: Nanos) {
         self.context.monotonic = now;
     }
@@ -316,7 +319,8 @@ impl Call {
             if std::mem::take(&mut injection.delay_nanos) > 0 {
                 return self.begin();
             }
-            // A batch sleeps only in place of a request that fault injection has withheld.
+            // Fault injection withholds a request of a batch by replacing the request with a sleep. A batch sleeps for
+            // no other reason, so this completion is turned into the injected reply.
             if let Some(reply) = injection.unprocessed.as_ref().map(|it| it.reply.clone()) {
                 return self.complete(index, Completion::Reply(reply));
             }
@@ -337,7 +341,8 @@ impl Call {
             }
             Completion::Reply(reply) if self.resolving.is_empty() => {
                 let next = self.operation.reply(&self.context, index, &reply);
-                // A transaction's digest covers its tables' ids, so a stale id can also cause a mismatch.
+                // A retried transaction is compared with the original by a digest that includes the ids of its tables.
+                // A stale table id in the router's cache can therefore also cause `IdempotentParameterMismatch`.
                 let symptoms =
                     [Exception::ResourceNotFound, Exception::IdempotentParameterMismatch];
                 let is_stale = matches!(&next, Err(error) if symptoms.contains(&error.exception));
@@ -360,14 +365,17 @@ impl Call {
         if self.resolving.iter().any(Option::is_none) {
             return Step::Wait;
         }
-        // A failed lookup of the index is dropped here. The operation determines why the index is missing.
+        // The lookup of the index's table comes after those of the named tables. Its result is dropped here, even if it
+        // is an error, because the operation itself determines why an index is missing.
         self.resolving.truncate(self.operation.table_names().len());
         self.context.tables.clear();
         let is_retry = self.invocation.is_some_and(|it| it.attempt > 1);
         for table in std::mem::take(&mut self.resolving).into_iter().flatten() {
             let tables = &mut self.context.tables;
             let found = table.map(|table| tables.push(table));
-            // **Rule (lookup first).** A retried batch must not report that this table's writes had no effect.
+            // **Rule (lookup first).** If the table lookup fails, a batch may go on without the table and report that
+            // table's writes as not executed. On an SDK's retry that report could be false, because an earlier attempt
+            // may have executed them. So a retry fails as a whole, unless the table does not exist.
             let go_on =
                 |error: Error| match is_retry && error.exception != Exception::ResourceNotFound {
                     true => Err(error),

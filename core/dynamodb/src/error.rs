@@ -132,13 +132,15 @@ impl Error {
     pub(crate) fn code(&self) -> String {
         match self.exception {
             Exception::Validation | Exception::Serialization => "ValidationError".to_owned(),
-            // Of DynamoDB's codes, this one means that the member had no effect and may be repeated.
+            // `ThrottlingError` is the DynamoDB code which says that this part of the batch or transaction had no
+            // effect, and may be retried.
             Exception::Throttling | Exception::ServiceUnavailable => "ThrottlingError".to_owned(),
             other => format!("{other:?}"),
         }
     }
 
-    /// A `BatchStatementError` or a `CancellationReason`.
+    /// Encodes the error as the JSON object for one member of a batch or a transaction: a `BatchStatementError` or a
+    /// `CancellationReason`.
     pub(crate) fn to_member_error(&self) -> ObjectWriter {
         let mut object = ObjectWriter::new();
         object.string("Code", &self.code());
@@ -149,7 +151,8 @@ impl Error {
         object
     }
 
-    /// The response that denies the request with this `X-Amz-Target`.
+    /// Builds the error response for a denied request, and attaches the details of the denial: the access key's name,
+    /// the operation and the table. `target` is the request's `X-Amz-Target` header.
     pub(crate) fn denial(&self, key: Option<&str>, target: &str, table: &str) -> Response {
         let action = target.rsplit('.').next().unwrap_or_default().to_owned();
         let (key, table) = (key.map(str::to_owned), table.to_owned());
@@ -178,7 +181,8 @@ impl Error {
     }
 }
 
-/// Capitalises a message of the core crate. Those have DynamoDB's wording, but begin in lower case.
+/// Capitalises the first letter of an error message from the core crate. That crate's messages have DynamoDB's wording,
+/// but begin in lower case.
 pub(crate) fn capitalized(message: impl Display) -> String {
     let mut message = message.to_string();
     if let Some(first) = message.get_mut(..1) {

@@ -1,8 +1,8 @@
-//! [`ChangeLog`]: a leader's state of a partition's change log, which turns each write into one record for all
-//! consumers.
+//! [`ChangeLog`]: the state that a partition's leader keeps about the partition's change log. The leader uses it to
+//! turn each write into one record for all consumers: indexes, the stream, other regions and the archive.
 //!
-//! Making a record changes nothing, because the group may reject the proposal. [`ChangeLog::proposed`] follows once the
-//! record has its slot.
+//! Building a record does not modify this state, because the group may reject the proposal. The leader calls
+//! [`ChangeLog::proposed`] once the record has been given a slot in the log.
 
 use super::feed::{Feed, RecordStamp};
 use super::old_image::Reduced;
@@ -12,8 +12,9 @@ use crate::entry::Write;
 use crate::global::{Content, Version, Versioned, item_of};
 use crate::planted::{self, Bug};
 
-/// The factor by which a full disk divides the archive's backlog budget. The rows that the archive shares with other
-/// consumers, and keeps from being trimmed, never exceed the reduced budget.
+/// The factor by which the archive's backlog budget is divided when the disk is full. The same reduced budget always
+/// limits the change queue's rows that the archive shares with other consumers, and so keeps from being trimmed. Beyond
+/// that limit, the archive gets rows of its own.
 pub const FULL_DISK_BUDGET_PART: u64 = 16;
 
 /// Why a write is proposed.
@@ -25,11 +26,13 @@ pub enum Cause {
     Expiry,
     /// Another region has sent the write, as a versioned value.
     Remote,
-    /// A transaction has committed at this time, and still holds the key's lock.
+    /// The write belongs to a transaction that has committed, and that still holds the key's lock. The value is the
+    /// commit time.
     Commit(u64),
 }
 
-/// Whether indexes, the stream and other regions can consume the log.
+/// The state of a partition's change queue, which determines whether indexes, the stream and other regions can consume
+/// the change log.
 #[derive(Debug, Default)]
 pub enum QueuePhase {
     /// The leader has not read the queue's rows yet.
@@ -37,11 +40,13 @@ pub enum QueuePhase {
     Unloaded,
     /// The partition has no configuration of its consumers.
     Unconfigured {
-        /// The position up to which the log is trimmed. Any later records were left in place by `forebay recover`.
+        /// The position up to which the change queue is trimmed. If the queue has later records, `forebay recover` has
+        /// left them in place.
         trimmed: Place,
-        /// The last of those leftover records.
+        /// The last record that `forebay recover` has left in the queue.
         tail: Tail,
-        /// Whether writes must wait, because they would miss the stream and the other regions.
+        /// Whether writes must wait for the configuration, because the partition was recovered. A write without the
+        /// configuration would never reach the stream or the other regions.
         is_held: bool,
     },
     /// The partition is a split's child that has not found its parent's configuration yet. It accepts no writes.
@@ -64,7 +69,8 @@ pub struct RecordBuffers {
 pub struct LeaderWrite<'a> {
     /// The key and the new item.
     pub write: Write<'a>,
-    /// The value that the write replaces, if the log [needs it](ChangeLog::needs_old_values).
+    /// The value that the write replaces. The leader looks it up only if the log [needs
+    /// it](ChangeLog::needs_old_values). None if the key has no value, or if the value was not looked up.
     pub stored: Option<&'a [u8]>,
     /// Why the write is proposed.
     pub cause: Cause,
@@ -72,13 +78,16 @@ pub struct LeaderWrite<'a> {
     pub now_micros: u64,
     /// The slot and the time for the archive's record. None unless the partition is being archived.
     pub stamp: Option<RecordStamp>,
-    /// Whether the archive may share the other consumers' row instead of getting its own.
+    /// Whether the archive may read this write from the change queue's row, which the other consumers use. If false,
+    /// the archive gets a row of its own.
     pub may_share: bool,
-    /// Whether the cluster version allows a [reduced old image](Change::changed_indexes).
+    /// Whether the cluster version allows a [reduced old image](Change::changed_indexes), which has only the key
+    /// attributes of the affected indexes instead of the whole replaced item.
     pub may_reduce: bool,
 }
 
-/// The head of a partition's change log and its consumers' cursors, as the leader has proposed them.
+/// A partition's change log as its leader sees it: the position of the newest record, and each consumer's cursor. The
+/// state includes records that are proposed but not chosen yet.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
     /// The change feed: the state of archiving, and the archive's cursor.
@@ -88,7 +97,8 @@ pub struct ChangeLog {
 }
 
 impl ChangeLog {
-    /// The change queue. None unless the partition has a configuration.
+    /// The change queue, which indexes, the stream and other regions consume. None unless the partition has a
+    /// configuration of those consumers.
     #[inline]
     #[must_use]
     pub fn queue(&self) -> Option<&Queue> {
@@ -101,7 +111,8 @@ impl ChangeLog {
         if let QueuePhase::Running(queue) = &mut self.phase { Some(queue) } else { None }
     }
 
-    /// The indexes, stream, TTL and regions of a base table.
+    /// The configuration of the table's indexes, stream, TTL and regions. None if the partition has no configuration,
+    /// or belongs to a derived table (one that holds an index or streams).
     #[inline]
     #[must_use]
     pub fn base(&self) -> Option<&BaseConfig> {
@@ -115,7 +126,8 @@ impl ChangeLog {
         self.base().is_some_and(BaseConfig::queues_changes)
     }
 
-    /// The record that applies the write and stores it for all consumers. None if no consumer needs it.
+    /// Builds the log record that applies the write, and that also stores the write for all consumers of the change
+    /// log. None if no consumer needs the write.
     #[inline]
     pub fn record_of<'a>(
         &self,
@@ -137,7 +149,8 @@ impl ChangeLog {
         Some(Compound::Queue(queue.change(change, held_bytes_max, time_micros, &mut to.change)))
     }
 
-    /// Advances the head after the record has got its slot. Returns whether the archive needs the record.
+    /// Advances the change log past `record`, which the leader has just proposed. Returns whether the archive needs the
+    /// record.
     #[inline]
     pub fn proposed(&mut self, record: Compound<'_>, now_micros: u64) -> bool {
         let archived = match record {
@@ -151,7 +164,8 @@ impl ChangeLog {
     }
 }
 
-/// The change and its time. None if the write changes nothing. In a global table, the new value gets its version here.
+/// Builds the change queue's description of a write, and returns it with its timestamp in microseconds. None if the
+/// write changes nothing. In a global table, this function also gives the new value its version.
 fn change_of<'a>(
     queue: &Queue,
     input: LeaderWrite<'a>,
@@ -170,12 +184,13 @@ fn change_of<'a>(
         changed_indexes: None,
     };
     let origin = queue.config().base().and_then(BaseConfig::origin);
-    // An expired value that is not an item is a tombstone. Its purge gets no version, because other regions purge their
-    // own.
+    // If an expiry deletes a stored value that is not an item, it purges a tombstone. Such a purge gets no version,
+    // because every region purges its own tombstones.
     let Some(origin) = origin.filter(|_| !is_remote && (old.is_some() || !is_expiry)) else {
         return (is_remote || old != write.item).then_some((change, now_micros));
     };
-    // A write's version is above the one that it replaces, however far ahead the clock of that value's region is.
+    // The new value's version must be above that of the value that it replaces, even if the region that wrote the
+    // replaced value has a clock that is far ahead.
     let stored = stored.map(Versioned::of);
     let replaced = stored.filter(|_| !planted::has(Bug::VersionByOwnClock));
     let time_micros =

@@ -1,16 +1,19 @@
-//! Reserved rows: how a group stores trees other than its items, and which rows a record writes.
+//! Reserved rows: the rows of a group's B-tree that are not items, such as change records and transaction locks. Each
+//! kind of row has its own key range, called a *tree* here. This module defines the keys, and the rows that each change
+//! record writes.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 10 | zero: no item has a partition key of length 0 |
 //! | 10 | 8 | the group, big-endian |
 //! | 18 | 1 | the tree: 1 the feed's state, 2 the feed's own records, 3 the queue's configuration, 4 its state, 5 the queue; 6 to 8 [transactions](TransactionRow) |
-//! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row, except for [`retired_key`] and [`seal_key`] |
+//! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row, except for [`retired_key`], [`seal_key`], `sweep_key` and `check_key` |
 //!
-//! Reserved keys sort before every item, and each tree is a contiguous range in an order of its own. They share the
-//! group's B-tree, so checkpoints, snapshots, rebuilds, scrubbing and replica comparison cover them with the items, at
-//! one slot (**Rule (atomic records)**). They count for the content digest, but not as items or for a partition's size.
-//! No split cuts through them: the parent keeps its rows, and the child starts with none.
+//! Reserved keys sort before every item, and each tree is a contiguous key range, ordered by position. Reserved rows
+//! are in the same B-tree as the group's items. So checkpoints, snapshots, rebuilds, scrubbing and replica comparison
+//! cover both at the same slot (**Rule (atomic records)**). Reserved rows count for the content digest, but not for a
+//! partition's item count or size. A split never divides them: the parent keeps its reserved rows, and the child starts
+//! with none.
 
 use super::feed::ArchiveRecord;
 use crate::changes::{self, Body};
@@ -30,7 +33,7 @@ const ATTEMPTS: u8 = 7;
 const RECEIPTS: u8 = 8;
 const GROUP_END: usize = KEY_HEADER_BYTES + 8;
 
-/// A reserved key, or a bound between them.
+/// The key of a reserved row, or a bound of a range of such keys.
 pub type RowKey = [u8; GROUP_END + 1 + 8];
 
 /// A bound above all reserved keys, and at or below every item's key.
@@ -63,13 +66,15 @@ pub fn state_key(group: GroupId) -> RowKey {
     key(group, STATE, 0)
 }
 
-/// The key of a row, beside the state, that closes a deleted table's partition to clients. Since cluster version 13.
+/// The key of the row that closes a deleted table's partition to clients. It follows the key of the change feed's
+/// state. Since cluster version 13.
 #[must_use]
 pub fn retired_key(group: GroupId) -> RowKey {
     key(group, STATE, 1)
 }
 
-/// The key of a row, beside the state, that describes a partition's last forced recovery. Since cluster version 15.
+/// The key of the row that describes a partition's last forced recovery. It is in the same tree as the change feed's
+/// state. Since cluster version 15.
 #[must_use]
 pub fn seal_key(group: GroupId) -> RowKey {
     key(group, STATE, 2)
@@ -81,7 +86,8 @@ pub fn feed_key(group: GroupId, position: u64) -> RowKey {
     key(group, FEED, position)
 }
 
-/// The placeholder that `forebay recover` stores as a partition's configuration, so that writes wait for the real one.
+/// The placeholder that `forebay recover` stores in place of the change queue's configuration. While a partition has
+/// this placeholder, its writes wait for the real configuration.
 pub const CONFIG_AWAITED: &[u8] = b"null";
 
 /// The key of the queue's [`Config`](changes::Config).
@@ -90,8 +96,8 @@ pub fn config_key(group: GroupId) -> RowKey {
     key(group, CONFIG, 0)
 }
 
-/// The key of a row, beside the configuration, that holds the [sweep's](crate::sweep) cursor: an encoded key. Since
-/// cluster version 14.
+/// The key of the row that holds the [sweep's](crate::sweep) cursor, which is the encoded key that the scan for expired
+/// rows has reached. It follows the key of the queue's configuration. Since cluster version 14.
 #[must_use]
 pub fn sweep_key(group: GroupId) -> RowKey {
     key(group, CONFIG, 1)
@@ -115,12 +121,14 @@ pub fn queue_key(group: GroupId, position: u64) -> RowKey {
     key(group, QUEUE, position)
 }
 
-/// A row of [transactions](crate::transaction). An ordinary put or delete writes it.
+/// A reserved row that [transactions](crate::transaction) use. An ordinary put or delete entry writes the row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TransactionRow {
-    /// The partition's floor: no transaction that began at or before this time can commit.
+    /// The row with the partition's *floor*, which is a time. The partition commits no transaction attempt that began
+    /// at or before its floor.
     Floor,
-    /// The row of a transaction attempt: a lock, or an unfinished commit.
+    /// The row of a transaction attempt: a lock, or an unfinished commit. The value is the row's position among the
+    /// partition's attempt rows.
     Attempt(u64),
     /// The receipt that proves the commit of the transaction with this request token.
     Receipt(u64),
@@ -198,7 +206,8 @@ impl<'a> Compound<'a> {
 
     /// Visits every row that the entry writes. The first row holds the record itself.
     ///
-    /// **Rule (atomic records).** Every path that applies such an entry gets its rows from here.
+    /// **Rule (atomic records).** A record and its writes must be applied together. So all code that applies a compound
+    /// entry gets the rows from this function: normal operation, crash recovery and catch-up.
     ///
     /// # Errors
     /// Stops at the first error that `visit` returns, and returns it.
@@ -263,8 +272,8 @@ pub fn for_each<E>(
     visit_trim(Trim::before(&end).filter(|_| control.trimmed_rows > 0), visit)
 }
 
-/// Visits a trim as one range deletion. Releases before cluster version 14 delete a record's few rows one by one, which
-/// has the same effect because no earlier row exists.
+/// Visits the trimming of a change log as one range deletion. Releases before cluster version 14 instead delete the few
+/// trimmed rows one by one. The effect is the same, because no row exists before those rows.
 fn visit_trim<E>(
     trim: Option<Trim<'_>>,
     visit: impl FnOnce(Write<'_>) -> Result<(), E>,

@@ -8,8 +8,8 @@
 //!                                  evaluate() / apply() in place, per request
 //! ```
 //!
-//! A compiled expression is a few flat tables, never a recursive type: a frame cannot make the
-//! server recurse, and nothing is rebuilt on the heap to be evaluated.
+//! A compiled expression consists of a few flat tables, and has no recursive type. So no request can make the server
+//! recurse, and the server evaluates the expression in place, without rebuilding it on the heap.
 //!
 //! * [`Condition`]: a jump program of tests; it runs forward only, so it always ends.
 //! * [`Update`]: actions sorted by target path; every read sees the item before the update.
@@ -49,9 +49,9 @@ pub use update::{ArchivedUpdate, Update};
 
 use crate::limits;
 
-/// The most entries in each operand table of one expression (paths, values, choices of IN). DynamoDB's 4 KB of text can
-/// hold about that many `:v0,`. Every operand is used once, so this also bounds the lookups that one expression makes
-/// in an item.
+/// The most entries in each operand table of one expression (paths, values, choices of IN). DynamoDB limits an
+/// expression's text to 4 KB, which holds about this many operands of the short form `:v0,`. Every operand is used
+/// once, so this limit also bounds the lookups that one expression makes in an item.
 pub const OPERANDS_MAX: usize = 2 * limits::EXPRESSION_NODES_MAX;
 /// The most values in one IN.
 pub const IN_CHOICES_MAX: usize = 100;

@@ -49,10 +49,10 @@
 //!
 //! # Limits
 //!
-//! An item has at most 400 KB by the size rule, and 32 levels (31 maps and lists, plus the
-//! innermost value). Stored items may have one more level, which earlier releases accepted. Lengths
-//! have 24 bits. The worst framing overhead comes from a list of sets that each hold one empty
-//! string: 8 bytes are stored for each byte counted. The largest encoding therefore stays under
+//! An item has at most 400 KB by DynamoDB's size rule, and at most 32 levels (31 maps and lists, plus the innermost
+//! value). Stored items may have one more level, which earlier releases accepted. Lengths have 24 bits. The worst
+//! framing overhead comes from a list of sets that each hold one empty string: 8 bytes are stored for each byte that
+//! the size rule counts. Even then, the encoding stays under
 //! [`ENCODED_ITEM_BYTES_MAX`](crate::limits::ENCODED_ITEM_BYTES_MAX).
 //!
 //! # Omissions

@@ -1,4 +1,4 @@
-//! [`Envelope`]: everything that travels beside a request or a reply.
+//! [`Envelope`]: the optional metadata that a frame carries in addition to a request or a reply.
 //!
 //! A frame's header has one bit for each field that is present. The fields' values follow the frame's payload, in the
 //! order of their bits and without padding. Integers are little-endian. A *string* is a `u32` length and so many bytes.
@@ -25,7 +25,8 @@
 //! come after all that it knows. So a hint needs no new agreement. A field that the
 //! receiver must not ignore needs a cluster version.
 //!
-//! A peer whose [`Encoding`] is `Released` gets the same information in [older forms](super::compat).
+//! Older releases do not read envelopes. For such a peer, the [`Encoding`] is `Released`, and the sender converts the
+//! same information to [older forms](super::compat).
 
 use rkyv::util::AlignedVec;
 
@@ -55,32 +56,35 @@ const _: () = assert!(Stamp::BYTES == 48 && PageBudget::BYTES == 5 && Absent::BY
 /// How a sender writes envelopes on one connection. Receivers read both encodings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Encoding {
-    /// The [forms of the released binaries](super::compat). Every connection begins with them.
+    /// The [forms of the released binaries](super::compat), whose frames have no envelope. Every connection uses this
+    /// encoding until the handshake has shown that the peer reads envelopes.
     #[default]
     Released,
     /// The fields of this module, once the handshake has shown that the peer reads them.
     Fields,
 }
 
-/// The consumed capacity that a request wants in its reply, like DynamoDB's ReturnConsumedCapacity. Errors report none.
+/// Which consumed capacity the reply to a request must report, like DynamoDB's ReturnConsumedCapacity. An error reply
+/// never reports capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Report {
-    /// No capacity.
+    /// The reply reports no capacity.
     #[default]
     Nothing,
-    /// The table's units.
+    /// The reply reports the capacity units consumed on the table.
     Table,
-    /// The table's units, and a write's [`IndexUnits`](super::IndexUnits). A transaction's step reports only the
-    /// latter.
+    /// The reply reports the capacity units consumed on the table, and a write's [`IndexUnits`](super::IndexUnits). The
+    /// reply to a step of a transaction reports only the index units.
     Indexes,
 }
 
-/// The client on whose behalf a router sends a request: its identity, a space, and its address if that is known.
+/// The client on whose behalf a router sends a request. The string consists of the client's identity, a space, and the
+/// client's address if the router knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag<'a>(pub &'a str);
 
 impl<'a> Tag<'a> {
-    /// The length limit of a DNS name.
+    /// The longest identity in a tag, in bytes. It equals the length limit of a DNS name.
     const IDENTITY_BYTES_MAX: usize = 253;
 
     /// Validates a tag from a peer.
@@ -108,35 +112,42 @@ impl<'a> Tag<'a> {
     }
 }
 
-/// The fields that travel beside a request or a reply.
+/// The optional metadata that a frame carries in addition to a request or a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope<'a> {
-    /// A shard may refuse the request under overload. A router sets this for the DynamoDB API, whose SDKs retry a
-    /// throttle, except on a batch's first request, so that every batch makes progress.
+    /// Whether a shard may refuse the request under overload. A router sets this flag on requests of the DynamoDB API,
+    /// because the SDKs retry a throttled request. The router does not set it on the first request of a batch, so that
+    /// every batch makes progress.
     pub is_sheddable: bool,
     /// The consumed capacity that the reply must report.
     pub report: Report,
-    /// The sender of a [`LookupRequest`](super::LookupRequest) resolves references between its results.
+    /// Whether the sender of a [`LookupRequest`](super::LookupRequest) accepts a reply that carries each record only
+    /// once. A later result with the same record then has only the index of the first such result.
     pub takes_references: bool,
-    /// The server has seen the client's offer of [`Encoding::Fields`].
+    /// Whether the server has seen the client's offer to use [`Encoding::Fields`] on this connection. Only the reply
+    /// with a node's description has this flag.
     pub accepts_offer: bool,
-    /// The id and the term of a router's Put, Delete or Update.
+    /// The identity of a router's Put, Delete or Update, by which the leader recognises a retry, and the only leader
+    /// term in which the write may be executed.
     pub stamp: Option<Stamp>,
-    /// How much a Query or Scan may read. Its reply then has `bytes_read`, and never a lag.
+    /// How much a Query or Scan may read for one page. The reply to a request with a budget has `bytes_read`, and never
+    /// reports the replica's lag.
     pub budget: Option<PageBudget>,
-    /// The router's client, if the request is audited or the client may be restricted.
+    /// The client on whose behalf a router sends the request. Present if the request is audited, or if the client's
+    /// rights may be restricted.
     pub tag: Option<Tag<'a>>,
     /// The capacity that the request has consumed of its table.
     pub consumed: Option<Units>,
     /// The item bytes that were read for a page with a budget.
     pub bytes_read: Option<u64>,
-    /// The JSON of a write's [`IndexUnits`](super::IndexUnits) or of a step's
-    /// [`StepIndexUnits`](super::StepIndexUnits), unless no index has changed.
+    /// The capacity consumed on indexes, as JSON: a write's [`IndexUnits`](super::IndexUnits), or the
+    /// [`StepIndexUnits`](super::StepIndexUnits) of a transaction's step. None if no index has changed.
     pub index_units: Option<&'a [u8]>,
-    /// The leader has not executed the stamped write. Such a reply has no payload.
+    /// Present if the leader has not executed the write that the request's `stamp` identifies. A reply with this field
+    /// has no payload.
     pub absent: Option<Absent>,
-    /// The meaning of an [`ErrorReply`](super::ErrorReply), of a transaction's rejected step, or of a refused admin
-    /// command.
+    /// The cause and the details of an [`ErrorReply`](super::ErrorReply), of a transaction's rejected step, or of a
+    /// refused admin command.
     pub error: Option<ErrorDetail<&'a str>>,
     /// How long a sheddable request has waited at its router. A shard deducts that from the time that it may queue.
     pub queued_millis: u16,
@@ -187,7 +198,8 @@ impl<'a> Envelope<'a> {
             && (self.budget.is_none() || matches!(kind, Kind::Query | Kind::Scan))
     }
 
-    /// Appends the fields' values, and returns their bits.
+    /// Appends the values of the fields to `out`. Returns the bit mask of the fields that are present, which belongs in
+    /// the frame's header.
     #[inline]
     pub fn write(&self, out: &mut AlignedVec) -> u32 {
         let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
@@ -241,7 +253,7 @@ impl<'a> Envelope<'a> {
         fields
     }
 
-    /// Decodes the fields with these bits from `values`. None if a value is missing or invalid.
+    /// Decodes the fields whose bits are set in `fields` from `values`. None if a value is missing or invalid.
     #[inline]
     #[must_use]
     pub fn read(fields: u32, mut values: &'a [u8]) -> Option<Envelope<'a>> {
@@ -260,7 +272,7 @@ impl<'a> Envelope<'a> {
         if has(STAMP) {
             envelope.stamp = Some(Stamp::from_bytes(take(rest)?));
         }
-        // Most requests end here.
+        // Fast path: most requests have no field from `BUDGET` on.
         if fields < BUDGET {
             return Some(envelope);
         }

@@ -9,23 +9,23 @@
 //!                  `to` holds all ─► Relinquish
 //! ```
 //!
-//! **A membership change** needs a serving leader, and no other change in progress. Serving implies
-//! that an entry of the leader's own ballot is chosen, which is the 2015 correction to Raft's
-//! single-server changes. The change is chosen by majorities of both the old and the new
-//! configuration, and the leader proposes nothing after it until then. A removed member still gets
-//! the entries up to its removal (see [`super::replication`]), because it has no other way to learn
-//! of it.
+//! **A membership change** needs a serving leader, and no other change in progress. A leader serves only after an entry
+//! of its own ballot is chosen, as the 2015 correction to Raft's single-server changes requires. The change is chosen
+//! by majorities of both the old and the new configuration. The leader proposes no further entry until the change is
+//! chosen. A removed member still gets the entries up to its removal (see [`super::replication`]), because it has no
+//! other way to learn that it was removed.
 //!
-//! **A leader transfer** (hand-over) delays clients by two WAL writes: the successor's no-op and
-//! their own entry. The other members write the successor's promise beforehand, together with the
-//! last entries (see [`super::acceptor`]). If the transfer fails and such a member restarts, the
-//! reservation counts as a promise, and the leader needs a new ballot.
+//! **A leader transfer** (hand-over) delays a client's write by two WAL writes: the successor's no-op, and the client's
+//! own entry. The promise for the successor's ballot adds no third write, because the other members write it to their
+//! WALs in advance, together with the last entries (see [`super::acceptor`]). That advance record is called a
+//! *reservation*. If the transfer fails and a member with a reservation restarts, the member treats the reservation as
+//! a promise. The old leader then needs a new ballot.
 //!
 //! **Trimming.** A slot may be trimmed when the checkpoints of two storage replicas contain it. In
 //! a group of one, its own checkpoint suffices.
 //!
-//! A leader that has had no lease for [`super::Settings::give_up_nanos`] relinquishes its ballot,
-//! so that members which still hear it can vote for another candidate.
+//! A leader that has had no lease for [`super::Settings::give_up_nanos`] relinquishes its ballot. The members that
+//! still receive the leader's messages are then free to vote for another candidate.
 
 use thiserror::Error;
 
@@ -53,11 +53,12 @@ pub(super) struct Leadership {
     pub(super) progress: Vec<Progress>,
     /// Removed members that may not know of their removal yet. They count towards no quorum.
     pub(super) leaving: Vec<Progress>,
-    /// The slot up to which a quorum has confirmed that it knows the slots to be chosen.
+    /// The highest slot that a quorum of members knows to be chosen, according to their acknowledgements.
     pub(super) known_slot: Slot,
     /// Bytes proposed and not yet chosen.
     pub(super) unchosen_bytes: u64,
-    /// The fence of the newest split that was proposed under this ballot. It blocks requests for the upper half.
+    /// The split point of the newest split that was proposed under this ballot. The leader no longer serves requests
+    /// for keys from that point on.
     pub(super) fence: Option<Fence>,
     handing_over: Option<(MemberId, Nanos)>,
     lease_lost_at: Option<Nanos>,
@@ -127,11 +128,11 @@ pub enum NotBegun {
 pub struct PeerProgress {
     /// The last slot that the member has acknowledged under this leader's ballot.
     pub durable: Slot,
-    /// The last slot in the member's state; 0 if it keeps no state.
+    /// The last slot that the member has applied to its data. 0 if the member stores only the log.
     pub applied: Slot,
     /// The last slot in the member's durable checkpoint.
     pub checkpoint: Slot,
-    /// Whether the member has reported this itself, to this leader or in its promise.
+    /// Whether these slots come from the member's own report, in a response to this leader or in the member's promise.
     pub answered: bool,
 }
 
@@ -179,8 +180,8 @@ impl Replica {
         applied > 0 && applied + self.settings.promote_lag_slots >= self.acceptor.chosen().0
     }
 
-    /// Becomes the leader. Every entry that the promises revealed is accepted under the own ballot,
-    /// though perhaps not yet durably.
+    /// Becomes the leader. By now, this member has accepted under its own ballot every entry that the promises
+    /// revealed, though perhaps not yet durably.
     pub(super) fn lead(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
         let Role::Learning(learning) = core::mem::replace(&mut self.role, Role::Following) else {
             unreachable!("a leader has learned first");
@@ -218,7 +219,8 @@ impl Replica {
             .progress
             .extract_if(.., |progress| members().all(|member| member.id != progress.id));
         leadership.leaving.extend(gone.map(|progress| progress.leaves(removed_at)));
-        // If a shard holds a new member, the removed member there no longer exists.
+        // If a removed member's shard now holds a new member of the group, the removed member no longer exists, and
+        // need not be notified.
         leadership.leaving.retain(|progress| members().all(|member| member.peer != progress.peer));
         let excess = leadership.leaving.len().saturating_sub(MEMBERS_MAX);
         leadership.leaving.drain(..excess);
@@ -233,8 +235,8 @@ impl Replica {
         }
     }
 
-    /// Assigns the next slot to an entry that is staged under `handle`. The next
-    /// [`super::Input::Tick`] sends it, together with the turn's other entries.
+    /// Assigns the next slot to an entry whose bytes the caller has stored under `handle`. The next
+    /// [`super::Input::Tick`] sends the entry, together with the other entries proposed in this turn of the event loop.
     ///
     /// # Errors
     /// Nothing was proposed; see [`NotProposed`].
@@ -262,8 +264,8 @@ impl Replica {
         let slots = self.acceptor.stream_slot().0 - self.acceptor.chosen().0;
         let bytes = leadership.unchosen_bytes;
         if leadership.progress.is_empty() {
-            // A sole member waits only for its own disk, like all other work on its shard, so it
-            // needs no window.
+            // A group's only member needs no limit on the entries in flight. It waits only for its own disk, like all
+            // other work on its shard.
             return Ok(());
         }
         if slots >= self.settings.window_slots || bytes >= self.settings.window_bytes {
@@ -365,17 +367,17 @@ impl Replica {
         let Role::Leading(leadership) = &mut self.role else { unreachable!("just looked") };
         leadership.handing_over = Some((to, until));
         let ballot = leadership.ballot;
-        // The leader does not reserve the ballot itself: after a restart it must find its own
-        // ballot in its WAL, to relinquish it.
+        // The other members reserve the successor's ballot in their WALs, but the leader does not. After a restart, the
+        // leader must find its own ballot in its WAL, so that it can relinquish that ballot.
         self.highest_seen = self.highest_seen.max(next);
         self.ask_all(&Message::Reserve { ballot, next }, &[], effects);
         self.step(super::Input::Tick, at, effects);
         Ok(())
     }
 
-    /// Transfers leadership to `to` immediately, without waiting for entries in flight and without
-    /// writing anything. This is for a leader whose own WAL has stalled while the others' work.
-    /// Requests that wait for its slots get no response here, because nothing more may be applied.
+    /// Transfers leadership to `to` immediately, without waiting for entries in flight and without writing anything.
+    /// This is for a leader whose own WAL has stalled, while the other members' WALs still work. Requests that wait for
+    /// this leader's entries get no response from this call, because the leader may not apply any more entries.
     ///
     /// # Errors
     /// Nothing was started; see [`NotBegun`].
@@ -395,8 +397,8 @@ impl Replica {
         }
         self.relinquish(Some(to), effects);
         self.yield_to_successor(to, at);
-        // Delay this member's next election: its own promise would not become durable, and would
-        // block the others.
+        // Delay this member's next candidacy. Its WAL has stalled, so its promise to itself would not become durable,
+        // and its election would block those of the other members.
         self.election_at = Some(at.now + self.settings.give_up_nanos);
         Ok(())
     }
@@ -408,7 +410,8 @@ impl Replica {
         }
         self.count();
         if self.note_membership() {
-            // The change is chosen and announced, so the remaining members can elect a leader.
+            // A chosen configuration has removed this leader. The change has been announced to the remaining members,
+            // so they can elect a new leader.
             return self.relinquish(None, effects);
         }
         self.settle_release();
@@ -482,7 +485,8 @@ impl Replica {
         }
     }
 
-    /// Advances the trim slot to what the checkpoints of two storage replicas contain.
+    /// Advances the slot up to which the log may be trimmed. That is the highest slot that the checkpoints of two
+    /// storage replicas contain, or the leader's own checkpoint in a group of one.
     fn choose_trim(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leading(leadership) = &self.role else { return };
         let known = self.configurations.active().expect("a leader has a configuration");
@@ -542,7 +546,7 @@ impl Replica {
         }
     }
 
-    /// Gives up the ballot. This member never again leads or serves under it.
+    /// Gives up the current ballot. This member never again leads or serves under that ballot.
     fn relinquish(&mut self, successor: Option<MemberId>, effects: &mut Vec<Effect>) {
         if planted::has(Bug::ServeAfterRelinquish) {
             self.relinquished = self.acceptor.stream();

@@ -16,11 +16,12 @@
 //!              envelope         the values of its fields, then zeros up to frame_bytes
 //! ```
 //!
-//! The [`Envelope`] has the fields that travel beside the message. Released binaries reject a frame with fields, so a
-//! sender writes them only after the connection's [handshake](crate::guard) has shown that the peer reads them. Until
-//! then, [`append_with`] converts them to the *released forms*, which those binaries read. [`Arrival::open`] reads
-//! both, so no other code sees the difference. It takes a frame without fields for a released one, so the correlation
-//! bits of those forms stay reserved.
+//! The [`Envelope`] holds optional metadata fields that accompany the message. Older releases reject a frame with such
+//! fields. So a sender writes the fields only after the connection's [handshake](crate::guard) has shown that the peer
+//! reads them. Until then, [`append_with`] converts the fields to the *released forms*, which are the encodings that
+//! older releases read. [`Arrival::open`] reads both encodings, so no other code sees the difference. That function
+//! treats every frame without fields as a released form. The released forms use some bits of the correlation id as
+//! flags, so those bits stay reserved.
 //!
 //! All integers are little-endian. The header and the frame are multiples of 16 bytes, so an
 //! archive in a 16-aligned buffer is itself aligned and can be used in place. An invalid header
@@ -42,7 +43,7 @@ use rkyv::rancor::Failure;
 use rkyv::ser::allocator::ArenaHandle;
 use rkyv::util::AlignedVec;
 
-/// A buffer of outgoing bytes. Its 16-byte alignment lets archives be built in place.
+/// A buffer of outgoing bytes. It is aligned to 16 bytes, so that rkyv archives can be built directly in it.
 pub type SendBuf = AlignedVec<16>;
 
 /// The size of a frame's header.
@@ -54,7 +55,8 @@ pub const FRAME_ALIGN: usize = 16;
 /// The protocol version of this binary.
 pub const PROTOCOL_VERSION: u16 = 1;
 
-/// The correlation id of a client's liveness probe and of its response. A node may also send that response unprompted.
+/// The correlation id of a client's liveness probe, and of the node's response to the probe. A node may also send the
+/// response without having received a probe.
 pub const SIGN_OF_LIFE: u64 = u32::MAX as u64;
 
 const _: () = assert!(HEADER_BYTES.is_multiple_of(FRAME_ALIGN));
@@ -63,7 +65,7 @@ const _: () = assert!(FRAME_BYTES_MAX.is_multiple_of(FRAME_ALIGN));
 /// A framing error. Every variant closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The length is below the header's, not a multiple of 16, or above the limit.
+    /// The frame's length is smaller than a header, is not a multiple of 16, or exceeds the limit.
     #[error(
         "frame length {frame_bytes} is not a multiple of 16 between 32 and {bytes_max}; is this a native port, and not one for HTTP?"
     )]
@@ -117,7 +119,8 @@ pub struct Frame<'a> {
     pub message_version: u16,
     /// The id that the requester chose, and that the reply repeats.
     pub correlation: u64,
-    /// The message, as an rkyv archive. In the form of older releases, it includes the fields around the archive.
+    /// The message, as an rkyv archive. In a frame in the encoding of older releases, the payload also contains the
+    /// envelope's values, around the archive.
     pub payload: &'a [u8],
     /// The size of the frame, with header and padding.
     pub frame_bytes: usize,
@@ -139,12 +142,13 @@ pub struct Arrival<'a> {
     /// The frame, which may be in the form of older releases.
     pub frame: Frame<'a>,
     fields: u32,
-    /// The bytes after the payload.
+    /// The bytes after the payload: the envelope's encoded values, and the padding.
     values: &'a [u8],
 }
 
 impl<'a> Arrival<'a> {
-    /// Whether the frame is a request to a shard that needs no [opening](Arrival::open), because its envelope is empty.
+    /// Whether the frame is a request to a shard with an empty envelope. The shard can use such a frame directly,
+    /// without [opening](Arrival::open) it.
     #[inline]
     #[must_use]
     pub fn is_plain_request(&self) -> bool {
@@ -215,7 +219,8 @@ pub fn split_arrival(bytes: &[u8]) -> Result<Option<Arrival<'_>>, FrameError> {
     if !(HEADER_BYTES..=FRAME_BYTES_MAX).contains(&length) || !length.is_multiple_of(FRAME_ALIGN) {
         return Err(FrameError::Length { frame_bytes, bytes_max: FRAME_BYTES_MAX });
     }
-    // The version is checked before the rest arrives, because a later protocol may use another checksum.
+    // The version is checked before the rest of the frame arrives, and so before the checksum. A later protocol version
+    // may compute the checksum differently.
     if bytes.len() >= 10 && u16_at(bytes, 8) != PROTOCOL_VERSION {
         return Err(FrameError::Version { version: u16_at(bytes, 8) });
     }
@@ -270,7 +275,8 @@ where
     append_as(out, M::KIND as u16, M::KIND.version(), 0, message);
 }
 
-/// Appends a request that asks for the consumed capacity if its kind can report it, in the form of older releases.
+/// Appends a request in the encoding of older releases. If this kind of request can report its consumed capacity, the
+/// frame asks for that report.
 ///
 /// # Panics
 /// Under the same condition as [`append`].
@@ -288,7 +294,7 @@ where
     );
 }
 
-/// Appends a reply with the capacity that its request has consumed, in the form of older releases.
+/// Appends a reply in the encoding of older releases, with the capacity that the request has consumed.
 ///
 /// # Panics
 /// Under the same condition as [`append`].
@@ -330,7 +336,7 @@ pub fn append_error(
     append_with(out, encoding, correlation, &Envelope::of_error(detail), error);
 }
 
-/// Like [`append_with`], for a message that `payload` appends.
+/// Like [`append_with`], but the closure `payload` appends the message's bytes.
 ///
 /// # Panics
 /// Under the same condition as [`append`].
@@ -363,7 +369,8 @@ pub fn to_released(mut frames: &[u8]) -> SendBuf {
     let mut out = SendBuf::with_capacity(frames.len());
     while let Some(arrival) = split_arrival(frames).expect("the sender has made these frames") {
         frames = &frames[arrival.frame.frame_bytes..];
-        // No server would execute a request with an invalid value, such as an overlong tag.
+        // A frame whose envelope has an invalid value, such as an overlong tag, is dropped. No server would execute
+        // that request.
         let Some((frame, envelope)) = arrival.open() else { continue };
         let Frame { kind, message_version: version, correlation, payload, .. } = frame;
         let header = Header { kind, version, correlation };
@@ -383,7 +390,7 @@ where
     seal(out, start, kind, version, correlation);
 }
 
-/// Appends a message's bytes as a frame carries them.
+/// Appends a message as an rkyv archive, which is the payload of a frame. No header is written.
 pub fn archive<M>(out: &mut SendBuf, message: &M)
 where
     M: for<'a> Serialize<FrameSerializer<'a>>,
@@ -411,8 +418,9 @@ pub fn begin(out: &mut SendBuf) -> usize {
 
 /// Completes the frame that begins at `start` in `out`: fills in the header and pads the end.
 ///
-/// **Rule (bounded messages).** Senders bound their messages. If one exceeds the limit nevertheless, an error takes
-/// its place, so that one request fails and not the process.
+/// **Rule (bounded messages).** Senders keep their messages within the frame size limit. If a message exceeds the limit
+/// nevertheless, this function replaces it with an error reply. Then only one request fails, and the process does not
+/// panic.
 #[inline]
 pub fn seal(out: &mut SendBuf, start: usize, kind: u16, version: u16, correlation: u64) {
     let payload_bytes = out.len() - start - HEADER_BYTES;
@@ -471,7 +479,8 @@ pub fn farewell(message: &str) -> SendBuf {
 #[derive(Debug)]
 pub struct Template {
     frame: SendBuf,
-    /// The effect on the checksum of each value of each byte of the correlation id. This works because a CRC is linear.
+    /// For each of the 8 bytes of the correlation id and each value of that byte, what must be XORed into the frame's
+    /// checksum. A CRC is linear, so the checksum can be updated without reading the frame again.
     changes: Box<[[u32; 256]; 8]>,
 }
 
@@ -507,7 +516,8 @@ impl Template {
     }
 }
 
-/// Sets a frame's correlation id and then its checksum, so the rest of the frame must be complete.
+/// Sets a frame's correlation id, and then computes its checksum. The rest of the frame must be complete, because the
+/// checksum covers it.
 #[inline]
 fn set_correlation(frame: &mut [u8], correlation: u64) {
     frame[16..24].copy_from_slice(&correlation.to_le_bytes());
@@ -521,9 +531,11 @@ pub struct Inbox {
     pending: AlignedVec<16>,
 }
 
-/// The capacity that an inbox keeps. If it grew beyond this for a large frame, it frees the memory afterwards.
+/// The buffer capacity that an inbox may keep between frames. An inbox that grew far beyond this size for a large frame
+/// frees the memory afterwards.
 const INBOX_KEEP_BYTES: usize = 64 * 1024;
-/// The largest frame whose memory an inbox keeps if the next large frame has already begun.
+/// The size of the largest frame whose buffer an inbox reuses, if the next large frame has already begun to arrive.
+/// After a larger frame, the inbox always shrinks its buffer.
 const INBOX_REUSE_BYTES: usize = 2 * 1024 * 1024;
 
 impl Inbox {
@@ -557,8 +569,9 @@ impl Inbox {
         self.receive_arrivals(bytes, wanted, |arrival| on_frame(arrival.frame))
     }
 
-    /// Like [`Inbox::receive`], but [opens](Arrival::open) each frame. It suits replies, because a malformed envelope
-    /// ends the stream, whereas a request must get an error.
+    /// Like [`Inbox::receive`], but [opens](Arrival::open) each frame, which decodes its envelope. A malformed envelope
+    /// ends the stream. So this function suits a stream of replies, but not one of requests, where a malformed envelope
+    /// must get an error reply.
     ///
     /// # Errors
     /// The stream is unusable from here on. The frames before the invalid one were delivered.
@@ -611,8 +624,8 @@ impl Inbox {
             let left = self.pending.len() - taken;
             self.pending.copy_within(taken.., 0);
             self.pending.resize(left, 0);
-            // Shrink the buffer. Otherwise the next frame would hold all of this one's memory while it waits for its
-            // own.
+            // Shrink the buffer after a large frame. Otherwise the inbox would keep all the memory of the delivered
+            // frame while the next frame is still pending.
             let has_ended = left < INBOX_KEEP_BYTES || taken > INBOX_REUSE_BYTES;
             if has_ended && self.pending.capacity() > 2 * INBOX_KEEP_BYTES {
                 self.pending.shrink_to_fit();

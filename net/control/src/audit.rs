@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 pub use crate::machine::{ANONYMOUS, Sender};
 /// The sender identity of a record that only counts the records that a full queue has dropped.
 const OMITTED: &str = "omitted";
-/// The longest text in a record. A table's name fits.
+/// The most bytes in each text field of a record. The longest table name is within this limit.
 const TEXT_BYTES_MAX: usize = 512;
 /// The most distinct denials and failures in one queue.
 pub(crate) const REFUSALS_MAX: usize = 16;
 /// The most distinct changes in one queue.
 const CHANGES_MAX: usize = 128;
 
-/// One of the two audit logs. They are separate so that denials cannot displace changes.
+/// One of the two audit logs. The logs are separate so that a flood of denied requests cannot displace the records of
+/// changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Log {
@@ -78,8 +79,8 @@ pub struct Record {
     pub count: u64,
 }
 
-/// Truncates text and replaces its control characters. Requests choose some of the text, and operators read it in
-/// terminals.
+/// Truncates text and replaces its control characters. Some of the text comes from clients' requests, and operators
+/// display it in terminals.
 fn bounded(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].replace(char::is_control, "?")
 }
@@ -107,7 +108,8 @@ impl Record {
         Record { outcome, reason: bounded(reason), ..self }
     }
 
-    /// Applies the limits to a record from another process.
+    /// Truncates the record's text fields and replaces their control characters. A record that comes from another
+    /// process needs this.
     pub fn bound(&mut self) {
         let Record { sender, action, table, detail, reason, .. } = self;
         for text in [&mut sender.identity, action, table, detail, reason] {
@@ -130,12 +132,13 @@ impl Record {
     }
 }
 
-/// The unsent records of one log. Repetitions, and records beyond the limit, are only counted.
+/// The records of one audit log that have yet to be sent to the system group. A repeated record only raises the count
+/// of the first one. When the queue is full, further distinct records are dropped, and only their number is kept.
 #[derive(Debug, Default)]
 pub struct Queue(Vec<Record>);
 
 impl Queue {
-    /// Queues a record, or counts it with a similar one.
+    /// Queues a record. If an equivalent record is already queued, that record's count is raised instead.
     pub fn push(&mut self, mut record: Record) {
         let max = if record.log() == Log::Changes { CHANGES_MAX } else { REFUSALS_MAX };
         if self.0.len() >= max && !self.0.iter().any(|it| it.repeats(&record)) {

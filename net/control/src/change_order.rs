@@ -1,11 +1,13 @@
-//! Orders keys by their last change, so that a reader's cost depends on the number of changes, not of keys.
+//! Orders keys by their last change. A reader that fetches the changes since its cursor then does work in proportion to
+//! the number of changed keys, not to the number of all keys.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use forebay_core::message::JournalCursor;
 
-/// The minimum number of removals that are remembered. When removals are forgotten, all readers start over.
+/// The minimum number of removed keys that the set remembers for its readers. When the set forgets its removed keys,
+/// all cursors become invalid, and every reader starts again from the beginning.
 const REMOVED_MIN: usize = 16_384;
 
 /// A set whose entries are ordered by their last change.
@@ -25,7 +27,8 @@ impl<K: Copy + Ord> Default for ChangeOrder<K> {
 }
 
 impl<K: Copy + Ord> ChangeOrder<K> {
-    /// An empty set. The seed identifies this journal, so that it recognises the cursors of other journals.
+    /// An empty set. The seed becomes the set's id. Cursors carry that id, so the set can recognise a cursor that came
+    /// from another set.
     pub fn new(random_seed: u64) -> ChangeOrder<K> {
         let head = JournalCursor { journal: random_seed | 1, after: 0 };
         ChangeOrder { head, numbers: BTreeMap::new(), order: BTreeMap::new(), removed: 0 }
@@ -62,7 +65,8 @@ impl<K: Copy + Ord> ChangeOrder<K> {
         self.removed += usize::from(is_removed);
     }
 
-    /// The next key that has changed after `cursor`, which moves past it. Another journal's cursor starts again.
+    /// Returns the next key that has changed after `cursor`, and advances the cursor past that key. A cursor that came
+    /// from another set, or that has become invalid, is first reset to the beginning.
     pub fn next(&self, cursor: &mut JournalCursor) -> Option<K> {
         if cursor.journal != self.head.journal {
             *cursor = JournalCursor { after: 0, ..self.head };

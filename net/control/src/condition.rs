@@ -28,7 +28,8 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// The condition and the cause of a stall, as `/health` and `/status` name them. These words never change.
+    /// The words that `/health` and `/status` use for the condition and, for a stalled shard, for the cause. These
+    /// words never change.
     #[must_use]
     pub fn names(self) -> (&'static str, Option<&'static str>) {
         match self {
@@ -91,7 +92,7 @@ impl Cause {
         1 + Cause::ALL.iter().position(|cause| *cause == self).expect("all of them") as u8
     }
 
-    /// The cause with this number; an unknown one counts as `Few`.
+    /// The cause with this number in peer messages. An unknown number is decoded as `Few`.
     #[must_use]
     pub fn from_number(number: u8) -> Cause {
         let place = usize::from(number).checked_sub(1);

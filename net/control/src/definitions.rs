@@ -1,8 +1,8 @@
 //! The file `definitions`: a cluster node's copy of all tables' definitions, and of the archive's settings.
 //!
-//! Only three nodes have the system group. On the others, `forebay recover` takes indexes, streams, TTL, capacity, tags
-//! and the rest from this file. It is JSON: `archive` as in the system group, and `tables` with the bytes of each
-//! table's item, by id. Older releases ignore it.
+//! Only three nodes have a member of the system group. On the other nodes, `forebay recover` takes the tables' indexes,
+//! streams, TTL, capacity, tags and other settings from this file. The file is JSON: `archive` is the same as in the
+//! system group, and `tables` has the bytes of each table's item, by table id. Older releases ignore the file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::admin::ClusterArchive;
 pub struct Definitions {
     /// The archive's settings. None if the cluster never had an archive.
     pub archive: Option<ClusterArchive>,
-    /// Each table's record and settings.
+    /// The encoded item of each table, which holds its record and settings, by table id.
     pub tables: BTreeMap<u64, Vec<u8>>,
 }
 

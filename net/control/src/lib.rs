@@ -1,7 +1,7 @@
 //! The control plane: the system group's state and decisions, the admin protocol, and operator HTTP.
 //!
-//! This crate knows no shard. The shard that leads the system group feeds [`cluster`]'s state machine, and carries
-//! out its writes and orders; `forebay-net` has that code, in `shard/control`.
+//! This crate does not depend on the shard's code. The shard that leads the system group feeds [`cluster`]'s state
+//! machine, and carries out the resulting writes and orders. That code is in `forebay-net`, in `shard/control`.
 //!
 //! | module | contents |
 //! |---|---|
@@ -11,9 +11,10 @@
 //! | [`operator`], [`metrics`], [`condition`] | `/health`, `/metrics` and `/status`, and the values that shards publish for them |
 //! | [`locator`] | finds the nodes of a cluster after their addresses have changed |
 //!
-//! The crate is optimised for size. So the few functions that run for each request, such as a counter's update, are
-//! `#[inline]`, and are compiled with their callers. JSON codecs are plain functions, such as
-//! [`admin::AdminCommand::from_json`]: a crate that called serde itself would compile them again.
+//! The crate is optimised for size. The few functions that run for each request, such as a counter's update, are
+//! therefore `#[inline]`, so that they are compiled with their callers' optimisation level. JSON codecs are non-generic
+//! functions, such as [`admin::AdminCommand::from_json`], because a crate that called serde itself would compile the
+//! codecs again.
 
 use forebay_client::frame;
 use forebay_ring::{link, machine, rejections, ring, tls};

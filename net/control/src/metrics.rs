@@ -6,11 +6,13 @@
 //! ```
 //!
 //! One thread writes each value, so an update is a plain load and store, without a lock prefix or a contended cache
-//! line. A reader does not get a consistent snapshot of several values, and none needs one.
-//! One table here gives each value its field, kind, help text and name, so metrics and documentation cannot differ.
+//! line. A reader does not get a consistent snapshot of several values, and no reader needs one. The `shard_metrics!`
+//! table in this file defines each value's field, kind, help text and name, so the metrics and their documentation
+//! cannot differ.
 //!
-//! *Invariant*: only the shard's thread writes, except for the disk's free space and hangs, which its watchers write.
-//! A second writer of one value would lose updates, but could not corrupt memory.
+//! *Invariant*: each value has one writer. That is the shard's thread, except for the disk's free space and hangs,
+//! which the threads that watch the disk write. The few values with several writers must be updated with `add_shared`
+//! or `set_part`. Any other second writer would lose updates, but could not corrupt memory.
 
 mod disk_io;
 mod histogram;
@@ -46,7 +48,7 @@ use crate::link::handshake::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::rejections::RefusalDetails;
 
-/// A number that only grows. Only one thread writes it.
+/// A number that only grows. Only one thread may write it, unless all writers use `add_shared`.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -76,9 +78,10 @@ impl Counter {
     }
 }
 
-/// A number that goes up and down. Only one thread writes it.
+/// A number that goes up and down. Only one thread may write it, unless all writers use `set_part`.
 ///
-/// A reader that sees a value, such as the phase, also sees what was set before it. On x86 that costs nothing.
+/// `set` is a release store and `get` an acquire load. So a reader that sees a value, such as the shard's phase, also
+/// sees what the writer set before it. On x86 that ordering costs nothing.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
@@ -89,7 +92,8 @@ impl Gauge {
         self.0.store(value, Release);
     }
 
-    /// Replaces one writer's part of a sum that has several writers.
+    /// Updates a gauge that is the sum of several writers' contributions. `part` holds this writer's previous
+    /// contribution, and `value` replaces it.
     #[inline]
     pub fn set_part(&self, part: &mut u64, value: u64) {
         if *part != value {
@@ -121,7 +125,8 @@ pub struct MetricNames {
     pub requests: &'static [&'static str],
     /// Reply codes, in the order of their indices; `ok` is one of them.
     pub replies: &'static [&'static str],
-    /// Reasons for which a frame is refused before it is a request.
+    /// The reasons for which a client's frame is rejected before it is handled as a request, in the order of their
+    /// indices.
     pub refusals: &'static [&'static str],
 }
 
@@ -129,7 +134,7 @@ pub struct MetricNames {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ShardPhase {
-    /// The shard is opening its files and building its ring.
+    /// The shard is opening its files and setting up its io_uring.
     Starting = 0,
     /// The shard is reading its superblock and replaying its WAL.
     Recovering = 1,
@@ -194,7 +199,8 @@ macro_rules! shard_metrics {
             pub refusals: Box<[Counter]>,
             /// The writes refused because of overload, by [`Bottleneck`].
             pub bottlenecks: [Counter; Bottleneck::ALL.len()],
-            /// Time from the frame's arrival to the reply's hand-over, by request kind index.
+            /// The time from a request's arrival until its reply is passed to the connection, by the index of the
+            /// request kind.
             pub latency: Box<[LatencyHistogram]>,
             /// The latencies of item requests, by stage.
             pub timings: Timings,
@@ -206,7 +212,8 @@ macro_rules! shard_metrics {
             /// This shard's handshakes that peers rejected, by the index of
             /// [`hello_refusal_names`](crate::link::hello_refusal_names).
             pub refused_by_peers: Box<[Counter]>,
-            /// Responses to requests for items, without redirects. The shard adds to them with `try_lock`.
+            /// Counts of the responses to item requests, by table, excluding redirects. The shard updates them with
+            /// `try_lock`, so it never blocks.
             pub tables: Mutex<TableCounts>,
             refusal_details: Mutex<RefusalDetails>,
             partitions: Mutex<Vec<PartitionStatus>>,
@@ -216,7 +223,8 @@ macro_rules! shard_metrics {
             zones: Mutex<Option<ZonesStatus>>,
             heat: Mutex<Vec<TableHeat>>,
             jobs_json: Mutex<String>,
-            /// Where the node serves these metrics. That port opens after the shards have started.
+            /// The address of the HTTP port on which the node serves these metrics. It is unset at first, because that
+            /// port opens after the shards have started.
             pub http_addr: std::sync::OnceLock<std::net::SocketAddr>,
             definitions: Mutex<Arc<Definitions>>,
             leave: Mutex<LeaveNote>,
@@ -637,8 +645,8 @@ impl ShardMetrics {
     }
 
     /// Publishes the shard's partitions for `/status`, and returns the previous list so that its memory can be reused.
-    /// Never blocks: while a reader holds the list, the argument is returned as the error, and the shard publishes
-    /// later. The shard calls this once a checkpoint or a second, not for each request.
+    /// Never blocks: while a reader holds the lock, the argument is returned as the error, and the shard tries again
+    /// later. The shard calls this after a checkpoint or once a second, not for each request.
     pub fn publish_partitions(
         &self,
         partitions: Vec<PartitionStatus>,
@@ -652,8 +660,8 @@ impl ShardMetrics {
         }
     }
 
-    /// The counts of peer messages that this shard has rejected, by reason, and of its own handshakes that peers have
-    /// rejected for other than routine reasons.
+    /// Counts of rejections, each with the name of its reason. They cover the peer messages that this shard has
+    /// rejected, and this shard's handshakes that peers have rejected for a reason that is not routine.
     pub fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let links = link_refusal_names().zip(self.link_refusals.iter().map(Counter::get));
         let by_peers = self.refused_by_peers_for().map(|(_, count)| count).sum();
@@ -675,8 +683,8 @@ impl ShardMetrics {
         all.map(|(reason, counter)| (*reason, counter.get()))
     }
 
-    /// Publishes the newest details of rejected messages. Never blocks: while a reader holds the lock, they stay in
-    /// `words`.
+    /// Moves the newest details of rejected messages out of `words`, and publishes them. Never blocks: while a reader
+    /// holds the lock, the details stay in `words` for the next call.
     pub fn publish_refusals(&self, words: &mut RefusalDetails) {
         if !words.is_empty()
             && let Ok(mut held) = self.refusal_details.try_lock()
@@ -689,7 +697,8 @@ impl ShardMetrics {
         self.refusal_details.lock().unwrap_or_else(PoisonError::into_inner).take(name)
     }
 
-    /// Stores the node's background jobs, in JSON, for the shard to serve. The call can block, so no shard makes it.
+    /// Stores the status of the node's background jobs, in JSON, for the shard to serve. The call can block, so it must
+    /// not be made on a shard's thread.
     pub fn publish_jobs(&self, json: String) {
         *self.jobs_json.lock().unwrap_or_else(PoisonError::into_inner) = json;
     }
@@ -699,8 +708,8 @@ impl ShardMetrics {
         self.jobs_json.try_lock().ok().map(|json| json.clone())
     }
 
-    /// Stores the node's copy of the table definitions, for the shard to serve. The call can block, so no shard makes
-    /// it.
+    /// Stores the node's copy of the table definitions, for the shard to serve. The call can block, so it must not be
+    /// made on a shard's thread.
     pub fn publish_definitions(&self, definitions: Definitions) {
         *self.definitions.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(definitions);
     }
@@ -723,8 +732,8 @@ impl ShardMetrics {
         self.heat.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Publishes the status of moves, if this shard leads the system group. Never blocks: skips the update while a
-    /// reader holds the lock.
+    /// Publishes the status of replica moves. `moves` is None unless this shard leads the system group. Never blocks:
+    /// skips the update while a reader holds the lock.
     pub fn publish_moves(&self, moves: Option<MovesStatus>) {
         if let Ok(mut held) = self.moves.try_lock() {
             *held = moves;

@@ -1,12 +1,14 @@
-//! The [`Policy`]: which certificates are restricted or revoked. Shards enforce it, also for routers' clients.
+//! The [`Policy`]: which certificates are restricted or revoked. The shards enforce the policy, also for clients that
+//! connect through a router.
 //!
 //! ```text
 //!   system group's leader ◄─ poll ─ shard 0 of each node ─► its other shards ◄─ poll ─ routers
 //!                                        └─► the file `rights`, for the next start
 //! ```
 //!
-//! A router has a node's certificate. So it *tags* a request with its client's identity, if the request is audited or
-//! the client may be restricted. The [`Tag`](forebay_core::message::Tag) travels in the request's envelope.
+//! A router connects to the shards with a node's certificate, so a shard cannot see which client sent a forwarded
+//! request. The router therefore *tags* a request with its client's identity, if the request is audited or the client
+//! may be restricted. The [`Tag`](forebay_core::message::Tag) travels in the request's envelope.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +47,9 @@ impl std::fmt::Display for Limit {
 /// cluster version 13 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// A number that grows with every change. It follows the wall clock, so that routers accept a recreated cluster's
-    /// policy.
+    /// A number that grows with every change. It is at least the wall-clock time of the change, in Unix milliseconds.
+    /// The policy of a recreated cluster thus has a higher revision than the old one that routers have cached, and they
+    /// accept it.
     pub revision: u64,
     /// The limits by certificate name, such as `client.shop`. Any other certificate has all rights of its role.
     pub certificates: BTreeMap<String, Limit>,
@@ -69,7 +72,9 @@ impl Policy {
         serde_json::from_slice(json)
     }
 
-    /// Returns the policy after a change. None if the change has no effect.
+    /// Returns a copy of the policy in which the certificate `name` has the given `limit`, or no limit for None. The
+    /// result is `Ok(None)` if the name already has that limit. `unix_millis` is the current time, for the new
+    /// revision.
     pub fn with(
         &self,
         name: &str,
@@ -101,7 +106,8 @@ impl Policy {
     }
 }
 
-/// Whether a policy can name this identity.
+/// Whether a policy can restrict or revoke this identity. That is true of the name of a client, an operator or a
+/// region, but not of a node.
 pub fn is_revocable(identity: &str) -> bool {
     [Role::Client.prefix(), Role::Operator.prefix(), REGION_PREFIX]
         .iter()
@@ -129,7 +135,8 @@ pub fn check_name(name: &str) -> Result<(), &'static str> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RightsCommand {
-    /// Replaces a name's limit. Only for the shard that leads the system group.
+    /// Replaces the restriction or revocation of the certificates with one name. Only the shard that leads the system
+    /// group accepts this command.
     Set {
         /// The name in the certificates.
         name: String,
@@ -138,11 +145,13 @@ pub enum RightsCommand {
     },
     /// Reads the policy. Only for the shard that leads the system group.
     List,
-    /// Reads any shard's copy, if it is newer than this revision. Otherwise the response is `Accepted`.
+    /// Reads the shard's local copy of the policy, if that copy is newer than this revision. Otherwise the response is
+    /// `Accepted`. Every shard accepts this command.
     Poll(u64),
 }
 
-/// The text of the tag for this sender's requests.
+/// Returns the text with which a router tags the requests that it forwards for `sender`: the sender's identity, a
+/// space, and its source address if known.
 #[must_use]
 pub fn tag(sender: &Sender) -> String {
     let source = sender.source.map(|it| it.to_string()).unwrap_or_default();

@@ -17,7 +17,8 @@ use crate::refusal::Refusal;
 use crate::replication::Proposal;
 
 impl Partition {
-    /// Loads the transactions' locks and the state of archiving. A split's child begins its own archive run here.
+    /// Loads the transactions' locks and the state of archiving. If the partition is a new child of a split, and its
+    /// parent was being archived, this function also logs the record that starts the child's own archiving.
     pub(crate) fn load(log: &mut Log<'_>) -> Result<Partition, Blocked> {
         let locks = stored_locks(log).map_err(|it| log.prefetch(it))?;
         let seal: Option<Seal> = match log.store.has_records(log.group) {
@@ -48,8 +49,8 @@ impl Partition {
         Ok(partition)
     }
 
-    /// Loads the configuration and the cursors of indexes, the stream and other regions, unless they are loaded.
-    /// Archiving does not need them.
+    /// Loads the partition's change queue, unless it is loaded already: the configuration, and the cursors of the
+    /// indexes, the stream and the other regions. Archiving does not need the queue.
     #[inline]
     pub(crate) fn load_queue(&mut self, log: &mut Log<'_>) -> Result<(), Blocked> {
         if let QueuePhase::Unloaded = self.changes.phase {
@@ -73,7 +74,8 @@ impl Partition {
         self.tidy_soon(log);
     }
 
-    /// Logs a configuration, unless the partition has it or a newer one. The queue must be loaded.
+    /// Logs a configuration of the change queue, unless the partition already has that configuration or a newer one.
+    /// The queue must be loaded.
     pub(crate) fn configure(
         &mut self,
         log: &mut Log<'_>,
@@ -107,15 +109,17 @@ impl Partition {
         Ok(mark)
     }
 
-    /// The transaction floor and clock that the child inherits if a split is proposed now.
+    /// The transaction state that the child inherits if a split is proposed now: the clock, and the *floor*, which is
+    /// the start time up to which no attempt can commit any more. None if there is nothing to inherit.
     pub(crate) fn clock_for_child(
         &self,
         replica: ReplicaView<'_>,
         now_micros: u64,
     ) -> Option<Inheritance> {
         let (mut passed, feed) = (self.locks.inheritance(now_micros), &self.changes.feed);
-        // **Rule (rising timestamps).** A child inherits nothing from a stopped archive feed, so a timestamp in the
-        // future reaches it through the transactions' clock.
+        // **Rule (rising timestamps).** The child's timestamps must be later than its parent's. But a child inherits
+        // nothing from a stopped archive feed. So if that feed's last timestamp lies in the future, the child gets it
+        // through the transactions' clock.
         if !feed.is_running()
             && feed.time_micros() > now_micros + SKEW_MICROS_MAX
             && replica.has_version(ClusterVersion::TRANSACTIONS)
@@ -145,10 +149,11 @@ fn stored_feed(log: &mut Log<'_>, has_transactions: bool) -> Result<Feed, Blocke
         return Ok(Feed::default());
     }
     let mut head = log.rows().head_at(u64::MAX)?.unwrap_or_default();
-    // The archive's positions in the queue's rows must not decrease, even if `forebay recover` has removed the
-    // archive's own last rows.
+    // The change queue's rows also record positions in the archive's feed. Those positions must never decrease. So the
+    // feed continues after the last such position, even if `forebay recover` has removed the feed's own last rows.
     head.position = head.position.max(log.rows().tail()?.shared_position);
-    // Reserved rows that are neither the transactions' nor the queue's mean that `forebay recover` has ended a run.
+    // The group has reserved rows. If transactions or the change queue account for them, the partition may never have
+    // been archived. Otherwise the rows are left over from archiving that `forebay recover` has ended.
     let is_unused = head == Head::default()
         && log.replica().lineage().and_then(Lineage::inherited_feed).is_none()
         && (has_transactions || log.rows().place_at(u64::MAX)?.is_some());

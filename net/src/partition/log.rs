@@ -16,7 +16,7 @@ use crate::replication::{NotProposed, Proposal, Replication};
 /// A position in the WAL or in a group's log that a response waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Mark {
-    /// The WAL is durable up to this ticket. Used when a group is created or dropped.
+    /// The WAL is durable up to the creation or the drop of a group that this ticket identifies.
     Ticket(Ticket),
     /// The group has applied this slot, and this member has been its leader throughout. Under
     /// another leader, the same slot could hold a different entry.
@@ -44,8 +44,9 @@ impl Mark {
 /// Why nothing was read or proposed.
 #[derive(Debug)]
 pub(crate) enum Blocked {
-    /// The store has no space right now, or the group is changing its members or leader. The request waits, which hides
-    /// replica replacement from clients, and reduces a leader transfer to a delay of milliseconds.
+    /// The store has no space right now, or the group is changing its members or leader. The request waits instead of
+    /// failing. Clients therefore do not notice a replica's replacement, and a leader transfer only delays them by
+    /// milliseconds.
     Stalled,
     /// This page has to be read first.
     Page(PageRef),
@@ -60,8 +61,9 @@ impl Blocked {
         Refusal::damaged().into()
     }
 
-    /// Succeeds if the request can wait and retry. `NotLeading` becomes an error without the leader's address, so a
-    /// caller that wants a redirect checks the leadership first.
+    /// Returns `Ok` if the request can wait and retry, and otherwise the error for the client. `NotLeading` becomes an
+    /// error without the leader's address. A caller that wants to redirect the client must therefore check the
+    /// leadership first.
     pub(crate) fn may_wait(self) -> Result<(), Refusal> {
         match self {
             Blocked::Stalled | Blocked::Page(_) => Ok(()),
@@ -100,7 +102,8 @@ pub(crate) struct Log<'a> {
     pub(crate) now: Nanos,
     /// The time for timestamps, in microseconds since 1970.
     pub(crate) unix_micros: u64,
-    /// The time by which rows expire. It is earlier after a jump of the clocks.
+    /// The time that decides which rows have expired, in microseconds since 1970. After a jump of the wall clock, it is
+    /// earlier than `unix_micros` by the size of the jump.
     pub(crate) expiry_micros: u64,
     /// True only within [`Log::trimming`].
     pub(crate) is_trimming: bool,
@@ -167,8 +170,9 @@ impl Log<'_> {
         }
     }
 
-    /// Appends a trim of about `bytes`. Neither the pacer nor flow control delays it. Clients' waiting writes take all
-    /// the capacity that those release, so the change logs of a saturated shard would otherwise grow without limit.
+    /// Runs `append`, which appends a trim: an entry that deletes about `bytes` of change log rows. Neither the store's
+    /// write pacer nor flow control delays a trim. On a saturated shard, clients' waiting writes take all the capacity
+    /// that those two limiters release. Trims would starve, and the change logs would grow without limit.
     pub(crate) fn trimming(
         &mut self,
         bytes: u64,
@@ -198,7 +202,8 @@ impl Log<'_> {
         self.store.change_log(self.group)
     }
 
-    /// Starts to read a missing page, for a caller that tries again later without waiting for that page.
+    /// If `blocked` names a missing page, starts to read that page and returns `Stalled`. This suits a caller that
+    /// tries again later, instead of waiting for the page. Any other reason is returned unchanged.
     pub(super) fn prefetch(&mut self, blocked: Blocked) -> Blocked {
         let Blocked::Page(page) = blocked else { return blocked };
         self.store.fetch(page);

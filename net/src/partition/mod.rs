@@ -1,12 +1,14 @@
-//! A partition on its leader: its change log, locks and sweeper, and the decision what each write logs.
+//! A partition as its leader sees it: the change log, the locks, and the sweeper that deletes expired rows. This module
+//! decides what each write logs.
 //!
 //! ```text
 //!   write ─► Partition::propose ─► locks, limits ─► old value ─► one record ─► Log::append ─► slot, index units
 //! ```
 //!
-//! A [`Partition`] lives for one term. It is loaded from the group's reserved rows before the term's first write
-//! (**Rule (logged settings)**). A group without reserved rows needs none, so its writes go straight to its [`Log`].
-//! This module knows no connections or requests: the [shard](crate::shard) lends a `Log` for each call.
+//! A [`Partition`] lives for one term of leadership. It is loaded before the term's first write (**Rule (logged
+//! settings)**) from the group's *reserved rows*: rows that are not items, such as locks and cursors. A group without
+//! reserved rows needs no `Partition`, so its writes go straight to its [`Log`]. This module knows no connections or
+//! requests: the [shard](crate::shard) lends a `Log` for each call.
 //!
 //! | module | job |
 //! |---|---|
@@ -60,9 +62,11 @@ pub(crate) struct Partition {
     pub(crate) sweeper: Option<Box<LedSweeper>>,
     /// Whether the service that delivers the change log has read all records, and waits for the next.
     pub(crate) is_watched: bool,
-    /// The slot at which archiving of the partition (a *run*) began, if this term proposed that.
+    /// The slot of the entry that started the archiving of the partition, if the leader proposed that entry in this
+    /// term. Otherwise 0.
     begun_slot: Slot,
-    /// When this term loaded the partition, or began archiving it. Every later commit has an archive record.
+    /// The time at which the leader loaded the partition in this term, or started to archive it. While the partition is
+    /// archived, every transaction that commits after this time has an archive record.
     recording_since: Nanos,
     /// See [`Seal::floor_micros`](crate::recover::Seal::floor_micros).
     floor_micros: u64,
@@ -72,17 +76,19 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    /// The queue of a partition that is known to have a configuration.
+    /// The partition's change queue. Panics unless the queue is loaded and has a configuration.
     pub(crate) fn queue(&mut self) -> &mut Queue {
         self.changes.queue_mut().expect("the partition is configured")
     }
 
-    /// Whether this is a split's child that waits for its configuration.
+    /// Whether the partition is the child of a split, and still waits for the configuration of its parent's change
+    /// queue.
     pub(crate) fn is_heir(&self) -> bool {
         matches!(self.changes.phase, QueuePhase::Heir)
     }
 
-    /// Whether the partition was recovered, and its writes wait for its configuration.
+    /// Whether the partition was recovered after a loss, and has not received its change queue's configuration yet.
+    /// Writes wait until the configuration arrives.
     pub(crate) fn awaits_config(&self) -> bool {
         matches!(self.changes.phase, QueuePhase::Unconfigured { is_held: true, .. })
     }

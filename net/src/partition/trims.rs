@@ -1,7 +1,8 @@
 //! Moves the cursors of a [change log](forebay_core::changes), and deletes the rows behind them.
 //!
-//! An acknowledgement trims at once if that frees many rows. A timer does the rest, and only after an entry was applied
-//! or a cursor has moved, so an idle partition costs nothing.
+//! When a consumer acknowledges records, the leader trims the log at once if that frees many rows. A timer trims the
+//! remaining rows. The timer is set only after an entry was applied or a cursor has moved, so an idle partition costs
+//! nothing.
 
 use forebay_core::changes::{Consumer, Place, Queue, Span, TRIM_ROWS_MAX};
 use forebay_core::time::Nanos;
@@ -11,7 +12,8 @@ use forebay_storage::store::Visit;
 use super::{Blocked, Log, Partition, compat, completed};
 
 const TIDY_NANOS: u64 = Nanos::PER_SECOND;
-/// The most trims of one log in one call. Before cluster version 14, each deletes only a few rows.
+/// The most trim entries that one call appends for one change log. Before cluster version 14, each trim deletes only a
+/// few rows.
 pub(super) const TRIMS_MAX: usize = 16;
 /// The number of trimmable rows from which an acknowledgement logs a trim at once.
 const TRIM_ROWS_MIN: u64 = TRIM_ROWS_MAX;
@@ -22,7 +24,8 @@ const DATING_ROWS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
     is_scheduled: bool,
-    /// The archive's [position](forebay_core::changes::feed::Feed::released) for which [`Queue::held`] was looked up.
+    /// The archive's [position](forebay_core::changes::feed::Feed::released) at the last lookup of [`Queue::held`], the
+    /// queue's rows that the archive still needs. The lookup is repeated only when that position changes.
     released: Option<u64>,
 }
 
@@ -39,7 +42,8 @@ impl Partition {
         consumer: Consumer,
         acknowledged: (u64, u64),
     ) -> Result<(), Blocked> {
-        // **Rule (cursors).** Check the timestamp too: after `forebay recover`, the position may be another record's.
+        // **Rule (cursors).** The acknowledged timestamp must match the record's too. After `forebay recover`, a
+        // different record may have the acknowledged position.
         if self.queue().cursor(consumer).is_some_and(|it| it.position < acknowledged.0)
             && let Some(place) = log.rows().place_at(acknowledged.0)?
             && (place.position, place.time_micros) == acknowledged
@@ -51,7 +55,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Trims the log after a cursor has moved, and schedules the rest.
+    /// Trims the change log after a cursor has moved, and sets the timer that trims the remaining rows.
     pub(crate) fn trim_delivered(&mut self, log: &mut Log<'_>) {
         self.tidy(log, false);
         self.tidy_soon(log);
@@ -70,9 +74,9 @@ impl Partition {
         self.tidy(log, true);
     }
 
-    /// Closes a finished stream shard, drops the cursors of regions beyond their budget, logs the cursors, and trims.
-    /// Unless `is_thorough`, it skips work that is not worth an entry yet. The timer retries what the store rejects
-    /// now.
+    /// Maintains the change queue. It closes a finished stream shard, drops the cursors of regions whose backlog is
+    /// over the limit, trims delivered rows, and logs the cursors. Unless `is_thorough`, it skips work that is too
+    /// small to be worth a log entry. If the store rejects an entry now, the timer tries again.
     pub(super) fn tidy(&mut self, log: &mut Log<'_>, is_thorough: bool) {
         if log.replica().leads()
             && self.changes.queue().is_some()
@@ -91,8 +95,9 @@ impl Partition {
             || self
                 .log_control(log, |it, now, to| it.configure(it.config(), epoch, now, to))
                 .is_ok();
-        // On a full disk, the next deliveries need the space of even a few rows. A record that frees none would use up
-        // the last reserve, so only the timer logs one.
+        // On a full disk, trim even a few rows at once, because the next deliveries need their space. A record that
+        // only logs the cursors frees no space, and would use up the disk's last reserve. So only the timer
+        // (`is_thorough`) logs such a record.
         let trims_all = is_thorough || log.replica().is_disk_full();
         is_done &= self.find_held(log)? && self.trim_queue(log, trims_all)?;
         if is_thorough && self.queue().has_unlogged_progress() {
@@ -108,7 +113,8 @@ impl Partition {
         Ok(is_done)
     }
 
-    /// Finds the queue's rows that the archive still needs. Returns false while one that it looks up is in flight.
+    /// Finds the queue's rows that the archive still needs, and that must not be trimmed. Returns false if a row that
+    /// the search needs is not applied yet.
     fn find_held(&mut self, log: &mut Log<'_>) -> Result<bool, Blocked> {
         let (shared, known) = (self.queue().shared_position(), self.queue().held());
         let released = self.changes.feed.released().min(shared);
@@ -134,7 +140,8 @@ impl Partition {
     fn trim_queue(&mut self, log: &mut Log<'_>, trims_all: bool) -> Result<bool, Blocked> {
         for _ in 0..TRIMS_MAX {
             let span = self.queue().trimmable();
-            // A trim writes a row itself, which must not trigger the next trim.
+            // Only rows that had to be delivered count here. A trim writes a row itself, and that row must not trigger
+            // the next trim.
             let has_due = span.rows() > 0 && span.after.position < self.queue().due();
             if span.rows() < TRIM_ROWS_MIN && !(trims_all && has_due) {
                 return Ok(true);
@@ -175,7 +182,8 @@ fn move_cursor(
     Ok(())
 }
 
-/// The queue's first applied row that the archive shares, at or after this position in the archive's feed.
+/// The queue's first applied row that also stores an archive record, at or after `feed_position` in the archive's feed.
+/// None if there is no such row.
 fn shared_row(log: &mut Log<'_>, feed_position: u64) -> Result<Option<Span>, Blocked> {
     let Some(from) = log.rows().find_shared(feed_position)? else { return Ok(None) };
     Ok(log.rows().first_queued(from, false, |it| Span { after: it.start(), last: it.place() })?)

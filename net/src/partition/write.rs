@@ -17,7 +17,7 @@ use super::{Blocked, Log, Mark, Partition};
 use crate::refusal::{RETRY_NANOS, Refusal};
 use crate::replication::Proposal;
 
-/// The retry delay for a request that has met a lock.
+/// The retry delay for a request that has found its key locked by a transaction.
 pub(crate) const LOCK_RETRY_NANOS: u64 = 10 * Nanos::PER_MILLI;
 
 /// A put or a delete, and its cause.
@@ -47,7 +47,7 @@ impl<'a> ItemWrite<'a> {
     }
 }
 
-/// A write that has its slot.
+/// A write that was proposed, and has a slot in the group's log.
 #[derive(Debug)]
 pub(crate) struct Proposed {
     /// The log position that the write's response waits for.
@@ -76,7 +76,9 @@ impl Partition {
         let mut buffers = std::mem::take(&mut log.agenda.buffers);
         let proposed = self.read_old(log, write.key, &mut buffers.old).and_then(|stored| {
             let stamp = self.changes.feed.is_running().then(|| self.stamp(log, cause));
-            // On a full disk the archive gets a row of its own, so that a delete's old image can be trimmed without it.
+            // The archive's record normally shares a row with the queue's record. On a full disk it gets a row of its
+            // own. The queue's row, which holds a deleted item's old image, can then be trimmed without waiting for the
+            // archive.
             let may_share =
                 stamp.is_some() && self.changes.needs_old_values() && !log.replica().is_disk_full();
             let input = LeaderWrite {
@@ -111,13 +113,15 @@ impl Partition {
         }
         self.locks.note_write(write.key);
         self.stop_run_over_budget(log)?;
-        // **Rule (commit space).** A commit was checked when it was prepared, and an index that was added since skips
-        // an invalid key. But a commit must wait for an awaited configuration: without a version, another region's
-        // older value would replace the commit's.
+        // **Rule (commit space).** A transaction's commit skips the checks below, because they ran when the transaction
+        // was prepared. An index that was added since then skips an item with an invalid key. The exception is a
+        // recovered partition that still waits for its configuration. There the committed value would get no version,
+        // and another region's older value would replace it.
         if is_commit && !self.awaits_config() {
             return Ok(());
         }
-        // Another region may have other indexes.
+        // A write from another region skips these checks. That region may have other indexes, so its items need not fit
+        // the indexes here.
         if cause != Cause::Remote {
             self.check_not_leaving()?;
             write.item.map_or(Ok(()), |item| self.check_index_keys(item))?;
@@ -138,7 +142,8 @@ impl Partition {
         Err(Refusal::conflict().retry_after(LOCK_RETRY_NANOS))
     }
 
-    /// **Rule (region drain).** Rejects writes to a leaving replica, because they might reach no other region.
+    /// **Rule (region drain).** Rejects a write if this region's replica of the global table is being removed, because
+    /// the write might never reach another region.
     pub(crate) fn check_not_leaving(&self) -> Result<(), Refusal> {
         if !self.changes.queue().is_some_and(Queue::is_leaving)
             || planted::has(Bug::WriteWhileLeaving)
@@ -178,8 +183,9 @@ impl Partition {
         Err(Refusal::new(ErrorCode::Overloaded, words).retry_after(retry_nanos))
     }
 
-    /// Reads the value that a write replaces, if the change log needs it. **Rule (old images).** The old value includes
-    /// writes in flight, and the record follows in the same turn.
+    /// Reads the value that a write replaces, if the change log needs it. **Rule (old images).** The read also sees
+    /// writes that are still in flight. The caller proposes the write's record in the same turn, so no other write
+    /// comes between the two.
     fn read_old<'a>(
         &self,
         log: &mut Log<'_>,

@@ -40,7 +40,8 @@ impl Replication {
         (links, Arrival { members, transfers, comparisons, leaving, wal_check, inbox, store, now })
     }
 
-    /// Handles the received mesh messages, and sends those that are due.
+    /// Handles the received mesh messages, and sends those that are due. Mesh messages decide which shards keep links,
+    /// report the shards' status, and ask for WAL positions.
     pub(super) fn run_mesh(&mut self, store: &Store, now: Nanos) {
         let Replication { members, mesh, wal_check, .. } = self;
         for (from, step) in std::mem::take(&mut mesh.inbox) {
@@ -146,7 +147,8 @@ impl Sink for Arrival<'_> {
     }
 
     fn mesh(&mut self, from: Peer, step: MeshStep) {
-        // A stale store fails before any further message is handled.
+        // A reported WAL position is compared at once, not queued. If it shows that this shard's WAL was rolled back,
+        // the store must fail before any further message is handled.
         if let MeshStep::Position { incarnation, durable_lsn } = step {
             let remembered = Remembered { incarnation, durable_lsn };
             return self.wal_check.compare(self.store, from, remembered);

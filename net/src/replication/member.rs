@@ -42,13 +42,14 @@ use super::state_transfer::{Progress, Want};
 use super::trim::Trimming;
 use super::{Event, TURN_STEPS_MAX};
 
-/// How many senders outside the known configurations are remembered, so that they can be answered.
+/// The most senders that a member remembers although none of its known configurations lists them. The member needs
+/// their addresses to respond.
 const STRANGERS_MAX: usize = 4;
 
 /// The most ticks of woken members in one turn. Each may cause several messages, and as many responses.
 const TICKS_MAX: usize = TURN_STEPS_MAX / 4;
-/// The smaller limit on ticks that applies while received messages wait. Those may be the responses that the timers
-/// wait for.
+/// The most ticks of woken members in a turn in which received messages are still waiting. The limit is lower because
+/// the waiting messages may be the very responses whose timeouts the ticks would fire.
 const BACKLOG_TICKS_MAX: usize = TURN_STEPS_MAX / 32;
 
 /// Why a write was not proposed. The write had no effect.
@@ -87,7 +88,8 @@ pub(super) struct Member {
     due: Option<Nanos>,
     /// A cached lease check: the time of the check, and the lease's end.
     lease: (Nanos, Nanos),
-    /// Senders that no configuration known here lists.
+    /// The recent senders that none of this member's known configurations lists, each with its shard, so that responses
+    /// can reach them.
     pub(super) strangers: Vec<(MemberId, Peer)>,
     /// The shards under which [`Partners`] lists this member.
     pub(super) partners: Vec<Peer>,
@@ -95,7 +97,7 @@ pub(super) struct Member {
     fresh: Staleness,
     pub(super) compared: Compared,
     pub(super) ahead: Ahead,
-    /// Received entries that wait for admission, in order.
+    /// The received Accept messages whose entries the store has not admitted yet, in order of arrival.
     pub(super) late: VecDeque<Late>,
 }
 
@@ -120,14 +122,15 @@ pub struct Members {
     pub(super) by_group: IdMap<GroupId, GroupOrdinal>,
     /// Members that have come to need a snapshot since the last check.
     pub(super) snapshot_needs: Vec<GroupOrdinal>,
-    /// Storage replicas that have asked for a snapshot since the last check, even if not for the first time. Their old
-    /// state may no longer be needed.
+    /// The storage replicas that have asked for a snapshot since the last check, including those that had asked before.
+    /// State transfer checks whether each of them can discard its outdated data.
     pub(super) outdated: Vec<GroupOrdinal>,
-    /// Leaders that may have something to report.
+    /// The groups that are led here, and whose last status report may be outdated.
     pub(super) news: Vec<GroupOrdinal>,
-    /// Groups that were written to in this turn.
+    /// The groups to tick before this turn ends, for example because they have new proposals.
     touched: Vec<GroupOrdinal>,
-    /// Groups to tick, in slices, because a timer is due or a peer's state has changed.
+    /// The groups to tick because a timer is due or a peer's state has changed. Each turn ticks only a bounded number
+    /// of them.
     woken: VecDeque<GroupOrdinal>,
     /// Whether each group is in `woken`, by ordinal.
     is_woken: Vec<bool>,
@@ -143,21 +146,24 @@ pub struct Members {
     pub(super) arrivals: Arrivals,
     pub(super) outbox: Outbox,
     pub(super) flow: Flow,
-    /// Groups that are led here, and have entries that some log lacks.
+    /// The groups that are led here, and have proposed entries that some member has not logged yet. Flow control
+    /// measures their lag.
     pub(super) ahead: Vec<GroupOrdinal>,
     pub(super) looked_at: Nanos,
     pub(super) yield_at: Nanos,
-    /// The evidence of which shards are stalled.
+    /// The observations from which this shard decides which shards are stalled: running, but unable to follow their
+    /// leaders.
     pub conditions: Conditions,
-    /// The measured distances to the peers.
+    /// The recent round-trip times to each peer.
     pub round_trips: RoundTrips,
-    /// For each peer, the last [heartbeat](crate::link::Sink::caught_up) before which all its messages have arrived.
+    /// For each peer, the send time of the last [heartbeat](crate::link::Sink::caught_up) that this shard has caught up
+    /// with: all group messages that the peer had queued when it acknowledged that heartbeat have arrived.
     pub(super) caught_up_at: BTreeMap<Peer, Nanos>,
     /// The peers with full disks.
     pub full_disks: FullDisks,
     /// The shards that routers cannot reach.
     pub reachability: Reachability,
-    /// Store reports that the replicas have yet to receive.
+    /// The store's reports of durable records that have not been passed to the Paxos replicas yet.
     persisted: VecDeque<(GroupOrdinal, PersistId)>,
     pub(super) checkpointed: VecDeque<(GroupOrdinal, Slot)>,
     /// Reused buffers, which are empty between two polls of the store.
@@ -171,9 +177,11 @@ pub struct Members {
     pub(super) checked_peers: Option<HashSet<Peer>>,
     /// The number of times that a member here has become its group's serving leader.
     pub terms: u64,
-    /// Senders of messages to members that are not here.
+    /// The received messages that were addressed to a member which this shard does not have: each one's sender, group
+    /// and addressee.
     pub(super) absent: Vec<(Peer, GroupId, MemberId)>,
-    /// The index of the next member that [`Members::relics`] checks routinely, in rotation.
+    /// The index in `list` at which [`Members::relics`] continues its routine check for obsolete members. Each call
+    /// checks only a few members, in rotation.
     pub(super) asked_next: usize,
     random: u64,
 }
@@ -294,7 +302,7 @@ impl Members {
         self.elections.update(ordinal, Campaign::Idle);
         self.by_group.remove(&member.group);
         self.ahead.retain(|ahead| *ahead != ordinal);
-        // The ordinal may be reused soon.
+        // Drop the group's queued reports, because another group may soon reuse the ordinal.
         self.persisted.retain(|(of, _)| *of != ordinal);
         self.checkpointed.retain(|(of, _)| *of != ordinal);
         if let Some(due) = member.due {
@@ -434,9 +442,9 @@ impl Members {
         self.steps = 0;
     }
 
-    /// Passes the store's reports to the replicas. Applied slots go at once, because responses wait for them.
-    /// Durability and checkpoint reports may cover thousands of groups, so they are spread over turns. A
-    /// checkpoint is never reported before its slots are reported as applied.
+    /// Passes the store's reports to the replicas. Reports of applied slots are passed on at once, because responses
+    /// wait for them. Durability and checkpoint reports may cover thousands of groups, so they are spread over several
+    /// turns. A checkpoint is never reported before its slots are reported as applied.
     pub(super) fn take_done(&mut self, store: &mut Store, now: Nanos) {
         while let Some(past) = store.wal_reader.take_read_entries() {
             self.outbox.read(&past);
@@ -456,8 +464,9 @@ impl Members {
             if let Some((ordinal, upto)) = self.persisted.pop_front() {
                 self.step(store, ordinal, Input::Persisted { upto }, now);
             } else if let Some((ordinal, slot)) = self.checkpointed.pop_front() {
-                // First limit the checkpoint slot that the member may report after a split. In an idle group, the
-                // checkpoint is reported to the leader only once.
+                // After a split, the member may report a checkpoint only up to a slot that is safe to trim for both
+                // halves. Update that limit before the replica learns of the checkpoint, because an idle group reports
+                // each checkpoint to its leader only once.
                 self.vouch(store, ordinal);
                 self.step(store, ordinal, Input::Checkpointed { slot }, now);
                 if let Some(member) = self.find(ordinal) {
@@ -482,7 +491,8 @@ impl Members {
         self.persisted.extend(reported.persisted.drain(..));
         self.checkpointed.extend(reported.checkpointed.drain(..));
         for (ordinal, slot) in reported.applied.drain(..) {
-            // Push the event first: the step may complete a leader transfer, which ends at this slot.
+            // Queue `Applied` before stepping the replica. The step may complete a leader transfer that waited for this
+            // slot, and the shard must see the slot as applied before it sees the step-down.
             self.events.push(Event::Applied(ordinal, slot));
             self.step(store, ordinal, Input::Applied { slot }, now);
             if self.find(ordinal).is_some_and(|member| member.fresh.waits_for(slot)) {
@@ -493,7 +503,8 @@ impl Members {
         self.take_divided(store, now);
     }
 
-    /// Stages a write and gives it the group's next slot. The turn's last tick sends and logs it.
+    /// Stages a write in the store's memory, and gives it the group's next slot. The group's tick at the end of the
+    /// turn sends the entry to the followers and appends it to the WAL.
     pub(super) fn propose(
         &mut self,
         store: &mut Store,
@@ -562,7 +573,8 @@ impl Members {
             member.strangers.truncate(STRANGERS_MAX - 1);
             member.strangers.insert(0, (route.from, from));
         }
-        // Ignore `Trimmed` during a snapshot's commit. Otherwise the log would begin after that snapshot.
+        // A `Trimmed` message moves the start of a log replica's log forward. Ignore it while a snapshot is being
+        // committed. Otherwise the log could begin after the snapshot's slot, and leave a gap.
         let moves_log =
             matches!(message, Message::Trimmed { .. }) && member.role == MemberRole::Log;
         let ordinal = ordinal.expect("just found");
@@ -657,7 +669,8 @@ impl Members {
         member.lease = (Nanos(0), Nanos(0));
         let (before, due) = (member.due, member.replica.next_due());
         member.due = due;
-        // No leader offers a snapshot to a storage replica that was demoted before a restart, so it asks for one.
+        // The group's configuration lists this member as a storage replica, but the member has no data: it discarded
+        // its data before a restart. No leader offers it a snapshot, so it asks for one.
         if member.role == MemberRole::Log && member.want.is_none() && member.is_promoted() {
             self.wants(
                 ordinal,
@@ -679,7 +692,8 @@ impl Members {
         match effect {
             Effect::PersistPromise { id, ballot } => store.persist_promise(ordinal, id, ballot),
             Effect::PersistBase { id, base, configuration } => {
-                // **Rule (every path).** Create the children of the splits that the new base skips.
+                // **Rule (every path).** The log is about to begin after `base`, so this member never applies the split
+                // entries up to that slot. Create the children of those splits now.
                 if let Some(lineage) = self.passing.take() {
                     store.pass_splits(ordinal, lineage, base);
                 }

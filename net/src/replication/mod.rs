@@ -11,8 +11,9 @@
 //! Replication is a state machine, like the shard that owns it: it makes no system calls, and takes time and randomness
 //! as arguments.
 //!
-//! [`Replication`] only connects its parts: in this module for a turn, and in `dispatch`, `requests` and `control`.
-//! Each part owns its state, takes what else it needs as arguments, and does not see `Replication`.
+//! [`Replication`] only connects the parts in the table below. This module connects them for the steps of a turn, and
+//! the modules `dispatch`, `requests` and `control` do so for all other calls. Each part owns its state, takes what
+//! else it needs as arguments, and does not see `Replication`.
 //!
 //! | part | job | modules |
 //! |---|---|---|
@@ -38,10 +39,11 @@
 //! 5. [`Replication::end_turn`]: the links hand out their buffers.
 //!
 //! # Thousands of groups
-//! When a shard fails or returns, all groups with a member there have work at once. A turn handles a bounded
-//! number of messages ([`Links::take_waiting`]), store reports and ticks (`TURN_STEPS_MAX`). Heartbeats never
-//! queue behind that work, because lapsed leases would cause more of it. A group with new writes goes before
-//! groups that were only woken. Module `elections` limits the elections that run at once.
+//! When a shard fails or returns, all groups with a member on that shard have work at once. A turn handles a bounded
+//! number of messages ([`Links::take_waiting`]), store reports and ticks (`TURN_STEPS_MAX`). Heartbeats never queue
+//! behind that work: late heartbeats would let leases expire, which would cause even more work. A group with new writes
+//! goes before groups that were only woken by a timer or by a change of a peer's state. Module `elections` limits the
+//! elections that run at once.
 //!
 //! # Reads
 //! **Rule (leases).** A strong read is served between two lease checks. [`Replication::may_read`] checks before
@@ -142,8 +144,8 @@ pub use crate::cluster::{
     Resize, Topology, TopologyError, TopologyNode, peer_of,
 };
 
-/// The most store reports in one turn. At a few microseconds each, a turn stays far shorter than the heartbeat
-/// interval, even on an oversubscribed machine.
+/// The most store reports that one turn passes to the replicas. Each report takes a few microseconds, so a turn stays
+/// far shorter than the heartbeat interval, even on an oversubscribed machine.
 const TURN_STEPS_MAX: usize = 1024;
 
 /// An event for the shard.
@@ -161,14 +163,14 @@ pub enum Event {
     Table {
         /// The sending shard.
         from: Peer,
-        /// The order, or the confirmation of one.
+        /// The kind of step: an order from the system group's leader, or a shard's confirmation of an order.
         step: StepKind,
         /// The table's id.
         table: TableId,
         /// The table's encoded description, not yet validated.
         description: Vec<u8>,
     },
-    /// A step of a group's membership, or of the cluster's growth, arrived.
+    /// A peer has sent a message about a change of a group's members, or about nodes that join the cluster.
     Member(Peer, MemberStep),
     /// A probe of this node's clock, or the response to one, arrived.
     Clock(Peer, ClockStep),
@@ -201,7 +203,7 @@ pub struct Replication {
     broken_links: broken_links::BrokenLinks,
     checkpoint_requests: splitting::CheckpointRequests,
     handoffs: within_node::Handoffs,
-    /// The earliest end of a lease that a read of this turn rests on.
+    /// The earliest expiry of the leases under which this turn has served reads. None if no read has needed a lease.
     reads_stand_until: Option<Nanos>,
 }
 
@@ -324,7 +326,7 @@ impl Replication {
         events.append(&mut self.members.events);
     }
 
-    /// Whether the connection is a link's.
+    /// Whether the connection belongs to a link to another shard, and not to a client.
     #[must_use]
     pub fn owns(&self, conn: ConnId) -> bool {
         self.mesh.links.owns(conn)
@@ -387,7 +389,8 @@ impl Replication {
         if self.mesh.features.comparisons {
             self.comparisons.turn(members, store, links, now);
         }
-        // Apply in this turn what a single member's write or the last acknowledgement has chosen.
+        // Take the store's reports again, so that entries which have just been chosen are applied in this turn. An
+        // entry can be chosen by a follower's acknowledgement, or by the WAL write alone in a group of one.
         self.members.take_done(store, now);
         self.handoffs.turn(&mut self.members, &self.mesh, &self.leaving, store, now);
         self.members.look_at_logs(now);
@@ -409,7 +412,8 @@ impl Replication {
         self.members.outbox.send(&mut self.mesh.links);
         self.mesh.links.flush(now, fx);
         let due = [self.mesh.links.next_due(), self.members.liveness.next_due()];
-        // If comparisons are not enabled, their due time stays in the past.
+        // While comparisons are disabled, their due time stays in the past. Ignore it then, or the shard would never
+        // sleep.
         let compare = self.comparisons.next_due().filter(|_| self.mesh.features.comparisons);
         let flow = self.members.next_look();
         let waits = self.wal_check.waits();

@@ -21,10 +21,10 @@
 //!
 //! [`Shard`] owns these objects, and lends each one the others that it needs.
 //!
-//! The shard makes no system calls and never blocks, so either io_uring or the simulator can drive
-//! it through [`Machine`]. A warm shard allocates nothing for a Put or a Get. Functions on their
-//! path are `#[inline(always)]` if they return a `Refusal` or take a `Request`, because copying
-//! those through memory cost several percent.
+//! The shard makes no system calls and never blocks, so either io_uring or the simulator can drive it through
+//! [`Machine`]. Once its buffers have grown, a shard allocates nothing for a Put or a Get. Functions on the path of
+//! those two requests are `#[inline(always)]` if they return a `Refusal` or take a `Request`. Copying these large
+//! values through memory cost several percent.
 
 mod admission;
 mod commands;
@@ -93,7 +93,8 @@ pub struct ClusterContext {
     pub peer: Vec<SocketAddr>,
     /// The shard's clock, for the second lease check between a read and its response.
     pub clock: Clock,
-    /// Whether nodes may join, which requires that all addresses are stable.
+    /// Whether more nodes may join the cluster. That requires stable addresses, so it is false if the node lets the
+    /// operating system choose its peer port.
     pub grows: bool,
     /// The cluster id recorded in the data directory, if any.
     pub belongs_to: Option<[u8; 16]>,
@@ -155,7 +156,8 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// A shard over a recovered store; see [`Shard::unreadable`].
+    /// Creates a shard over a recovered store. If the store has data that this release cannot decode,
+    /// [`Shard::unreadable`] says so.
     #[must_use]
     pub fn new(context: ShardContext, store: Store, now: Nanos) -> Shard {
         let requests = Requests::new(Arc::clone(&context.metrics), now);
@@ -181,8 +183,8 @@ impl Shard {
         self.items.budget.total_steps
     }
 
-    /// Begins a clean stop. The shard rejects new requests, and asks the shell to stop once all
-    /// accepted requests have responses and a final checkpoint is durable.
+    /// Begins a clean stop. The shard rejects new requests. It asks its event loop to stop once all accepted requests
+    /// have responses, and a final checkpoint is durable.
     pub fn stop(&mut self) {
         self.groups.close();
     }
@@ -197,7 +199,8 @@ pub struct Shown<'a> {
     pub operates: bool,
     /// Whether the other end is a node, or another server with a node's certificate.
     pub is_node: bool,
-    /// Whether the other end is the region of that name, which may only replicate.
+    /// Whether the other end is another region of a global table, which may only replicate. `name` is then the region's
+    /// name.
     pub is_region: bool,
     /// The other end's address.
     pub source: Option<SocketAddr>,

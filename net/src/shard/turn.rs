@@ -1,8 +1,8 @@
 //! One turn of the event loop. [`Shard::run_turn`] lists its steps in order.
 //!
-//! Before a turn, the shell delivers all network data and disk completions that are ready. The turn
-//! then does the work that they made possible, and leaves its sends, disk operations and next
-//! wake-up time in [`Effects`].
+//! Before a turn, the event loop (io_uring or the simulator) delivers all network data and disk completions that are
+//! ready. The turn then does the work that they made possible, and leaves its sends, disk operations and next wake-up
+//! time in [`Effects`].
 
 use forebay_core::message::ErrorCode;
 use forebay_core::time::Nanos;
@@ -223,7 +223,7 @@ impl Shard {
     /// Asks for another turn at once if the control plane or a request can make progress.
     fn run_again_if_work_remains(&mut self, now: Nanos, fx: &mut Effects) {
         fx.run_again |= self.control.has_work(&self.groups, now);
-        // Another reader may have loaded an awaited page during this turn.
+        // A page that a request waits for may have been loaded during this turn by another user of the page cache.
         self.collect_loaded_pages();
         let is_queued =
             self.requests.controller.end_turn(self.items.metering.admission.served_halves());
@@ -251,19 +251,20 @@ impl Shard {
                 *self.stop_deadline.insert(now + STOP_SEND_NANOS_MAX)
             }
         };
-        // This runs in every turn, because routers reconnect.
+        // End the connections in every turn, and not only once, because routers reconnect.
         self.requests.connections.end_all_with_notice();
         fx.stop = self.requests.connections.open_count() == 0 || now >= deadline;
         fx.wake_at = Some(deadline);
     }
 
-    /// Sends the messages for peers. Checks the leases again, and withdraws the responses that rest
-    /// on them if one may have expired since a read.
+    /// Sends the messages for peers. Also checks the leases a second time. If a lease may have expired since a read of
+    /// this turn, the responses that relied on a lease are withdrawn.
     fn end_replicating(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(replication) = self.groups.replication.as_deref_mut() else { return };
         if let Some(cluster) = &self.groups.context.cluster {
             let Clock(clock) = &cluster.clock;
-            // The leases have lapsed only if the thread was suspended during the turn.
+            // A lease that was valid for a read can have expired by now only if the thread was suspended during the
+            // turn.
             let stand = replication.reads_stand(|| clock());
             self.requests.settle_leased(stand);
             if !stand {
@@ -285,7 +286,8 @@ impl Shard {
         );
     }
 
-    /// Stops the shard if a peer has shown that the WAL lost writes. The shell reopens the store.
+    /// Stops the shard if a peer has shown that the WAL lost writes. The event loop that drives the shard then reopens
+    /// the store.
     fn stop_if_writes_were_lost(&self, fx: &mut Effects) {
         let has_lost_writes =
             matches!(self.groups.store.failure(), Some(StoreFailure::Forgotten { .. }));

@@ -96,7 +96,7 @@ pub struct LogStats {
     pub records: u64,
     /// The total size of the records' payloads.
     pub payload_bytes: u64,
-    /// Batches submitted, markers and seals included.
+    /// Batches submitted, including those without records: markers, and the batches that fill the rest of a segment.
     pub batches: u64,
     /// The total size of all batches written. Divided by `payload_bytes`, this is the WAL's write amplification.
     pub written_bytes: u64,
@@ -142,7 +142,7 @@ struct Pending {
     pool: Pool,
     /// Bytes of `buf` in use.
     used: usize,
-    /// The offset of the record that has no checksum yet. It equals `used` if all records have one.
+    /// The offset in `buf` of the last record, if that record has no checksum yet. Otherwise it equals `used`.
     unsummed: usize,
     /// Bytes of `buf` that may be used: the segment may end before the buffer.
     room: usize,
@@ -159,8 +159,9 @@ struct InFlight {
 }
 
 impl Pending {
-    /// Computes the last record's checksum. Reading bytes that were just written waits for their cache lines to load,
-    /// so this is done one record later. That wait measured 60 of the 950 ns that a Put of 100 bytes cost.
+    /// Computes the checksum of the last record, if it has none yet. This is delayed until the next record is appended,
+    /// because reading bytes that were just written stalls the CPU until their cache lines are loaded. That stall was
+    /// measured at 60 of the 950 ns that a Put of 100 bytes cost.
     #[inline]
     fn sum_last(&mut self) {
         if self.unsummed < self.used {
@@ -194,7 +195,8 @@ pub struct LogWriter {
     large_buffers: usize,
     /// The start of each segment, oldest first, including the one being written.
     segments: VecDeque<LogPoint>,
-    /// Whether the last submitted batch was a marker, or no batch was ever written.
+    /// Whether the last submitted batch was a *marker*, or no batch was ever written. A marker is a batch without
+    /// records, which proves that the batches before it are durable.
     marked: bool,
     failed: Option<LogFailed>,
     stats: LogStats,
@@ -258,8 +260,9 @@ impl LogWriter {
         self.append_below(self.client_limit(), record, parts)
     }
 
-    /// Like [`LogWriter::append`], but may use the reserve. A checkpoint re-appends records with this, so that a WAL
-    /// full of clients' records can still be emptied.
+    /// Like [`LogWriter::append`], but may use the WAL's reserve, which clients' records cannot use. The compactor
+    /// copies old entries to the WAL's head with this method, so that a WAL full of clients' records can still be
+    /// emptied.
     pub fn append_reserved(
         &mut self,
         record: &RecordHeader,
@@ -342,8 +345,8 @@ impl LogWriter {
         Ok(lsn)
     }
 
-    /// Closes the open batch, skips to the next segment if this one is too short, and opens a batch with space for a
-    /// record of `bytes`. Changes nothing unless all of it is possible.
+    /// Closes the open batch, and opens a new one with space for a record of `bytes`. If the rest of the current
+    /// segment is too short, the new batch starts in the next segment. On an error, nothing has changed.
     #[cold]
     fn open_batch(&mut self, bytes: usize, limit: Lsn) -> Result<(), AppendError> {
         let plan = self.check_batch(bytes, limit).inspect_err(|refused| match refused {
@@ -537,8 +540,9 @@ impl LogWriter {
         Ok(self.durable.lsn)
     }
 
-    /// Whether a marker batch is needed: everything is durable, but the last batch could still be mistaken for a crash
-    /// tail. The store writes the marker when the shard stays idle, or before it closes.
+    /// Whether a *marker* batch is needed, which has no records and proves that the batches before it are durable.
+    /// Without a marker, recovery would mistake corruption of the last batch for a write that a crash has torn. The
+    /// store writes the marker when the shard stays idle, or before it closes.
     #[must_use]
     pub fn needs_marker(&self) -> bool {
         self.failed.is_none() && self.is_idle() && !self.marked
@@ -570,16 +574,17 @@ impl LogWriter {
         self.reach = reach;
     }
 
-    /// Frees the space below `lsn`. No checkpoint that recovery could still use may need it.
+    /// Frees the WAL's space below `lsn`. The caller must ensure that no checkpoint from which recovery could still
+    /// start needs the records there.
     pub fn trim_to(&mut self, lsn: Lsn) {
         assert!(lsn >= self.trim_lsn, "trimming goes forward");
         assert!(lsn <= self.durable.lsn, "what is not durable is needed");
         self.trim_lsn = lsn;
     }
 
-    /// The segments that are completely durable, oldest first, for the background verifier and the archive. They stay
-    /// in place, trimmed or not, until the circular WAL overwrites them: see [`LogWriter::still_holds`]. Segments from
-    /// before the last recovery's start are not listed.
+    /// The segments that are completely durable, oldest first, for the background verifier. They stay in place, trimmed
+    /// or not, until the circular WAL overwrites them: see [`LogWriter::still_holds`]. Segments from before the last
+    /// recovery's start are not listed.
     pub fn sealed_segments(&self) -> impl Iterator<Item = SealedSegment> + '_ {
         let starts = self.segments.iter().zip(self.segments.iter().skip(1));
         starts.filter(|(_, end)| end.lsn <= self.durable.lsn).map(|(start, end)| SealedSegment {
@@ -589,8 +594,9 @@ impl LogWriter {
         })
     }
 
-    /// Whether the bytes from `lsn` on have not been overwritten by a newer submitted batch. A background reader's
-    /// mismatch counts only if this is still true after its read.
+    /// Whether the bytes from `lsn` on have not been overwritten by a newer submitted batch. A background reader that
+    /// finds a checksum mismatch calls this after its read. The mismatch is corruption only if the result is still
+    /// true.
     #[must_use]
     pub fn still_holds(&self, lsn: Lsn) -> bool {
         self.submitted.lsn.0 <= lsn.0 + self.config.capacity_bytes()
@@ -624,7 +630,8 @@ impl LogWriter {
         }
     }
 
-    /// The start of the batch that holds the newest record.
+    /// The start of the open batch, which holds the newest record. If no batch is open, the end of the last closed
+    /// batch.
     #[must_use]
     pub fn batch_lsn(&self) -> Lsn {
         self.open.as_ref().map_or(self.closed_lsn, |open| open.header.lsn)
@@ -685,8 +692,9 @@ impl LogWriter {
         self.stats
     }
 
-    /// The first position that may not be written. The last block before the needed records stays free for the next
-    /// [`opening`](super::opening).
+    /// The first position that may not be written. The WAL is circular, so the limit lies just before the oldest needed
+    /// record. One block between them stays free for the [`opening`](super::opening) block that the next recovery
+    /// writes.
     fn limit(&self) -> Lsn {
         self.trim_lsn.after(self.config.capacity_bytes() - BLOCK)
     }

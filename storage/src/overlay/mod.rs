@@ -14,10 +14,10 @@
 //! memory bound counts chunks, not live entries.
 //!
 //! **Two generations.** [`Overlay::freeze`] fixes the state that the next checkpoint makes durable. The frozen
-//! generation no longer changes, except that a deleted table's group leaves it. So the merge can walk it in slices with
-//! a [`FrozenCursor`] while the active generation takes writes. A chunk with an entry that is still in flight at the
-//! freeze moves to the new active generation. The frozen index may keep pointing into that chunk, because a generation
-//! is always dropped before its successor.
+//! generation no longer changes, except that a deleted table's entries are removed from it. So the merge can walk it in
+//! slices with a [`FrozenCursor`], while the active generation takes writes. If a chunk has an entry that is still in
+//! flight at the freeze, the chunk moves to the new active generation. The frozen index may keep pointing into that
+//! chunk. This is safe because a generation is always dropped before its successor.
 //!
 //! **Trims.** A generation also has ranges of deleted keys ([`Overlay::trim`]), which hide the entries in them.
 //!
@@ -84,18 +84,20 @@ pub struct OverlayConfig {
 }
 
 impl OverlayConfig {
-    /// Two generations of `generation_bytes_max` each. Chunks have the largest size, unless a generation would then
-    /// have only a few, because memory is allocated in whole chunks.
+    /// A configuration with two generations of `generation_bytes_max` each. Chunks get the largest size, unless a
+    /// generation would then have only a few of them. Memory is allocated in whole chunks, so a small generation needs
+    /// small chunks.
     #[must_use]
     pub fn new(generation_bytes_max: usize) -> OverlayConfig {
         let sixteenth = (generation_bytes_max / 16).max(CHUNK_BYTES_MIN);
-        // Only chunks of the largest size are huge pages, which is worth having half as many chunks.
+        // Aim for at least 16 chunks per generation. But accept as few as 8 if they can have the largest size, because
+        // only chunks of that size use huge pages.
         let chunk_bytes =
             if 2 * sixteenth >= CHUNK_BYTES_MAX { CHUNK_BYTES_MAX } else { 1 << sixteenth.ilog2() };
         OverlayConfig { generation_bytes_max, chunk_bytes }
     }
 
-    /// The largest entry size of which a generation can still hold a few.
+    /// The largest size of an entry, chosen so that a generation can hold a few such entries.
     #[must_use]
     pub fn entry_bytes_max(&self) -> usize {
         self.generation_bytes_max / 3
@@ -126,8 +128,9 @@ pub struct Fill {
     pub frozen: f64,
 }
 
-/// The hash of a group's key, under which the overlay and [`InFlight`] store it. It is seeded with the partition key's
-/// keyed hash, which clients do not know.
+/// The hash of a group's key, under which the overlay and [`InFlight`] store the key. Its seed is the encoded key's
+/// prefix: a hash of the partition key under a secret. Clients do not know the seed, so they cannot choose keys that
+/// collide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyHash(u64);
 
@@ -156,7 +159,7 @@ impl KeyHash {
 pub struct Frozen {
     /// The number of keys to merge, counted as in [`Overlay::active_entries`].
     pub entries: usize,
-    /// The approximate number of those keys that no trim hides.
+    /// The approximate number of frozen keys that are not hidden by a trim (a deleted key range).
     pub visible_keys: usize,
     /// Memory that the merge will release.
     pub bytes: usize,
@@ -216,7 +219,8 @@ pub struct Overlay {
     /// The generation being merged. It is empty while `frozen_present` is false.
     frozen: Generation,
     frozen_present: bool,
-    /// Counts freezes, so that a cursor never walks another generation than its own.
+    /// The number of freezes so far. A `FrozenCursor` uses it to check that the frozen generation is still the one that
+    /// the cursor was created for.
     freezes: u64,
 }
 
@@ -306,15 +310,15 @@ impl Overlay {
         self.arena.entry(staged)
     }
 
-    /// Changes the limit on a generation's memory. Recovery needs that to load everything that was in memory before a
-    /// crash, however it was spread over generations.
+    /// Changes the limit on a generation's memory. Recovery raises the limit, because it must load everything that was
+    /// in memory before a crash, even if that filled both generations.
     pub fn set_generation_bytes_max(&mut self, bytes: usize) {
         self.config.generation_bytes_max = bytes;
         self.arena.set_bytes_max(2 * bytes);
     }
 
     /// Applies a chosen entry: reads see it from now on, instead of any older entry of its key. `hash` is the key's
-    /// hash. Returns the entry of the same generation that it replaces.
+    /// hash. Returns the key's previous entry in the active generation, if there is one.
     pub fn apply(&mut self, staged: Staged, hash: KeyHash) -> Option<Staged> {
         self.arena.unstage(staged);
         let EntryRef { group, key, slot, item, .. } = self.arena.entry(staged);
@@ -352,8 +356,9 @@ impl Overlay {
         !self.frozen_present && self.active.index.len() == 0
     }
 
-    /// Frees the chunks that hold only abandoned entries. That is certain without a merge only while the overlay [is
-    /// idle](Overlay::is_idle). Returns whether any chunk was freed.
+    /// Frees the chunks that hold only abandoned entries. This does nothing unless the overlay [is
+    /// idle](Overlay::is_idle), because otherwise a chunk may also hold applied entries. Returns whether any chunk was
+    /// freed.
     pub fn reclaim(&mut self) -> bool {
         if !self.is_idle() {
             return false;
@@ -584,8 +589,8 @@ impl Overlay {
         self.active.bytes() + self.frozen.bytes()
     }
 
-    /// The number of applied keys in the active generation. A trimmed range counts as two, because a merge rewrites
-    /// both its edges.
+    /// The number of applied keys in the active generation. A trim (a deleted key range) counts as two keys, because
+    /// the merge rewrites the leaves at both ends of the range.
     #[must_use]
     pub fn active_entries(&self) -> usize {
         self.active.entries()
@@ -610,12 +615,12 @@ impl Overlay {
         Fill { active: part(self.active.bytes()), frozen: part(self.frozen.bytes()) }
     }
 
-    /// The used fraction of the memory that the active generation is sure to hold. It rises with every entry, whereas
-    /// [`Overlay::fill`] rises by a whole chunk at a time.
+    /// How full the active generation is, as a fraction of the memory that it can certainly use. The value rises with
+    /// every entry, whereas [`Overlay::fill`] rises by a whole chunk at a time.
     #[must_use]
     pub fn active_used(&self) -> f64 {
         let OverlayConfig { generation_bytes_max, chunk_bytes } = self.config;
-        // The last chunk may not fit.
+        // Memory is allocated in whole chunks, so up to one chunk's worth of the limit may stay unusable.
         let usable_bytes = generation_bytes_max - chunk_bytes.min(generation_bytes_max / 2);
         self.active.bytes().saturating_sub(self.arena.open_room()) as f64 / usable_bytes as f64
     }

@@ -1,4 +1,5 @@
-//! Direct access to one group's rows: staging, and for state transfer, scans and writes that bypass the WAL.
+//! Direct access to one group's rows. This module stages writes in memory. For state transfer, it also scans rows, and
+//! makes writes that bypass the WAL.
 //!
 //! Rebuilds and catch-up use this module. A direct write passes the same memory and disk admission as an entry, and
 //! becomes durable with the next checkpoint.
@@ -136,7 +137,8 @@ impl<'a> GroupItems<'a> {
             self.checkpointer.pacing.count_delete(tree, item.map_or(0, <[u8]>::len), self.pages);
         }
         if is_v2 {
-            // A trim rewrites the leaves at both its edges.
+            // A trim deletes a key range, and rewrites the leaves at both ends of that range. So it counts as two
+            // writes.
             for _ in 0..1 + usize::from(trim.is_some()) {
                 self.pages.space_mut().count_wide_write(tree, is_item);
             }
@@ -144,7 +146,8 @@ impl<'a> GroupItems<'a> {
         Ok(handle)
     }
 
-    /// Like [`GroupItems::stage`]. A lock also reserves the space of its commit, until its deletion is staged.
+    /// Like [`GroupItems::stage`], with special handling of a transaction's lock rows. Staging a lock also reserves the
+    /// disk space that its commit will need. Staging the lock's deletion releases that space.
     #[inline]
     pub(super) fn stage_write(
         &mut self,
@@ -166,7 +169,9 @@ impl<'a> GroupItems<'a> {
             )
         });
         let staged = match reserved {
-            // A follower waits for its pages file to grow, but if its disk is full, it must not block the log.
+            // There is no space for the commit yet. A leader (`Claim::Growth`) rejects the lock. A follower rejects it
+            // only while its pages file can still grow. If its disk is full, it takes the lock without a reservation,
+            // so that it does not block the group's log.
             Err(blocks) if claim == Claim::Growth || !self.pages.is_disk_full() => {
                 Err(self.pages.lack_run(blocks.into(), claim))
             }
@@ -191,7 +196,7 @@ impl<'a> GroupItems<'a> {
         )
     }
 
-    /// Admits and stages all rows of a record, or none (**Rule (atomic records)**).
+    /// Admits and stages all the rows that a change log record writes, or none of them (**Rule (atomic records)**).
     pub(super) fn stage_record(
         &mut self,
         record: Compound<'_>,

@@ -126,8 +126,9 @@ pub struct StoreConfig {
     pub checkpoint_interval_nanos: u64,
     /// The percentage of the active generation's memory at which a checkpoint begins.
     pub overlay_fill_percent: u8,
-    /// The percentage of the WAL's client space at which a checkpoint begins. The WAL keeps what two checkpoints need,
-    /// so each checkpoint after the first adds half of this share.
+    /// The percentage at which a checkpoint begins, of the WAL space that clients' writes may use. The WAL always keeps
+    /// the writes of two checkpoints. So in the steady state, a checkpoint begins each time that half of this
+    /// percentage has been written.
     pub log_fill_percent: u8,
     /// Approximate duration of one merge slice on an idle shard.
     pub merge_slice_micros: u32,
@@ -136,11 +137,13 @@ pub struct StoreConfig {
     /// Whether checkpoints are suppressed while memory and the WAL have space. Only benchmarks set this, as the control
     /// run for the cost of checkpoints.
     pub checkpoints_off: bool,
-    /// Whether recovery searches the WAL only up to the write limit (*reach*) in the marks file. This is safe only if
-    /// no binary that ignores the limit can have opened the directory.
+    /// Whether recovery searches the WAL only up to the write limit (*reach*). The limit is stored in the marks file,
+    /// which records the WAL's progress outside the WAL. This is safe only if no older release, which writes beyond the
+    /// limit, can have opened the directory.
     pub log_has_reach: bool,
-    /// The idle time after which the WAL gets a marker batch, so that corruption of its last batch cannot be mistaken
-    /// for a crash tail.
+    /// The idle time after which the WAL gets a *marker*: a batch without records, which proves that the earlier
+    /// batches are durable. Recovery then cannot mistake corruption of the last records for a write that a crash has
+    /// torn.
     pub marker_nanos: u64,
 }
 
@@ -182,7 +185,7 @@ pub enum Refused {
         /// The remaining free space.
         free_bytes: u64,
     },
-    /// The entry exceeds a WAL record, or its share of the shard's memory. Do not retry.
+    /// The entry is too large for a WAL record, or for the memory that the shard allows one entry. Do not retry.
     #[error("{bytes} bytes do not fit a log record, or this shard's memory")]
     TooLarge {
         /// Size of the entry.
@@ -202,14 +205,15 @@ pub enum StoreFailure {
     /// A WAL write or flush failed. It is never retried, because the device's contents are unknown.
     #[error(transparent)]
     Log(LogFailed),
-    /// The marks file could not be written, and the WAL may not grow beyond the write limit that this file records.
+    /// The marks file could not be written. That file records the WAL's write limit, so the limit can no longer be
+    /// raised, and the WAL cannot continue.
     #[error("writing the marks failed: {0}; check the device")]
     Marks(DiskError),
     /// A page or superblock write or a flush failed during a checkpoint.
     #[error("a checkpoint write failed: {0}")]
     Checkpoint(DiskError),
-    /// The WAL is full, and the oldest entries that members need cannot be read for compaction. After a restart
-    /// the other members of their groups send them again. Check the device.
+    /// The WAL is full, and its oldest needed entries cannot be read, so the compactor cannot copy them forward to free
+    /// space. After a restart, the other members of the affected groups send those entries again. Check the device.
     #[error("the WAL is full, and the entries needed from lsn {lsn} on cannot be read")]
     Unreadable {
         /// The WAL position of the oldest of those entries.
@@ -268,13 +272,13 @@ pub struct Store {
     pub sender: SnapshotSender,
     /// Installs snapshots and rebuilds replicas.
     pub receiver: SnapshotReceiver,
-    /// Applies entries from the WAL to a state that is behind it.
+    /// Applies entries from the WAL to a replica whose data is older than its log, for example after a snapshot.
     pub catch_up: CatchUp,
-    /// Copies old entries to the WAL's head.
+    /// Copies old entries that are still needed to the WAL's head, so that the space behind them can be reused.
     pub compactor: Compactor,
     /// Reads entries back from the WAL.
     pub wal_reader: WalReader,
-    /// Records the WAL's progress outside the WAL.
+    /// Writes the marks file, which records the WAL's progress so that recovery can detect a WAL that has lost its end.
     pub marks: MarkWriter,
     /// Verifies pages in the background.
     pub scrubber: Scrubber,
@@ -306,8 +310,9 @@ impl Store {
         self.is_new
     }
 
-    /// Whether memory, WAL space and WAL buffers can take a typical write of the tenant now.
-    /// Also true if the write would be rejected for a reason that waiting does not change.
+    /// Whether memory, WAL space and WAL buffers can take a typical write of the `tenant` (a table with its indexes and
+    /// streams) now. Also true if the write would be rejected for a reason that waiting does not change, so that the
+    /// caller stops waiting and gets the error.
     #[must_use]
     pub fn has_room(&self, tenant: Tenant) -> bool {
         if self.disk.has_failed() || self.disk.is_closing() {
@@ -386,7 +391,8 @@ impl Store {
             self.step_transfers(now, &mut work);
             self.step_checkpoint(now, &mut work);
             let Store { groups, wal, memtable, pages, checkpointer, receiver, disk, .. } = self;
-            // A write that waits for memory stages nothing, so nothing else would reclaim that memory.
+            // Free the memory of abandoned entries here. Writes that wait for memory stage nothing, so no other code
+            // would free it for them.
             let is_full = !memtable.overlay().has_room(TYPICAL_ENTRY_BYTES);
             work.run_again |= is_full && memtable.reclaim_memory();
             lock_scan::step(now, &mut work, groups, memtable, pages, receiver, disk);

@@ -16,11 +16,11 @@
 //! The store handles slots, ballots and bytes. It sees no messages and makes no consensus decisions. A *storage
 //! replica* applies entries when they are chosen. A *log replica* releases them then, and keeps only its log.
 //!
-//! **Admission.** A Put is throttled or rejected when it is staged, in [`Store::stage`]. It needs the pacer's
-//! permission, memory, WAL space for its record, and disk space for its merge. An admitted entry is never
-//! rejected later: a record that finds no buffer or no space waits in the WAL's queue. Queued records may use
-//! the first half of the WAL's reserve, and the [compactor](super::compactor) has the second half. Promises and
-//! bases are never rejected.
+//! **Admission.** A Put is throttled or rejected when it is staged, in [`Store::stage`]. It needs the write pacer's
+//! permission, memory, WAL space for its record, and disk space for its merge into the tree. An admitted entry is never
+//! rejected later: a record that finds no buffer or no space waits in the WAL's queue. Queued records may use the first
+//! half of the WAL's reserve, and the [compactor](super::compactor) has the second half. Paxos promises, and records
+//! that move the start of a member's log (*bases*), are never rejected.
 //!
 //! **Order.** Records are appended in the order of the calls. When [`Reports::take_persisted`](crate::store::Reports::take_persisted) names a request,
 //! all earlier requests are durable too.
@@ -59,9 +59,9 @@ pub struct MemberDescriptor<'a> {
     pub member: MemberId,
     /// Storage replica or log replica.
     pub role: MemberRole,
-    /// The group's first configuration, for a founder. None for a member that joins later.
+    /// The group's first configuration, if this is one of its initial members. None for a member that joins later.
     pub configuration: Option<Configuration>,
-    /// The shard's own description of the group.
+    /// The description of the group that the shard supplies. The store keeps these bytes without interpreting them.
     pub payload: &'a [u8],
 }
 
@@ -102,8 +102,9 @@ impl Store {
         )
     }
 
-    /// Runs `stage` for an entry whose slot the replica already holds. Such an entry is admitted even if unchosen
-    /// entries fill the memory: they leave it only when they are replaced, so waiting would be a deadlock.
+    /// Runs `stage` for an entry that replaces another in a slot that the replica already holds. Such an entry is
+    /// admitted even if unchosen entries fill the memory. Those entries are freed only when they are replaced, so
+    /// waiting for memory would be a deadlock.
     pub fn stage_replacement<T>(&mut self, stage: impl FnOnce(&mut Store) -> T) -> T {
         self.memtable.is_replacing = true;
         let staged = stage(self);
@@ -111,7 +112,8 @@ impl Store {
         staged
     }
 
-    /// Whether the group's entries go into a tree here.
+    /// Whether this shard merges the group's entries into a B-tree. That is true for a storage replica, and for a
+    /// member that is being rebuilt.
     pub(super) fn is_merged(&self, group: GroupOrdinal) -> bool {
         self.groups.member(group).keeps_state() || self.receiver.is_rebuilding(group)
     }
@@ -121,7 +123,8 @@ impl Store {
     /// # Errors
     /// Returns [`Refused`] if the store does not admit the entry; nothing is staged then.
     pub fn stage_split(&mut self, group: GroupOrdinal, split: &[u8]) -> Result<Handle, Refused> {
-        // A split is not merged, so a full disk must not reject it.
+        // A split entry writes nothing to the tree and needs no disk blocks. So it gets `Claim::Release`, which a full
+        // disk never rejects.
         self.stage_entry(group, &[], Some(split), Runs::default(), Claim::Release)
     }
 
@@ -265,7 +268,8 @@ impl Store {
         self.append_or_queue(group, Append::Id(id));
     }
 
-    /// Logs that `slot`, whose entry has left memory, is chosen. Returns false while that record is still queued.
+    /// Logs that the slots up to `slot` are chosen, unless that is logged already. The entry of `slot` must have left
+    /// memory. Returns false while records are still queued for the WAL, because this one may be among them.
     pub(super) fn log_chosen(&mut self, group: GroupOrdinal, slot: Slot) -> bool {
         let member = self.groups.get_mut(group).member.as_deref_mut().expect(A_MEMBER);
         if slot > member.noted {
@@ -356,18 +360,20 @@ impl Store {
         ) {
             self.apply_split(group, slot, &split, follows);
         }
-        // A member that restarts without this record needs a majority of the previous configuration too, which may
-        // have had only two voters.
+        // Log that the latest configuration entry is chosen. A member that restarted without knowing this would also
+        // need a majority of the previous configuration. That configuration may have had only two voters, both of which
+        // would then be needed.
         let member = self.groups.member(group);
         if let Some(active) = member.configuration_after(member.released()) {
             self.log_chosen(group, active.slot);
         }
     }
 
-    /// Applies a split entry. `follows` is true if the member's state has every entry before it.
+    /// Applies a split entry. `follows` is true if the member's data reflects every entry before the split. It is false
+    /// for a log replica, and for a replica that is still catching up.
     fn apply_split(&mut self, parent: GroupOrdinal, slot: Slot, split: &Split, follows: bool) {
         if follows {
-            // The requested digest would cover both halves.
+            // Cancel a pending request for the member's digest: that digest would cover both halves of the split.
             self.groups.forget_digest(parent, &mut self.reports);
         }
         let upper = self.groups.divide(parent, slot, split, follows);
@@ -376,7 +382,8 @@ impl Store {
         }
         self.receiver.reset_verification(parent, &mut self.groups);
         self.memtable.withdraw(parent, split.cut().as_bytes());
-        // **Rule (one at a time).** The next split waits for the checkpoint that follows.
+        // **Rule (one at a time).** The group's next split must wait for a checkpoint after this one, so tell the
+        // checkpointer about the split.
         self.checkpointer.note_split();
         match upper {
             Upper::Child(child) => {
@@ -384,8 +391,9 @@ impl Store {
                 return self.announce_child(parent, child);
             }
             Upper::Orphan(upper) => {
-                // The frozen generation stays: the checkpoint under way covers the entire partition, and may
-                // become the snapshot for a member that needs both halves.
+                // No member on this shard takes the upper half, so drop its entries from the active generation. Its
+                // frozen entries stay. The checkpoint under way covers the entire partition, and may become the
+                // snapshot for a member that needs both halves.
                 let (first, end) = self.groups.borders(upper);
                 self.memtable.overlay_mut().drop_active_range(
                     self.groups.in_overlay(upper),
@@ -403,14 +411,16 @@ impl Store {
         let birth = self.groups.get(child).birth.as_ref().expect("it was just made");
         self.reports.note_split(Divided { parent, slot: birth.slot, child: Some(child) });
         if self.groups.is_behind(child) {
-            // The child has no items, so it needs a snapshot.
+            // The child has no items on this shard. Catch-up finds that the WAL cannot supply them, and reports that
+            // the child needs a snapshot.
             self.catch_up.add(child);
         }
         self.append_or_queue(child, Append::Birth);
     }
 
-    /// Prepares a member whose log is about to begin after `upto` ([`Store::persist_base`]): creates the
-    /// children of the splits that it skips, and takes over the key range as of that slot.
+    /// Prepares a member whose log is about to begin after `upto` ([`Store::persist_base`]). The member never applies
+    /// the split entries up to that slot, so this function creates their children. A member without data also takes
+    /// over the key range that `lineage` has at that slot.
     pub fn pass_splits(&mut self, group: GroupOrdinal, lineage: Lineage, upto: Slot) {
         let made = self.groups.create_missed_children(group, &lineage, upto);
         let state = self.groups.get_mut(group);
@@ -442,7 +452,8 @@ impl Store {
         self.checkpointer.are_writes_pressed(&self.wal, &self.memtable)
     }
 
-    /// The highest [`Claim`] on the disk's reserve whose entries are rejected now because the disk is full.
+    /// The highest [`Claim`] whose entries are rejected now because the disk is full. A claim says how much of the
+    /// disk's reserved space an entry may use. None if no entries are rejected.
     #[must_use]
     pub fn rejected_claim(&self) -> Option<Claim> {
         let rejects =
@@ -450,8 +461,8 @@ impl Store {
         Claim::REJECTABLE.into_iter().take_while(rejects).last()
     }
 
-    /// The amount by which the members' entries exceed the WAL share that they may always keep, in coarse steps. When
-    /// it rises, the caller should look for entries to trim.
+    /// A coarse measure of how far the members' retained log entries exceed the part of the WAL that they may always
+    /// occupy. It is 0 within that part. When it rises, the caller should look for entries to trim.
     #[must_use]
     pub fn history_level(&self) -> u64 {
         self.compactor.history_level(&self.groups)
@@ -463,9 +474,10 @@ impl Store {
         self.compactor.may_keep(group, &self.groups)
     }
 
-    /// The last slot whose entry the compactor would soon have to copy. The caller should trim it if it may.
-    /// None if no entry is that old, if a snapshot's receiver will need the entries, or if a member is behind and
-    /// they are few.
+    /// The group's last slot whose entry is so old that the compactor would soon have to copy it to the WAL's head. The
+    /// caller should trim the log up to that slot, if trimming is allowed. None if no entry is that old, or if the
+    /// receiver of a snapshot will need the old entries. Also None if `is_member_behind`, and the entries are small
+    /// compared with the snapshot that the lagging member would need instead.
     #[must_use]
     pub fn old_slots(&self, group: GroupOrdinal, is_member_behind: bool) -> Option<Slot> {
         self.compactor.old_slots(group, &self.groups, &self.wal, &self.sender, is_member_behind)

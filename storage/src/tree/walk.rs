@@ -45,13 +45,14 @@ pub fn lookup<'c>(cache: &'c PageCache, tree: &TreeRef, key: &[u8]) -> Lookup<'c
     }
 }
 
-/// The distance, in bytes of items, within which a row probably shares a key's leaf on all replicas. Replicas split
-/// their leaves at different keys.
+/// How far `keys_near` looks on each side of a key, in bytes of items. Replicas split their leaves at different keys,
+/// but a row within this distance is probably in the key's leaf on all of them.
 const NEAR_BYTES: usize = 1_500;
 /// The most keys that [`keys_near`] returns, which bounds the extra work of one write.
 const NEAR_KEYS_MAX: usize = 4;
 
-/// A few keys near `key` in its leaf whose items are `wanted`. Finds none unless the leaf is cached.
+/// Returns a few keys that lie near `key` in the same leaf, and whose items satisfy `wanted`. The result is empty
+/// unless the leaf is cached.
 pub fn keys_near(
     cache: &PageCache,
     tree: &TreeRef,
@@ -307,7 +308,8 @@ impl Cursor {
     fn seek(&mut self, cache: &PageCache, root: PageRef) -> Result<(), PageRef> {
         if self.started {
             match self.direction {
-                // The smallest key after the last one.
+                // Resume at the smallest possible key after the last one yielded, which is that key with a zero byte
+                // appended.
                 Direction::Forward => {
                     self.lower.clone_from(&self.key);
                     self.lower.push(0);
@@ -341,7 +343,8 @@ impl Cursor {
         }
     }
 
-    /// The page at `depth` of the path with its patch, or the page that is missing for that.
+    /// A view of `page`, which is at `depth` of the path. A page of level 1 gets its *patch* applied: the newer leaf
+    /// references that its parent holds for it. The error names the page, or its parent, if that is not cached.
     fn view<'c>(
         &self,
         cache: &'c PageCache,
@@ -388,7 +391,7 @@ impl Cursor {
                 break view.child_page(next);
             }
         };
-        // Descend along the near edge of that child.
+        // Descend to a leaf of that child: the first leaf when going forward, and the last when going backward.
         loop {
             // After a miss, the cursor finds its place again by key.
             let view =

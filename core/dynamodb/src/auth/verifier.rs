@@ -30,7 +30,8 @@ pub struct Verifier {
 pub(super) struct Credential {
     secret: Secret,
     pub(super) principal: Arc<Principal>,
-    /// The scope of the last valid request, and its signing key: deriving one takes four HMACs.
+    /// The SigV4 credential scope of this access key's last valid request, and the signing key for that scope. The
+    /// signing key is cached because deriving it takes four HMACs.
     derived: Option<(String, Hmac<Sha256>)>,
 }
 
@@ -199,8 +200,8 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::new(Exception::InvalidSignature, message)
 }
 
-/// Checks the date, service and terminator of the credential scope. Any region is accepted, because a cluster is the
-/// same in all of them.
+/// Checks the date, service and terminator of the credential scope. Any region name is accepted, because the region in
+/// a signature does not change how the cluster behaves.
 fn check_scope(signature: &Signature<'_>, service: &str) -> Result<()> {
     let mut parts = split(signature.scope, b'/');
     if parts.next() != signature.timestamp.get(..8) {

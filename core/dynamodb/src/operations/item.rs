@@ -1,4 +1,5 @@
-//! GetItem, PutItem, UpdateItem and DeleteItem: one native request each, besides those for collection metrics.
+//! GetItem, PutItem, UpdateItem and DeleteItem. Each operation sends one request of Forebay's native protocol. Further
+//! requests are sent only to get item collection metrics.
 
 use forebay_core::message::{ArchivedWriteReply, ErrorCause, GetRequest, Kind, ReturnValues};
 
@@ -68,7 +69,8 @@ impl Operation for Get {
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let [name] = &self.table_name;
         let (reply, consumed) = reply.read_get(|| context.table_arn(name))?;
-        // The capacity allows for Base64, and for the punctuation of most items.
+        // The JSON buffer is allocated half again as large as the stored item. That leaves space for Base64, and for
+        // the punctuation of most items.
         let item_bytes = reply.item.as_ref().map_or(0, |item| item.len());
         let mut body = ObjectWriter::with_capacity(128 + item_bytes * 3 / 2);
         if let Some(item) = reply.item.as_ref() {

@@ -1,4 +1,5 @@
-//! RestoreTableToPointInTime and RestoreTableFromBackup. Both respond once the closed table exists.
+//! RestoreTableToPointInTime and RestoreTableFromBackup. Both operations respond as soon as the new table exists. The
+//! table stays closed to clients until the restore is complete.
 
 use forebay_core::admission::Capacity;
 use forebay_core::table::TableStatus;
@@ -144,8 +145,8 @@ impl Operation for Restore {
             if self.target.on_demand_max.iter().flatten().any(|units| *units > 0) {
                 table.check_extended()?;
             }
-            // A small table may be restored already. Report CREATING anyway: only DescribeTable checks that routers
-            // serve it.
+            // The restore of a small table may be complete already. The response says CREATING anyway, because routers
+            // may not serve the table yet, and only DescribeTable checks that they do.
             table.record.status = TableStatus::Creating;
             return Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })));
         }

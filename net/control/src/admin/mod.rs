@@ -1,12 +1,14 @@
 //! The admin protocol: operators' commands to a cluster node, and the responses.
 //!
-//! They travel as JSON in frames of the native protocol ([`Kind::Admin`]), between binaries of any version.
-//! Unknown fields are ignored, and unknown commands are rejected. [`AdminCommand::operation`] is the table of all
-//! operations. A new one needs a row there, a handler in `shard/control`, and a command in `forebay admin`.
+//! Commands and responses travel as JSON in frames of the native protocol ([`Kind::Admin`]), between binaries of any
+//! version. Unknown fields are ignored, and unknown commands are rejected. [`AdminCommand::operation`] is the table of
+//! all operations. A new operation needs a row in that table, a handler in `shard/control`, and a command in `forebay
+//! admin`.
 //!
 //! [`Kind::Admin`]: forebay_core::message::Kind::Admin
 
 mod keys;
+mod moves;
 mod operations;
 mod replica_status;
 mod work;
@@ -34,6 +36,7 @@ pub use crate::cluster::Rejected;
 pub use crate::cluster::archive::protocol::*;
 pub use crate::cluster::regions::pairings::*;
 pub use keys::{KeyCommand, KeyList, SECRETS_DENIED};
+pub use moves::{DrainStatus, MOVES_MAX, MaintenanceStatus, MoveStatus, MovesStatus};
 pub use operations::Operation;
 pub use operations::{Recorded, Right};
 pub use replica_status::{ComparisonStatus, CopyStatus};
@@ -47,7 +50,8 @@ pub const ADMIN_BYTES_MAX: usize = 6 << 20;
 pub enum AdminCommand {
     /// Describes the node.
     Describe,
-    /// Makes the node a founder of this new cluster. The node must not belong to a cluster yet.
+    /// Makes the node one of the initial nodes of the new cluster with this node list. The node must not belong to a
+    /// cluster yet.
     Init(Topology),
     /// Adds a node to the cluster. Only for the system group's leader. The join is complete when a [`NodeDescription`]
     /// lists the node.
@@ -57,9 +61,11 @@ pub enum AdminCommand {
         /// The node's previous id, if it has lost its data.
         replaces: Option<[u8; 16]>,
     },
-    /// Notifies a node that this cluster has added it. The node must be in the list, and in no other cluster.
+    /// Notifies a node that the cluster with this node list has added it. The node must be in the list, and in no other
+    /// cluster.
     Joined(Topology),
-    /// Notifies a node that this cluster has replaced its own, so the node must stop. Only nodes may send it.
+    /// Notifies a node that a recovery has replaced the node's cluster with the given cluster, so the node must stop.
+    /// Only nodes may send this command.
     Supersede(ClusterIdentity),
     /// Lists the groups that have a member on the shard. It fails if they do not fit in a frame.
     Groups,
@@ -69,7 +75,7 @@ pub enum AdminCommand {
     Routes {
         /// Restricts the list to this table.
         table: Option<String>,
-        /// Where the previous page ended.
+        /// The cursor from the previous page, after which this page starts. None for the first page.
         behind: Option<String>,
     },
     /// Activates the newest cluster version. Only for the shard that leads the system group.
@@ -88,8 +94,8 @@ pub enum AdminCommand {
         /// Cancels the drain instead.
         cancel: bool,
     },
-    /// Drains some of a node's shards. Only for the system group's leader. The drain is stored when a
-    /// [`NodeDescription`] shows it.
+    /// Drains some of a node's shards. Only for the system group's leader. The sender knows that the drain is durable
+    /// once a [`NodeDescription`] shows the drain.
     DrainShards {
         /// The id of the node whose shards are drained.
         node_id: [u8; 16],
@@ -105,8 +111,8 @@ pub enum AdminCommand {
     },
     /// Lists the replicas that are moving. Only for the shard that leads the system group.
     Moves,
-    /// Reports the shards that have lost their data: another node responds at their addresses. Replaces the previous
-    /// report.
+    /// Reports the shards that have lost their data, as shown by a node with another identity responding at their
+    /// addresses. The list replaces that of the previous report.
     Gone(Vec<u32>),
     /// A router's report of the shards that it cannot connect to. Any shard accepts it.
     Unreachable {
@@ -115,7 +121,8 @@ pub enum AdminCommand {
         /// The client addresses of the unreachable shards.
         shards: Vec<SocketAddr>,
     },
-    /// Replaces the table of transactions, even if it looks healthy. Only for the shard that leads the system group.
+    /// Replaces the hidden table that stores the commit decisions of transactions over several tables, even if that
+    /// table looks healthy. Only for the shard that leads the system group.
     ReplaceTransactions,
     /// Reads or sets a table's capacity. Only for the shard that leads the system group.
     Table {
@@ -128,7 +135,7 @@ pub enum AdminCommand {
     Load,
     /// Lists the node's background jobs. Only for shard 0.
     Jobs,
-    /// Reports the use of a table's partitions on the shard.
+    /// Reports the traffic of each of a table's partitions on the shard.
     Heat {
         /// The table's name.
         table: String,
@@ -144,7 +151,8 @@ pub enum AdminCommand {
     Split {
         /// The id of the partition's group.
         group: u64,
-        /// The partition's epoch as the sender knows it. A partition that has split since is not split again.
+        /// The partition's epoch as the sender knows it. The epoch rises with every split, so a repeated command does
+        /// not split the partition again.
         epoch: u64,
         /// The first key of the upper half, in hexadecimal digits. None splits in the middle.
         cut: Option<String>,
@@ -222,7 +230,8 @@ pub struct NodeDescription {
     pub certified: Option<String>,
     /// The client port of each shard.
     pub native_ports: Vec<u16>,
-    /// The peer address of each shard. An unspecified IP address stands for the one at which the node was reached.
+    /// The address at which each shard accepts connections from other nodes. An unspecified IP address, such as
+    /// 0.0.0.0, stands for the IP address at which the caller has reached the node.
     pub peer: Vec<SocketAddr>,
     /// The node list of the node's cluster, if it has joined one.
     pub topology: Option<Topology>,
@@ -240,8 +249,8 @@ pub struct NodeDescription {
     /// The facts that distinguish this process from another one with the same node id or address.
     #[serde(default)]
     pub instance: Instance,
-    /// Whether the node holds data from its time as a standalone node. At most one founder of a cluster may hold such
-    /// data.
+    /// Whether the node holds data from its time as a standalone node. At most one of a new cluster's initial nodes may
+    /// hold such data.
     #[serde(default)]
     pub began_alone: bool,
     /// The cluster id in the node's configuration.
@@ -252,7 +261,8 @@ pub struct NodeDescription {
     pub cluster_keys: Vec<KeyId>,
 }
 
-/// A node's process and files.
+/// Facts about a node's running process and its data directory. They distinguish the process from another one with the
+/// same node id or address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Instance {
@@ -260,7 +270,7 @@ pub struct Instance {
     pub process: u64,
     /// The host names and IP addresses in the node's certificate.
     pub hosts: Vec<String>,
-    /// The responding shard has detected that its files are copies.
+    /// Whether the responding shard has detected that its data files are a copy of the original files.
     pub is_copy: bool,
     /// Whether the data directory belonged to a cluster when the process started, even if the node list is lost.
     pub has_joined: bool,
@@ -281,7 +291,8 @@ pub struct NodeSeen {
     /// How long one of the other node's shards has been silent. 0 while all of them send heartbeats.
     #[serde(default)]
     pub missed_millis: u64,
-    /// The [number](crate::condition::Cause::number) of the cause, if one of the other node's shards is stalled.
+    /// The [number](crate::condition::Cause::number) of the cause, if one of the other node's shards is stalled. A
+    /// stalled shard runs, but cannot follow its leaders, for example because its disk is full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall: Option<u8>,
 }
@@ -310,7 +321,8 @@ pub struct GroupDescription {
     /// Whether a membership change is in progress.
     #[serde(default)]
     pub changing: bool,
-    /// The shard on which the system group's leader has placed the group's next member.
+    /// The shard on which a new member of this group is being created. Only the shard that leads the system group
+    /// reports it.
     #[serde(default)]
     pub spare: Option<u32>,
     /// Whether the member is the serving leader, and holds the lease at this moment.
@@ -322,7 +334,8 @@ pub struct GroupDescription {
     /// The shards of the non-voting members. Only the group's leader reports them, and only in releases after 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub learners: Option<Vec<u32>>,
-    /// The shards of the members that are unreachable, or whose WAL accepts no writes. Only the leader reports them.
+    /// The shards of the members that are unreachable, or whose WAL accepts no writes. Only the group's leader reports
+    /// this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreached: Vec<u32>,
     /// The highest ballot that the member has promised.
@@ -335,7 +348,8 @@ pub struct GroupDescription {
     pub applied_slot: u64,
     /// The last slot that the member has trimmed from its log.
     pub trimmed_slot: u64,
-    /// Whether the other members have already trimmed the entries that this one needs next.
+    /// Whether this member needs a snapshot, because the other members have already trimmed the log entries that it
+    /// needs next.
     pub needs_snapshot: bool,
     /// Whether the member's state is corrupt, and awaits a snapshot from another member.
     #[serde(default)]
@@ -354,121 +368,13 @@ pub struct GroupDescription {
     pub compared: Option<ComparisonStatus>,
 }
 
-/// The most moves that a response lists. It lists the oldest ones.
-pub const MOVES_MAX: usize = 32;
-
-/// The status of rebalancing, drains and maintenance, as the system group's leader sees it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MovesStatus {
-    /// Members that have moved since this shard began to lead the system group.
-    pub members_moved: u64,
-    /// The total size of the moved members' states.
-    pub bytes_moved: u64,
-    /// Leader transfers in the same period.
-    pub leads_moved: u64,
-    /// The number of members that are moving now.
-    pub moving: u64,
-    /// The oldest moves in progress, up to [`MOVES_MAX`].
-    pub moves: Vec<MoveStatus>,
-    /// Nodes that are being drained.
-    pub drains: Vec<DrainStatus>,
-    /// Nodes in maintenance.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub maintenance: Vec<MaintenanceStatus>,
-    /// Zones whose nodes are all draining, or have been down for the rebuild delay.
-    #[serde(default)]
-    pub lost_zones: Vec<u16>,
-    /// Groups with two replicas in one zone, in a cluster that has had three zones.
-    #[serde(default)]
-    pub groups_sharing_zone: u64,
-    /// How many more running nodes are needed for three replicas of each group.
-    #[serde(default)]
-    pub nodes_to_add: u64,
-    /// Why lost replicas are not being rebuilt, and what to do.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rebuilds_blocked_by: Option<String>,
-}
-
-impl MovesStatus {
-    /// Describes each problem that reduces the cluster's redundancy, in sentences for operators.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let zones = self.lost_zones.iter().map(|zone| format!("Zone {zone} has no usable node."));
-        let shared = Some(self.groups_sharing_zone).filter(|groups| *groups > 0).map(|groups| {
-            let subject = if groups == 1 { "group has" } else { "groups have" };
-            format!(
-                "{groups} {subject} two replicas in one zone, so acknowledged writes may be in that zone only."
-            )
-        });
-        let blocked = self
-            .rebuilds_blocked_by
-            .iter()
-            .map(|why| format!("Lost replicas cannot be rebuilt now: {why}."));
-        zones.chain(shared).chain(blocked).collect()
-    }
-}
-
-/// A node in maintenance: an operator has announced its downtime.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MaintenanceStatus {
-    /// The node's index in the node list.
-    pub place: usize,
-    /// The node's address.
-    pub node: String,
-    /// The time until the node's replicas are rebuilt elsewhere, if it is still down then.
-    pub seconds_left: u64,
-}
-
-/// A member that is moving to another shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveStatus {
-    /// The id of the member's group.
-    pub group: u64,
-    /// The name of the group's table; None for the system group.
-    pub table: Option<String>,
-    /// The shard that the member leaves, if that was planned.
-    pub from: Option<String>,
-    /// The shard that receives the new replica.
-    pub to: String,
-    /// The size of the group's state.
-    pub bytes: u64,
-    /// How long ago the move began.
-    pub seconds: u64,
-    /// The progress of the snapshot transfer. `forebay admin moves` fetches it from the shard `to`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copy: Option<CopyStatus>,
-}
-
-/// A node that is being drained.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DrainStatus {
-    /// The node's index in the node list.
-    pub place: usize,
-    /// The node's address.
-    pub node: String,
-    /// Only the shards from this number on are drained.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keeps_shards: Option<u16>,
-    /// The number of members that have yet to leave.
-    pub members: u64,
-    /// The total size of those members' states.
-    pub bytes: u64,
-    /// The groups that have yet to get their third storage replica. A node that is down or stalled loses its members
-    /// before their copies exist.
-    #[serde(default)]
-    pub groups_rebuilding: u64,
-    /// Why some members cannot leave at the moment.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refused: Option<String>,
-}
-
 /// The most partitions in one [`RoutesPage`].
 pub const ROUTES_PAGE: usize = 256;
 
 /// One page of the response to [`AdminCommand::Routes`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesPage {
-    /// Whether the MemDS server knows all routes. None from a shard.
+    /// Whether the responding server of the metadata service (MemDS) knows all routes. None if a shard has responded.
     #[serde(default)]
     pub complete: Option<bool>,
     /// The partitions of this page, in any order.
@@ -498,7 +404,7 @@ pub struct RouteDescription {
     /// The number of items in the leader's tree. Only the leader itself reports it.
     #[serde(default)]
     pub items: Option<u64>,
-    /// The total size of those items.
+    /// The total size of the items in the leader's tree, in bytes. Only the leader itself reports it.
     #[serde(default)]
     pub bytes: Option<u64>,
     /// The stage of an unfinished split: `proposed`, `cutting` (until the halves have trees of their own) or
@@ -538,7 +444,8 @@ pub struct TableCapacity {
     pub capacity: Capacity,
     /// The number of partitions. Each has a throughput limit of its own.
     pub partitions: usize,
-    /// The partitions that the requested capacity needs, if the table has too few. The capacity is then unchanged.
+    /// The number of partitions that the requested capacity needs, if the table has too few. In that case the command
+    /// has not changed the capacity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed: Option<u64>,
 }
@@ -558,7 +465,7 @@ pub struct SplitNote {
     pub words: String,
 }
 
-/// The most partitions in a [`TableHeat`]. It lists the busiest ones.
+/// The most partitions in a [`TableHeat`]. If the shard has more, only the busiest ones are listed.
 pub const HEAT_MAX: usize = 256;
 
 /// A table's traffic at one shard, by partition.
@@ -597,7 +504,7 @@ pub struct PartitionHeat {
     /// Bytes that vector searches have read.
     #[serde(default)]
     pub search_bytes: u64,
-    /// Requests that had to wait for capacity.
+    /// The number of requests that had to wait for capacity.
     #[serde(default)]
     pub waited: u64,
     /// Reads that were throttled because of the table's capacity.
@@ -607,8 +514,8 @@ pub struct PartitionHeat {
     /// Throttled reads and writes, by the names of DynamoDB's `ThrottlingReasons`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub causes: BTreeMap<String, u64>,
-    /// The most requested partition keys, each with its percentage of the requests. Tracked only for tables with a
-    /// limit.
+    /// The most requested partition keys, each with its percentage of the requests. Keys are tracked only for tables
+    /// with a capacity limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub top_keys: Vec<(String, u8)>,
     /// How often a request found its key locked by a transaction. A waiting request counts at each retry.
@@ -633,8 +540,8 @@ pub struct ShardLoad {
     pub connections: u64,
     /// The number of reads, writes and replies that are waiting.
     pub waiting: u64,
-    /// A latency histogram of the item requests since the shard started. The first bucket ends at 1.024 µs, and each
-    /// further bucket at twice the previous bound.
+    /// A latency histogram of the item requests since the shard started, as a count for each bucket. The first bucket
+    /// ends at 1.024 µs, and each further bucket at twice the previous bound.
     pub answered: Vec<u64>,
     /// A histogram like `answered` for each [stage](crate::metrics::Timings::labelled). Older releases send none.
     #[serde(default)]
@@ -645,7 +552,7 @@ pub struct ShardLoad {
     /// The total of refused writes for each [bottleneck](forebay_core::overload::Bottleneck). Older releases send none.
     #[serde(default)]
     pub bottlenecks: Vec<u64>,
-    /// Tables that were used here during the last second, and those with a limit.
+    /// The tables that had traffic at this shard during the last second, and the tables with a capacity limit.
     pub tables: Vec<TableLoad>,
     /// Recent decisions about splitting busy partitions, newest first.
     #[serde(default)]
@@ -666,7 +573,7 @@ pub struct TableLoad {
     /// Bytes that vector searches have read.
     #[serde(default)]
     pub search_bytes: u64,
-    /// Requests that had to wait for capacity.
+    /// The number of requests that had to wait for capacity.
     #[serde(default)]
     pub waited: u64,
     /// Requests throttled by the table's limit, and requests throttled by a partition's limit.
@@ -683,7 +590,8 @@ pub enum AdminAnswer {
     Node(Box<NodeDescription>),
     /// The response to [`AdminCommand::Groups`].
     Groups(Vec<GroupDescription>),
-    /// The response to [`AdminCommand::GroupsFrom`], with the position of the next page.
+    /// The response to [`AdminCommand::GroupsFrom`]: one page of groups, and the position of the next page. The
+    /// position is None after the last page.
     GroupsPage(Vec<GroupDescription>, Option<u32>),
     /// The response to [`AdminCommand::Routes`].
     Routes(RoutesPage),
@@ -697,7 +605,8 @@ pub enum AdminAnswer {
     Jobs(String),
     /// The response to [`AdminCommand::Moves`].
     Moves(MovesStatus),
-    /// The response to [`AdminCommand::Unreachable`]: the reported shards that their peers can still reach.
+    /// The response to [`AdminCommand::Unreachable`]: those of the reported shards that other shards can still reach,
+    /// although the router cannot.
     Running(BTreeSet<SocketAddr>),
     /// The response to [`KeyCommand::List`].
     KeyInfos(Vec<KeyInfo>),
@@ -709,11 +618,13 @@ pub enum AdminAnswer {
     Archive(Box<ArchiveState>),
     /// The response to [`AdminCommand::Regions`].
     Regions(Box<Pairings>),
-    /// The response to `RightsCommand::List`, and to `Poll` if the shard's policy is newer.
+    /// The response to `RightsCommand::List`. It is also the response to `RightsCommand::Poll`, if the shard's policy
+    /// is newer than the sender's.
     Rights(Policy),
     /// The response to [`AuditCommand::Read`].
     Audit(Vec<Record>),
-    /// The command is being executed. The sender repeats its request to learn when it has taken effect.
+    /// The node has accepted the command, which may not have taken effect yet. The sender repeats its request to learn
+    /// when the command has taken effect.
     Accepted,
     /// The response to [`AdminCommand::Restore`].
     Restore(Box<RestoreState>),

@@ -1,4 +1,5 @@
-//! The table of admin operations. Its matches have no wildcard for commands, so a new command needs a row.
+//! The table of admin operations. The `match` expressions have no wildcard arm for commands, so a new command does not
+//! compile until it has a row.
 
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::AccessCommand as Acc;
@@ -18,10 +19,11 @@ use Right::{Operator, Region};
 pub struct Operation {
     /// The certificates that may send the command.
     pub right: Right,
-    /// The cluster version from which the command can change anything. Its handler or the system group's state
-    /// machine checks this, because each released command has its own error for it.
+    /// The first cluster version at which the command can change anything. This table does not enforce the version. The
+    /// command's handler or the system group's state machine does, because each command already has its own error for
+    /// too old a version in released binaries.
     pub since: ClusterVersion,
-    /// Whether the command can have this response.
+    /// A function that returns whether a response is a possible one for this command.
     pub responds_with: fn(&AdminAnswer) -> bool,
     /// When the audit log records the command.
     pub recorded: Recorded,
@@ -36,7 +38,7 @@ pub enum Right {
     Region,
     /// The certificates of operators and of nodes.
     Operator,
-    /// Only the certificates of nodes. An operator gets this error message.
+    /// Only the certificates of nodes. The string is the error message for an operator who sends the command.
     Node(&'static str),
 }
 
@@ -44,7 +46,7 @@ const SECRETS: Right = Right::Node(SECRETS_DENIED);
 const DENIALS: Right = Right::Node("only routers report denials");
 const RECOVERY: Right = Right::Node("only a node's certificate may report a recovery");
 
-/// When the audit log records a request. Denied requests are recorded in every class.
+/// When the audit log records a request. A denied request is always recorded, whichever variant its command has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recorded {
     /// Not recorded.
@@ -72,7 +74,8 @@ macro_rules! row {
 }
 
 impl AdminCommand {
-    /// The command's right, minimum cluster version, responses, and its class and name in the audit log.
+    /// Returns the command's row in the table: the required right, the minimum cluster version, the possible responses,
+    /// when the audit log records the command, and under which name.
     #[must_use]
     #[rustfmt::skip]
     pub fn operation(&self) -> Operation {
@@ -91,7 +94,8 @@ impl AdminCommand {
             Maintenance { .. }                       => row!(Operator, MAINTENANCE,      [Accepted], Change "SetMaintenance"),
             Leadership(LeadershipChange::Lease(_))   => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLease"),
             Leadership(_)                            => row!(Operator, LEADERSHIP,       [Accepted], Change "SetLeadingZones"),
-            // The upgrade may be logged before the cluster version with the audit log is active.
+            // This row is `Always` instead of `Change`, because the upgrade's item may be logged before the cluster
+            // version that has the audit log is active.
             FinishUpgrade                            => row!(Operator, FIRST,            [Accepted], Always "FinishUpgrade"),
             EndPlainText                             => row!(Operator, FIRST,            [Accepted], Change "EndPlainText"),
             Groups                                   => row!(Operator, FIRST,            [Groups],   Never),
@@ -153,7 +157,8 @@ impl AdminCommand {
                 Arch::Adopt { .. }                   => row!(Operator, FIRST,            [Archive],  Change "AdoptFolder"),
                 Arch::Fork { .. }                    => row!(Operator, COMPLETENESS,     [Archive],  Routine "ForkArchive"),
                 Arch::Claim { .. }                   => row!(Operator, COMPLETENESS,     [Archive],  Never),
-                // A report can shorten the retention, activate a cluster key, or show that the node's files are a copy.
+                // An archiver's report can need an audit record, because it can shorten the retention, activate a
+                // cluster key, or show that the node's files are a copy.
                 Arch::Report(_)                      => row!(Operator, FIRST,            [Archive],  Routine "FollowNode"),
                 Arch::Flushed { .. }                 => row!(Operator, FIRST,            [Archive],  Manual "DiscardUnarchived"),
                 Arch::Remember { .. }                => row!(Operator, RANGES,           [Archive],  Manual "ForgetArchived"),
@@ -162,7 +167,8 @@ impl AdminCommand {
                 Arch::Holds(_)                       => row!(Operator, FIRST,            [Archive],  Manual "ChangeHold"),
             },
             Restore(command) => match **command {
-                // These two respond with a `TableReply`.
+                // `Create` and `Describe` list no response, because they respond with a `TableReply` instead of an
+                // `AdminAnswer`.
                 Res::Create { .. }                   => row!(Operator, FEEDS,            [],         Change "CreateTable"),
                 Res::Describe { .. }                 => row!(Operator, FIRST,            [],         Never),
                 Res::Store { job: None, .. }         => row!(Operator, FIRST,            [Restore],  Routine "OpenTable"),

@@ -13,7 +13,8 @@ pub struct CopyStatus {
     pub group: u64,
     /// `copying`, `verifying`, or `waiting` (for a source, or for other transfers on the shard).
     pub stage: String,
-    /// Bytes of keys and items that are done, whether they were received or found equal.
+    /// The bytes of keys and items that the transfer has completed. They include data that was not sent because the
+    /// member already had an equal copy.
     pub bytes: u64,
     /// Bytes of keys and items in the source's replica.
     pub bytes_total: u64,
@@ -21,9 +22,10 @@ pub struct CopyStatus {
     pub bytes_received: u64,
     /// The rate at which `bytes` has grown in the last seconds.
     pub bytes_per_second: u64,
-    /// The remaining time at that rate. None while the transfer is stalled.
+    /// The remaining time at the rate `bytes_per_second`. None while the transfer is stalled.
     pub seconds_left: Option<u64>,
-    /// Whether writes wait for the transfer, because the device cannot handle both.
+    /// Whether clients' writes wait for the transfer, because the storage device cannot handle the writes and the
+    /// transfer together.
     pub slows_writes: bool,
     /// How often the transfer restarted from the first key.
     pub restarts: u64,
@@ -71,8 +73,8 @@ pub struct ComparisonStatus {
     pub slot: u64,
     /// The number of storage replicas that took part.
     pub members: u64,
-    /// `same`; `replaced` if the wrong replicas get a snapshot; or `undecided` if the replicas differ and it is unknown
-    /// which are wrong.
+    /// The result as one word: `same` if the replicas are equal, `replaced` if the wrong replicas get a snapshot, or
+    /// `undecided` if the replicas differ and it is unknown which are wrong.
     pub result: String,
 }
 

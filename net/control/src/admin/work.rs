@@ -1,4 +1,4 @@
-//! One measure for the reads, writes and searches in a load report.
+//! Combines the reads, writes and vector searches of a load report into one number, so that loads can be compared.
 
 use forebay_core::admission::{Consumed, Units};
 

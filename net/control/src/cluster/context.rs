@@ -17,10 +17,12 @@ use super::{Begin, Chosen, NotStored, Order, Topology, TopologyNode, Write, item
 
 /// The most partitions that a table can be created with.
 const PARTITIONS_MAX: u32 = 1 << 17;
-/// The most partitions of a new table before cluster version 3, when a table's item contains its partitions.
+/// The most partitions of a new table before cluster version 3. At those versions, the table's single item in the
+/// system group contains all its partitions.
 const PARTITIONS_MAX_WHOLE: u32 = RANGES_MAX as u32;
 
-/// The node list, the active version, and the writes and orders that wait to be sent.
+/// The state that all parts of the system group's state machine share: the node list, the active cluster version, the
+/// writes that wait to be logged, and the orders that wait to be sent to shards.
 #[derive(Debug, Default)]
 pub struct Context {
     pub(super) random_state: u64,
@@ -32,7 +34,7 @@ pub struct Context {
     pub unix_millis_at_zero: u64,
     pub(super) writes: VecDeque<Write>,
     pub(super) orders: Vec<Order>,
-    /// The audit records that the writes will carry.
+    /// The audit records that will be stored together with the queued writes.
     pub audit: Auditing,
 }
 
@@ -85,7 +87,7 @@ impl Context {
         self.writes.pop_front()
     }
 
-    /// Puts back a write that the log had no space for, as the next one.
+    /// Returns a write to the front of the queue, because the log had no space for it.
     pub fn write_later(&mut self, write: Write) {
         self.writes.push_front(write);
     }
@@ -134,7 +136,7 @@ impl Context {
             || self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))
     }
 
-    /// Whether so many nodes were removed that the partition can never log anything again.
+    /// Whether so many of the partition's nodes were removed that its group can never have a quorum again.
     pub(super) fn is_lost(&self, partition: &PartitionRecord) -> bool {
         !partition.members.configuration.quorum_value(|it| !self.is_gone(it.peer))
     }
@@ -143,7 +145,8 @@ impl Context {
         self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
     }
 
-    /// [`Context::check_version`] with a message for the operator. `what` is like "drain requires".
+    /// Like [`Context::check_version`], but the error is a message for the operator. `what` is the beginning of that
+    /// message, such as "drain requires".
     pub(super) fn require(&self, what: &str, required: ClusterVersion) -> Result<(), String> {
         let (active, advice) = (self.version, "run `forebay admin finish-upgrade`");
         let words = |_| format!("{what} cluster version {required} (active: {active}); {advice}");
@@ -151,7 +154,8 @@ impl Context {
     }
 
     pub fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
-        // A standalone node always runs the newest version, with which it has marked its data directory.
+        // A standalone node passes every check. It always runs the newest version that its binary supports, and has
+        // recorded that version in its data directory.
         match self.topology.is_none() || self.version >= required {
             true => Ok(()),
             false => Err(NotStored::TooEarly { active: self.version, required }),
@@ -163,7 +167,8 @@ impl Context {
         if self.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
     }
 
-    /// The number of partitions that a new table needs for its warm throughput.
+    /// The number of partitions that a new table needs for the `WarmThroughput` in its settings, up to the most that a
+    /// new table can have.
     pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
         settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
     }

@@ -1,4 +1,5 @@
-//! The catalog as plain values, which a recovery reads and repairs while the system group does not serve.
+//! The catalog of tables and partitions as plain data structures. A recovery reads and repairs the catalog in this form
+//! while the system group is not serving.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,9 @@ use super::items::{self, ACCESS_KEYS_KEY, ARCHIVE_KEY, Known, REGIONS_KEY, RIGHT
 use crate::audit::Record;
 use crate::rights::Policy;
 
-/// A voter that does not exist. It keeps a recovered group from having a quorum until the recovery has filled the group
-/// and lets it serve. Real ids are odd, and no cluster has so many nodes.
+/// A voter that does not exist, as (member id, shard, zone). A recovery lists it in a recovered group, so that the
+/// group has no quorum until the recovery has filled it with data and lets it serve. The values cannot collide with a
+/// real member's: real member ids are odd, and no cluster has enough nodes for this shard.
 pub const PHANTOM: (MemberId, Peer, Az) = (MemberId(2), Peer(1 << 20), Az(u16::MAX));
 
 /// The decoded item of a table.
@@ -51,7 +53,7 @@ pub struct CatalogImage {
     pub tables: BTreeMap<TableId, TableImage>,
     /// Each table's partitions, whose ranges may overlap.
     pub partitions: BTreeMap<TableId, Vec<PartitionRecord>>,
-    /// The archive's settings and claims.
+    /// The archive's stored settings and state. None if the cluster has never had an archive.
     pub archive: Option<ClusterArchive>,
     /// The rights of certificates.
     pub policy: Policy,
@@ -64,7 +66,8 @@ impl CatalogImage {
         [ACCESS_KEYS_KEY, items::ACCESS_KEY, REGIONS_KEY].iter().any(|it| it.as_bytes() == name)
     }
 
-    /// The keys of the items with secrets: the access keys' and the pairings'.
+    /// The keys of the two items that contain secrets: the item of the access keys, and the item of the pairings with
+    /// other regions.
     pub fn secret_keys() -> [KeyBuf; 2] {
         [ACCESS_KEYS_KEY, REGIONS_KEY].map(|name| {
             let mut key = KeyBuf::new();
@@ -85,7 +88,8 @@ impl CatalogImage {
         Some((key.as_bytes().to_vec(), items::json_item(items::AUDIT_KEY, record)?))
     }
 
-    /// Adds an item. None if this release cannot decode it.
+    /// Adds an item of the system group to the image. Kinds of items that the image does not hold are ignored. None if
+    /// this release cannot decode the item.
     pub fn load(&mut self, key: &[u8], item: &[u8]) -> Option<()> {
         match items::read(key, item)? {
             Known::Table(_) => self.load_table(key, item)?,

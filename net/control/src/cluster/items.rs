@@ -17,18 +17,20 @@
 //! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13 |
 //! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`]. Since version 13 |
 //!
-//! Once `/keys` names a cluster key, the secrets and private keys are [wrapped](forebay_core::keyring), with the access
-//! key's id or the region's name as their owner.
+//! Once `/keys` names a cluster key, the access keys' secrets and the pairings' private keys are stored encrypted with
+//! it ([wrapped](forebay_core::keyring)). Each wrapped value is bound to its owner, which is the access key's id or the
+//! region's name.
 //!
-//! An item that a request has changed may also have that request's record, as JSON in its attribute `audit`.
+//! An item that a request has changed may also contain that request's audit record, as JSON in the attribute `audit`.
 //!
-//! A table's name cannot contain a slash. A table's partition items are adjacent, and in key order except for those
-//! that share a hash. A partition keeps its item's key when it splits.
+//! A table's name cannot contain a slash, so it never collides with the other partition keys. The items of a table's
+//! partitions are adjacent. They are in the order of their key ranges, except among partitions whose ranges begin at
+//! the same hash. A partition keeps its item's key when it splits.
 //!
-//! **Before cluster version [`PARTITION_ITEMS`](forebay_core::version::ClusterVersion::PARTITION_ITEMS)**, a
-//! table's item also contains its partitions: it is a complete [`TableDescription`], rewritten at each membership
-//! change. Every later version reads such items. If partition items exist beside one, its migration was
-//! interrupted, and the newer record of each partition counts.
+//! **Before cluster version [`PARTITION_ITEMS`](forebay_core::version::ClusterVersion::PARTITION_ITEMS)**, a table's
+//! item also contains its partitions: it is a complete [`TableDescription`], rewritten at each membership change. Every
+//! later version can read this old format. If a table has both an item in the old format and separate partition items,
+//! the migration to the new format was interrupted. The newer record of each partition then counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,9 +64,9 @@ pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
 pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
 /// Partition key of the entries of the access list.
 pub(super) const ACCESS_KEY: &str = "/access";
-/// Key of the archive.
+/// Key of the item with the archive's location and settings.
 pub const ARCHIVE_KEY: &str = "/archive";
-/// Key of the times that the cluster has archived.
+/// Key of the item with the times to which the archive should be able to restore each table.
 pub(super) const ARCHIVED_KEY: &str = "/archived";
 /// Key of the holds, which keep tables from being deleted during backups and exports.
 pub(super) const HOLDS_KEY: &str = "/holds";
@@ -96,7 +98,8 @@ pub(crate) fn partition_key(record: &PartitionRecord, key: &mut KeyBuf) {
     key.set(&SEED, name.as_bytes(), &sort).expect("both are short");
 }
 
-/// The key of an audit record. The newest comes first, because a new leader needs only that.
+/// The key of an audit record. Within each audit log, the newest record sorts first, because a new leader of the system
+/// group needs to read only that record.
 pub fn audit_key(log: Log, sequence: u64) -> KeyBuf {
     let (mut key, sort) = (KeyBuf::new(), [&[log as u8][..], &(!sequence).to_be_bytes()].concat());
     key.set(&SEED, AUDIT_KEY.as_bytes(), &sort).expect("both are short");
@@ -122,7 +125,8 @@ pub fn audit_end(key: &[u8]) -> Option<KeyBuf> {
     Log::ALL.into_iter().map(|log| audit_key(log, 0)).find(|end| key <= end.as_bytes())
 }
 
-/// An item with a value in JSON; None if it does not fit.
+/// Encodes an item of the system group that holds `value` as JSON. None if the item would exceed the size limit of
+/// items.
 pub(super) fn json_item(name: &str, value: &impl serde::Serialize) -> Option<Vec<u8>> {
     let json = serde_json::to_vec(value).expect("plain data serializes");
     Item::new().with(NAME, name).with(JSON, json).to_bytes().ok()
@@ -156,25 +160,25 @@ pub(super) fn maintenance_item(nodes: &BTreeMap<[u8; 16], u64>) -> Vec<u8> {
     item.to_bytes().expect("all nodes that a cluster may have fit")
 }
 
-/// The item of the access keys; None if they do not fit.
+/// Encodes the item of the access keys. None if it would exceed the size limit of items.
 pub(super) fn access_keys_item(keys: &AccessKeys) -> Option<Vec<u8>> {
     let json = serde_json::to_vec(keys).expect("plain data serializes");
     Item::new().with(NAME, ACCESS_KEYS_KEY).with(JSON, json).to_bytes().ok()
 }
 
-/// The item of the archive; None if it does not fit.
+/// Encodes the item with the archive's settings. None if it would exceed the size limit of items.
 pub fn archive_item(archive: &ClusterArchive) -> Option<Vec<u8>> {
     let json = serde_json::to_vec(archive).expect("plain data serializes");
     Item::new().with(NAME, ARCHIVE_KEY).with(JSON, json).to_bytes().ok()
 }
 
-/// The item of the archived times; None if they do not fit.
+/// Encodes the item with the tables' restorable times. None if it would exceed the size limit of items.
 pub(super) fn archived_item(archived: &Archived) -> Option<Vec<u8>> {
     let json = serde_json::to_vec(archived).expect("plain data serializes");
     Item::new().with(NAME, ARCHIVED_KEY).with(JSON, json).to_bytes().ok()
 }
 
-/// The item of the pairings; None if they do not fit.
+/// Encodes the item of the pairings with other regions. None if it would exceed the size limit of items.
 pub(super) fn pairings_item(pairings: &Pairings) -> Option<Vec<u8>> {
     let json = serde_json::to_vec(pairings).expect("plain data serializes");
     Item::new().with(NAME, REGIONS_KEY).with(JSON, json).to_bytes().ok()
@@ -187,17 +191,18 @@ pub enum Known {
     Nodes(Option<Topology>),
     /// Nodes that are being drained.
     Drains(BTreeSet<[u8; 16]>),
-    /// Nodes in maintenance, and until when.
+    /// The ids of the nodes in maintenance, each with the end of its maintenance in Unix milliseconds.
     Maintenance(Vec<([u8; 16], u64)>),
     /// The access keys.
     AccessKeys(AccessKeys),
     /// An entry of the access list.
     Access(Change),
-    /// The archive.
+    /// The archive's location and settings.
     Archive(ClusterArchive),
     /// The times to which the archive should be able to restore each table.
     Archived(Archived),
-    /// The holds of the backups and exports that still need their tables.
+    /// The holds of unfinished backups and exports. A hold keeps a table from being deleted while the job still needs
+    /// it.
     Holds(Vec<Hold>),
     /// The pairings with other regions.
     Pairings(Pairings),
@@ -207,7 +212,7 @@ pub enum Known {
     Audit(Record),
     /// A table, whose partitions have items of their own.
     Table(TableRecord),
-    /// A table with its partitions.
+    /// A table in the old format, whose item also contains its partitions.
     InlineTable(TableDescription),
     /// A partition.
     Partition(PartitionRecord),
@@ -321,7 +326,8 @@ pub fn read_definition(item: &[u8]) -> Option<(TableRecord, TableSettings)> {
     Some((TableRecord::from_item(item).ok()?, TableSettings::from_item(item).ok()?))
 }
 
-/// The items of a table and of its partitions. The table keeps the capacity and settings of its `former` definition.
+/// Encodes the items of a table and of its partitions, each with its key. The table keeps the capacity and settings of
+/// its `former` definition, if there is one. `has_namesake` returns whether another table has the same name.
 pub fn items_of(
     table: &TableRecord,
     partitions: impl Iterator<Item = PartitionRecord>,
@@ -336,8 +342,8 @@ pub fn items_of(
     let mut items: Vec<(KeyBuf, Vec<u8>)> = partitions.map(item).collect();
     let mut key = KeyBuf::new();
     match table.status {
-        // Another table may have the deleted table's name by now. Only the table of transactions keeps its name, until
-        // its request tokens have expired.
+        // A deleted table is stored under its retired name, because another table may have its name by now. The
+        // exception is the hidden table of transactions, which keeps its name until its request tokens have expired.
         TableStatus::Deleting if table.name != HOME_TABLE || has_namesake() => {
             system_key(&retired_name(table.id.0), &mut key)
         }
@@ -350,7 +356,8 @@ pub fn items_of(
     items
 }
 
-/// Encodes the body of a shard's response that refers to one partition of a table.
+/// Encodes the body of a shard's response to an order to create a table's partitions. `part` identifies, by a group id,
+/// the part of the table that the response refers to. None stands for the whole table, and gives an empty body.
 pub fn part_bytes(part: Option<GroupId>) -> Vec<u8> {
     part.map_or_else(Vec::new, |group| group.0.to_le_bytes().to_vec())
 }

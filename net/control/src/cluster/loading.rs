@@ -1,8 +1,8 @@
 //! Loading: a new leader of the system group builds its catalog from the group's items.
 //!
-//! Items arrive in the order of their keys' hashes, so a table may come before or after its partitions, but its
-//! partitions come together. Each group's state is filled in as its item arrives. At the end, tables and partitions
-//! are joined, one slice at a time.
+//! Items arrive in the order of their keys' hashes. So a table's item may come before or after the items of its
+//! partitions, but the partitions of one table come together. Each partition's group is registered as its item arrives.
+//! After the last item, the tables are joined with their partitions, a few tables in each call.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,10 +24,12 @@ use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, SystemState, To
 pub(super) struct Loading {
     /// The number of items read.
     items: usize,
-    /// Each table with its item's number, and whether that item contains the partitions.
+    /// For each table: its record, its settings, the number of its item in the order of loading, and whether that item
+    /// contains the partitions.
     tables: BTreeMap<TableId, (TableRecord, TableSettings, usize, bool)>,
     partitions: BTreeMap<TableId, Partitions>,
-    /// Retired tables that still have an item under their names.
+    /// Deleted tables whose move to a retired name was interrupted, so that they also still have an item under their
+    /// original name. The string is the original name.
     half_retired: Vec<(TableId, String)>,
 }
 
@@ -44,8 +46,8 @@ impl SystemState {
         self.loading.is_some()
     }
 
-    /// Loads one item. Returns the number of partitions that it described (at least 1), and the list of nodes if it
-    /// was that item.
+    /// Loads one item. Returns the number of partitions that the item describes, or 1 for an item without partitions.
+    /// If the item is the node list, also returns that list.
     pub fn load(
         &mut self,
         key: &[u8],
@@ -110,8 +112,8 @@ impl SystemState {
         Ok((1, None))
     }
 
-    /// Joins one slice of the tables with their partitions, after the last item is loaded. Returns true when all are
-    /// done.
+    /// Joins up to `SLICE` tables with their partitions, after the last item is loaded. Returns true when all tables
+    /// are done.
     pub fn join_loaded(&mut self, now: Nanos) -> Result<bool, Malformed> {
         for _ in 0..SLICE {
             let loading = self.loading.as_mut().expect("it is loading");
@@ -145,7 +147,8 @@ impl SystemState {
                 self.catalog.inline.insert(id);
             }
             match status {
-                // An initial member may have been down when the table was created.
+                // Not all initial members of the table's groups are known to exist: a shard may have been down when the
+                // table was created. Queue the table, so that the missing members are created.
                 TableStatus::Active if !founded => self.changes.unfounded.push_back(id),
                 TableStatus::Active => {}
                 TableStatus::Creating => {
@@ -177,12 +180,13 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     pub(super) fn add(&mut self, context: &Context, partitions: Partitions, is_inline: bool) {
-        // A table in the old format also has partition items if its migration had begun.
+        // A table in the old format keeps its partitions in its own item. It may also have separate partition items if
+        // the cluster version writes those, because its migration may have begun.
         let have_items = !is_inline || context.writes_partitions();
         self.queue.push_back(Remains { partitions, have_items });
     }
 
-    /// Removes one slice of the leftover partitions.
+    /// Removes up to `SLICE` of the leftover partitions.
     pub(super) fn remove_some(
         &mut self,
         context: &mut Context,

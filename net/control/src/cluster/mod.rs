@@ -26,8 +26,9 @@
 //! *closed* to clients while it is being restored. The glossary in `core/README.md` defines the other terms.
 //!
 //! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So
-//! [`SystemState::work`] handles only a few per call, and [`SystemState::is_busy`] says whether more remain. Items
-//! are logged in order, and chosen slots form a prefix, so a new leader finds only these kinds of interrupted work:
+//! [`SystemState::work`] handles only a few partitions or tables per call, called a *slice*. [`SystemState::is_busy`]
+//! says whether more remain. A change of leader can interrupt such work. Items are logged in order, and chosen slots
+//! form a prefix, so a new leader finds only these kinds of interrupted work:
 //!
 //! - Partitions without a table, from an unfinished creation or a deletion. The leader removes them.
 //! - A table that is CREATING or DELETING. The leader repeats its orders to the shards.
@@ -97,15 +98,16 @@ pub use tables::members::{exact_range, member_payload, with_boundaries};
 pub use tables::settings::NotStored;
 pub use tables::splits::SplitVerdict;
 
-/// The number of partitions that are written or checked in one turn.
+/// The number of partitions or tables that one step of background work writes or checks.
 const SLICE: usize = 16;
 
-/// Why an admin command has changed nothing. A plain message converts to a final rejection.
+/// Why an admin command has changed nothing. A string converts to a `Rejected` that is not temporary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejected {
     /// The reason, for the operator.
     pub message: String,
-    /// Whether the sender repeats the command by itself. The audit log then records no failure.
+    /// Whether the sender is expected to retry the command automatically. The audit log does not record a temporary
+    /// rejection as a failure.
     pub is_temporary: bool,
 }
 
@@ -130,11 +132,12 @@ pub struct Write {
     pub key: KeyBuf,
     /// The encoded item. None deletes the item.
     pub item: Option<Vec<u8>>,
-    /// The table that the item belongs to.
+    /// The table that the item belongs to. `TableId(0)` for an item that belongs to no table.
     table: TableId,
     /// The argument for [`SystemState::chosen`], once the write is chosen.
     pub then: Option<Chosen>,
-    /// Whether later table requests can see the write's effect.
+    /// Whether later table requests can see the write's effect. While such a write is queued, `Context::has_writes`
+    /// returns true. False for the records of partitions and their members.
     pub shows: bool,
 }
 
@@ -154,9 +157,10 @@ pub enum Chosen {
     Retired(TableId),
     /// The table's item is deleted.
     Deleted(TableId),
-    /// A group's record is stored, with the membership of this slot and the key range of this epoch.
+    /// A group's record is stored. The fields are the group, the slot of the stored membership, and the epoch of the
+    /// stored key range.
     Members(GroupId, forebay_core::ids::Slot, u64),
-    /// The memberships of all a table's groups are stored, as of the last write of its item.
+    /// The memberships of all the table's groups are stored, as they were when the table's item was last written.
     MembersOf(TableId),
     /// The table's capacity or settings are stored.
     Capacity(TableId),
@@ -215,7 +219,7 @@ pub struct Answer {
     pub is_cancelled: bool,
 }
 
-/// The parameters of a new term of leadership.
+/// The parameters with which a newly elected leader of the system group creates its `SystemState`.
 #[derive(Debug)]
 pub struct Begin {
     /// The ballot with which the leader was elected.
@@ -234,8 +238,9 @@ pub struct Begin {
     pub unix_millis_at_zero: u64,
 }
 
-/// The state of the system group's leader. Each part owns its state, and takes the other parts that it needs as
-/// arguments. The methods of this type drive the parts, and make the changes that rewrite a table's item.
+/// The state of the system group's leader. Each field is a component that owns its state, and whose methods take the
+/// other components that they need as arguments. The methods of this type drive the components, and make the changes
+/// that rewrite a table's item.
 #[derive(Debug)]
 pub struct SystemState {
     /// The leader's ballot.
@@ -247,7 +252,7 @@ pub struct SystemState {
     pub drains: Drains,
     /// The nodes in announced maintenance.
     pub maintenance: Maintenance,
-    /// Access keys, pairings, the rights of certificates, and the cluster key.
+    /// Access keys, the pairings with other regions, the rights of certificates, and the cluster key.
     pub credentials: Credentials,
     /// The archive's settings, and the archivers' reports.
     pub archiving: Archiving,
@@ -314,7 +319,8 @@ impl SystemState {
         if !self.is_busy() && self.wake_at().is_none_or(|at| now < at) {
             return;
         }
-        // Background writes must not pick up the audit record of a request.
+        // Background work waits while a request's audit record is pending. Otherwise the record would be attached to a
+        // background write instead of the request's own write.
         if self.is_loading()
             || !self.context.writes.is_empty()
             || self.context.audit.request.is_some()
@@ -383,7 +389,7 @@ impl SystemState {
         self.context.write(record.id, then, bytes, key);
     }
 
-    /// Frees one slice of the state after leadership has ended. Returns true while more remains.
+    /// Frees a bounded part of the state's memory after leadership has ended. Returns true while more remains.
     pub fn free_some(&mut self) -> bool {
         let has_groups = self.placement.free_some(SLICE);
         let has_tables = self.catalog.free_some(SLICE);

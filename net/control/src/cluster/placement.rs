@@ -9,25 +9,26 @@
 //!     {A B C}  C dead ─► Create d ─► Remove C ─► {A B} ─► Add d ─► {A B d} ─► Promote d ─► {A B D}
 //! ```
 //!
-//! This is a state machine without I/O, and it keeps **no plan of record**. The next step follows from the
-//! configuration that a group's leader reported last, so the system group's next leader continues where this one
-//! stopped. It would lose only the id of a member that was created but never added, and that member's shard drops
-//! it once the group is complete ([`MemberStep::Holds`]).
+//! Placement is a state machine without I/O, and it **stores no plan**. Each next step follows from the configuration
+//! that a group's leader reported last. So the system group's next leader continues where the previous one stopped. The
+//! new leader lacks only the ids of members that were created but never added to their groups. The shard of such a
+//! member drops it once the group is complete ([`MemberStep::Holds`]).
 //!
-//! **When a member is lost.** A member is lost if its group's leader does not reach it, and no other storage
-//! replica of the group has for [`DEAD_AFTER_NANOS`] (configurable). It is also lost if its shard is up and reports
-//! that it has no such member. Each shard's heartbeats list the peers that it reaches
+//! **When a member is lost.** A member is lost if its group's leader does not reach it, and no other storage replica of
+//! the group has reached it for [`DEAD_AFTER_NANOS`] (configurable). That holds even if shards outside the group reach
+//! it, because a member that no possible leader reaches is useless to its group. A member is also lost if its shard is
+//! up and reports that it has no such member. Each shard's heartbeats list the peers that it reaches
 //! ([`Liveness::reached_by`](forebay_core::liveness::Liveness::reached_by)), so the system group's leader knows the
-//! state of other shards' links. One broken link therefore replaces no member, wherever the leaders are: the group
-//! continues with two replicas until leadership moves to a member that reaches all ([`successor`]), which copies no
-//! data. A member that no possible leader reaches is useless to its group, even if other shards reach it. A restart
-//! within the timeout copies no data either.
+//! state of other shards' links. A single broken link therefore never causes a replacement. Instead, the group
+//! continues with two replicas until leadership moves to a member that reaches all others ([`successor`]), which copies
+//! no data. A restart within the timeout copies no data either.
 //!
-//! **The spare** is created before anything is removed, and the dead member is removed before the spare is added.
-//! {A B} needs the same two votes as {A B C} without C, whereas {A B C d} would need all three live members. Also,
-//! with three AZs, a spare in C's AZ could not be added while C is a member. The spare goes into the dead member's
-//! AZ if possible, and where the fewest members are. It goes into another member's AZ only if fewer than three are
-//! usable (module `zones`). Module `selection` chooses the shard.
+//! **The spare** is the new member that replaces a dead one. It is created before anything is removed, and the dead
+//! member is removed before the spare is added. The reason is the quorum: {A B} needs the same two votes as {A B C}
+//! with C dead, whereas {A B C d} would need all three live members. Also, with three AZs, a spare in C's AZ could not
+//! be added while C is a member. The spare goes into the dead member's AZ if possible, and onto the shard with the
+//! fewest members. It goes into another member's AZ only if fewer than three AZs are usable (module `zones`). Module
+//! `selection` chooses the shard.
 //!
 //! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
 //! those moves, after all lost replicas are replaced.
@@ -37,8 +38,9 @@
 //! **Members on an absent node** are rebuilt elsewhere only after a delay: see module `absence`. So are those on a
 //! shard with a full or hung disk: see module `stalls`.
 //!
-//! Asserted invariants: an order to a group's leader names the configuration that it was derived from; a member is
-//! removed only if it is dead or stalled, or one of four; no group is left with only log replicas.
+//! These invariants are asserted. An order to a group's leader names the configuration that it was derived from. A
+//! member is removed only if it is dead or stalled, or if its group has four members. No group is left with only log
+//! replicas.
 
 mod absence;
 mod after_split;
@@ -67,12 +69,13 @@ pub(crate) use leading_zones::LeadingZones;
 use moving::Moving;
 pub use moving::UnderWay;
 
-/// How long a shard must be unreachable before its members are replaced, in addition to the [400
-/// ms](forebay_core::liveness::LivenessSettings) after its last heartbeat. The timeout is longer than a restart, and
-/// short enough to run with two replicas.
+/// How long a shard must be unreachable before its members are replaced. A shard counts as unreachable from [400
+/// ms](forebay_core::liveness::LivenessSettings) after its last heartbeat. The timeout is longer than a restart, but
+/// short enough that a group can run with two replicas meanwhile.
 pub const DEAD_AFTER_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// How long a leader must fail to reach a member before it transfers leadership to a replica that can. That is longer
-/// than a link needs to recover by itself. A transfer copies no data, so this is not configurable.
+/// How long a leader must fail to reach a member before it transfers leadership to a replica that reaches that member.
+/// The time is longer than a link needs to recover by itself. A transfer copies no data, so the time need not be
+/// configurable.
 pub const APART_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// The number of members that a group should have.
 pub const MEMBERS_WANTED: usize = 3;
@@ -80,7 +83,8 @@ pub const MEMBERS_WANTED: usize = 3;
 const RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The retry interval for a promotion, which may wait for a long rebuild.
 const PROMOTE_RETRY_NANOS: u64 = 500 * Nanos::PER_MILLI;
-/// A shard that declined a new member, because it still keeps an earlier one of the group, is skipped for this long.
+/// How long placement avoids a shard for a group's new member, after the shard has declined one because it still keeps
+/// an earlier member of that group.
 const OCCUPIED_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// The limit on groups whose members are replaced concurrently. Each takes a few round trips.
 const REPLACED_AT_ONCE: usize = 64;
@@ -99,7 +103,7 @@ pub struct Spare {
     az: Az,
     /// Whether the shard has confirmed the creation.
     pub(crate) created: bool,
-    /// Whether the spare replaces a healthy member, in a move.
+    /// Whether the spare is the target of a move of a healthy member, rather than the replacement for a lost one.
     moves: bool,
 }
 
@@ -113,7 +117,7 @@ struct Group {
     /// The leader, and its latest report.
     report: Option<(Peer, GroupReport)>,
     spare: Option<Spare>,
-    /// The member that a planned move removes once the fourth member has the data.
+    /// The shard whose member a planned move removes, once the new, fourth member has the data.
     leaves: Option<Peer>,
     retry_at: Nanos,
 }
@@ -125,16 +129,16 @@ struct Node {
     shards: u16,
 }
 
-/// The next action for a group. Few exist at a time, so their size does not matter.
+/// The next action for a group. Few values of this type exist at a time, so the size of its variants does not matter.
 #[allow(clippy::large_enum_variant)]
 enum Next {
     /// Nothing, until the next report or liveness change.
     Nothing,
     /// Check again in the next step.
     Wait,
-    /// Send this order, and repeat it after this many nanoseconds.
+    /// Send the order to the given shard, and repeat it after the given number of nanoseconds.
     Order(Peer, MemberStep, u64),
-    /// Make this log replica on that shard a storage replica.
+    /// Promote the given log replica, which is on the given shard, to a storage replica.
     Promote(MemberId, Peer),
 }
 
@@ -156,13 +160,15 @@ pub struct Placement {
     all_from: Option<GroupId>,
     /// The number of members on each shard, including those that are being created.
     load: BTreeMap<Peer, u32>,
-    /// Pairs of shard numbers, the lower one first, on which some group has had members at the same time.
+    /// Pairs of different shard numbers, the lower one first, on which some group has had members at the same time. The
+    /// liveness check ignores the links between shards whose numbers are neither equal nor such a pair.
     shard_pairs: BTreeSet<(ShardId, ShardId)>,
     /// Groups that have a spare.
     with_spare: BTreeSet<GroupId>,
     /// The group that each shard is currently rebuilding.
     filling: BTreeMap<Peer, GroupId>,
-    /// The shards that respond, and whose disks do not hang. Replicas can still move away from a full disk.
+    /// The shards that respond, and whose disks do not hang. A shard with a full disk is included, because its replicas
+    /// can still be moved away.
     responsive: BTreeSet<Peer>,
     dead: BTreeSet<Peer>,
     /// The stalled shards, and whether each has been stalled for the replacement timeout.
@@ -196,14 +202,15 @@ pub struct Seen<'a> {
     pub stall: Option<(DiskFault, u64)>,
     /// The peers that the shard reaches.
     pub reaches: &'a [Peer],
-    /// The peers in the shard's groups that it does not reach, and since when. None if all shards exchange heartbeats:
-    /// only then is `reaches` complete.
+    /// The shards that share a group with this shard and that it does not reach, each with the time since when. None if
+    /// all shards exchange heartbeats with each other. Only in that case does `reaches` list every peer that the shard
+    /// can reach.
     pub unreached: Option<&'a [(Peer, Nanos)]>,
 }
 
-/// Candidates to take over from the leader on shard `me`, which has long been unable to reach some members: the
-/// storage replicas that reach all members, so that no healthy member is replaced. The caller must check that it
-/// reaches the candidate.
+/// The candidates to take over from the leader on shard `me`, which has long been unable to reach some members. They
+/// are the other storage replicas that reach all members. Under such a leader, no healthy member has to be replaced.
+/// The caller must check that it reaches a candidate itself.
 pub fn successor(
     members: &[Member],
     me: Peer,
@@ -344,7 +351,8 @@ impl Placement {
         self.settle(id);
     }
 
-    /// Frees up to `count` groups, so that a large state is dropped in steps. Returns whether more remain.
+    /// Frees the memory of up to `count` groups, so that a large state can be dropped over several turns. Returns
+    /// whether more remain.
     pub fn free_some(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = (self.groups.pop_last(), self.unchecked.pop_last()));
         self.balance.free_some(count) || !(self.groups.is_empty() && self.unchecked.is_empty())
@@ -362,7 +370,8 @@ impl Placement {
         self.groups.get(&group)?.report.as_ref().map(|(leader, _)| *leader)
     }
 
-    /// Groups that have a member on the node at `place` (true), or may have one (false) because their leader has not
+    /// The groups that have, or may have, a member on the node with the index `place`. The flag is true if the group is
+    /// known to have a member or a spare there. It is false if that is uncertain, because the group's leader has not
     /// reported yet or is changing the membership.
     pub(crate) fn held_by(&self, place: usize) -> impl Iterator<Item = (GroupId, bool)> {
         let held = move |(id, group): (&GroupId, &Group)| {
@@ -378,7 +387,8 @@ impl Placement {
         self.groups.iter().filter_map(held)
     }
 
-    /// Whether most of the partition's voters are on dead shards. A short stall does not count.
+    /// Whether the partition's voters on shards that are not dead are too few for a quorum. A shard that has been
+    /// silent for less than the timeout is not dead.
     pub(crate) fn lacks_quorum(&self, partition: &PartitionRecord) -> bool {
         let configuration = &partition.members.configuration;
         !configuration.has_quorum(|it| !self.is_dead(it.peer))
@@ -451,10 +461,10 @@ impl Placement {
         self.unchecked.insert(group);
     }
 
-    /// Whether a shard may drop `member`, which no leader sends entries to. It may if the group is deleted, or
-    /// excludes the member and has three storage replicas again (**Rule (trimming)**). `written` is the slot up to
-    /// which the system group has recorded the membership. It must be current, so that no group is created again
-    /// from an old record.
+    /// Whether a shard may delete its `member`, to which no leader sends entries any more. It may if the group is
+    /// deleted. It also may if the group no longer lists the member, and has three storage replicas again (**Rule
+    /// (trimming)**). `written` is the slot of the membership that the system group has stored. That membership must be
+    /// current too, because an old record could cause the group's members to be created again.
     #[must_use]
     pub fn may_drop(&self, group: GroupId, member: MemberId, written: Slot) -> bool {
         let Some(known) = self.groups.get(&group) else { return true };
@@ -518,7 +528,8 @@ impl Placement {
                         let (leader, report) = group.report.as_ref().expect("it was decided by it");
                         let slot = report.at.slot;
                         orders.push((*leader, MemberStep::Promote { group: id, slot, member }));
-                        // The shard's next move waits for this one, so a learner's promotion is retried sooner.
+                        // A learner's promotion is part of a move, and the shard's next move waits until this move
+                        // ends. So that promotion is retried sooner.
                         let learns = report.at.configuration.is_learner(member);
                         group.retry_at =
                             now + if learns { CHECK_NANOS } else { PROMOTE_RETRY_NANOS };
@@ -529,7 +540,8 @@ impl Placement {
         self.all_from.is_some() || !is_all
     }
 
-    /// Discards the ages of broken links, after a period in which this shard could not observe them.
+    /// Forgets since when each link has been broken. The system group's leader calls this while it has no lease,
+    /// because it cannot observe the links then.
     pub fn reset_link_ages(&mut self) {
         self.cuts.clear();
         self.checked_at = None;
@@ -542,7 +554,8 @@ impl Placement {
             return;
         }
         self.check_zones(now, &see);
-        // A draining node's members leave anyway, so a longer configured timeout does not apply.
+        // The timeout after which a shard counts as dead. A draining node's members have to leave anyway, so its
+        // timeout is at most the default, even if a longer one is configured.
         let patience = |peer: Peer| match self.balance.drains(node_of(peer)) {
             true => self.dead_after_nanos.min(DEAD_AFTER_NANOS),
             false => self.dead_after_nanos,
@@ -572,7 +585,8 @@ impl Placement {
                 cuts.extend(unreached.iter().map(|(to, since)| ((from, *to), *since)));
                 continue;
             }
-            // Only links between shards that can share a group matter: those with equal or paired shard numbers.
+            // Only links between shards that can share a group matter: shards with equal numbers, or with numbers
+            // listed in `shard_pairs`.
             let beside = |to: &Peer| {
                 let (one, other) = (from.shard(), to.shard());
                 one == other || self.shard_pairs.contains(&(one.min(other), one.max(other)))
@@ -581,8 +595,8 @@ impl Placement {
             reaches.extend(see(from).reaches.iter().filter(|to| beside(to)));
             for (to, missed) in shards.iter().filter(|(to, _)| *to != from && beside(to)) {
                 if !reaches.contains(to) {
-                    // On the first check, count the time that this shard has already seen the peer missing: the
-                    // previous leader waited as long.
+                    // On this leader's first check, date the broken link back to when this shard began to miss the
+                    // peer. The system group's previous leader has already waited that long.
                     let before = Nanos(now.since(Nanos(*missed)));
                     let begun = if self.checked_at.is_some() { now } else { before };
                     let since = self.cuts.get(&(from, *to)).copied().unwrap_or(begun);
@@ -607,8 +621,9 @@ impl Placement {
         self.time_failures(shards.iter().map(|(peer, _)| *peer), now);
     }
 
-    /// Whether `lost` has been stalled for the timeout, or every other storage replica among `members` has been unable to
-    /// reach it for as long.
+    /// Whether the group of `members` should treat `lost` as lost. That is the case if its shard has been stalled for
+    /// the replacement timeout. It is also the case if every other storage replica is dead, or has been unable to reach
+    /// it for that timeout.
     fn is_lost_to(&self, members: &[Member], lost: &Member) -> bool {
         if self.stalled.get(&lost.peer) == Some(&true) {
             return true;
@@ -618,7 +633,8 @@ impl Placement {
         able.all(|it| self.apart.contains(&(it.peer, lost.peer)) || self.dead.contains(&it.peer))
     }
 
-    /// Whether the shard's node was removed, or has been unreachable for the timeout.
+    /// Whether the shard was removed from the cluster, has been unreachable for the replacement timeout, or has lost
+    /// its drive.
     fn is_dead(&self, peer: Peer) -> bool {
         self.is_gone(peer) || self.dead.contains(&peer)
     }
@@ -640,7 +656,8 @@ impl Placement {
         }
         let configuration = &report.at.configuration;
         let (slot, members) = (report.at.slot, configuration.members());
-        // Fix zones first, because every other decision depends on them.
+        // First correct the recorded zone of a member whose node has changed its zone, because every other decision
+        // depends on the members' zones.
         if let Some((member, az)) = self.in_another_zone(members) {
             let order = MemberStep::SetAz { group: id, slot, member, az };
             return Next::Order(leader, order, RETRY_NANOS);
@@ -661,8 +678,9 @@ impl Placement {
         });
         let dead = dead.map(|dead| silent_target.unwrap_or(dead));
         if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
-            // After an interrupted move within a node, the learner has the third replica. Once it is removed, its shard
-            // keeps that data and takes no new member. So it stays until another shard can take one.
+            // After an interrupted move between two shards of one node, the learner holds the group's third copy of the
+            // data. If the learner were removed, its shard would keep that data, and would decline any new member of
+            // the group. So the learner stays until another shard can take a new member.
             let voters = Vec::from_iter(configuration.voters().copied());
             if voters.len() < MEMBERS_WANTED
                 && self.balance.is_kept(lost.peer)
@@ -737,7 +755,8 @@ impl Placement {
                 return Next::Order(peer, order, RETRY_NANOS);
             }
             if dead.is_none() {
-                // A sole voter would depend on a new voter at once, so the new member begins as a learner.
+                // As a second voter, the new member would be needed for every quorum before it has caught up. So in a
+                // group with one voter, it begins as a learner.
                 let order = match left.len() == 1 && self.absences.may_demote {
                     true => MemberStep::Learn { group: id, slot, member, peer, az },
                     false => MemberStep::Add { group: id, slot, member, peer, az },
@@ -753,7 +772,7 @@ impl Placement {
         Next::Order(leader, order, RETRY_NANOS)
     }
 
-    /// Whether a new member of the group may be on that shard, next to the members `left`.
+    /// Whether the shard `peer` can take a new member of the group. `left` has the voters that remain in the group.
     fn is_free(&self, group: GroupId, peer: Peer, left: &[Member]) -> bool {
         self.is_working(peer) && !self.is_occupied(group, peer) && self.fits_beside(peer, left)
     }

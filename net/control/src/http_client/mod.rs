@@ -82,7 +82,8 @@ pub fn read_response(
     body_bytes_max: usize,
 ) -> io::Result<(u16, Vec<u8>, bool)> {
     let (mut piece, mut received, mut joined) = ([0; 16 << 10], Vec::new(), Vec::new());
-    // This bounds the chunk framing, which has no limit of its own.
+    // Limit the total bytes received. `split` limits only the body, and the chunk framing around it could be
+    // arbitrarily large.
     while received.len() < 2 * body_bytes_max {
         match read_some(&mut stream, &mut piece).map_err(name_timeout)? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),

@@ -6,7 +6,7 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Why the received bytes are not a valid HTTP response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
-    /// Another protocol, which starts with this byte.
+    /// The peer speaks another protocol. The value is the first byte that it sent.
     NotHttp(u8),
     /// An invalid status line or header.
     Head,

@@ -8,21 +8,23 @@
 //!   ask the listed address and the peers ─ no twin ─► write the new address into the own list; gossip spreads it
 //! ```
 //!
-//! **Rule (announcements).** A disk snapshot has its original's ids and a later incarnation, so a single link handshake
-//! would make the peers reject the original. A node that starts elsewhere therefore dials nobody, and announces
-//! nothing, until all of this holds:
+//! **Rule (announcements).** A node that is started from a disk snapshot has the original node's ids and a later
+//! incarnation. A single link handshake from that clone would make the peers reject the original. So a node that starts
+//! at another address than its listed one dials no peer, and announces nothing, until all of these conditions hold:
 //!
-//! - No other process with its id, a *twin*, responds at its listed address.
+//! - No other process with the node's id, a *twin*, responds at the node's listed address.
 //! - No peer has a link to a twin.
-//! - Enough peers have responded, and its files are not a detected copy. `--accept-copy` waives both.
+//! - Enough peers have responded, and the node's files were not detected as a copy. `--accept-copy` waives both of
+//!   these checks.
 //!
-//! A clone behind a firewall can pass these checks. Peers reject its handshakes while its original is connected, and it
-//! exits when it finds that out.
+//! A clone behind a firewall can pass these checks. Peers reject the clone's handshakes while the original is
+//! connected, and the clone exits when it learns of the original.
 //!
-//! A node that is listed at a loopback address, while a peer is on another machine, announces another address in the
-//! same way.
+//! If a node is listed at a loopback address, but a peer is on another machine, the node announces its network address
+//! after the same checks.
 //!
-//! The [`Locator`] makes no system calls. A thread off the shards, or the simulator, supplies its [`Surroundings`].
+//! The [`Locator`] makes no system calls. Its [`Surroundings`] are supplied by a thread that runs no shard, or by the
+//! simulator.
 
 #[cfg(test)]
 mod tests;
@@ -39,11 +41,13 @@ use crate::cluster::{Topology, TopologyError, TopologyNode, peer_of};
 
 /// The most peers that one step queries. Successive steps query different peers.
 const ASKED_MAX: usize = 16;
-/// The most peers that one step queries for a node at its listed address, which needs only one response.
+/// The most peers that one step queries while this node runs at its listed address. The node then needs only one
+/// response, to get a newer node list.
 const SOUGHT_MAX: usize = 3;
-/// The number of responses that suffices in a cluster of any size.
+/// The most peers whose responses a node needs before it announces a new address, however large the cluster is.
 const RESPONSES_MAX: usize = 4;
-/// How many steps a process waits for a twin to respond at the address that the list now has: at least ten seconds.
+/// How many steps a process waits after the node list has given its node another address. During the wait, another
+/// process with the same node id may respond at that address. The steps take at least ten seconds.
 const DISPLACED_STEPS: u32 = 50;
 
 /// A node's machine and network. Calls may block for a few seconds.
@@ -54,9 +58,10 @@ pub trait Surroundings {
     fn source_towards(&mut self, peer: SocketAddr) -> Option<IpAddr>;
     /// The addresses of those `HOST:PORT` names that resolve.
     fn resolve(&mut self, names: &[String]) -> Vec<SocketAddr>;
-    /// The responses of the nodes at these client addresses.
+    /// Asks the nodes at these client addresses to describe themselves. Returns the responses, each with its address.
     fn describe(&mut self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, NodeDescription)>;
-    /// Whether a shard of this node has detected that its files are copies. None while one is recovering.
+    /// Whether a shard of this node has detected that its files are copies. None while a shard is still recovering, so
+    /// that the answer is unknown.
     fn is_copy(&mut self) -> Option<bool>;
 }
 
@@ -72,17 +77,19 @@ pub struct Setup {
 /// Why a node does not announce its address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    /// A twin runs at the listed address, so this process must exit.
+    /// Another process with this node's id (a *twin*) runs at the listed address, so this process must exit.
     #[error(
         "another process with this node's id runs at {0}, where the cluster lists the node, so one of the two data \
          directories is a copy of the other. To move the node here, stop that process first. To add this server as \
          a further node, empty its data directories, and run `forebay admin join`"
     )]
     Twin(SocketAddr),
-    /// A peer has a link to a twin. That may end in a moment, if the node has just moved.
+    /// The named peer has a link to another process with this node's id. If the node has just moved, that may be the
+    /// link to its old process, which ends in a moment.
     #[error("{0} has a link to another process with this node's id; stop one of the two processes")]
     TwinLinked(String),
-    /// The list has just got another address for this node. The wait ends when a process responds there, or times out.
+    /// The node list has just changed to this address for the node, although this process runs at the previous one.
+    /// This process waits until another process responds at the new address, or until `DISPLACED_STEPS` have passed.
     #[error("the cluster has just listed it at {0}, where a clone may be starting")]
     Displaced(SocketAddr),
     /// The node's data directory is a copy, so an operator must decide.
@@ -116,9 +123,10 @@ pub enum Obstacle {
 /// The result of a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// A newer list, which the node must persist and give to its shards before it releases them.
+    /// A newer node list, if the step has produced one. The node must persist it and pass it to its shards before it
+    /// lets them dial their peers.
     pub list: Option<Topology>,
-    /// Why the node is still listed elsewhere.
+    /// Why the node has not announced its actual address, if something prevents that.
     pub obstacle: Option<Obstacle>,
 }
 
@@ -126,14 +134,16 @@ pub struct Outcome {
 #[derive(Debug)]
 pub struct Locator {
     setup: Setup,
-    /// The node's entry as configured. An unspecified IP address stands for any of the machine's.
+    /// The node's entry as configured. An unspecified IP address, such as 0.0.0.0, stands for any of the machine's
+    /// addresses.
     configured: TopologyNode,
     is_held: bool,
     /// An address that does not belong to this machine but reaches this process, as behind NAT.
     mapped: Option<SocketAddr>,
-    /// The address at which this process was last listed, and the number of steps since the list has had another.
+    /// The last address at which the node list matched this process, and the number of steps that the process has
+    /// waited since the list changed to another address.
     home: Option<(SocketAddr, u32)>,
-    /// Counts the peers that were asked.
+    /// The position in the rotation through the peers, so that successive steps query different peers.
     turn: usize,
 }
 
@@ -151,7 +161,8 @@ impl Locator {
         let mut list = list.clone();
         let mut is_listed = locator.listens_as_listed(&list, around);
         if is_listed && list.has_locations() {
-            // An old snapshot may run at an address that its original has left since.
+            // The stored list may be outdated: this process may run from an old disk snapshot, at an address that the
+            // original node has since left. So ask some peers for their lists.
             let peers = locator.next_peers(&list, SOUGHT_MAX);
             let addresses = Vec::from_iter(peers.iter().flat_map(|it| it.native.first().copied()));
             merge_responses(&mut list, around.describe(&addresses));
@@ -161,22 +172,23 @@ impl Locator {
         locator
     }
 
-    /// Whether the node's shards must not dial.
+    /// Whether the node's shards must not dial their peers, because this process may be a clone of a node that runs
+    /// elsewhere.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.is_held && !planted::has(Bug::DialAsClone)
     }
 
-    /// Whether peers reach the node at an address of its own machine, without NAT. The node persists this, because it
-    /// cannot tell once the address has changed.
+    /// Whether peers reach the node at an address of its own machine, without NAT. The node persists this flag, because
+    /// it cannot determine it any more once its address has changed.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.setup.is_direct
     }
 
     /// Checks the node's address, given the description of its shard 0. The caller repeats this about once a second. A
-    /// step uses the network only while the node is listed elsewhere, reaches no leader of the system group, or misses
-    /// a peer.
+    /// step uses the network only while the node is listed at another address, reaches no leader of the system group,
+    /// or cannot reach some peer.
     pub fn step(&mut self, own: &NodeDescription, around: &mut impl Surroundings) -> Outcome {
         let Some(known) = own.topology.as_ref().filter(|it| it.member(&own.node_id).is_some())
         else {
@@ -192,14 +204,15 @@ impl Locator {
             obstacle = self.announce(own, &mut list, around).err();
         } else if own.live_system_leader().is_none() || !own.missed.is_empty() {
             let responses = self.ask_peers(&mut known.clone(), SOUGHT_MAX, around);
-            // Ignore responses in the name of linked nodes. Those send their lists over the link, so anything new here
-            // would come from a clone.
+            // Ignore responses that carry the id of this node, or of a node to which it has a link. A linked node sends
+            // its list over the link, so anything new in such a response would come from a clone of that node.
             let unlinked = responses.iter().filter(|(_, it)| {
                 it.node_id != own.node_id
                     && !known.place_of(&it.node_id).is_some_and(|it| own.reaches(it))
             });
             merge_responses(&mut list, unlinked.cloned().collect());
-            // A list that differs without being newer was edited, and the links reject its node.
+            // Keep the known list unless the merged one is newer. A list that differs without being newer was edited,
+            // and peer links reject the node that has it.
             if list.age() <= known.age() {
                 list.clone_from(known);
             }
@@ -210,7 +223,7 @@ impl Locator {
     }
 
     fn listens_as_listed(&mut self, list: &Topology, around: &mut impl Surroundings) -> bool {
-        // A removed node dials, so that its peers can notify it of its removal.
+        // A removed node counts as listed, so that it dials its peers, and they can notify it of its removal.
         let Some(listed) = list.member(&self.configured.node_id) else { return true };
         if self.peer_beyond_loopback(list, around).is_some() {
             return false;
@@ -226,7 +239,8 @@ impl Locator {
         is_listed
     }
 
-    /// A peer on another machine, if this node is listed at a loopback address but also listens on the network.
+    /// The address of a peer on another machine, if this node is listed at a loopback address but also listens on the
+    /// network. Such a peer cannot reach this node at its listed address.
     fn peer_beyond_loopback(
         &self,
         list: &Topology,
@@ -237,7 +251,7 @@ impl Locator {
             return None;
         }
         let mut addresses = list.nodes.iter().filter_map(|it| it.native.first().copied());
-        // 0.0.0.0 serves only IPv4.
+        // A node that listens on 0.0.0.0 accepts only IPv4, so it ignores peers with IPv6 addresses.
         let is_served = |at: &SocketAddr| at.is_ipv4() || self.configured.native[0].is_ipv6();
         addresses.find(|at| is_served(at) && !at.ip().is_loopback() && !around.is_local(at.ip()))
     }
@@ -267,8 +281,9 @@ impl Locator {
         if twins.iter().any(|(at, _)| *at == listed.native[0]) {
             return Err(Obstacle::Twin(listed.native[0]));
         }
-        // A twin that has taken over is silent while it discards its stale replicas. If this process dialed or announced
-        // meanwhile, the two would displace each other in turn.
+        // The list now has another address for this node, so another process with the same id may have taken over. Such
+        // a process is silent while it discards its stale replicas, so wait for it. If this process dialed or announced
+        // its address meanwhile, the two would displace each other in turn.
         if let Some((home, steps @ ..DISPLACED_STEPS)) = &mut self.home
             && *home != listed.native[0]
             && !mine.iter().any(|(at, _)| *at == listed.native[0])
@@ -292,7 +307,8 @@ impl Locator {
         };
         let next = ip.map(|ip| self.configured.reached_at(ip));
         let stays = next.as_ref().is_some_and(|next| listed.begins_where(next));
-        // This node has not dialed while it was held, so a link proves that a peer reached it at its listed address.
+        // This node has dialed no peer while `is_held` was set. So a link proves that a peer has reached this process
+        // at the listed address.
         let is_linked = (0..list.nodes.len()).any(|other| other != place && own.reaches(other));
         self.is_held &= !stays && !is_linked;
         if stays {
@@ -303,7 +319,8 @@ impl Locator {
             if is_copy {
                 return Err(Obstacle::Copy);
             }
-            // Together with this node, these peers are a majority.
+            // Require enough responses that the responding peers and this node are a majority of the cluster, but at
+            // most `RESPONSES_MAX`.
             let needed = ((list.nodes.len() - list.former().count()) / 2).min(RESPONSES_MAX);
             if responders.len() < needed {
                 return Err(Obstacle::FewResponses { responses: responders.len(), needed });
@@ -314,7 +331,8 @@ impl Locator {
         Ok(())
     }
 
-    /// The IP address at which peers reach this process, which has responded at the addresses `mine`.
+    /// The IP address at which peers reach this process, or None if that cannot be determined. `mine` has the queried
+    /// addresses at which this very process has responded.
     fn own_ip(
         &mut self,
         listed: &TopologyNode,
@@ -326,7 +344,8 @@ impl Locator {
         if self.listens_on(address.ip(), around) {
             return Some(address.ip());
         }
-        // A server often resolves its own name to a loopback address.
+        // A server often resolves its own host name to a loopback address. So use a loopback address only if the listed
+        // address is one too.
         let usable = mine.iter().filter(|at| at.ip().is_loopback() == address.ip().is_loopback());
         if let Some(&at) = usable.min_by_key(|at| **at != address) {
             self.setup.is_direct = self.listens_on(at.ip(), around);
@@ -343,7 +362,8 @@ impl Locator {
         let own = self.configured.node_id;
         let peers = list.nodes.iter().filter(|it| !it.is_gone() && it.node_id != own);
         let total = peers.clone().count();
-        // Each node starts with its own neighbours, which spreads the requests.
+        // Each node begins at an offset that depends on its own index, so that the nodes do not all query the same
+        // peers.
         let first = (list.place_of(&own).unwrap_or(0) + self.turn) % total.max(1);
         self.turn += count;
         peers.cycle().skip(first).take(count.min(total)).collect()
@@ -369,7 +389,8 @@ impl Locator {
     }
 }
 
-/// The address of a twin that a peer lists, and has a link to.
+/// The address of another running process with this node's id, if a responding peer lists the node at that address and
+/// has a link to that process.
 fn linked_twin(
     own: &NodeDescription,
     list: &Topology,
@@ -377,7 +398,7 @@ fn linked_twin(
 ) -> Option<SocketAddr> {
     let place = list.place_of(&own.node_id)?;
     responses.iter().find_map(|(at, peer)| {
-        // A peer at an unlisted address may be a clone itself.
+        // Ignore a peer that has responded at another address than its listed one, because it may be a clone itself.
         let other =
             list.place_of(&peer.node_id).filter(|it| list.nodes[*it].native.first() == Some(at))?;
         let theirs = peer.topology.as_ref()?.member(&own.node_id)?.native[0];
@@ -399,8 +420,8 @@ fn merge_responses(
     responses
 }
 
-/// Whether `found` looks like the server of `old` with an empty data directory. An address alone does not show that:
-/// it may have passed to another server, even of another cluster.
+/// Whether `found` looks like the server of the node `old`, restarted with an empty data directory. A matching address
+/// alone does not show that, because the address may have passed to another server, even of another cluster.
 #[must_use]
 pub fn may_replace(old: &TopologyNode, found: &NodeDescription) -> bool {
     let is_empty = found.topology.is_none() && !found.began_alone && !found.instance.has_joined;
@@ -417,7 +438,8 @@ impl NodeDescription {
     /// Whether the node has a working link to the node with the index `place`.
     #[must_use]
     pub fn reaches(&self, place: usize) -> bool {
-        // A shard that has just started has not missed any heartbeat yet, so a handshake is required too.
+        // A shard that has just started has not missed any heartbeat yet, even from a node that is down. So also
+        // require a completed handshake, which sets `shown`.
         self.seen.get(place).is_some_and(|seen| seen.shown.is_some())
             && !self.missed.contains(&peer_of(place, ShardId(0)).0)
     }
@@ -430,7 +452,8 @@ impl NodeDescription {
 }
 
 impl TopologyNode {
-    /// The entry of a node with these configured addresses, which clients reach at `ip`.
+    /// A copy of this configured entry, with `ip` in all client addresses, and in the peer addresses whose IP is
+    /// unspecified.
     fn reached_at(&self, ip: IpAddr) -> TopologyNode {
         let mut node = self.clone();
         let wildcards = node.peer.iter_mut().filter(|at| at.ip().is_unspecified());

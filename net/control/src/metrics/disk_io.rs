@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use forebay_core::time::Nanos;
 use forebay_storage::block::{DiskOp, ShardFile};
 
-/// The low bits of a start time hold its [`DiskTask`], so that one load reads both.
+/// The mask for the low bits of a stored start time. These bits hold the operation's [`DiskTask`], so that one atomic
+/// load reads both the time and the task.
 const TASK_MASK: u64 = 7;
 
 /// The kind of a disk operation.
@@ -56,8 +57,8 @@ impl DiskTask {
     }
 }
 
-/// The oldest disk operations of a shard's thread and of its directory check. Each value has one writer, and is 0 while
-/// that thread has no operation in flight.
+/// The oldest disk operation in flight on each of two threads: the shard's thread, and the thread that checks the
+/// shard's data directory. Each thread writes its own field. A field is 0 while its thread has no operation in flight.
 #[derive(Debug, Default)]
 pub struct DiskIo {
     shard: AtomicU64,
@@ -69,13 +70,14 @@ fn encode(operation: Option<(Nanos, DiskTask)>) -> u64 {
 }
 
 impl DiskIo {
-    /// Publishes the start and the task of the shard's oldest operation.
+    /// Publishes the start time and the kind of the shard's oldest disk operation in flight. None means that no
+    /// operation is in flight.
     #[inline]
     pub fn set_oldest(&self, operation: Option<(Nanos, DiskTask)>) {
         self.shard.store(encode(operation), Relaxed);
     }
 
-    /// Publishes the start of a check of the shard's directory.
+    /// Publishes when the running check of the shard's data directory began. None means that no check is running.
     pub fn set_checking(&self, since: Option<Nanos>) {
         self.directory.store(encode(since.map(|it| (it, DiskTask::DirectoryCheck))), Relaxed);
     }

@@ -150,7 +150,7 @@ pub struct LatencySum {
 }
 
 impl LatencySum {
-    /// The sum for each label whose histograms have a value.
+    /// Adds up the histograms that have the same label. A label whose histograms are all empty is left out.
     pub fn by_label<'a>(
         histograms: impl IntoIterator<Item = (&'static str, &'a LatencyHistogram)>,
     ) -> BTreeMap<&'static str, LatencySum> {

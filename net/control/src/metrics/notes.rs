@@ -18,7 +18,8 @@ pub struct ConditionNote {
     pub since_boottime_nanoseconds: u64,
 }
 
-/// The groups led by a shard that, for one reason, could not survive the loss of another member.
+/// A set of groups that one shard leads, and that could not survive the loss of another member. All groups in one note
+/// are at risk for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RiskNote {
     /// The number of such groups.
@@ -44,8 +45,8 @@ pub enum LeaveNote {
 }
 
 impl ShardMetrics {
-    /// Publishes why groups led here could not survive another loss. Never blocks: skips the update while a reader
-    /// holds the lock.
+    /// Publishes why groups that this shard leads could not survive the loss of another member. Never blocks: the
+    /// update is skipped while a reader holds the lock.
     pub fn publish_risks(&self, risks: Vec<RiskNote>) {
         if let Ok(mut held) = self.risks.try_lock() {
             *held = risks;

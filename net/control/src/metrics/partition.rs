@@ -17,14 +17,15 @@ pub struct PartitionStatus {
     pub first_hash: u64,
     /// The last hash of the key range.
     pub last_hash: u64,
-    /// Items in the tree, without those that are only in the overlay.
+    /// The number of items in the replica's B-tree. Items that are still only in the overlay (the memtable) are not
+    /// counted.
     pub items: u64,
-    /// Bytes of those items.
+    /// The total size of the items that `items` counts, in bytes.
     pub bytes: u64,
-    /// Capacity used by reads here since the start, in half units.
+    /// The read capacity that this replica has consumed since the node started, in halves of a read capacity unit.
     #[serde(default)]
     pub read_half_units: u64,
-    /// Capacity used by writes, in units.
+    /// The write capacity that this replica has consumed, in write capacity units.
     #[serde(default)]
     pub write_units: u64,
     /// Reads throttled because of the table's capacity.

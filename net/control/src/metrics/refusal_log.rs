@@ -19,7 +19,8 @@ pub struct Line {
     pub words: String,
 }
 
-/// Messages that arrive too late or too early, and have no effect.
+/// The names of the routine reasons for a rejection. A message that is rejected for one of these reasons has only
+/// arrived too late or too early, and has no effect.
 const ROUTINE: [&str; 3] = ["stale_ballot", "stale_epoch", "misdirected"];
 const IS_ROUTINE: &str =
     "; it was ignored, which is normal around restarts, elections and changes of tables or members";
@@ -31,7 +32,7 @@ pub struct ShardsLog {
 }
 
 impl ShardsLog {
-    /// The lines that are due for these shards.
+    /// Returns the log lines that should be written now about the rejections that `shards` have counted.
     pub fn due(&mut self, shards: &[Arc<ShardMetrics>], now: Instant) -> Vec<Line> {
         let mut lines = Vec::new();
         for (place, metrics) in shards.iter().enumerate() {
@@ -57,8 +58,9 @@ impl ShardsLog {
     }
 }
 
-/// Reasons that are counted but never logged: those of normal connection setup, and `malformed`, whose cause is
-/// logged under its own name.
+/// Whether `name` is a reason for rejecting a handshake that is counted but never logged. That applies to the reasons
+/// that occur in normal connection setup. It also applies to `malformed`, because the specific defect is logged under
+/// its own name.
 fn is_never_logged(name: &str) -> bool {
     let unspoken =
         |reason: &HelloRefusal| reason.is_ordinary() || *reason == HelloRefusal::Malformed;

@@ -16,13 +16,16 @@ use forebay_core::message::{
 };
 use rkyv::Archived;
 
-/// The most table ids that are counted between two publications. A request can name any id, so there must be a limit.
+/// The most distinct table ids that a `TableCounter` tracks between two calls of `publish`. A request can name any id,
+/// even one that no table has, so without a limit a client could make the map grow without bound.
 const IDS_MAX: usize = 16 * 1024;
 
-/// The table that a request for items names; 0 for any other request.
+/// Returns the id of the table that an encoded request for items (Get, Put, Query and so on) names. Returns 0 for any
+/// other kind of request.
 ///
-/// The id is read without validation, at its offset in the archive's root, which is at the payload's end: the handler
-/// validates the message later, and an overloaded server never does. A malformed request yields an arbitrary id.
+/// The payload is not validated here, because the request's handler validates it later, and an overloaded server skips
+/// validation altogether. The id is read at its fixed offset in the root struct of the rkyv message, which rkyv puts at
+/// the end of the payload. A malformed request yields an arbitrary id.
 #[inline]
 pub fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
     macro_rules! from_end {
@@ -50,7 +53,7 @@ pub fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
     field.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// The responses of one thread since it last published them.
+/// One thread's counts of responses by table id, since the thread last published its counts.
 #[derive(Debug, Default)]
 pub struct TableCounter {
     by_id: BTreeMap<u64, RequestCounts>,
@@ -72,8 +75,9 @@ impl TableCounter {
         self.by_id.entry(table).or_default().count(operation, outcome);
     }
 
-    /// Adds the counts to `totals`. Never blocks: while a reader holds the totals, the counts wait for the next call.
-    /// The counts of a table without a name are dropped. `names` lists the tables that exist.
+    /// Moves this thread's counts into `totals`. Never blocks: while a reader holds the lock on `totals`, the counts
+    /// stay here until the next call. `name_of` maps a table id to its name, and the counts of an id without a name are
+    /// dropped. `names` lists the tables that exist.
     pub fn publish<'a>(
         &mut self,
         totals: &Mutex<TableCounts>,
@@ -83,7 +87,8 @@ impl TableCounter {
         let Ok(mut totals) = totals.try_lock() else { return };
         let existing = std::cell::LazyCell::new(|| names.collect::<HashSet<_>>());
         totals.make_space(|table| existing.contains(table));
-        // A table that has requests keeps its entry, so that counting them allocates nothing.
+        // A table that had requests since the last call keeps its map entry, so that counting its next requests
+        // allocates nothing.
         self.by_id.retain(|table, counts| {
             let counts = std::mem::take(counts);
             let name = name_of(*table).filter(|_| !counts.is_empty());

@@ -1,6 +1,7 @@
 //! Request timings: a latency histogram for each stage on a shard, and the log of slow requests.
 //!
-//! All times come from the clock readings that the event loop takes anyway, so a request that never waits costs nothing.
+//! All times come from the clock readings that the event loop takes anyway, so timing adds no cost to a request that
+//! never waits.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,7 +19,8 @@ const SLOW_LOG_INTERVAL_NANOS: u64 = 30 * Nanos::PER_SECOND;
 pub enum Stage {
     /// Waiting for a busy shard, a transaction's lock, a split, or a client that does not read its responses.
     Queue,
-    /// Waiting for space for a write, which checkpoints and followers release at their own speed.
+    /// Waiting until the shard has space for a write. Checkpoints and followers free that space, so their speed limits
+    /// the rate of writes.
     Pacer,
     /// Waiting for pages from the disk.
     PageRead,
@@ -37,7 +39,7 @@ impl Stage {
     }
 }
 
-/// A histogram of one router thread, with the name of its operation.
+/// The name of a DynamoDB API operation, and one router thread's latency histogram for that operation.
 pub type ApiLatency = (&'static str, Arc<LatencyHistogram>);
 
 /// A shard's histograms by stage.
@@ -46,18 +48,20 @@ pub struct Timings {
     stages: [LatencyHistogram; Stage::ALL.len()],
     /// The time from each WAL batch's submission until it is durable, for leaders' and followers' entries alike.
     pub wal: LatencyHistogram,
-    /// On shard 0: the histograms of the node's router, which `forebay top` reaches only through a shard.
+    /// The latency histograms of the router that runs in the node's process. Only shard 0 has them. They are kept here
+    /// because `forebay top` can reach them only through a shard.
     pub api: OnceLock<Vec<ApiLatency>>,
 }
 
 impl Timings {
-    /// The histogram of the total waits in this stage, over the requests that have waited there.
+    /// Returns the histogram for `stage`. Each value in it is the total time that one request has waited in the stage.
+    /// Requests that did not wait in the stage are not recorded.
     #[must_use]
     pub fn of(&self, stage: Stage) -> &LatencyHistogram {
         &self.stages[stage as usize]
     }
 
-    /// The stages and the WAL, with their labels.
+    /// Returns each stage's histogram and the WAL's histogram, each with its label for metrics.
     pub fn labelled(&self) -> impl Iterator<Item = (&'static str, &LatencyHistogram)> {
         Stage::ALL.into_iter().map(|it| (it.name(), self.of(it))).chain([("wal", &self.wal)])
     }

@@ -1,4 +1,5 @@
-//! The distances between a node's zone and the others, and whether the lease is long enough for them.
+//! The round-trip times from a node to the cluster's availability zones, and whether the leader lease is long enough
+//! for those round trips.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -10,16 +11,17 @@ use serde::{Deserialize, Serialize};
 use super::ShardMetrics;
 use crate::cluster::Leadership;
 
-/// A node's zone, the round trips from there, and the cluster's settings for leaders.
+/// A node's availability zone, the round-trip times from the node to each zone, and the cluster's settings for leaders.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ZonesStatus {
     /// The node's own zone.
     pub zone: u16,
-    /// The heartbeat round trip to each zone's farthest responding node, without queueing.
+    /// The heartbeat round-trip time to each zone, by zone number. The value is that of the zone's farthest responding
+    /// node, and excludes time spent in queues.
     pub round_trip_milliseconds: BTreeMap<u16, f64>,
-    /// The cluster's lease.
+    /// The duration of a leader's lease, as configured for the cluster.
     pub lease_milliseconds: u32,
-    /// The zones that should lead, the preferred one first.
+    /// The zones in which groups should have their leaders, the preferred zone first.
     pub leading_zones: Vec<u16>,
     /// A warning with advice, if the lease is too short for a round trip.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,7 +74,8 @@ impl ZonesStatus {
 }
 
 impl ShardMetrics {
-    /// Publishes the node's status, unless a reader holds the last one. Only shard 0 calls this.
+    /// Publishes the node's `ZonesStatus`. Never blocks: the update is skipped while a reader holds the lock. Only
+    /// shard 0 calls this.
     pub fn publish_zones(&self, status: ZonesStatus) {
         if let Ok(mut held) = self.zones.try_lock() {
             *held = Some(status);

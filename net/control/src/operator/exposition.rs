@@ -106,7 +106,7 @@ impl Scrape {
         for (index, sample) in first.iter().enumerate() {
             let name = format!("shard_{}", sample.name);
             let kind = if sample.is_counter { MetricType::Counter } else { MetricType::Gauge };
-            // The encoder ends the sentence itself.
+            // The encoder appends a full stop to the help text, so remove the text's own.
             let help = sample.help.trim_end_matches('.');
             let mut family = encoder.encode_descriptor(&name, help, None, kind)?;
             for (metrics, samples) in self.shards.iter().zip(&samples) {
@@ -306,7 +306,8 @@ fn encode_control(
 
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
-/// Names the commit in `forebay_build_info`. The binary passes it in, so that a new commit recompiles no library.
+/// Sets the git commit that the metric `forebay_build_info` reports. The binary passes the commit in at run time, so
+/// that a new commit does not force this library to be recompiled.
 pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }

@@ -1,4 +1,4 @@
-//! The control lane: serves the operator's HTTP port on its own threads.
+//! The *control lane*: the HTTP server for operators. It runs on its own threads, apart from the shards.
 //!
 //! ```text
 //!   operator ── HTTP ──► control threads ── load, relaxed ──► ShardMetrics ◄── shards
@@ -16,13 +16,13 @@
 //! | `/heat` | its tables' capacity use in the last second, as JSON ([`TableHeat`](crate::admin::TableHeat)) |
 //! | `/overview` | the cluster as one HTML page ([`Overview`]) |
 //!
-//! Routers, MemDS and GAC servers have the same paths ([`RoleSource`]). Those that run in a node's process appear on
-//! the node's pages.
+//! Routers, MemDS servers and GAC servers serve the same paths ([`RoleSource`]). If one of them runs inside a node's
+//! process, its data appears on that node's pages.
 //!
-//! *Invariant*: a failure of this lane affects no request. It shares with the shards only atomics and lists that a
-//! shard publishes with `try_lock`. Its connections, header bytes, connection lifetime and concurrent requests are
-//! all bounded. A panic in a handler results in a 500 and is counted. The port has no authentication or TLS, so it
-//! binds to loopback by default.
+//! *Invariant*: a failure of this HTTP server affects no client's request. The server shares with the shards only
+//! atomics, and lists that a shard publishes with `try_lock`. The server's connections, header bytes, connection
+//! lifetime and concurrent requests are all bounded. A panic in a handler results in a 500 and is counted. The port has
+//! no authentication or TLS, so it binds to loopback by default.
 
 pub mod conditions;
 mod exposition;
@@ -49,8 +49,8 @@ use crate::tls::NodeTls;
 use outages::Outage;
 use status::{Health, NodeStatus};
 
-/// The source of a node's data for the control lane. All methods run on control threads and may block. None may make a
-/// shard wait.
+/// The interface through which the operator HTTP server reads a node's data. All methods run on that server's threads,
+/// and may block. No method may make a shard wait.
 pub trait ControlSource: Send + Sync + 'static {
     /// Whether the node can serve, for `/health`.
     fn health(&self) -> Health;

@@ -5,7 +5,7 @@
 //!                                      └─► Log: a line when it begins, now and then, and when it is over
 //! ```
 //!
-//! One entry covers all of the node's shards that have the same cause.
+//! One `Outage` covers all of the node's shards that reject requests for the same cause.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,7 +22,8 @@ const SETTLES_NANOS: u64 = 2_000_000_000;
 /// How long a group must lack a leader to be reported. A shorter gap is an election or the cluster's start, which
 /// clients wait out.
 const ELECTION_NANOS: u64 = 6_000_000_000;
-/// The time within which a peer that still rejects this node does so again. Links dial every few seconds.
+/// How long after a peer's last rejection of a handshake this node still counts as rejected by its peers. Links dial
+/// again every few seconds, so a peer that still rejects this node does so again within this time.
 const REFUSED_AGAIN_NANOS: u64 = 30_000_000_000;
 /// How often the log repeats an ongoing outage.
 const AGAIN: Duration = Duration::from_secs(600);
@@ -48,7 +49,8 @@ pub enum Cause {
     NoCluster,
     /// The connection limit is reached.
     ConnectionsMax,
-    /// All GAC servers are lost, so tables' capacity does not follow their traffic.
+    /// All GAC (global admission control) servers are lost. A table's capacity is then no longer redistributed to the
+    /// shards that get its traffic.
     NoGac,
     /// Several routers cannot connect to the client ports, although the node's peers reach it.
     Unreachable,
@@ -90,17 +92,17 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Whether the cause is a hung disk. The thread that detects a hang also logs it, because the disk can block other
-    /// threads.
+    /// Whether the cause is a hung disk. The periodic logging of outages skips this cause, because a hung disk can
+    /// block the thread that does that logging. The thread that detects a hang logs it instead.
     #[must_use]
     pub fn is_hang(&self) -> bool {
         self.why == Cause::DiskHangs.name()
     }
 }
 
-/// The current outages of a node with these shards and their data directories.
-/// `now_boottime_nanos` is the time `now`
-/// on the shards' clock, CLOCK_BOOTTIME.
+/// Returns a node's current outages, computed from the metrics of its `shards`. `data_dirs` has each shard's data
+/// directory. `now` is the wall-clock time, and `now_boottime_nanos` is the same moment on the shards' clock,
+/// CLOCK_BOOTTIME.
 #[must_use]
 pub fn of(
     shards: &[&ShardMetrics],
@@ -156,7 +158,7 @@ pub fn of(
     all
 }
 
-/// Describes the rejected requests, and the cause with its remedy.
+/// Returns two texts for an outage that has lasted `nanos`: which requests are rejected, and the cause with its remedy.
 fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str, nanos: u64) -> (String, String) {
     let sum =
         |gauge: fn(&ShardMetrics) -> u64| shards.iter().map(|shard| gauge(shard)).sum::<u64>();
@@ -242,7 +244,8 @@ pub enum Line {
 }
 
 impl Log {
-    /// The lines that are due.
+    /// Returns the lines to log now, given the current outages `now_refused`. There is a line for each outage that has
+    /// begun or ended since the last call, and a periodic reminder for each one that continues.
     pub fn due(&mut self, now_refused: &[Outage], now: SystemTime) -> Vec<Line> {
         let mut lines = Vec::new();
         self.logged.retain(|why, (_, seconds)| {

@@ -1,4 +1,4 @@
-//! The responses of the operator port, for a node and for the other roles.
+//! The responses of the operator HTTP server, for a node and for the other server roles (router, MemDS and GAC).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -19,7 +19,7 @@ use super::{ControlSource, boottime_nanos, exposition};
 use crate::admin::TableHeat;
 use crate::tls::NodeTls;
 
-/// A value of a role, with its labels.
+/// One sample of a metric of a router, a MemDS server or a GAC server: a value with its labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Labelled {
     /// Names and values of the labels.
@@ -29,7 +29,8 @@ pub struct Labelled {
 }
 
 impl Labelled {
-    /// One value for each operation and outcome. Zeros are included, so that a rate sees the first failure.
+    /// Returns one sample for each operation (read or write) and outcome. Counts of zero are included, because a
+    /// monitoring system can compute the rate of the first failure only if it has an earlier sample.
     #[must_use]
     pub fn of_requests(labels: &[(&'static str, &str)], counts: &RequestCounts) -> Vec<Labelled> {
         let mut values = Vec::new();
@@ -58,7 +59,7 @@ pub struct Family {
 }
 
 impl Family {
-    /// A server's responses by table.
+    /// The metric family that counts a server's responses for each table.
     pub fn of_tables(tables: &TableCounts) -> Family {
         let values = |(table, counts)| Labelled::of_requests(&[("table", table)], &counts);
         Family {
@@ -136,14 +137,15 @@ struct StatusWithRoles {
     roles: Vec<serde_json::Value>,
 }
 
-/// The response of `/health`. A process without shards has no `node`.
+/// Builds the response of `/health`. `node` is None in a process without shards, such as a separate router.
 fn health(mut health: Health, node: Option<&dyn ControlSource>) -> Response<Full<Bytes>> {
     let (refuses, shards, roles) =
         node.map(|it| (it.outages(), it.metrics(), it.roles())).unwrap_or_default();
     let unhealthy = unhealthy_nodes(shards.iter().map(Arc::as_ref), boottime_nanos());
     let roles: BTreeMap<_, _> = roles.iter().map(|role| (role.role(), role.health())).collect();
-    // A load balancer must not send clients to a router that cannot route yet. MemDS and GAC servers do not count:
-    // the loss of another node would take all of them out at once.
+    // If the node's own router cannot route yet, the node is reported as not ready, so that a load balancer sends it no
+    // clients. The health of the node's MemDS and GAC servers is ignored here. The loss of another node can make those
+    // servers unready on all nodes at once, and the load balancer would then drop every node.
     if let Some(router) = roles.get("router").filter(|router| health.ready && !router.ready) {
         health = Health { at_risk: health.at_risk, ..router.clone() };
     }
@@ -182,7 +184,8 @@ impl Pages for OfNode {
     fn heat(&self) -> Option<Response<Full<Bytes>>> {
         let mut tables: BTreeMap<String, TableHeat> = BTreeMap::new();
         for heat in self.0.metrics().iter().flat_map(|metrics| metrics.heat()) {
-            // One shard may know a table's limit although another does not.
+            // Merge the shards' reports for each table. One shard may already know the table's capacity while another
+            // still reports it as unmetered, so a known capacity wins.
             match tables.entry(heat.table.clone()) {
                 Entry::Vacant(place) => _ = place.insert(heat),
                 Entry::Occupied(mut known) => {

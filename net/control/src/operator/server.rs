@@ -1,4 +1,4 @@
-//! The HTTP server of the control lane, and its limits.
+//! The HTTP server for operators (the *control lane*), and its limits.
 //!
 //! ```text
 //!   accept ──(connections_max)──► hyper, one task a connection ──(work_max)──► blocking thread
@@ -6,8 +6,9 @@
 //!             silent one is closed  lifetime: connection closed                 panic: 500, counted
 //! ```
 //!
-//! The source is called on tokio's blocking threads. A panic there ends only that task, and a source that hangs
-//! holds one of a few permits, so the listener can still respond with 503. Nothing is retried.
+//! The *source* is the `ControlSource` or `RoleSource` that provides the data for a response. It is called on tokio's
+//! blocking threads, so a panic in it ends only that task. Each call holds one of a few semaphore permits. If hanging
+//! calls hold all permits, the server still responds, with 503. Nothing is retried.
 
 use std::convert::Infallible;
 use std::io;
@@ -37,12 +38,13 @@ use super::{ControlSource, exposition};
 /// and health checks commonly time out after a second.
 const PATIENCE_NANOS: u64 = 100_000_000;
 
-/// The address and the limits of the control lane. The defaults suit every node.
+/// The address and the limits of the operator HTTP server. The defaults suit every node.
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
     /// Where to listen; port 0 takes any free one.
     pub listen: SocketAddr,
-    /// The core for the control threads, so that they stay off pinned shards. None: any core.
+    /// The CPU core to pin the server's threads to, so that they stay off the cores of pinned shards. With None, the
+    /// threads may run on any core.
     pub core: Option<usize>,
     /// The most concurrent connections: enough for a few people and a few scrapers.
     pub connections_max: usize,
@@ -52,11 +54,11 @@ pub struct ControlConfig {
     pub headers_max: usize,
     /// How long a client may take to send a complete request head, including the wait for a further request.
     pub header_timeout: Duration,
-    /// How long the source may take to produce a response.
+    /// How long the server waits for its data source (a `ControlSource` or a `RoleSource`) to produce a response.
     pub answer_timeout: Duration,
     /// How long a connection may stay open. Scrapers reconnect.
     pub connection_lifetime: Duration,
-    /// The most requests that call the source concurrently.
+    /// The most requests that call the server's data source (a `ControlSource` or a `RoleSource`) concurrently.
     pub work_max: usize,
 }
 
@@ -78,10 +80,10 @@ impl ControlConfig {
     }
 }
 
-/// Why the control lane does not start.
+/// Why the operator HTTP server could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// Another process listens there. Choose another port, or stop the other process.
+    /// Another process already listens at the configured address. Choose another port, or stop the other process.
     #[error(
         "the operator HTTP port cannot listen at {at}: the port is taken; choose another with --http"
     )]
@@ -112,7 +114,7 @@ pub struct ControlCounters {
 }
 
 impl ControlCounters {
-    /// Requests with a readable head.
+    /// The number of HTTP requests whose request line and headers could be parsed.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.requests.load(Relaxed)
@@ -124,7 +126,7 @@ impl ControlCounters {
         self.panics.load(Relaxed)
     }
 
-    /// Requests that the source did not answer in time.
+    /// The number of requests for which the server's data source produced no response in time.
     #[must_use]
     pub fn timeouts(&self) -> u64 {
         self.timeouts.load(Relaxed)
@@ -149,11 +151,11 @@ pub enum ClusterPage {
 /// A function that renders a [`ClusterPage`]. It runs on a control thread, and may block for a moment.
 pub type Overview = Box<dyn Fn(ClusterPage) -> String + Send + Sync>;
 
-/// A function that returns why a node's replicas are not ready. It runs on a control thread, and may block for a
-/// moment.
+/// A function that checks whether a node's replicas are ready, for `/ready`. If they are not, its error is the reason.
+/// The function runs on a thread of the operator HTTP server, and may block for a moment.
 pub type Readiness = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// A running control lane. Dropping it stops it.
+/// A running operator HTTP server. Dropping this value stops the server.
 #[derive(Debug)]
 pub struct ControlServer {
     runtime: Option<Runtime>,
@@ -240,7 +242,8 @@ impl ControlServer {
         self.service.overview.get_or_init(overview);
     }
 
-    /// Lets a node's `/ready` succeed from now on. Only the first call has an effect.
+    /// Installs the check of a node's replicas that `/ready` runs. Until this is called, a node's `/ready` responds
+    /// with 503. Only the first call has an effect.
     pub fn show_readiness(&self, readiness: impl FnOnce() -> Readiness) {
         self.service.readiness.get_or_init(readiness);
     }
@@ -249,7 +252,8 @@ impl ControlServer {
 impl Drop for ControlServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // A source that hangs must not keep the process alive. Its thread ends with the process.
+            // Do not wait for the blocking threads, because a handler that hangs would keep the process alive. Such a
+            // thread ends with the process.
             runtime.shutdown_background();
         }
     }
@@ -346,7 +350,8 @@ impl Service {
         let work = async {
             let permit = Arc::clone(&self.work).acquire_owned().await;
             let handle = tokio::task::spawn_blocking(move || {
-                // The blocking task holds the permit, because a timeout does not free its thread.
+                // The permit moves into the blocking task, and is released only when the task ends. A request that has
+                // timed out thus still counts against the limit while it occupies a thread.
                 let _permit = permit;
                 answer(&service)
             });

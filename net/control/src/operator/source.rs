@@ -13,12 +13,12 @@ use super::{ControlSource, RoleSource};
 use crate::metrics::ShardMetrics;
 use crate::tls::NodeTls;
 
-/// A [`ControlSource`] made of metrics only.
+/// A [`ControlSource`] that builds all its responses from the shards' metrics and a few facts about the node.
 #[derive(Debug)]
 pub struct NodeSource {
     /// The node's id, as 32 hexadecimal digits.
     pub node_id: String,
-    /// The node's name in the node list, once it has one.
+    /// The `HOST:PORT` under which the cluster lists the node. None until the node has such a name.
     pub name: Arc<Mutex<Option<String>>>,
     /// The node's data directory.
     pub data_dir: String,
@@ -32,7 +32,7 @@ pub struct NodeSource {
     pub started: Instant,
     /// The node's certificates, and its TLS counters.
     pub tls: Option<Arc<NodeTls>>,
-    /// The roles in the same process, once they have started.
+    /// The router, MemDS server and GAC server that run in the node's process. Each is added once it has started.
     pub roles: Arc<Mutex<Vec<Arc<dyn RoleSource>>>>,
     /// Each shard's address and metrics, in order.
     pub shards: Vec<(SocketAddr, Arc<ShardMetrics>)>,

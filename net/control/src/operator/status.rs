@@ -18,13 +18,14 @@ pub use crate::metrics::{PartitionStatus, ZonesStatus};
 pub struct Health {
     /// True when every shard serves.
     pub ready: bool,
-    /// One word for the node: the least advanced shard's phase, or `failed`.
+    /// One word for the state. For a node, it is `failed` if any shard has failed. Otherwise it is the phase of the
+    /// first shard that is not serving, or `serving` if all shards serve.
     pub state: String,
     /// Why the server is not ready, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Why some groups that this node leads lack a replica, or could not survive the loss of another. Such groups still
-    /// serve.
+    /// Why some groups that this node leads lack a replica, or could not survive the loss of another replica. Such
+    /// groups still serve. None if no group is at risk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_risk: Option<String>,
 }
@@ -234,17 +235,18 @@ pub struct RingStatus {
 /// The corruption that a shard has found, and its repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DamageStatus {
-    /// Checksum or binding mismatches, counted at each encounter.
+    /// How often a block read from disk has failed verification, for example by a wrong checksum. A corrupt block is
+    /// counted again each time that it is read.
     pub found: u64,
-    /// Corrupt pages in members' states.
+    /// The number of corrupt pages found in the data of the shard's replicas.
     pub pages_found: u64,
     /// Corrupt pages that were repaired from another replica.
     pub pages_repaired: u64,
-    /// Members whose state waits to be replaced.
+    /// The number of the shard's replicas whose data is corrupt and waits to be replaced.
     pub members: u64,
     /// Corrupt ranges of the WAL that were still needed.
     pub log_ranges: u64,
-    /// Members that were lost with the log and wait to be replaced.
+    /// The number of the shard's replicas that were lost together with its WAL, and wait to be replaced.
     pub members_lost: u64,
 }
 
@@ -259,15 +261,16 @@ pub struct ReplicationStatus {
     pub members_without_leader: u64,
     pub members_log_only: u64,
     pub members_awaiting_snapshot: u64,
-    /// The first snapshot transfers to this shard: the running one, then those that wait.
+    /// The first few snapshot transfers that this shard receives: the running transfer, then the transfers that wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyStatus>,
-    /// Groups that are led here and at risk, by reason.
+    /// The groups that this shard leads and that lack a replica or could not survive the loss of another, with one
+    /// entry for each reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub at_risk: Vec<RiskStatus>,
     #[serde(default)]
     pub groups_in_one_zone: u64,
-    /// The status of moves, if this shard leads the system group.
+    /// The status of the moves of replicas between shards. None unless this shard leads the system group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<MovesStatus>,
     pub member_lag_slots_max: u64,

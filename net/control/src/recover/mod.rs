@@ -1,6 +1,7 @@
 //! The protocol between `forebay admin recover` and the shards, and the stored form of a recovered partition.
 //!
-//! The crate `forebay-recovery` makes the decisions. A shard only reports its replicas, and takes single steps.
+//! The crate `forebay-recovery` makes all decisions of a recovery. A shard only reports the state of its replicas, and
+//! executes the individual steps that it is sent.
 
 mod encoded;
 mod protocol;
@@ -14,15 +15,17 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::cluster::image::{CatalogImage, PHANTOM, TableImage};
 
-/// Whether `own` is the initial member of a recovered group that is *unreleased*: the recovery has not let it serve
-/// yet. `own` is checked because later members may begin with the same configuration.
+/// Whether the member `own` belongs to an *unreleased* group: a group that `forebay admin recover` has created and has
+/// not yet allowed to serve. The first configuration of such a group contains the placeholder member `PHANTOM`. Members
+/// that join later may begin with that same configuration, so the result is true only if `own` is itself listed in it.
 #[must_use]
 pub fn is_unreleased(configuration: &Configuration, own: MemberId) -> bool {
     configuration.find(own).is_some()
         && configuration.members().iter().any(|it| (it.id, it.peer, it.az) == PHANTOM)
 }
 
-/// Whether this replica belongs to an unreleased group. Its items may be incomplete, so no request may reach it.
+/// Whether this shard's replica of `group` is *unreleased*: `forebay admin recover` has created the group and has not
+/// yet allowed it to serve. The replica's items may be incomplete, so no request may reach it.
 pub fn is_unreleased_in(store: &Store, group: GroupOrdinal) -> bool {
     store.groups.membership(group).is_some_and(|(own, it)| is_unreleased(&it.configuration, own))
 }
@@ -39,30 +42,33 @@ pub enum Source {
     Empty,
 }
 
-/// The JSON in a recovered partition's [row](forebay_core::changes::rows::seal_key). Writing the row is the last step
-/// of a repair.
+/// The result of a partition's recovery, stored as JSON in a reserved [row](forebay_core::changes::rows::seal_key) of
+/// the partition. Writing the row is the last step of the partition's repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
     /// The source of the partition's items.
     pub source: Source,
     /// The time up to which the partition has all acknowledged writes, in microseconds since 1970. None if unknown.
     pub complete_micros: Option<u64>,
-    /// Whether that time is estimated from heartbeats, instead of read from a record.
+    /// Whether `complete_micros` is estimated from heartbeats, instead of read from a record of the change log.
     pub is_estimate: bool,
-    /// The time from which the partition's timestamps continue. It is later than any that indexes, streams or the
-    /// archive have received from the lost history.
+    /// The time from which the partition's timestamps continue after the recovery, in microseconds since 1970. It is
+    /// later than every timestamp that indexes, streams or the archive have received from the partition before the
+    /// loss.
     pub floor_micros: u64,
-    /// The [era](forebay_core::ids::Ballot::era) in which the row was written.
+    /// The group's [era](forebay_core::ids::Ballot::era) (its count of forced recoveries) when this row was written.
     #[serde(default)]
     pub era: u64,
-    /// Whether the partition's archive runs carry `floor_micros` as the time of their recovery. The shard sets this,
-    /// from cluster version 16 on.
+    /// Whether the partition's change feed reports `floor_micros` to the archive as the time of its recovery. From that
+    /// time on, the feed's records then supersede those of the history before the recovery. The shard sets this, from
+    /// cluster version 16 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supersedes: bool,
 }
 
-/// The [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that a partition's archive runs carry:
-/// that of its own last recovery, or else its parent's.
+/// Returns the [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that a partition's change feed
+/// reports to the archive, or 0 if there is none. That is the later of two times: the time of the partition's own last
+/// recovery (in `seal`), and the time that it has inherited from its parent in a split (in `lineage`).
 pub fn recovered_micros(seal: Option<Seal>, lineage: Option<&Lineage>) -> u64 {
     let own_micros = seal.filter(|it| it.supersedes).map_or(0, |it| it.floor_micros);
     own_micros.max(lineage.map_or(0, Lineage::inherited_recovery_micros))

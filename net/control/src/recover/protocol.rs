@@ -29,40 +29,43 @@ pub struct ReplicaId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverCommand {
-    /// Counts the groups that the shard serves.
+    /// Counts the groups that the shard leads and serves under a valid lease.
     Count,
     /// Lists the shard's replicas from this position on. The first page is at 0.
     Survey(u32),
-    /// Reads the node's copies of the table definitions after this id. Only for shard 0.
+    /// Reads one page of the table definitions that the node keeps locally, beginning after the table with this id.
+    /// Only shard 0 accepts this command.
     Definitions(TableId),
-    /// Reads a replica's reserved rows.
+    /// Reads a replica's reserved rows: the rows of its B-tree that are not items, such as change records and locks.
     Inspect(ReplicaId),
     /// Asks whether a replica has applied the archive's record with this position and hash.
     HasRecord(ReplicaId, u64, u64),
-    /// Reads a replica's items from this key on. A reserved key reads the reserved rows instead. The system group's
-    /// items come without secrets and audit records.
+    /// Reads one page of a replica's items, from this key on. If the key is that of a reserved row, the command reads
+    /// reserved rows instead of items. For the system group, secrets and audit records are left out.
     Read(ReplicaId, Bytes),
-    /// Permanently shuts out the nodes that the list has removed, and ends every other recovery session. The command is
-    /// done once that is durable.
+    /// Makes the shard permanently reject the nodes that `topology` lists as removed, and ends every other recovery
+    /// session on the shard. The shard reports the command as done once the removal of those nodes is durable.
     Bar {
-        /// Identifies one run of the command.
+        /// The id of the recovery session, which is one execution of `forebay admin recover`.
         session: u64,
-        /// The node list.
+        /// The cluster's list of nodes, with the lost nodes removed.
         topology: Topology,
-        /// Whether the shard's own drive is lost too.
+        /// Whether the receiving shard's own drive is lost too. The node then never opens the shard's files on that
+        /// drive again.
         bars_drive: bool,
     },
-    /// Executes one step of the recovery session with this id. The shard rejects it unless the last
-    /// [`RecoverCommand::Bar`] since its start came from that session.
+    /// Executes one step of the recovery session with this id. The shard rejects the step unless the last
+    /// [`RecoverCommand::Bar`] that the shard has received since it started came from that session.
     Step(u64, RecoverStep),
 }
 
-/// One change that a recovery makes. A step with a ballot needs a replica that was forced to lead under that ballot,
-/// which orders the step after all earlier ones.
+/// One change that a recovery makes. A step that carries a ballot is executed only by a replica that was forced to lead
+/// under that ballot. The step thus takes effect after all earlier steps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverStep {
-    /// Creates an empty replica of an [unreleased](super::is_unreleased) group.
+    /// Creates an empty replica of a new group. The group is [unreleased](super::is_unreleased): it serves no request
+    /// until the `Release` step.
     Create {
         /// The partition's record, which lists the new replica as its only member.
         #[serde(with = "encoded")]
@@ -80,30 +83,37 @@ pub enum RecoverStep {
         /// The group's highest known ballot.
         seen: Ballot,
     },
-    /// Proposes a prefix of these rows, unchanged. An empty value deletes its key.
+    /// Proposes these rows (keys and values) to the replica's log, unchanged. The shard may take only the first rows,
+    /// and responds with their number. An empty value deletes its key.
     Write(ReplicaId, Ballot, Vec<(Bytes, Bytes)>),
-    /// Replaces the system group's access keys, if this revision is newer.
+    /// Replaces the system group's access keys with these keys, if the given revision is newer than that of the stored
+    /// keys.
     RestoreKeys(ReplicaId, Ballot, u64, Vec<AccessKey>),
     /// Replaces those entries of the system group's access list that are older than these. Since cluster version 17.
     RestoreAccess(ReplicaId, Ballot, Vec<Change>),
-    /// Reads the access keys and pairings of this replica of the system group into its shard's memory. Secrets never
-    /// travel to the command. Since cluster version 17.
+    /// Makes a shard read the access keys and the region pairings from its replica of the system group, and keep them
+    /// in memory for `WriteSecrets`. These secrets are thus never sent to `forebay admin recover`. Since cluster
+    /// version 17.
     KeepSecrets(ReplicaId),
-    /// Proposes the secrets that the shard has kept to its new replica of the system group. Since cluster version 17.
+    /// Writes the secrets that the shard has read in `KeepSecrets` into the shard's new replica of the system group.
+    /// Since cluster version 17.
     WriteSecrets(ReplicaId, Ballot),
     /// Lets the group serve. The step is done once the group serves.
     Release(ReplicaId, Ballot),
     /// Drops a replica that does not serve.
     Discard(ReplicaId),
-    /// Records that this group is now the partition at its first key. Only for the system group's leader.
+    /// Updates the catalog: the group in this record replaces the partition at the record's first key. Only the system
+    /// group's leader accepts this step.
     Record(#[serde(with = "encoded")] PartitionRecord),
-    /// Reports that a base table and its derived tables may have lost writes. `true` marks a table in which a range
-    /// restarts empty. Only for the system group's leader.
+    /// Reports that a base table (the first field) or its derived tables may have lost writes. The set lists the
+    /// affected tables, each with `true` if one of its key ranges restarts empty. Only the system group's leader
+    /// accepts this step.
     Resync(TableId, BTreeSet<(TableId, bool)>),
-    /// Waits until the earlier steps are chosen. They are chosen if the response has the same ballot as their
-    /// responses. Only for the system group's leader.
+    /// Waits until the earlier steps that changed the catalog are chosen. The sender must compare the ballot in this
+    /// step's response with the ballots in the earlier steps' responses: only equal ballots prove that those steps are
+    /// chosen. Only the system group's leader accepts this step.
     Flush,
-    /// Adds a record with this table and detail to the audit log.
+    /// Adds a record to the audit log. The fields are the record's table and its detail text.
     Audit(String, String),
 }
 
@@ -111,17 +121,20 @@ pub enum RecoverStep {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoverAnswer {
-    /// The response to [`RecoverCommand::Count`]. The system group's leader adds the number of all groups.
+    /// The response to [`RecoverCommand::Count`]. The first field is the number of groups that the shard serves. The
+    /// second is the number of all groups in the cluster, and is None unless the shard leads the system group.
     Count(usize, Option<usize>),
     /// The response to [`RecoverCommand::Survey`].
     Survey(ShardSurvey),
-    /// The response to [`RecoverCommand::Definitions`]. The last page has no table.
+    /// The response to [`RecoverCommand::Definitions`]: one page of table ids with their definitions, the cluster's
+    /// archive if it has one, and the policy for certificates. An empty list of tables marks the last page.
     Definitions(Vec<(TableId, Bytes)>, Option<ClusterArchive>, Policy),
     /// The response to [`RecoverCommand::Inspect`].
     Details(ReplicaDetails),
     /// The response to [`RecoverCommand::HasRecord`].
     HasRecord(bool),
-    /// The response to [`RecoverCommand::Read`], with the key at which the next page starts.
+    /// The response to [`RecoverCommand::Read`]: keys with their values, and the key at which the next page starts.
+    /// That key is None on the last page.
     Rows(Vec<(Bytes, Bytes)>, Option<Bytes>),
     /// The number of rows that were proposed.
     Written(usize),
@@ -131,7 +144,7 @@ pub enum RecoverAnswer {
     Done,
     /// The shard is waiting for what the text describes. The sender should repeat the command.
     Later(String),
-    /// The replica or the leader is not the one that the sender has seen.
+    /// The step was not executed, because the replica or the group's leader has changed since the sender last saw it.
     Changed,
     /// A page of the replica is corrupt.
     Corrupt,
@@ -142,7 +155,7 @@ pub enum RecoverAnswer {
 pub struct Drive {
     /// The data directory on the drive.
     pub path: String,
-    /// Whether the node will never open the shard's files there again.
+    /// Whether the drive was given up, so that the node will never open the shard's files on it again.
     pub is_barred: bool,
 }
 
@@ -163,7 +176,7 @@ pub struct ShardSurvey {
     pub system_ballot: Ballot,
     /// The replicas of this page.
     pub replicas: Vec<ReplicaReport>,
-    /// Where the next page starts.
+    /// The position at which the next page starts, for the next `RecoverCommand::Survey`. None on the last page.
     pub next: Option<u32>,
 }
 
@@ -212,9 +225,10 @@ pub struct ReplicaReport {
     pub applied: Option<Slot>,
     /// Whether the replica's state has a corrupt page.
     pub is_corrupt: bool,
-    /// On a leader: the revision of the table's features that the partition follows.
+    /// The revision of the table's features (such as indexes, stream and TTL) that the partition is configured with.
+    /// Only a leader reports it.
     pub revision: u64,
-    /// On a leader: the overdue transactions.
+    /// The partition's open transactions that are overdue. Only a leader reports them.
     pub transactions: Vec<OpenTransaction>,
 }
 
@@ -244,18 +258,21 @@ pub struct ReplicaDetails {
     pub feed_micros: u64,
     /// The time of the replica's last record for other consumers.
     pub queue_micros: u64,
-    /// The time up to which the replica has all acknowledged writes. A forced replica's later records prove nothing,
-    /// because they may be a deposed leader's, which no quorum has chosen.
+    /// The time up to which the replica has all acknowledged writes. A replica that a recovery has forced to lead may
+    /// have later records, but they do not raise this time. They may come from a deposed leader, and no quorum may have
+    /// chosen them.
     pub chosen_micros: u64,
-    /// When heartbeats last showed the replica to be current. A restart forgets this time.
+    /// The last time at which heartbeats showed that the replica was up to date with its leader. The shard keeps this
+    /// time only in memory, so it is 0 after a restart.
     pub current_micros: u64,
     /// Transactions that began at or before this time cannot commit in the partition.
     pub transaction_floor_micros: u64,
-    /// Whether the partition is the child of one with a change queue.
+    /// Whether the partition was created by a split, and has inherited a change queue from its parent.
     pub is_heir: bool,
     /// The stored result of the partition's last recovery.
     pub seal: Option<Seal>,
-    /// The [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that the archive's runs carry.
+    /// The [recovery time](forebay_core::changes::feed::RunUpdate::recovered_micros) that the partition's change feed
+    /// reports to the archive.
     #[serde(default)]
     pub recovered_micros: u64,
     /// All open transactions in the partition.

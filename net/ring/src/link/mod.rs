@@ -7,9 +7,9 @@
 //!   tick ► dial, handshake, keep-alive ──┘   per connection)      events ► Up, Down
 //! ```
 //!
-//! [`Links`] holds all links of a shard. Like the shard, it is a state machine: it takes the shell's events,
-//! returns [`Effects`](crate::machine::Effects), makes no system calls, and imports nothing from the ring, tokio or
-//! glommio.
+//! [`Links`] holds all links of a shard. Like the shard, it is a state machine that is driven by the *shell*, the event
+//! loop that does the I/O. It takes the shell's events, returns [`Effects`](crate::machine::Effects), makes no system
+//! calls, and imports nothing from the ring, tokio or glommio.
 //!
 //! # States of a link
 //! ```text
@@ -21,23 +21,27 @@
 //!     any of them ── an acceptable Hello arrives on an accepted connection ──► Established
 //! ```
 //!
-//! Both sides dial, because the network may allow only one direction. Three rules make them settle on the same
-//! single connection:
+//! Both shards of a link dial, because the network may allow connections in only one direction. The dialing shard sends
+//! a Hello, and the accepting shard responds with a Welcome. Three rules make the two shards settle on the same single
+//! connection:
 //!
-//! 1. A shard dials only while it has no connection. A Hello that is *newer* than the one in use therefore shows
-//!    that the sender lost that connection, and replaces it. Hellos are ordered by incarnation and dial number. A
-//!    Welcome carries the acceptor's own dial number and makes the acceptor's earlier Hellos stale, so a delayed
-//!    one is rejected (`superseded`). So is one of a later incarnation while the earlier one is still connected: it
-//!    may come from a clone, and a dead process's connection soon closes or times out.
-//! 2. While its own Hello is in flight, the shard with the lower peer number rejects the other's (`crossing`). The
-//!    shard with the higher number abandons its own.
-//! 3. A connection is established once the Welcome is sent or received. Later failures show as a closed connection
-//!    or a timeout.
+//! 1. A shard dials only while it has no connection. A Hello that is *newer* than the current connection's therefore
+//!    shows that the sender has lost that connection, and the new connection replaces it. Hellos are ordered by the
+//!    sender's incarnation and dial number. A Welcome carries the acceptor's own dial number, which makes the
+//!    acceptor's earlier Hellos stale. Such a Hello is rejected if it arrives late (`superseded`). A Hello from a later
+//!    incarnation is also rejected while the earlier incarnation is still connected, because that Hello may come from a
+//!    clone of the node. If the earlier process is dead instead, its connection soon closes or times out.
+//! 2. While its own Hello is in flight, the shard with the lower peer number rejects the other shard's Hello
+//!    (`crossing`). The shard with the higher number abandons its own Hello.
+//! 3. A connection is established once the Welcome is sent or received. Later failures show as a closed connection or a
+//!    timeout.
 //!
-//! An established connection first shows that it carries full-size packets (`probe`).
+//! Before an established connection carries other messages, both ends send a large probe message, which shows that the
+//! network path carries full-size packets (see the `probe` module).
 //!
-//! A shard accepts every listed peer, but dials only those that it wants ([`Links::set_wanted`]). Control messages
-//! reach the others through shard 0 (`relay`).
+//! A shard accepts connections from every known peer, but dials only the peers that are marked as wanted
+//! ([`Links::set_wanted`]). Control messages for a peer without a link are relayed through shard 0 (see the `relay`
+//! module).
 //!
 //! # Guarantees
 //! On one connection, messages arrive complete, validated, in order and at most once. When a connection is lost, so
@@ -63,12 +67,12 @@
 //! 4. Call [`Links::flush`], which sends at most one buffer per connection.
 //! 5. Call [`Links::sleeps_until`] with the shell's wake-up time, which is no later than [`Links::next_due`].
 //!
-//! The sink must check one thing that a link cannot: that the group's configuration places a message's sending
-//! member on the peer that sent it.
+//! The `Sink` must make one check that a link cannot make: the member that a message names as its sender must, by the
+//! group's configuration, be on the peer that sent the message.
 //!
-//! TLS (the `tls` module) wraps a connection's bytes. The links see only the node id of the peer's certificate,
-//! which is passed to [`Links::connected`]. Snapshots have no connection of their own: one part at a time is in
-//! flight, and it queues behind earlier messages.
+//! TLS (the `tls` module) wraps a connection's bytes. The links see only the node id of the peer's certificate, which
+//! is passed to [`Links::connected`]. A snapshot transfer uses the link's ordinary connection. Only one part of a
+//! snapshot is in flight at a time, and that part queues behind earlier messages.
 
 mod backlog;
 mod certificates;
@@ -107,7 +111,8 @@ pub use receive::Sink;
 pub use relay::is_backbone;
 pub use settings::LinkSettings;
 
-/// This bit marks the tokens of the links' dials, so that they differ from the shell's other tokens.
+/// The bit that is set in the token of every connection attempt that `Links` starts. It distinguishes these tokens from
+/// those of the event loop's other connection attempts.
 pub const LINK_TOKEN_BIT: u64 = 1 << 63;
 
 /// A peer shard, as the system group lists it.
@@ -119,14 +124,15 @@ pub struct PeerInfo {
     pub address: SocketAddr,
 }
 
-/// A change in a link's state. The shell may tick the groups that have a member on that peer.
+/// A change in a link's state. The shard may react by ticking the groups that have a member on that peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// The link is established.
     Up(Peer),
     /// The link is down, and its queued messages are lost.
     Down(Peer),
-    /// The peer has seen a later incarnation of this shard, so this shard's data is stale.
+    /// The peer has seen a later incarnation (restart count) of this shard than the current one, so this shard is
+    /// running on stale data.
     Outlived(Peer),
 }
 
@@ -150,7 +156,7 @@ enum Phase {
     /// The connection was dialed, and waits for the Welcome.
     Greeting,
     Established,
-    /// The connection is being closed. `told` is set once the shell has been asked to close it.
+    /// The connection is being closed. `told` is set once the event loop has been asked to close the socket.
     Closing {
         told: bool,
     },
@@ -162,14 +168,15 @@ struct Conn {
     phase: Phase,
     /// The peer that was dialed, or that sent the Hello.
     peer: Option<Peer>,
-    /// Node id of the peer's certificate; None in plain text.
+    /// The node id in the peer's TLS certificate. None if the connection does not use TLS.
     certified: Option<[u8; 16]>,
     inbox: Inbox,
     waiting: Waiting,
     outbox: Outbox,
     /// Whether the connection is in [`Links::dirty`].
     queued: bool,
-    /// The length field of the connection's first frame.
+    /// The length field of the connection's first frame. It is collected here so that an oversized handshake frame is
+    /// rejected before its body arrives.
     head: [u8; 4],
     head_bytes: usize,
     opened_at: Nanos,
@@ -178,9 +185,11 @@ struct Conn {
     unfinished_since: Option<Nanos>,
     sent_at: Nanos,
     keep_alives: u64,
-    /// Whether the connection began with a probe, and has received nothing but the peer's probe since.
+    /// Whether the connection's initial test with full-size packets is unfinished: this shard has queued its `Probe`,
+    /// and has received nothing but the peer's `Probe` since the handshake.
     is_silent: bool,
-    /// Whether the peer has yet to answer a later probe.
+    /// Whether this shard has sent another `Probe` after the connection's initial one, and the peer has not responded
+    /// to it yet.
     awaits_probe: bool,
     /// Whether the peer's release supports `Probe` and `EarlyAck`.
     marks_early_acks: bool,
@@ -192,8 +201,8 @@ enum Dialing {
     Waiting {
         until: Option<Nanos>,
     },
-    /// The backoff delay is not chosen yet. If `refused`, the rejection is not transient, and the delay is the
-    /// maximum.
+    /// The last dial has failed, and the delay before the next one is not chosen yet. `refused` means that the peer
+    /// rejected the handshake for a reason that is not transient. The delay is then the maximum.
     Failed {
         refused: bool,
     },
@@ -213,7 +222,8 @@ struct Link {
     established: Option<ConnId>,
     up_since: Nanos,
     dialing: Dialing,
-    /// The `(incarnation, dial)` of the peer's newest accepted handshake.
+    /// The peer's incarnation and dial number in the newest handshake that this shard has accepted. Together they order
+    /// the peer's handshakes.
     seen: (u64, u64),
     /// The newest protocol version that the peer offered in its last handshake.
     shown: Option<u16>,
@@ -221,12 +231,14 @@ struct Link {
     failures: u32,
     times_established: u64,
     silent_connections: probe::SilentConnections,
-    /// Whether this shard's WAL position is withheld from the peer, because it would overwrite the position that the
-    /// peer remembers.
+    /// Whether this shard does not send its WAL position to the peer. After a restart, the shard first needs the
+    /// position that the peer remembers, to detect a rollback of its own WAL. Sending the current position would
+    /// overwrite the remembered one.
     withholds_position: bool,
     /// Whether dialing the peer is suspended, even if the link is wanted.
     is_deferred: bool,
-    /// The `(incarnation, sequence)` of the peer's last message with a relay header.
+    /// The incarnation and sequence number of the peer's last message with a relay header. A later-arriving message of
+    /// the same incarnation without a higher sequence number has been overtaken, and is dropped.
     relayed: (u64, u64),
 }
 
@@ -239,7 +251,8 @@ pub struct Links {
     links: Vec<Link>,
     /// The peers that this shard dials.
     wanted: BTreeSet<Peer>,
-    /// The connections, indexed by slot. The shell's other connections leave holes.
+    /// The links' connections, indexed by `ConnId::slot`. The slots of the shard's other connections, such as its
+    /// clients', are None.
     conns: Vec<Option<Box<Conn>>>,
     /// Connections to flush at the end of the turn.
     dirty: Vec<ConnId>,
@@ -249,13 +262,14 @@ pub struct Links {
     /// The earliest time at which [`Links::tick`] has work.
     due: Nanos,
     claims: Vec<u32>,
-    /// This shard's durable WAL position, if peers are sent it.
+    /// This shard's durable WAL position, which is sent to peers ahead of group messages. With None, no position is
+    /// sent.
     standing: Option<Standing>,
     /// The sequence number of the last message that this shard sent with a relay header.
     sequence: u64,
     /// The number of group messages delivered in this turn.
     turn_messages: usize,
-    /// Connections with a backlog of batches.
+    /// The connections with received batches of group messages that wait for a later turn of the event loop.
     behind: VecDeque<ConnId>,
     counters: LinkCounters,
     words: RefusalDetails,
@@ -327,7 +341,8 @@ impl Links {
         link.shown.map(|shown| ClusterVersion(shown.into()))
     }
 
-    /// Sets this shard's durable WAL position, which is sent ahead of all later group messages.
+    /// Sets this shard's durable WAL position, which is sent to peers ahead of all later group messages. The peers
+    /// remember it, so that this shard can detect after a restart that its WAL has lost its end.
     pub fn set_standing(&mut self, standing: Standing) {
         self.standing = Some(standing);
     }
@@ -337,7 +352,7 @@ impl Links {
         self.links.iter_mut().for_each(|link| link.withholds_position = true);
     }
 
-    /// Sends the WAL position to the peer again.
+    /// Ends the effect of `withhold_position` for one peer: this shard's WAL position is sent to that peer again.
     pub fn resume_position(&mut self, peer: Peer) {
         if let Some(link) = self.link(peer) {
             link.withholds_position = false;
@@ -349,7 +364,7 @@ impl Links {
         self.standing.filter(|_| place.is_none_or(|place| !self.links[place].withholds_position))
     }
 
-    /// Starts or stops dialing a peer. An open connection stays.
+    /// Sets whether this shard dials `peer`. An open connection to the peer stays open either way.
     pub fn set_wanted(&mut self, peer: Peer, is_wanted: bool, now: Nanos) {
         if !is_wanted {
             self.wanted.remove(&peer);
@@ -358,11 +373,13 @@ impl Links {
         }
     }
 
-    /// Suspends or resumes dialing a peer, unless it has had a link before.
+    /// Suspends dialing `peer` if `defers` is true, and resumes it otherwise. Dialing is never suspended for a peer
+    /// whose link has been established before.
     pub fn defer_first_dial(&mut self, peer: Peer, defers: bool, now: Nanos) {
         let Some(link) = self.link(peer) else { return };
         let defers = defers && link.times_established == 0;
-        // The kernel keeps trying to connect, and a firewall may open meanwhile.
+        // Abandon a dial that is in progress. The kernel keeps trying to connect, so that dial could still succeed
+        // during the suspension, for example when a firewall opens.
         if defers && matches!(link.dialing, Dialing::Connecting { .. }) {
             link.dialing = Dialing::Waiting { until: None };
         }
@@ -371,7 +388,7 @@ impl Links {
         }
     }
 
-    /// Suspends or resumes all dialing.
+    /// Suspends all dialing if `is_held` is true, and resumes it otherwise.
     pub fn hold(&mut self, is_held: bool, now: Nanos) {
         if std::mem::replace(&mut self.is_held, is_held) {
             self.due = self.due.min(now);
@@ -400,7 +417,8 @@ impl Links {
         }
     }
 
-    /// Adds a wanted link to a peer shard, or updates the peer's address and identity.
+    /// Adds a link to a peer shard, and marks the peer as one to dial. If the link already exists, updates the peer's
+    /// address and expected identity.
     pub fn set_peer(&mut self, info: PeerInfo, now: Nanos) {
         let peer = Peer(info.expected.peer);
         if peer == Peer(self.me.peer) {
@@ -411,7 +429,7 @@ impl Links {
                 let known = std::mem::replace(&mut self.links[place].info, info);
                 if known.expected != info.expected {
                     self.cut(place, now);
-                    // A different node has its own incarnation numbers.
+                    // The peer is now a different node, whose incarnation numbers are unrelated to the previous node's.
                     self.links[place].seen = (0, 0);
                 }
                 let link = &mut self.links[place];
@@ -456,7 +474,8 @@ impl Links {
         }
     }
 
-    /// Closes the link's connections, whether established or in their handshake.
+    /// Closes the connections of the link at index `place` in `links`: the established connection, and a dialed one
+    /// that is still in its handshake.
     fn cut(&mut self, place: usize, now: Nanos) {
         let link = &self.links[place];
         let greeting = match link.dialing {
@@ -482,7 +501,7 @@ impl Links {
         (found.id == conn).then_some(found)
     }
 
-    /// Whether this connection is a link's, and its events belong here.
+    /// Whether `conn` belongs to a peer link, so that its events must be passed to `Links`.
     #[must_use]
     pub fn owns(&self, conn: ConnId) -> bool {
         let found = self.conns.get(conn.slot as usize).and_then(Option::as_deref);
@@ -508,7 +527,7 @@ impl Links {
         })
     }
 
-    /// How many wanted links are established, and how many there are.
+    /// Returns two counts: the peers that this shard dials and whose link is established, and all peers that it dials.
     #[must_use]
     pub fn peers_up(&self) -> (u64, u64) {
         let up = self.wanted.iter().filter(|peer| self.is_up(**peer));

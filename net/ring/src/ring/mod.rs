@@ -85,8 +85,8 @@ pub use stalls::skip_stalls;
 pub use stalls::skipped_nanos;
 pub use system::check_port;
 pub use system::listen;
-pub(crate) use system::{open_files, set_low_latency};
 pub use system::{confine_process, confine_to_cores, cores_allowed, lockable_bytes, pin_to_core};
+pub(crate) use system::{open_files, set_low_latency};
 
 use buffers::ReceiveBuffers;
 use counters::add;

@@ -14,16 +14,17 @@
 //!             Released: file closed, `closed` delivered, slot free under a new generation
 //! ```
 //!
-//! Draining waits for the peer's FIN because a close with unread bytes sends a reset, and a reset
-//! can destroy the error reply that explains the close.
+//! A draining connection waits for the peer's FIN before the socket is closed. Closing a socket with unread bytes sends
+//! a TCP reset, and a reset can make the peer discard the error reply that explains the close.
 //!
-//! A connection's file is a direct descriptor: it exists only in the ring's file table, which avoids the process's
-//! descriptor table and its locks. Cancellation is by user_data, and can miss an operation that is just completing.
-//! The ring therefore repeats it while the operation exists, and finally shuts down the socket, which ends every
-//! operation on it.
+//! A connection's socket is an io_uring direct descriptor: it exists only in the ring's file table, which avoids the
+//! process's descriptor table and its locks. An operation is cancelled by its `user_data`, and a cancellation can miss
+//! an operation that is just completing. The ring therefore repeats the cancellation while the operation exists. After
+//! `CANCELS_MAX` attempts it shuts down the socket, which ends every operation on the socket.
 //!
-//! SEND_ZC is not used: it gains from about 2 KiB on a real NIC, and loses on loopback. It would belong in
-//! `send_entry`, and the slab's F_MORE invariant already covers its second completion (F_NOTIF).
+//! Zero-copy sends (`SEND_ZC`) are not used. They are faster only from about 2 KiB on a real NIC, and slower on
+//! loopback. To use them, change `send_entry`. The slab of operations already handles their second completion
+//! (`F_NOTIF`), because it keeps an entry until a completion without `F_MORE` arrives.
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
@@ -53,11 +54,12 @@ pub(super) struct Listener {
     pub(super) socket: TcpListener,
     /// The socket's index among the ring's fixed files.
     pub(super) file: u32,
-    /// When to try again after a failure.
+    /// When to submit the accept operation again, after it has failed. None if no retry is pending.
     pub(super) arm_at: Option<Nanos>,
 }
 
-/// A connection attempt. It is boxed because the kernel reads `fd`, and writes the fixed index into it.
+/// A connection attempt. It is boxed because its address must not change while the kernel uses it: the kernel reads the
+/// socket's descriptor from `fd`, and overwrites `fd` with the socket's index in the ring's file table.
 #[derive(Debug)]
 pub(super) struct Connecting {
     token: u64,
@@ -98,7 +100,8 @@ pub(super) struct Conns {
     slots: Vec<Conn>,
     free: Vec<u32>,
     connections_max: u32,
-    /// Draining connections, in the order of their deadlines. One that has closed stays until it reaches the front.
+    /// The draining connections with their deadlines, earliest first. The entry of a connection that has already closed
+    /// is removed only when it reaches the front.
     draining: VecDeque<(Nanos, ConnId)>,
 }
 
@@ -308,14 +311,15 @@ impl Shell {
         machine.connected(conn, listener, token, now);
     }
 
-    /// Rejects a connection above the limit. The farewell message gets one non-blocking send.
+    /// Rejects a connection above the connection limit. Tries once, without blocking, to send the prepared message
+    /// `farewell`, and then closes the socket.
     fn turn_away(&mut self, queues: &mut Queues<'_>, file: u32) {
         let key = self.ops.insert(Op::Farewell);
         let length = self.farewell.len() as u32;
         let send = opcode::Send::new(Fixed(file), self.farewell.as_ptr(), length)
             .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
             .build()
-            // A hard link closes the file even if the send fails.
+            // With `IO_HARDLINK`, the linked close operation runs even if the send fails.
             .flags(squeue::Flags::IO_HARDLINK)
             .user_data(key.user_data());
         let key = self.ops.insert(Op::CloseFile);
@@ -402,7 +406,8 @@ impl Shell {
             return;
         }
         conn.want_receive = true;
-        // A receive still being cancelled is re-armed by its last completion.
+        // If the previous receive operation is still being cancelled, submit no new one here. The handler of its last
+        // completion submits the next receive.
         if conn.receive.is_none() {
             self.arm_receive(queues, id.slot);
         }
@@ -414,7 +419,8 @@ impl Shell {
     pub(super) fn start_send(&mut self, queues: &mut Queues<'_>, id: ConnId, buf: SendBuf) {
         let conn = self.conns.current(id);
         let Some(conn) = conn.filter(|conn| conn.state == State::Open && !buf.is_empty()) else {
-            // The connection is closed or closing (the machine gets `closed` for it), or the buffer is empty.
+            // There is nothing to send, so return the buffer. Either the buffer is empty, or the connection is closed
+            // or closing, which the state machine learns through `closed`.
             self.returned_sends.push((id, buf));
             return;
         };
@@ -464,7 +470,8 @@ impl Shell {
     }
 }
 
-/// Builds every send. With MSG_WAITALL, the kernel itself continues after a partial send.
+/// Builds the submission queue entry for a send. All sends use this function. With MSG_WAITALL, the kernel itself
+/// continues after a partial send.
 fn send_entry(file: u32, buf: &SendBuf, sent: u32) -> squeue::Entry {
     let left = &buf[sent as usize..];
     let len = u32::try_from(left.len()).expect("a send is far below 4 GiB");

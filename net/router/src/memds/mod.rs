@@ -13,18 +13,19 @@
 //! | `directory` | all lists combined, and the lookups |
 //! | `metrics` | counters |
 //!
-//! The shards are the only source of truth, so a server rebuilds its state within a few seconds of starting. It
-//! discovers all nodes from any one that it is given.
+//! The shards are the only source of truth, so a server rebuilds its state from them within a few seconds of starting.
+//! A server needs the address of only one node, from which it discovers all the others.
 //!
 //! # Completeness
 //! Only a *complete* server responds "no such table": one shard has reported all tables, and every shard has
 //! reported all partitions that it leads. Until then the response is "not yet".
 //!
-//! **A shard that is silent for 3 s** is not waited for. By then its groups usually have other leaders, which report
-//! them, or have no leader. If the lease is longer, or the shard is cut off only from this server, it may still lead:
-//! its earlier reports stay valid, and routers query a second server for the rest. A server that
-//! reaches no shard is not complete. A node whose binary is too old to report is waited for, because no other node
-//! reports the groups that it leads.
+//! **A shard that is silent for 3 s** does not keep a server from being complete. By then the shard's groups usually
+//! have no leader, or have new leaders that report them. The silent shard may still lead its groups if the lease is
+//! longer than 3 s, or if the shard is cut off only from this server. In that case the shard's earlier reports stay
+//! valid, and routers query a second server for the routes that this one lacks. A server that reaches no shard is not
+//! complete. A node whose binary is too old to report does keep the server incomplete, because no other node reports
+//! the groups that it leads.
 //!
 //! # Access keys
 //! Once a router has asked for the access keys of the DynamoDB API, the server polls them from the system group's leader.
@@ -34,8 +35,8 @@
 //! and a frame has at most [`QUESTIONS_MAX`] lookups.
 //!
 //! # Threads
-//! All threads share the port and one directory, which they lock once for each frame of lookups. Only the first polls
-//! the shards, so further threads cost the cluster nothing.
+//! All threads share the port and one directory, which they lock once for each frame of lookups. Only the first thread
+//! polls the shards, so further threads add no load to the cluster.
 
 mod directory;
 mod list;
@@ -71,7 +72,8 @@ use crate::role::{Change, Poller, RoleConfig, RoleError, RoleMachine, RoleServer
 use directory::Directory;
 pub use metrics::MemdsMetrics;
 
-/// The correlation ids of the polls to shards.
+/// The correlation ids of the three kinds of poll that the server sends to shards: for partitions, for tables and for
+/// access keys.
 const PARTITIONS: usize = 0;
 const TABLES: usize = 1;
 const KEYS: usize = 2;
@@ -79,10 +81,12 @@ const KEYS: usize = 2;
 const KEYS_PAUSE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// The limit on lookups in one frame.
 pub const QUESTIONS_MAX: usize = 4096;
-/// How often the shard connections are checked: while the server is incomplete, and once it is complete.
+/// How often the server checks which shards are due for a poll. `CHECK_NANOS` applies until all shards have reported
+/// their partitions, and `CHECK_NANOS_COMPLETE` afterwards.
 const CHECK_NANOS: u64 = 20 * Nanos::PER_MILLI;
 const CHECK_NANOS_COMPLETE: u64 = 250 * Nanos::PER_MILLI;
-/// The number of shards for which the pause between checks grows by a millisecond. A check visits every shard.
+/// The minimum pause between two checks of the shards is one millisecond for every this many shards. A check visits
+/// every shard, so a larger cluster is checked less often.
 const SHARDS_PER_PAUSE_MILLI: usize = 256;
 /// How often the metrics and the status report are updated.
 const REPORT_NANOS: u64 = Nanos::PER_SECOND / 4;
@@ -149,7 +153,8 @@ struct Known {
     /// The access keys. None until a router asks for them.
     keys: Option<AccessCache>,
     is_complete: bool,
-    /// The generation of the cluster guard that this data belongs to.
+    /// The generation of the cluster guard (`SharedGuard`) under which this data was collected. The generation rises
+    /// when the guard switches to another cluster, and the data is then discarded.
     generation: u64,
 }
 
@@ -170,7 +175,8 @@ impl Shared {
 #[derive(Debug)]
 pub struct Memds {
     clients: Clients<Client>,
-    /// This thread's parts of the gauges of open and paused connections.
+    /// The amounts that this thread has added to two gauges that all threads share: open connections, and paused
+    /// connections.
     counted: [u64; 2],
     /// Whether this is the first thread, which polls the shards.
     polls: bool,
@@ -208,13 +214,14 @@ impl Memds {
         }
     }
 
-    /// The address list that, once set, replaces the server's configured nodes.
+    /// Returns a shared list through which the caller can replace the node addresses that the server was configured
+    /// with.
     #[must_use]
     pub fn configured(&self) -> Arc<crate::role::AddressList> {
         Arc::clone(&self.sources.updates)
     }
 
-    /// Uses only the cluster that `guard` admits. Call it before the first turn.
+    /// Restricts the server to the one cluster that `guard` accepts. Call this before the server's event loop starts.
     #[must_use]
     pub fn guarded(mut self, guard: SharedGuard) -> Memds {
         self.sources.set_guard(guard);
@@ -242,14 +249,16 @@ impl Memds {
         IdentityReply { node, affiliation: self.sources.watch.affiliation.clone() }
     }
 
-    /// Notifies the clients of a change of the cluster guard. If the cluster was replaced, the first thread to notice
-    /// clears the shared state.
+    /// Reacts to a change of the cluster guard, which decides which cluster this server uses. If the cluster's identity
+    /// was only updated, the clients are notified. If another cluster has replaced it, all clients are disconnected,
+    /// and the first thread to notice clears the state that the threads share.
     fn follow_guard(&mut self) {
         match self.sources.follow_guard(self.now) {
             None => {}
             Some(Change::Updated) => self.clients.announce(&self.identity()),
             Some(Change::Replaced) => {
-                // The clients' responses of this turn may already come from the new cluster.
+                // Discard the unsent responses. They may already hold routes of the new cluster, while the clients
+                // still expect the old one.
                 self.clients.cut_unsent();
                 self.clients.end_all();
                 let (mut known, generation) = (self.shared.write(), self.sources.watch.generation);
@@ -338,8 +347,8 @@ impl Memds {
                 if self.clients.kept(conn).is_none_or(|client| client.denies_secrets) {
                     return Err((ErrorCode::AccessDenied, SECRETS_DENIED));
                 }
-                // Check under the read lock first. Every router thread polls, and a waiting writer would block all
-                // lookups.
+                // Take the write lock only if the key cache does not exist yet. Every router thread sends this poll,
+                // and a thread that waits for the write lock would block all lookups.
                 if self.shared.read().keys.is_none() {
                     self.shared.write().keys.get_or_insert_default();
                 }
@@ -404,8 +413,8 @@ impl Memds {
         }
     }
 
-    /// Takes the response to a poll for access keys. An error changes nothing: the shard no longer leads the system
-    /// group, or has an older binary.
+    /// Handles a shard's response to a poll for access keys. An error response leaves the cached keys unchanged. It
+    /// means that the shard no longer leads the system group, or runs an older binary.
     fn take_keys(&mut self, at: At, frame: &Frame<'_>) -> Result<(), Trouble> {
         let source = self.sources.get(at);
         let asked_at = source.asked_at(KEYS).ok_or(Trouble::Nonsense)?;
@@ -417,7 +426,8 @@ impl Memds {
         Ok(())
     }
 
-    /// Applies an update to one of a shard's lists.
+    /// Applies a shard's response to the directory. `list` says what the response updates: the partitions that the
+    /// shard leads (`PARTITIONS`), or the tables (`TABLES`).
     fn take(
         &mut self,
         at: At,
@@ -440,7 +450,8 @@ impl Memds {
         Ok(())
     }
 
-    /// Polls the shards that are due, and updates completeness.
+    /// Sends the polls that are due to the shards. Then recomputes whether the server is *complete*, which means that
+    /// it knows all tables and that every responding shard has reported its partitions.
     fn check_shards(&mut self, fx: &mut Effects) {
         let known = self.shared.read();
         let (now, directory, nodes) = (self.now, &known.directory, self.sources.nodes());
@@ -448,7 +459,8 @@ impl Memds {
         self.sources.step(now, fx, |source, list, out| {
             let leads_system = source.peer.is_some() && source.peer == system_leader;
             match (list, &known.keys) {
-                // A source without trouble has shown that it belongs to this cluster.
+                // Poll the system group's leader for the access keys, but only if its `trouble` is None. That means
+                // that the shard has shown that it belongs to this cluster.
                 (KEYS, Some(keys)) if leads_system && source.trouble.is_none() => {
                     AdminCommand::Keys(keys.poll()).append_to(out, KEYS as u64);
                 }
@@ -475,7 +487,8 @@ impl Memds {
         if is_complete != was_complete {
             self.shared.write().is_complete = is_complete;
             match is_complete {
-                // The first completion is not logged, because the ready line reports it.
+                // Log nothing when the server becomes complete for the first time, because the startup message that the
+                // server is ready already says so.
                 true if !std::mem::replace(&mut self.has_been_complete, true) => {}
                 true => {
                     tracing::info!("MemDS is complete again: {}", counted(partitions, "partition"))
@@ -525,8 +538,8 @@ impl Machine for Memds {
         self.check_at = now;
     }
 
-    /// Rejects a connection with a client certificate. Partition boundaries can be items' keys, and this server
-    /// cannot check rights by table.
+    /// Rejects a connection whose certificate has the client role. Routes contain partition boundaries, which can be
+    /// the keys of items, and this server cannot check which tables a client may read.
     fn identify(&mut self, conn: ConnId, sender: Sender) {
         if sender.identity.starts_with(Role::Client.prefix()) {
             self.metrics.requests_refused.add_shared(1);

@@ -1,4 +1,5 @@
-//! The second half of a request: forwards it to a shard, follows redirects, and delivers the response or an error.
+//! The second half of a router's handling of a request, after `resolve` has found its route: forwards the request to a
+//! shard, follows redirects, and delivers the response or an error.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ use super::throttles::Keys;
 use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame, Header};
 
-/// The router's retry policy. It passes a busy shard's rejection on, because the client knows its own deadline. It
-/// searches for a leader until the request's deadline.
+/// The router's retry policy. The router does not retry a busy shard's rejection but passes it on, because only the
+/// client knows how long it can wait. The router searches for a group's leader until the request's deadline.
 const POLICY: Policy = Policy {
     retries_max: 0,
     redirects_max: u32::MAX,
@@ -37,12 +38,14 @@ const POLICY: Policy = Policy {
 const NO_LEADER_NANOS: u64 = 20 * Nanos::PER_MILLI;
 /// The retry delay of a write that has found the shard's or the router's queue full.
 const FULL_NANOS: u64 = 100 * Nanos::PER_MILLI;
-/// How long a request waits for a new leader of the system group to load the tables, or for a place in a full queue.
+/// The longest time for which the router retries a request that waits for one of two things: for a new leader of the
+/// system group to load the tables, or for space in a full queue.
 const HELD_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 /// The time after a request's arrival by which its MemDS lookups have normally completed.
 const ANSWERED_NANOS: u64 = 3 * BEAT_NANOS;
 
-/// The members of one partition's group, as candidates for a request.
+/// The members of one partition's group, presented to the retry state machine as the shards to which it may send a
+/// request.
 struct Known<'a> {
     route: &'a Route,
     upstreams: &'a mut Upstreams,
@@ -91,7 +94,7 @@ pub(super) struct Reply<'a> {
 }
 
 impl<'a> Reply<'a> {
-    /// A reply in the kind's plain layout, with an empty envelope.
+    /// A reply with the default message version of `kind`, and an empty envelope.
     pub(super) fn plain(kind: Kind, payload: &'a [u8]) -> Reply<'a> {
         Reply { kind: kind as u16, version: version_of(kind), payload, envelope: &Envelope::EMPTY }
     }
@@ -240,7 +243,7 @@ impl Router {
         has_newer
     }
 
-    /// Retries the request after a delay, unless its client has disconnected.
+    /// Sends the request again once its retry delay is over, unless its client has disconnected.
     pub(super) fn start_again(&mut self, slot: u32) {
         let (now, caller) = (self.now, self.requests.at(slot).caller);
         let is_abandoned = match caller.origin {
@@ -248,8 +251,9 @@ impl Router {
             Origin::Http => !self.http.owns(caller.conn),
             Origin::Detached | Origin::Probe => false,
         };
-        // An abandoned request could otherwise take effect long after the client's next requests, and undo them. A
-        // transaction continues, to release its locks.
+        // Give up a request whose client has disconnected. It could otherwise take effect long after the client's next
+        // requests, and undo them. A transaction's request is still retried, so that the transaction releases its
+        // locks.
         if is_abandoned && caller.kind != Kind::Transact {
             return self.give_up(slot, &Reason::Timeout);
         }
@@ -368,7 +372,7 @@ impl Router {
     /// Handles the timeout of the request's current stage.
     pub(super) fn late(&mut self, slot: u32) {
         match self.requests.at(slot).stage {
-            // A buffered request may still be sent, so it counts as sent.
+            // The request may still be in the send buffer. It can be sent from there later, so it counts as sent.
             Stage::Sent { at, .. } => self.failed(slot, at, Event::Late { sent: true }),
             Stage::Pause | Stage::Validation => self.give_up(slot, &Reason::Timeout),
             Stage::Presence => self.present(slot),
@@ -382,7 +386,8 @@ impl Router {
 
     /// Handles a complete frame from a shard.
     pub(super) fn shard_frame(&mut self, at: At, frame: &Frame<'_>, envelope: &Envelope<'_>) {
-        // Correlation id 0 marks the error that precedes a close. It belongs to no request.
+        // A shard uses correlation id 0 for the error that it sends before it closes the connection. That error belongs
+        // to no request.
         if frame.correlation == 0 {
             return;
         }
@@ -463,7 +468,8 @@ impl Router {
                 if self.take_newer_route(slot) {
                     return self.start(slot);
                 }
-                // The shard may have responded before the MemDS lookup that has the key's new route.
+                // The cached route is wrong. The MemDS lookup that was sent along with the request may still bring the
+                // new route, so wait until that lookup has had time to complete, and then retry.
                 let nanos = (self.requests.at(slot).caller.asked_at + ANSWERED_NANOS).since(now);
                 if nanos > 0 {
                     self.lookups.await_answers();
@@ -479,11 +485,13 @@ impl Router {
                 self.begin_attempt(slot);
                 self.carry_out(slot, Step::Wait { nanos });
             }
-            // The replica is too stale, but it may be the group's only one and about to lead again, so wait.
+            // The replica's data is too stale for this read. The replica may be the group's only one and about to lead
+            // again, so retry after a pause instead of failing.
             ErrorCode::TooStale if is_stale => {
                 self.carry_out(slot, Step::Wait { nanos: NO_LEADER_NANOS })
             }
-            // The reply names a shard's address, which the router's clients must not use.
+            // Do not pass this redirect on, because it names a shard's address, which the router's clients must not
+            // use. The client gets an error without an address instead.
             ErrorCode::NotLeader if frame.kind == Kind::NotLeaderReply as u16 => {
                 self.give_up(slot, &Reason::Refused);
             }
@@ -502,14 +510,17 @@ impl Router {
         }
     }
 
-    /// The delay after which the router repeats a request whose `Overloaded` error the client should not see. None if
-    /// the error is passed on.
+    /// Decides whether the router hides a shard's `Overloaded` error from the client. Returns the delay after which the
+    /// router retries the request, or None if the client gets the error.
     fn hold_nanos(&mut self, slot: u32, cause: ErrorCause) -> Option<u64> {
         let caller = self.requests.at(slot).caller;
         let nanos = match cause {
-            // Loading the tables is the last part of an election, and elections are hidden from clients.
+            // The system group's new leader is still loading the tables. That is the last part of an election, and the
+            // router hides elections from clients.
             ErrorCause::TablesLoading => NO_LEADER_NANOS,
-            // A shard slows a direct client by pausing its connection. It cannot pause a router's, so the router waits.
+            // An overloaded shard slows down a directly connected client by pausing its connection. The shard cannot
+            // pause a router's connection, which many clients share, so it rejects the write, and the router delays
+            // that write instead.
             ErrorCause::Shed if caller.origin == Origin::Native => FULL_NANOS,
             _ => return None,
         };
@@ -573,7 +584,8 @@ impl Router {
 
     fn part_answered(&mut self, part: &Part, reply: &Reply<'_>) {
         if reply.kind == Kind::ErrorReply as u16 {
-            // `ShardFailed` tells the client that a write's outcome is unknown.
+            // If the router cannot decode the shard's error, it reports `ShardFailed`, which tells the client that a
+            // write's outcome is unknown.
             let unread = || {
                 Refusal::constant(
                     ErrorCode::ShardFailed,
@@ -607,7 +619,8 @@ impl Router {
         }
     }
 
-    /// Delivers a table's description, once the table is routable or the wait has timed out.
+    /// Delivers the table description that is stored in `slot` to the client. This happens once MemDS has the table's
+    /// routes, or once the wait for them has timed out.
     pub(super) fn present(&mut self, slot: u32) {
         let payload = std::mem::take(&mut self.requests.at(slot).payload);
         self.answered(slot, &Reply::plain(Kind::TableReply, &payload));
@@ -678,7 +691,8 @@ impl Router {
             return;
         };
         self.context.metrics.refused(code);
-        // These two errors are not counted, because the client sends the request again.
+        // These two errors are left out of the counts by table, because the client reacts to them by sending the
+        // request again.
         if !matches!(code, ErrorCode::WrongPartition | ErrorCode::ShuttingDown) {
             let outcome = Outcome::of_cause(code, envelope.cause());
             self.by_table.count(caller.table, caller.kind, outcome);

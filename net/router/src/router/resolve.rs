@@ -1,5 +1,5 @@
-//! The first half of a request: accepts a client's frame, and resolves its key to a route, from the cache or from
-//! MemDS.
+//! The first half of a router's handling of a request: accepts a client's frame, and resolves its key to a route, from
+//! the cache or from MemDS. The module `forward` then sends the request.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -31,9 +31,10 @@ use crate::metrics::table_of;
 const REQUEST_NANOS: u64 = 10 * Nanos::PER_SECOND;
 /// The deadline of a table request, which is slow for a table with many partitions.
 const TABLE_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// How long the response for a new table waits until MemDS servers have its routes.
+/// The longest time for which the router delays its response about a new table until the MemDS servers have the table's
+/// routes.
 const PRESENCE_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
-/// The interval between lookups during that wait.
+/// The interval between MemDS lookups while the router waits for a new table's routes.
 const PRESENCE_PAUSE_NANOS: u64 = 5 * Nanos::PER_MILLI;
 
 impl Router {
@@ -70,8 +71,8 @@ impl Router {
         envelope: &Envelope<'_>,
     ) -> Result<(), Refusal> {
         let kind = match caller.kind {
-            // The last four kinds are rejected because the router's own certificate would give them an operator's
-            // rights.
+            // `Feed`, `Restore`, `Change` and `Grants` requests need an operator's rights. The router rejects them,
+            // because it would forward them under its own certificate, which would give any client those rights.
             Kind::ErrorReply
             | Kind::Lookup
             | Kind::Feed
@@ -123,7 +124,8 @@ impl Router {
         }
     }
 
-    /// Gives the request a slot, or rejects it.
+    /// Stores the request in the table of requests in flight, and returns its slot. If the table is full, sends the
+    /// client an `Overloaded` error and returns None.
     pub(super) fn begin(&mut self, caller: Caller, payload: &[u8]) -> Option<u32> {
         let patience = match caller.origin {
             Origin::Probe => health::PROBE_NANOS,
@@ -217,8 +219,8 @@ impl Router {
         counter.add(1);
     }
 
-    /// Sends the pending lookups at the end of a turn. If no MemDS server is connected, requests that need one fail
-    /// at once.
+    /// Sends the pending MemDS lookups at the end of a turn of the event loop. If no MemDS server is connected, the
+    /// requests without a cached route fail at once.
     pub(super) fn send_questions(&mut self) {
         let mut alone = Vec::new();
         let (requests, metrics) = (&mut self.requests, &self.context.metrics);
@@ -274,8 +276,9 @@ impl Router {
     fn completeness(&mut self, at: u32, is_complete: bool) {
         let has_been_ready = &self.context.metrics.has_been_ready;
         if is_complete && !self.complete.contains(&true) && has_been_ready.get() > 0 {
-            // The cluster may have been restored from backups meanwhile, and its ballots and epochs would then look
-            // older than the cached ones.
+            // A MemDS server is complete again after a period in which none was, so drop the cached routes and names.
+            // The cluster may have been restored from backups during that period. Its ballots and epochs would then
+            // look older than the cached ones, and its routes would be ignored.
             self.routes.forget_ranges();
             self.names = Names::default();
         }
@@ -286,15 +289,18 @@ impl Router {
         }
     }
 
-    /// Looks up a cached table, and forgets it if it is gone. No request waits for that.
+    /// Asks MemDS whether a cached table still exists. If it does not, the response removes the table from the cache.
+    /// No request waits for this lookup.
     pub(super) fn check_table(&mut self, table: u64) {
         let what = What::CachedTable;
         self.lookups.ask(Asked { slot: u32::MAX, ticket: 0, table, what, known: None }, &[]);
     }
 
-    /// Handles a refusal that may come from a deleted table, whose replica on an absent node still redirects requests.
-    /// The first such refusal checks the table. If that has removed the route, the request waits for MemDS instead of
-    /// trying further replicas, and this returns true.
+    /// Handles a shard's rejection that may mean that the table was deleted. A node that was absent during the deletion
+    /// still has a replica of the table, and that replica keeps redirecting requests. At a request's first such
+    /// rejection, the router asks MemDS whether the table exists. If the table's route has left the cache by a later
+    /// rejection, the request waits for a new MemDS lookup instead of trying further replicas. Returns true only in
+    /// that case.
     pub(super) fn confirms_table(&mut self, slot: u32, code: ErrorCode) -> bool {
         let request = self.requests.at(slot);
         let (table, ticket) = (request.table, request.ticket);
@@ -362,7 +368,8 @@ impl Router {
         self.count_answer(asked, answer);
     }
 
-    /// Counts a lookup response that lacks what its request waits for.
+    /// Counts a MemDS server's response that did not let the waiting request proceed. Once all queried servers have
+    /// responded, `settle` decides the request's fate.
     fn count_answer(&mut self, asked: &Asked, answer: RouteAnswer<'_>) {
         let Some(search) = self.requests.search(asked) else { return };
         search.has_table |= matches!(asked.what, What::Key(_)) && is_live_table(answer.table);
@@ -442,8 +449,9 @@ impl Router {
         self.refuse(asked.slot, &refusal);
     }
 
-    /// Handles a node's table description. The client gets it once this router can serve the table, because MemDS
-    /// servers learn of a new table some milliseconds after its creation.
+    /// Handles a table description that a node has returned for a client. The router delays this response until it can
+    /// route requests to the table, because MemDS servers learn of a new table only some milliseconds after its
+    /// creation.
     pub(super) fn described(&mut self, slot: u32, payload: &[u8]) {
         let Some(table) = describe::described(payload) else {
             let words = "the table's description has a newer format than this router supports; upgrade the router";
@@ -509,8 +517,9 @@ fn is_live_table(bytes: &[u8]) -> bool {
     table.is_some_and(|table| table.status != TableStatus::Deleting)
 }
 
-/// The keys whose routes the response waits for: one for each partition of a table that was just created or
-/// configured, and a single one for a described table that is new to this router.
+/// Returns the keys whose routes MemDS must have before the client gets this table description. After a table was
+/// created or configured, there is one key for each partition. After DescribeTable, there is a single key if the table
+/// is new to this router (`is_new`).
 fn keys_to_look_for(
     table: &TableDescription,
     kind: Kind,

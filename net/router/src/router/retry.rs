@@ -1,5 +1,6 @@
-//! Gives the writes of the DynamoDB API their ids (*stamps*), and carries out what [`RoutedWrite`] decides about their
-//! retries. A *lookup* asks the leader whether it has already executed a write.
+//! Makes the writes of the DynamoDB API safe to retry. The router gives each write an id (a *stamp*), and carries out
+//! what [`RoutedWrite`] decides about its retries. In this module, a *lookup* is a request that asks the leader whether
+//! it has already executed the write with a given id.
 
 use forebay_core::message::{ErrorCode, Kind, PutRequest, ReturnValues};
 use forebay_core::planted::{self, Bug};
@@ -15,16 +16,21 @@ use super::{Router, batch};
 use crate::frame::PAYLOAD_BYTES_MAX;
 use crate::machine::SendBuf;
 
-/// How long writes are sent without ids after a shard has rejected one because the cluster's upgrade is unfinished.
+/// How long the router sends writes without ids after a shard has rejected an id. A shard rejects ids while the
+/// cluster's upgrade to a version that supports them is unfinished.
 const UNSTAMPED_NANOS: u64 = Nanos::PER_SECOND;
-/// How long after [`UNSTAMPED_NANOS`] the router still assumes that the upgrade is probably unfinished.
+/// How long after the end of [`UNSTAMPED_NANOS`] the router still assumes that the cluster probably does not support
+/// write ids, because its upgrade is unfinished.
 const UPGRADE_NEWS_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// The pause between a lost response and the first lookup.
+/// The pause between the loss of a write's response and the first lookup, which asks the leader whether it has executed
+/// the write.
 const LOOKUP_PAUSE_NANOS: u64 = 2 * Nanos::PER_MILLI;
 /// The size from which a Put is cut down to its key for a lookup. A smaller Put is sent unchanged.
 const SHORTENED_BYTES_MIN: usize = 256;
 
-/// Shortens a large Put to its item's key, if its stamp marks it as a lookup, which no leader executes.
+/// Returns a smaller payload for a large Put that is sent only as a lookup, to ask whether the write was already
+/// executed. No leader executes a lookup, so the item is reduced to its key. Returns None if the request must be sent
+/// unchanged.
 #[inline]
 pub(super) fn short_lookup(request: &Request, stamp: Stamp, routes: &Routes) -> Option<SendBuf> {
     if stamp.term != LeaderTerm::NONE
@@ -73,10 +79,12 @@ impl Router {
         }
     }
 
-    /// Limits the lookups for SDK retries of writes that would be throttled as first attempts.
+    /// Decides whether the router may ask the leader about a write that an SDK has retried. Such a lookup bypasses the
+    /// throttling that would reject a first attempt, so the number of these lookups is limited.
     ///
-    /// The limit is on lookups in flight and not on their rate, because a rejected one gets status 500. With a rate
-    /// limit behind a load balancer, that would be the usual response of a table that merely exceeds its capacity.
+    /// The limit is on the lookups in flight and not on their rate. If a lookup is rejected, the write's outcome is
+    /// unknown, and the client gets status 500. With a rate limit behind a load balancer, status 500 would be the usual
+    /// response of a table that merely exceeds its capacity.
     pub(super) fn admit_lookup(&mut self, slot: u32, is_crowded: bool) -> Result<(), Refusal> {
         let request = self.requests.at(slot);
         let is_throttled = is_crowded || self.throttles.is_throttling(request.table);
@@ -89,7 +97,8 @@ impl Router {
         Err(Refusal::constant(ErrorCode::Overloaded, "the router has too many retries in flight"))
     }
 
-    /// Handles a write's unknown outcome. Returns whether the router now looks the write up.
+    /// Handles a write whose response was lost, so that its outcome is unknown. Returns true if the router will ask the
+    /// leader whether it has executed the write. With false, the caller must report the unknown outcome to the client.
     pub(super) fn look_up_lost(&mut self, slot: u32) -> bool {
         let Some(write) = &mut self.requests.at(slot).write else { return false };
         self.context.metrics.writes_retried.add(u64::from(!write.is_in_doubt()));
@@ -101,13 +110,15 @@ impl Router {
         goes_on
     }
 
-    /// Handles the response of a leader that has neither executed nor recognised a write.
+    /// Handles a leader's response that it has no record of a write's id, and has not executed the write now either.
+    /// The router sends the write again if that is safe, and otherwise reports an unknown outcome.
     pub(super) fn write_is_absent(&mut self, slot: u32, leader: At, absent: Absent) {
         self.awaits_upgrade = false;
         self.requests.end_bypass(slot);
         let (now, request) = (self.now, self.requests.at(slot));
 
-        // An SDK's retry has bypassed throttling for its lookup, so it must be admitted before it is executed.
+        // The lookup for an SDK's retry has bypassed the router's throttling. The write must therefore pass that
+        // throttling now, before it is sent for execution.
         let needs_admission = request.write.is_some_and(|it| it.is_in_doubt() && !it.is_lost());
         if !request.write.as_mut().is_some_and(|it| it.on_absent(absent, now)) {
             return self.refuse_undecided(slot);
@@ -119,7 +130,9 @@ impl Router {
         }
     }
 
-    /// Sends a write again without its stamp, which a shard has refused.
+    /// Handles a shard's rejection of a write's id (stamp), which the cluster's version does not support yet. The
+    /// router sends the write again without an id. If the router has lost the response to an earlier attempt of the
+    /// write, it reports an unknown outcome instead.
     pub(super) fn stamp_refused(&mut self, slot: u32) {
         (self.unstamped_until, self.awaits_upgrade) = (self.now + UNSTAMPED_NANOS, true);
         match self.requests.at(slot).write.take().is_some_and(|it| it.is_lost()) {
@@ -128,8 +141,10 @@ impl Router {
         }
     }
 
-    /// **Rule (lookup first).** Whether the client must get an unknown outcome instead of this error. An invalid write
-    /// was invalid in its earlier attempts too.
+    /// Whether the client must get "outcome unknown" instead of the error `code`. An earlier attempt of a retried write
+    /// may have taken effect, so no error may claim that the write has failed until a leader has looked up its id
+    /// (**Rule (lookup first)**). Validation errors are exempt, because an invalid write was invalid in its earlier
+    /// attempts too.
     pub(super) fn is_undecided(&mut self, slot: u32, code: ErrorCode) -> bool {
         use ErrorCode::{InvalidExpression, InvalidItem, InvalidKey, InvalidRequest, ItemTooLarge};
         self.requests.at(slot).is_in_doubt()
@@ -141,14 +156,16 @@ impl Router {
             && !planted::has(Bug::RefuseBeforeLookup)
     }
 
-    /// Whether an SDK's retry gets this error unchanged, because the cluster is below version 16 and has no ids to look
-    /// up.
+    /// Whether a write that an SDK has retried gets the error `code` instead of "outcome unknown". That is the case
+    /// while the cluster is below version 16, because writes then have no ids that a leader could look up.
     fn precedes_upgrade(&mut self, slot: u32, code: ErrorCode) -> bool {
         let Request { caller, write, .. } = *self.requests.at(slot);
-        // A shard has refused a stamp while the retry waited.
+        // The cluster certainly lacks write ids if a shard rejected an id just before this request arrived, or since
+        // then.
         let is_certain = caller.asked_at < self.unstamped_until;
-        // An older rejection may be out of date. It justifies status 503, after which the SDK retries with the same id,
-        // but not reporting a batch's items as unprocessed.
+        // After an older rejection of an id, the upgrade may have finished meanwhile. That weaker evidence suffices to
+        // respond to a single write with status 503, because the SDK then retries with the same id. It does not suffice
+        // to report a batch's items as unprocessed.
         let is_likely = self.awaits_upgrade
             && caller.asked_at < self.unstamped_until + UPGRADE_NEWS_NANOS
             && code == ErrorCode::NotLeader

@@ -44,7 +44,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with the node at `address`, and the other nodes of its list. A standalone node has no list.
+    /// Builds a `Cluster` from the node at `address` and the other nodes in `list`, the cluster's list of nodes. `list`
+    /// is None for a standalone node.
     pub fn around(address: SocketAddr, list: Option<&Topology>) -> Cluster {
         let others =
             list.iter().flat_map(|list| &list.nodes).filter_map(|it| it.native.first().copied());
@@ -52,7 +53,8 @@ impl Cluster {
         Cluster { nodes: nodes.collect() }
     }
 
-    /// The cluster of `node`, if it has the version that `feature` needs.
+    /// Returns the cluster that `node` belongs to. Fails if the cluster's active version is below `required`. `feature`
+    /// names what needs that version, for the error message.
     pub fn requiring(
         node: SocketAddr,
         feature: &str,
@@ -72,7 +74,8 @@ impl Cluster {
         Ok(Cluster::around(node, known.topology.as_ref()))
     }
 
-    /// Sends a command about regions, and returns the resulting pairings.
+    /// Sends a command about regions to the system group's leader. Returns the cluster's resulting pairings: its name,
+    /// and the regions that it replicates with.
     pub fn change_pairings(&self, command: RegionCommand) -> Result<Pairings, Failure> {
         match self.ask(&AdminCommand::Regions(Box::new(command)))? {
             (_, AdminAnswer::Regions(pairings)) => Ok(*pairings),

@@ -1,5 +1,5 @@
-//! Serves the calls of the DynamoDB API and of `forebay backup`. Each ends within seconds:
-//! the work on a backup's or a table's items is left to the worker of the system group's leader.
+//! Serves the backup and restore calls of the DynamoDB API and of `forebay backup`. Each call ends within seconds,
+//! because it only begins or describes the work. The items are copied later, in the background.
 
 use std::time::Duration;
 
@@ -44,7 +44,8 @@ impl Catalog {
                 let begun = begin_backup(&self.archive, &cluster.shards(*id), table, &name).await;
                 let begun = begun.map_err(of_archive)?;
                 if let Err(error) = self.hold(&begun.table, Holder::Backup(name), &begun.id).await {
-                    // If the record stays, the worker completes the backup or reports it as failed.
+                    // The backup is rejected, so delete its record from the archive. If that deletion fails, the backup
+                    // worker later finds the record, and completes the backup or reports it as failed.
                     let _ = self.delete(&begun).await;
                     return Err(error);
                 }
@@ -74,7 +75,8 @@ impl Catalog {
             } => {
                 let mut found = self.find(&table, None, &point).await?;
                 let definition = &mut found.table.definition;
-                // Otherwise the end of the table's last window would silently be taken for its latest restorable time.
+                // Reject a restore to the latest time if archiving is disabled for the table. Such a restore would
+                // silently use the old time at which the table's archiving ended.
                 if point == RestorePoint::Latest && definition.settings.archive_disabled {
                     let message =
                         format!("point-in-time recovery is not enabled for table {table}");
@@ -131,9 +133,10 @@ impl Catalog {
         Ok(BackupReply { backups: infos, ..BackupReply::default() })
     }
 
-    /// Marks the backups whose objects are missing. A manifest proves that all chunks were once stored and read back,
-    /// but an operator who restores the objects may have put the manifest back first. If the store is too slow for the
-    /// check, the manifest is trusted.
+    /// Sets `defect` in the info of each backup that has missing or corrupt objects in the archive. A backup's manifest
+    /// proves only that all its chunks were once stored and read back. An operator who copies a backup's objects back
+    /// into the archive may have copied the manifest before the chunks. If the object store is too slow for the check,
+    /// the manifest is trusted.
     async fn note_missing_objects(&self, backups: &[Backup], infos: &mut [BackupInfo]) {
         let check = async |(backup, info): (&Backup, &mut BackupInfo)| {
             if let Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) =
@@ -153,8 +156,9 @@ impl Catalog {
         self.live(name).await?.ok_or_else(missing)
     }
 
-    /// The table's newest restorable window. Earlier windows are left out, because DynamoDB promises that every
-    /// second from `EarliestRestorableDateTime` to `LatestRestorableDateTime` is restorable.
+    /// Returns the table's newest *window*: an unbroken period to any time of which the table can be restored. Earlier
+    /// windows are left out, because DynamoDB promises that every second from `EarliestRestorableDateTime` to
+    /// `LatestRestorableDateTime` is restorable.
     async fn window(&self, name: &str) -> Result<BackupReply> {
         let timeline =
             self.archive.timeline(self.existing(name).await?.key).await.map_err(of_archive)?;
@@ -171,7 +175,8 @@ impl Catalog {
 fn info(backup: &Backup, has_features: bool) -> BackupInfo {
     let definition = &backup.table.definition;
     let declared_capacity = definition.settings.declared_capacity;
-    // The tags are left out because they may be large. For the same reason, a list leaves out the features.
+    // The table's tags are left out because they may be large. The table's features, such as its indexes, may be large
+    // too, so a reply that lists several backups leaves them out.
     let mut settings = TableSettings { declared_capacity, ..TableSettings::default() };
     if has_features {
         settings.features.clone_from(&definition.settings.features);

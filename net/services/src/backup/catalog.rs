@@ -58,13 +58,16 @@ impl Source {
         }
     }
 
-    /// The archive objects to read, pinned so that every run of a job uses the same ones. See [`Work::pinned`].
+    /// Returns the archive objects from which the items are rebuilt. The first call stores this list with the job, so
+    /// that every later attempt of the job reads the same objects. See [`Work::pinned`].
     pub async fn pinned(&self, work: &Work) -> Result<Recipe> {
         let name = format!("recipe-{}", self.time_micros);
         work.pinned(&name, Box::pin(self.recipe(&work.archive))).await.map_err(of_job)
     }
 
-    /// Reads everything that the items need, except a backup's chunks. `show` gets the downloaded bytes meanwhile.
+    /// Downloads the archive objects that are needed to rebuild the source's items. A complete backup's chunks are the
+    /// exception: they are read later, with the items. Meanwhile, `show` is called regularly with the number of bytes
+    /// downloaded so far.
     pub async fn replay(&self, archive: &Archive, mut show: impl FnMut(u64)) -> Result<Replay> {
         let mut replay = std::pin::pin!(async {
             match self.find_backup(archive).await?.filter(Backup::is_complete) {
@@ -110,7 +113,8 @@ pub struct Found {
 pub struct Catalog {
     /// The archive to search.
     pub archive: Archive,
-    /// The cluster that owns the archive, and its id there. With None, the search covers all clusters.
+    /// A client of the cluster that owns the archive, and the id under which the archive stores that cluster. With
+    /// None, the search covers all clusters in the archive.
     pub own: Option<(SystemClient, ClusterId)>,
     /// Restricts the search to this cluster.
     pub only: Option<ClusterId>,
@@ -142,15 +146,17 @@ impl Catalog {
         };
         let table = self.table(folder, name, id, time_micros).await?;
         if let Some(time_micros) = time_micros {
-            // While a table's timestamps are ahead of the clock, their last second may hold days of writes.
+            // Reject a time that the table's timestamps have skipped because a wrong clock put them into the future.
+            // While the timestamps are ahead of the clock, their last second may hold days of writes. So for a
+            // requested time in the future, the current time is checked too.
             for micros in [time_micros, time_micros.min(self.archive.runtime().now_micros())] {
                 let folder = self.archive.table_folder(table.key);
                 folder.check_time_of_day(micros).await.map_err(of_archive)?;
             }
         }
         let mut archive = self.archive.clone();
-        // Archive maintenance may not have noticed yet that the newest objects have vanished, so use the cluster's own
-        // record of what it has archived.
+        // For a restore to the latest time, also use the cluster's own record of what it has archived. The newest
+        // objects may have vanished from the archive without the archive's maintenance having noticed yet.
         if let Some((cluster, id)) =
             self.own.as_ref().filter(|it| it.1 == table.key.cluster && time_micros.is_none())
         {
@@ -166,7 +172,8 @@ impl Catalog {
         self.found(source, table, &timeline).await
     }
 
-    /// Adds the size estimate to a source at a restorable time.
+    /// Builds a `Found` from a source and its table, by estimating the size of the items. The source's time must be
+    /// restorable.
     pub(super) async fn found(
         &self,
         source: Source,
@@ -214,20 +221,22 @@ impl Catalog {
         BackupError::new(BackupFault::NoTable, message)
     }
 
-    /// Deletes a backup. In a cluster, the call waits only briefly, and maintenance deletes a large backup's remaining
-    /// chunks.
+    /// Deletes a backup. If this catalog belongs to a cluster, the call waits only `DELETE_WAIT` for the deletion of
+    /// the backup's chunks. The archive's maintenance deletes any chunks that remain.
     pub(super) async fn delete(&self, backup: &Backup) -> Result<()> {
         let (archive, cluster) = (&self.archive, backup.table.key.cluster);
         archive.backups_of(cluster).forget(&backup.id).await.map_err(of_archive)?;
         let rest = archive.backups_of(cluster).finish_deletion(&backup.id);
         let Some((system, id)) = &self.own else { return rest.await.map_err(of_archive) };
-        // If this fails, the worker's periodic search releases the hold.
+        // Release the hold with which the backup protects its table from deletion. If this fails, the backup worker's
+        // periodic search for stale holds releases it.
         let _ = system.shards(*id).release(&backup.id).await;
         timeout(&**archive.runtime(), DELETE_WAIT, rest).await.unwrap_or(Ok(())).map_err(of_archive)
     }
 
-    /// **Rule (accepted backups).** Protects a live table from deletion, for a job whose record is stored. The job is
-    /// accepted only if this succeeds.
+    /// Places a *hold* on a live table, which protects the table from deletion while the backup or export `id` needs
+    /// it. The caller must already have stored that job's record. The job is accepted only if this call succeeds, so
+    /// that an accepted job never loses its table (**Rule (accepted backups)**).
     pub(super) async fn hold(&self, table: &ArchivedTable, holder: Holder, id: &str) -> Result<()> {
         let (cluster, own) = self.own.as_ref().expect("the table is live");
         if cluster.shards(*own).hold(table.key.id, holder, id).await.map_err(of_archive)? {
@@ -264,16 +273,18 @@ fn created_micros(table: &ArchivedTable) -> u64 {
     table.definition.record.created_unix_millis.saturating_mul(1000)
 }
 
-/// Whether the table had been created by that time, or by now.
+/// Whether the table had been created by `time_micros`. None stands for the present, and always gives true.
 fn existed(table: &ArchivedTable, time_micros: Option<u64>) -> bool {
     time_micros.is_none_or(|time| created_micros(table) <= time)
 }
 
-/// Chooses among tables of one name, which are sorted oldest first. Within a cluster they follow each other, so a time
-/// selects one. Without a time, only a table that still exists is unambiguous.
+/// Chooses which of several archived tables with the same name to restore. `tables` is sorted oldest first. Within one
+/// cluster, such tables existed one after another, so `time_micros` selects one. Without a time, the newest table is
+/// chosen only if it still exists or is the only one. An ambiguous choice is an error.
 fn choose(tables: Vec<ArchivedTable>, time_micros: Option<u64>) -> Result<ArchivedTable> {
     let candidates: Vec<_> = tables.iter().filter(|table| existed(table, time_micros)).collect();
-    // If no table existed at that time, the first table's window explains the error best.
+    // If no table existed at the requested time, choose the oldest table. The restore then fails with that table's
+    // restorable period, which explains the error best.
     let last = candidates.last().copied().unwrap_or(&tables[0]);
     let is_one_cluster = candidates.iter().all(|table| table.key.cluster == last.key.cluster);
     let is_meant = time_micros.is_some() || last.deleted_micros.is_none() || candidates.len() == 1;
@@ -292,7 +303,8 @@ fn choose(tables: Vec<ArchivedTable>, time_micros: Option<u64>) -> Result<Archiv
     Err(BackupError::new(BackupFault::Invalid, message))
 }
 
-/// The wanted time or the latest one, if the table can be restored to it.
+/// Returns the time to restore to: `wanted_micros`, or the table's latest time if that is None. Fails if the archive
+/// cannot restore the table to that time.
 fn restorable(
     table: &ArchivedTable,
     timeline: &Timeline,

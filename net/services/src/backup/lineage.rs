@@ -1,5 +1,7 @@
-//! Searches the archive folders that a cluster used before a *fork*, when its history diverged from a copy's. Only the
-//! cluster's own past is returned, never the other history's (**Rule (fork)**).
+//! Searches the archive folders that a cluster used before a *fork*. A fork happens when two histories continue from
+//! the same data, such as a cluster and a copy of it. The cluster then continues in a new folder, and the other history
+//! may keep writing to the old one. A search returns only the cluster's own past, never the other history's data
+//! (**Rule (fork)**).
 
 use forebay_archive::{Backup, ClusterId};
 use forebay_core::archive::{Ancestor, ArchiveState, retired_name};
@@ -13,7 +15,8 @@ impl Catalog {
         cluster.archive_state().await
     }
 
-    /// The folders that the cluster has left at forks, newest first.
+    /// The archive folders that the cluster used earlier, newest first. The cluster left each of them at a fork of its
+    /// history.
     pub(super) async fn ancestors(&self) -> Result<Vec<Ancestor>> {
         Ok(self.state().await?.archive.map_or(Vec::new(), |archive| archive.ancestors))
     }
@@ -29,7 +32,9 @@ impl Catalog {
         let ancestors = self.ancestors().await?;
         let folders = ancestors.iter().map(|it| Some(ClusterId(it.cluster_id)));
         let too_new = ancestors.iter().take_while(|it| wanted_micros < it.forked_micros).count();
-        // An id also finds the tables of other clusters.
+        // Search the cluster's folders from newest to oldest, and skip those that it began to use after the wanted
+        // time. If a table id is given, search all clusters' folders last (None), so that an id also finds another
+        // cluster's table.
         let mut folders = [self.cluster_id()]
             .into_iter()
             .chain(folders)
@@ -59,7 +64,9 @@ impl Catalog {
         Ok(found)
     }
 
-    /// Fails if the cluster has yet to notice a fork, or to archive the last writes of a deleted table.
+    /// Fails if the archive's data for `source` may be wrong or incomplete for now. That happens when another history
+    /// has written to this cluster's folder, and the cluster has not yet moved to a new folder. For a restore to the
+    /// latest time (`is_latest`), it also happens when a deleted table's last writes are not archived yet.
     pub(super) async fn check_current(&self, source: &Source, is_latest: bool) -> Result<()> {
         let key = source.key;
         let listed = self.archive.folder(key.cluster).claims().await.map_err(of_archive)?;
@@ -83,7 +90,8 @@ impl Catalog {
         Err(BackupError::new(BackupFault::Unavailable, message))
     }
 
-    /// Fails for a backup from before a fork, which the other history may rely on.
+    /// Fails if the backup is in a folder that this cluster has left at a fork, because another cluster may still rely
+    /// on that backup. The deletion is allowed once an operator has adopted the folder with `forebay archive adopt`.
     pub(super) async fn check_deletable(&self, backup: &Backup) -> Result<()> {
         let folder = backup.table.key.cluster;
         if self.cluster_id().is_none_or(|own| own == folder)
@@ -101,8 +109,9 @@ impl Catalog {
     }
 }
 
-/// Whether the backup belongs to this cluster. In an ancestor's folder, only a restorable backup from before the fork
-/// does.
+/// Whether the backup belongs to this cluster. `ancestors` are the archive folders that the cluster has left at forks
+/// of its history. A backup in such a folder belongs to this cluster only if it is restorable and was created before
+/// the fork.
 pub(super) fn is_own(ancestors: &[Ancestor], backup: &Backup) -> bool {
     let ancestor = ancestors.iter().find(|it| it.cluster_id == backup.table.key.cluster.0);
     ancestor

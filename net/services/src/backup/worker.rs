@@ -21,11 +21,13 @@ use super::{Access, Catalog, Result, SystemClient, of_archive, time};
 use crate::archiver::{BACKUPS_PER_ROUND, claiming, copy_backup, may_resume_backup, secure_backup};
 use crate::scheduler::{Budget, Job, JobKind, JobSet, JobSpec};
 
-/// How long a backup first waits for the archive to reach the backup's time. For a table that has opted out of the
-/// archive, that includes copying all its items, so the wait doubles with each attempt.
+/// How long a backup's first attempt waits until the archive has the table's writes up to the backup's time. A table
+/// that is excluded from the archive must first be copied there in full, which can take much longer. The wait therefore
+/// doubles with each attempt.
 const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
 const DOUBLINGS_MAX: u32 = 8;
-/// The scheduler budget of backups that wait for the archive. It is separate, so that no copying delays them.
+/// The scheduler budget for backups that are waiting for the archive to catch up. It is separate from the budget of
+/// jobs that copy items, so that those jobs do not delay the waiting backups.
 const WAITING: Budget = Budget::Light { bytes_per_second: u64::MAX, steps_max: 16 };
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,17 +49,20 @@ struct Worker {
     backups: JobSet<(String, String)>,
     /// The last error of each backup, by id.
     errors: RefCell<BTreeMap<String, String>>,
-    /// The unfinished backups that the search need not read again.
+    /// The ids of the unfinished backups that this node already knows. The periodic search for unfinished backups does
+    /// not read their manifests again.
     seen: RefCell<BTreeSet<String>>,
-    /// The backups that cannot complete. A new leader checks them again, in case the archive was repaired.
+    /// The ids of the backups that cannot complete. The set is only in memory, so the system group's next leader checks
+    /// these backups again, in case the archive was repaired.
     failed: RefCell<BTreeSet<String>>,
     /// Why the last search for unfinished backups has failed.
     search_error: RefCell<Option<String>>,
     transfers: Runner,
 }
 
-/// Serves backup calls, and never returns. Its tasks end with the thread's runtime, at any point. `report` regularly
-/// gets the problems of backups that have no job to show them.
+/// Serves backup calls, and never returns. The tasks that it spawns end when the thread's runtime is dropped, which may
+/// happen at any point. `report` is called regularly with the problems that no scheduler job shows: permanently failed
+/// backups, and a failed search for unfinished ones.
 pub async fn serve_calls(
     connect: Connect,
     id: ClusterId,
@@ -146,19 +151,21 @@ impl Worker {
                 }
             }
         }
-        // If this fails, the router's wait times out by itself.
+        // If this response cannot be delivered, the router that waits for it times out.
         let _ = self.cluster.ask(RestoreCommand::Respond { id, result }).await;
     }
 
-    /// Searches periodically for unfinished backups. It never returns, because the previous leader may begin a backup
-    /// after this node has started.
+    /// Searches the archive periodically for unfinished backups, and resumes them. Never returns. One search at the
+    /// start would not suffice, because the system group's previous leader may still begin a backup after this node has
+    /// taken over.
     async fn search(&self) {
         let mut due_round = 0;
         for round in 0.. {
             if round >= due_round {
                 let resumed = self.resume_backups().await;
                 if let Ok(count) = resumed {
-                    // A search lists all backups. With many of them, searches become rarer as the leadership lasts.
+                    // A search lists all backups, which is expensive if there are many. The interval therefore grows
+                    // with their number, but to at most about half of the time for which this node has been the leader.
                     due_round = round + 1 + (count / BACKUPS_PER_ROUND).min(round / 2);
                 }
                 self.search_error.replace(resumed.err().map(|error| error.message));
@@ -168,8 +175,8 @@ impl Worker {
         }
     }
 
-    /// Resumes the backups that other nodes, or earlier runs of this one, have begun. Returns the number of all
-    /// backups.
+    /// Resumes the unfinished backups that this worker does not know yet. Another node may have begun them, or this
+    /// node during an earlier leadership. Returns the number of all backups, finished or not.
     async fn resume_backups(&self) -> Result<usize> {
         let (catalog, shards) = (self.catalog()?, self.cluster.shards(self.id));
         let ancestors = catalog.ancestors().await?;
@@ -217,8 +224,9 @@ impl Worker {
         Ok(count)
     }
 
-    /// Releases the table holds of jobs that ended without releasing them. A job's record is stored before its hold, so
-    /// a hold without a record is stale.
+    /// Releases stale *holds*. A hold protects a table from deletion while a backup or an export needs it, and is stale
+    /// if that job has ended without releasing it. A job's record is stored before its hold, so a hold without a record
+    /// is stale too.
     async fn release_stale_holds(&self) -> Result<()> {
         let (archive, shards) = (self.catalog()?.archive, self.cluster.shards(self.id));
         for Hold { id, holder, .. } in shards.holds().await.map_err(of_archive)? {
@@ -247,7 +255,8 @@ impl Worker {
         if !self.failed.borrow().contains(&id) {
             self.errors.borrow_mut().remove(&id);
         }
-        // If this fails, the periodic search releases the hold.
+        // Release the hold with which the backup protects its table from deletion. If this fails, `release_stale_holds`
+        // releases it later.
         let _ = self.cluster.shards(self.id).release(&id).await;
     }
 

@@ -1,4 +1,4 @@
-//! Delivers the change logs of the partitions that are led here to indexes and streams.
+//! Delivers the change logs of the partitions that this node leads to their indexes and streams.
 //!
 //! Each consumer of each table has a *lane*, which exists only while it has work, and waits for no other lane. A lane
 //! works in rounds, so that rows from many partitions share one request to each partition of the derived table:
@@ -32,16 +32,19 @@ use crate::streams;
 
 /// The most partitions in one round.
 const SOURCES_MAX: usize = 1_024;
-/// How long a round *lingers* (waits for more records) for each partition with records after the first, unless one has
-/// a backlog. Without this, writes that are spread over many partitions would be sent one per request.
+/// How long a round *lingers* (delays the next round, so that more records accumulate). The time applies once for each
+/// partition that had records in the round, except the first. A round does not linger if any partition has a backlog.
+/// Without lingering, writes that are spread over many partitions would be sent one per request.
 const LINGER: Duration = Duration::from_millis(3);
 const LINGER_MAX: Duration = Duration::from_millis(300);
-/// The rates, in records a second, below which a lane does not linger, and from which it lingers fully. The few writes
-/// of a single user's action are thus delivered at once.
+/// Two rates, in records per second. Below the first rate, a lane starts its next round without delay. From the second
+/// rate on, it applies the full delay (see `LINGER`). The few writes of a single user's action are thus delivered at
+/// once.
 const LINGER_RATES: (f64, f64) = (16.0, 64.0);
 /// How long a lane's rate is remembered without new records.
 const RATE_AGE_MAX: Duration = Duration::from_secs(10);
-/// How long a round may wait for a partition of a stream table or a local index before the next round starts beside it.
+/// How long a lane waits for a round's rows to be stored in a stream table or a local index. After this time, the lane
+/// starts its next round concurrently, so that one slow partition does not hold up the others.
 const PATIENCE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
 
@@ -53,13 +56,15 @@ type LaneKey = (u64, Consumer);
 struct Source {
     lane: LaneKey,
     group: u64,
-    /// The acknowledgement that the next read carries.
+    /// The position and the timestamp of the last record that was delivered. The next read sends them to the partition
+    /// as an acknowledgement. None if nothing has been delivered yet.
     delivered: Option<(u64, u64)>,
     /// See [`LogRead::was_impeded`].
     was_impeded: bool,
     /// The number of consecutive failures.
     failures: u32,
-    /// Whether the source's rows may have caused a round to fail. They are then sent separately.
+    /// Whether this partition's rows may have caused a round to fail. They are then sent in separate requests, so that
+    /// they cannot make other partitions' deliveries fail again.
     is_suspect: bool,
 }
 
@@ -69,7 +74,7 @@ impl Source {
     }
 }
 
-/// Validated records from one partition, with a configuration of that partition that is at least as new as they are.
+/// Validated change records from one partition. `partition` has a configuration that is at least as new as the records.
 struct Batch {
     source: Source,
     partition: Rc<Partition>,
@@ -90,7 +95,8 @@ impl Batch {
         })
     }
 
-    /// For a split's child: the parent's group, and the position that must be delivered first.
+    /// For the first batch of a split's child: the parent's group id, and the position up to which the parent's records
+    /// must be delivered before this batch. None for any other batch.
     fn parent(&self) -> Option<(u64, u64)> {
         self.records().find_map(|record| streams::rows::note_of(&record).after)
     }
@@ -119,10 +125,12 @@ pub(super) struct Deliveries<'a> {
     tally: &'a RefCell<Tally>,
     /// See [`PumpOptions::index_linger`](super::pump::PumpOptions::index_linger).
     index_linger: Duration,
-    /// The sources that are queued or in flight, and whether each was woken since its last read began.
+    /// The partitions and consumers whose delivery is queued or in flight, by group id and consumer. The value is true
+    /// if `wake` was called for the entry since its last read began, so that new records may be waiting.
     active: RefCell<BTreeMap<(u64, Consumer), bool>>,
     lanes: RefCell<BTreeMap<LaneKey, VecDeque<Source>>>,
-    /// Each lane's records in about the last second, and the time of the latest ones. An entry outlasts its lane.
+    /// For each lane (one consumer of one table): the number of its records in about the last second, and the time of
+    /// the latest ones. An entry stays after its lane has run out of work and ended.
     rates: RefCell<BTreeMap<LaneKey, (f64, Duration)>>,
     spawned: RefCell<Vec<Task>>,
     signal: Inbox,
@@ -230,7 +238,8 @@ impl<'a> Deliveries<'a> {
             self.spawn(Task::Store(vec![batch], Rc::default()));
         }
         let Some(first) = together.first() else { return };
-        // Strongly consistent reads wait for local indexes.
+        // A lane that feeds a local index starts its next round without delay, because strongly consistent reads of
+        // that index wait for the delivery.
         let is_awaited = first.partition.base().is_some_and(|base| {
             base.indexes.iter().any(|it| it.index.is_local && consumer.has_index(it))
         });
@@ -242,7 +251,8 @@ impl<'a> Deliveries<'a> {
         let done = Rc::<Inbox>::default();
         self.spawn(Task::Store(together, Rc::clone(&done)));
         match consumer {
-            // Every partition writes to all of a global index, so another round would only add requests.
+            // For a global index, wait for this round without a timeout. Every base partition writes to all of the
+            // index's partitions, so a concurrent round would only send more requests to the same slow partition.
             Consumer::Index(_) => done.changed().await,
             _ => _ = timeout(runtime, PATIENCE, done.changed()).await,
         }
@@ -252,7 +262,8 @@ impl<'a> Deliveries<'a> {
         }
     }
 
-    /// Adds a round's records to the lane's rate. Returns the fraction of the full linger time, 0 to 1, for that rate.
+    /// Adds a round's `records` to the lane's recent rate of records. Returns the factor, from 0 to 1, by which the
+    /// delay before the lane's next round is scaled: 0 at a low rate, and 1 at a high rate.
     fn load(&self, lane: LaneKey, records: usize, now: Duration) -> f64 {
         let mut rates = self.rates.borrow_mut();
         if !rates.contains_key(&lane) {
@@ -333,7 +344,8 @@ impl<'a> Deliveries<'a> {
         (batches, has_more)
     }
 
-    /// Deactivates a source that has nothing to deliver, unless it was woken meanwhile.
+    /// Stops reading a source (one partition's change log for one consumer) that has nothing to deliver. If `wake` was
+    /// called for the source since its last read began, the source is queued again.
     fn rest(&self, source: Source) {
         self.tally.borrow_mut().errors.remove(&source.id());
         let was_woken = self.active.borrow_mut().remove(&source.id()) == Some(true);
@@ -345,7 +357,8 @@ impl<'a> Deliveries<'a> {
     fn succeed(&self, batch @ Batch { source, partition, .. }: &Batch, began: Duration) {
         let tally = &mut *self.tally.borrow_mut();
         tally.errors.remove(&source.id());
-        // A change counts once, however many consumers it has.
+        // Count the delivered changes only for the partition's first consumer, so that each change counts once however
+        // many consumers it has.
         let first = partition.status.as_ref().and_then(|it| it.consumers().next());
         if partition.base().is_some() && first.is_some_and(|it| it.consumer == source.lane.1) {
             let changes = batch.records().filter(|it| it.write().is_some()).count();
@@ -368,7 +381,8 @@ impl<'a> Deliveries<'a> {
             }
             errors.insert(source.id(), error.clone());
         }
-        // A suspect source is sent separately, which would add requests to a global index that is already throttled.
+        // After a failure, the source's rows are sent in separate requests. The exception is a `Stale` error from a
+        // global index, which may only be throttled. Separate requests would add to the load of that index.
         source.is_suspect =
             *error != ClusterError::Stale || !matches!(source.lane.1, Consumer::Index(_));
         source.failures = source.failures.saturating_add(1);
@@ -404,13 +418,15 @@ impl<'a> Deliveries<'a> {
     /// Fails for the first batch of a split's child until the parent's records up to the split have been delivered.
     async fn check_parent(&self, batch @ Batch { source, partition, .. }: &Batch) -> Result<()> {
         let Some((parent, position)) = batch.parent() else { return Ok(()) };
-        // A deposed leader that does not know of the split does not know the backlog either.
+        // Accept only a report of the parent whose key range already ends before the child's. A deposed leader that
+        // does not know of the split does not know the parent's undelivered records either.
         let is_parent = |it: &Partition| {
             it.group == parent && it.end.as_ref().is_some_and(|end| *end <= partition.first)
         };
         let found =
             self.client.survey(&[partition.table], |found| found.iter().any(is_parent)).await;
-        // A recovery has replaced the parent, whose backlog is lost.
+        // If the parent is gone and other partitions cover all keys, a recovery has replaced the parent. Its
+        // undelivered records are lost, so the child need not wait for them.
         let current =
             found.iter().filter(|it| it.group == partition.group || !it.contains(&partition.first));
         if found.iter().all(|it| it.group != parent) && cover_all(current) {

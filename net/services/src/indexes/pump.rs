@@ -33,9 +33,11 @@ use crate::verification;
 /// How often the pump checks which shards are its own.
 const SHARDS_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
-/// Failures to reach another region that are closer together than this are logged once.
+/// A failure to reach another region is logged only if the previous failure was at least this long ago. One outage thus
+/// causes one log line.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
-/// How long cached routes and counters are kept after their table has left this node.
+/// How long the pump keeps a table's cached routes and counters after this node has stopped leading any of the table's
+/// partitions.
 const FORGET_PAUSE: Duration = Duration::from_secs(10);
 
 /// The timing and memory settings of a [`Pump`].
@@ -43,11 +45,14 @@ const FORGET_PAUSE: Duration = Duration::from_secs(10);
 pub struct PumpOptions {
     /// The minimum pause between two TTL sweeps of a partition.
     pub ttl_pause: Duration,
-    /// The minimum time between two deliveries to a global index. Its rows then share requests and WAL writes.
+    /// The minimum time between two deliveries to a global index under load. The rows that accumulate in this time
+    /// share requests and WAL writes.
     pub index_linger: Duration,
     /// The memory in which one shard's backfills sort their rows.
     pub backfill_bytes: u64,
-    /// The size of a sorted run's temporary file. A new leader repeats the run. With 0, backfills start no thread.
+    /// The maximum size of the temporary file in which a backfill sorts one batch (a *run*) of index rows. If the
+    /// partition's leader changes, the new leader repeats the unfinished run. With 0, backfills sort only in memory,
+    /// and start no thread.
     pub backfill_scratch_bytes: u64,
 }
 
@@ -71,7 +76,8 @@ pub struct PumpStats {
     pub last_error: Option<String>,
 }
 
-/// One table in [`PumpStats`]. Counters restart when the node has led none of its partitions for a moment.
+/// One table in [`PumpStats`]. The counters restart from zero if, for a while, the node has led none of the table's
+/// partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableStats {
     /// The table's name.
@@ -94,7 +100,7 @@ pub struct Pump {
     options: PumpOptions,
     led: Led,
     tally: RefCell<Tally>,
-    /// The current error of each shard whose journal cannot be read.
+    /// The current error of each shard whose journal (its list of changed partitions) cannot be read.
     errors: RefCell<BTreeMap<SocketAddr, String>>,
     shipper: Shipper,
     /// Notified when there may be new tasks for replication to other regions.
@@ -136,7 +142,8 @@ impl Pump {
         if !changed.take().is_empty() {
             tables.replace(self.table_stats(&tally));
         }
-        // Another region's outage is no fault of this node, and shows as that peer's lag.
+        // Failures to reach another region are left out of `last_error`, because they are no fault of this node. They
+        // show as that region's lag instead.
         let error = self.errors.borrow().values().chain(tally.errors.values()).next().cloned();
         let error = error.or_else(|| self.client.scheduler.failure());
         PumpStats { tables: tables.borrow().clone(), last_error: error }
@@ -175,7 +182,8 @@ impl Pump {
         }
     }
 
-    /// Follows a shard's journal of changed partitions. Returns the shard when it is no longer one of this pump's.
+    /// Keeps reading a shard's journal, which lists the partitions that have changed, and schedules the work for those
+    /// partitions. Returns the shard's address once this pump no longer serves the shard.
     async fn follow(&self, shard: SocketAddr, deliveries: &Deliveries<'_>) -> SocketAddr {
         let mut cursor = JournalCursor::default();
         while self.client.cluster.own_shards().contains(&shard) {
@@ -225,7 +233,8 @@ impl Pump {
             self.led.insert(partition);
         }
         page.removed.iter().for_each(|group| self.led.remove(shard, *group));
-        // A partition that has left may be led by another of this pump's shards.
+        // Schedule deliveries for the removed partitions too. A partition that this shard no longer leads may now be
+        // led by another shard of this node.
         for partition in
             page.changed.iter().chain(&page.removed).filter_map(|it| self.led.get(*it).ok())
         {

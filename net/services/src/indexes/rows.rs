@@ -27,8 +27,9 @@ pub(crate) fn of_items(config: &BaseConfig, index: &Index, items: &Rows, version
     rows.map(|(key, payload)| (key, Row { version, payload: &payload }.to_bytes())).collect()
 }
 
-/// The index rows of changes: for each, a tombstone under the old index key and a row under the new one, where they
-/// differ.
+/// Computes the index rows for change records. A change yields a row under the item's new index key, if the item is in
+/// the index. It also yields a tombstone under the old index key, if that key has changed or is gone. A change that
+/// does not affect the index yields nothing.
 pub(crate) fn of_changes(
     config: &BaseConfig,
     target: &IndexTarget,

@@ -1,7 +1,8 @@
 //! Finds the leaders of partitions, and sends rows and keys to them.
 //!
-//! When a route is missing, the client asks every shard which partitions of that table it leads. It keeps a
-//! route through throttles, and follows redirects, so neither causes such a search.
+//! When a route is missing, the client searches for it by asking every shard which partitions of that table it leads.
+//! Neither throttling nor a redirect causes such a search: the client keeps its route when it is throttled, and follows
+//! a redirect directly.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -46,7 +47,8 @@ pub(crate) type Result<T> = std::result::Result<T, ClusterError>;
 /// Encoded keys and values.
 pub(crate) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Cached partitions by table and first key. A split leaves the first key unchanged.
+/// The cached partitions, by table id and first key. A split leaves the parent's first key unchanged, so the parent's
+/// new route replaces its old one.
 type Routes = BTreeMap<(u64, Vec<u8>), Rc<Partition>>;
 
 /// A row that was read. An absent one has an empty value.
@@ -87,12 +89,14 @@ impl Walk {
         if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }
     }
 
-    /// Advances the walk past a slice, and removes the slice's rows that are before the walk's position or outside the
-    /// partition. While a split is proposed, a slice may reach beyond its partition. If that split is then abandoned,
-    /// the next slice begins too early.
+    /// Advances the scan past `slice`, a page of rows that was read from `partition`. Returns the next position, or
+    /// None at the end of the table. Also removes two kinds of rows from the slice. Rows outside the partition can
+    /// occur while a split is proposed. Rows before the scan's position can occur if that split is then abandoned,
+    /// because the next slice begins too early.
     fn pass(self, partition: &Partition, slice: &mut ChangeReply) -> Option<Walk> {
         let last = slice.next.take();
-        // The partition has split, and the slice belongs to the wrong half.
+        // The partition has split, and the half that responded no longer contains the scan's position. Discard the
+        // rows, and read from the same position again.
         if !partition.contains(&self.at) {
             slice.rows.clear();
             return Some(self);
@@ -113,7 +117,8 @@ pub(crate) struct Client {
     routes: RefCell<Routes>,
     /// The cached leaders of the groups that are addressed by id.
     pub(super) leaders: RefCell<BTreeMap<GroupId, SocketAddr>>,
-    /// The shard at which the next search for such a leader begins.
+    /// The index of the shard that is asked first in the next search for a group's leader, when `leaders` does not have
+    /// it.
     pub(super) turn: Cell<usize>,
     pub(super) timeout: Duration,
     /// When each shard last sent a response that took more than half of the timeout.
@@ -165,7 +170,7 @@ impl Client {
         }
     }
 
-    /// Reads a page of a shard's journal. `request` has the cursor.
+    /// Reads a page of a shard's journal, its list of changes. `request` has the cursor from which to read.
     pub(crate) async fn read_journal(
         &self,
         shard: SocketAddr,
@@ -178,7 +183,8 @@ impl Client {
         Ok((page.ok_or_else(|| CallError::unexpected(shard))?, reply))
     }
 
-    /// Sends a step of a transaction's recovery. An error keeps the shard's code.
+    /// Sends a step of a transaction's recovery to a shard. If the shard responds with an error, the result has the
+    /// shard's error code. A failure without a code is reported as `LeadershipLost`.
     pub(crate) async fn transact(&self, shard: SocketAddr, request: TransactRequest) -> Response {
         let error = match self.call_shard(shard, Request::Transact(&request)).await {
             Ok(Reply::Transact(reply)) => return Ok(reply),
@@ -201,14 +207,16 @@ impl Client {
         Ok((reply, now))
     }
 
-    /// The partitions of these tables that a shard leads. With no tables, all its partitions that have a queue.
+    /// Lists the partitions of these tables that `shard` leads. If `tables` is empty, lists all partitions that the
+    /// shard leads and that have a change queue.
     pub(crate) async fn list(&self, shard: SocketAddr, tables: Vec<u64>) -> Result<Vec<Partition>> {
         let listed = list_queues(tables, |request| self.call(shard, request)).await?;
         Ok(listed.into_iter().map(|it| Partition::new(shard, it)).collect())
     }
 
-    /// Lists the tables' partitions on all shards, until the result `suffices` or every shard has responded or failed.
-    /// A dead node thus delays only the callers that need it.
+    /// Asks all shards concurrently which partitions of these tables they lead. Returns as soon as `suffices` accepts
+    /// the partitions found so far, or once every shard has responded or failed. A dead node thus delays only the
+    /// callers that need its partitions.
     pub(crate) async fn survey(
         &self,
         tables: &[u64],
@@ -259,7 +267,7 @@ impl Client {
         self.impeded_at.borrow_mut().insert(table, self.runtime.elapsed());
     }
 
-    /// Whether a request to the table was throttled, redirected or has failed since then.
+    /// Whether a request to the table was throttled, was redirected or has failed at or after the time `since`.
     pub(crate) fn was_impeded(&self, table: u64, since: Duration) -> bool {
         self.impeded_at.borrow().get(&table).is_some_and(|at| *at >= since)
     }
@@ -269,7 +277,8 @@ impl Client {
             return Ok(known);
         }
         let found = self.survey(&[table], |found| found.iter().any(|it| it.contains(key))).await;
-        // A recovery can merge partitions, whose old routes would then hide the new one.
+        // A recovery can merge partitions. A cached route of an old partition that begins between the merged
+        // partition's first key and `key` would then be found instead of the new route, so remove such routes.
         if let Some(first) = found.iter().filter(|it| it.contains(key)).map(|it| &it.first).max() {
             let hiding = (table, first.clone())..=(table, key.to_vec());
             self.routes.borrow_mut().extract_if(hiding, |_, _| true).for_each(drop);
@@ -278,7 +287,8 @@ impl Client {
         self.known(table, key).ok_or(ClusterError::Stale)
     }
 
-    /// Sends a request to the key's partition. `request` gets the partition that was last seen.
+    /// Sends a request to the partition that contains `key`, and retries failures. For each attempt, `request` builds
+    /// the request from the partition as the client last saw it.
     pub(crate) async fn send(
         &self,
         (table, key): (u64, &[u8]),
@@ -326,7 +336,9 @@ impl Client {
         Err(error.into())
     }
 
-    /// Reads a table's next slice. Returns the slice, its partition, and where to continue.
+    /// Reads the next page (slice) of a table scan. `request` builds the request from the last key that was read.
+    /// Returns the page, the partition that it came from, and the scan's next position, which is None at the end of the
+    /// table.
     pub(crate) async fn walk(
         &self,
         table: u64,
@@ -384,7 +396,8 @@ impl Client {
             if reply.version > 0 {
                 self.note_impeded(table);
             }
-            // A busy or throttled partition takes only the first rows, and the others would be sent again and again.
+            // Limit the next request to about twice the rows that the partition has just accepted. A busy or throttled
+            // partition accepts only the first rows of a request, and the rest would otherwise be sent again and again.
             rows_max = (reply.count as usize).saturating_mul(2).clamp(ROWS_MIN, ROWS_MAX);
             rows = rows.get(reply.count as usize..).unwrap_or_default();
         }
@@ -393,7 +406,8 @@ impl Client {
 
     /// Stores rows in a derived table, in all its partitions at once.
     pub(crate) async fn apply(&self, table: u64, mut rows: Rows) -> Result<()> {
-        // A split's parent may repeat old changes of a key in the same batch as its child's new ones.
+        // Sort by version, because `store` keeps only the last row of each key. The rows may be out of order: a split's
+        // parent may repeat old changes of a key in the same batch as its child's new ones.
         rows.sort_by_key(|(_, row)| Row::parse(row).map(|it| it.version));
         self.store(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }
@@ -403,7 +417,8 @@ impl Client {
         self.store(table, rows, &|rows| PartitionRequest::Fill { rows }).await
     }
 
-    /// Stores rows from the replica `peer` in another replica of a global table, in all its partitions at once.
+    /// Stores rows in `table`, one region's replica of a global table, in all its partitions concurrently. `peer`
+    /// identifies the replica that the rows come from.
     pub(crate) async fn replicate(&self, peer: u64, table: u64, rows: Rows) -> Result<()> {
         let request =
             |rows| PartitionRequest::Global(Box::new(GlobalRequest::Replicate { peer, rows }));

@@ -28,8 +28,8 @@ use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::Items;
 
-/// The inputs of a throttling message: partition, epoch, cause and operation, whether the limit is an on-demand
-/// maximum, and the limit.
+/// The key under which the text of a throttling error is cached. Its fields are the partition's group, the partition's
+/// epoch, the cause and the operation, whether the limit is an on-demand maximum, and the limit.
 pub(in crate::shard) type ReasonKey = (GroupId, Option<u64>, [u8; 2], bool, u64);
 
 impl Items {
@@ -41,11 +41,13 @@ impl Items {
         caller: Caller,
         payload: &[u8],
     ) -> Result<Option<Target>, Refusal> {
-        // A search is admitted by its handler, which knows the partition in which the page begins.
+        // A vector search is not throttled here. Its handler does that, because only the handler knows in which
+        // partition the result page begins.
         if !self.metering.inspects_requests() || is_search(caller) {
             return Ok(None);
         }
-        // The handler rejects a request that is invalid or belongs to another shard.
+        // A request that is invalid or belongs to another shard has no cost. It passes here, and its handler rejects
+        // it.
         let Some(mut cost) = self.request_cost(groups, caller, payload) else { return Ok(None) };
         cost.continues_page = continues_page(caller);
         self.throttle_located(groups, caller, &cost)?;
@@ -62,14 +64,17 @@ impl Items {
         cost: &RequestCost,
     ) -> Result<(), Refusal> {
         let RequestCost { target: Target { table, group }, operation, needs_leader, .. } = *cost;
-        // If another replica leads, the handler redirects the request, so it costs nothing here. A request that waits
-        // for this replica to become the leader is not checked again, so it pays now.
+        // If the request needs the leader and another replica leads, the handler redirects the request, so it is not
+        // charged. But if this replica is about to become the leader, the request waits here and is not checked again,
+        // so it is charged now.
         let will_lead =
             || groups.leads(group) || groups.takes_over(group) || groups.expects_leader(group);
         if !self.metering.inspects_requests() || needs_leader && !will_lead() {
             return Ok(());
         }
-        // A write that is stamped with another term is only looked up, so it costs nothing. Its router sends it again.
+        // A write whose stamp names a different leader term is not executed: the handler only looks for an earlier
+        // attempt of it. So the write is not charged. If there was no earlier attempt, the router sends the write
+        // again.
         if caller.is_stamped() && groups.replica(group).leader_term() != Some(self.stamp.term) {
             return Ok(());
         }
@@ -81,7 +86,8 @@ impl Items {
         self.throttle_slow(groups, caller, cost, is_sampled)
     }
 
-    /// The slow path, for a request that may be throttled or was picked for the key sample.
+    /// The slow path of throttling, for a request that may exceed a limit, or was picked for the sample that finds hot
+    /// keys.
     #[inline(never)]
     fn throttle_slow(
         &mut self,
@@ -120,7 +126,8 @@ impl Items {
     /// `self.key`.
     fn cost_of(&self, groups: &Groups, cost: &RequestCost) -> u64 {
         let RequestCost { target, operation, items, new_bytes, needs_leader, .. } = *cost;
-        // Only load-based splits need an exact cost. A scan starts at a hash, not at an item.
+        // The minimum cost is good enough unless the partition is being watched for a load-based split. An exact cost
+        // also needs the key of a single item, and a Scan has none: it starts at a hash.
         if !self.metering.hot.watches(target.group)
             || items != 1
             || KeyRef::validate(self.key.as_bytes()).is_err()

@@ -1,4 +1,5 @@
-//! Checks the right that an admin command [declares](AdminCommand::operation), and runs its handler.
+//! Runs admin commands: checks that the sender has the access right that the command
+//! [declares](AdminCommand::operation), and calls its handler.
 
 use std::collections::HashMap;
 
@@ -59,7 +60,8 @@ fn split_refusal(reason: &NotDivided) -> Rejected {
         NotDivided::Refused(refused) => !matches!(refused, Refused::Failed | Refused::Closing),
         _ => matches!(reason, NotDivided::NotHere | NotDivided::Damaged | NotDivided::NotNow(_)),
     };
-    // Such a member may also be an absent one, for which a log replica stands in.
+    // The error's own text says that the member is receiving a snapshot. But the member may also be an absent one,
+    // which a log replica replaces for now, so this message is more general.
     let problem = match reason {
         NotDivided::NotNow(NotSplit::Moving { id }) => format!("member {id} has no current copy"),
         _ => reason.to_string(),
@@ -98,7 +100,8 @@ fn advice(reason: &NotDivided) -> &'static str {
 }
 
 impl System {
-    /// Describes up to `count` groups from the ordinal `from` on. Also returns the next ordinal.
+    /// Describes up to `count` groups, from the ordinal `from` on. Also returns the ordinal at which the next page
+    /// begins, or None after the last group.
     fn describe_groups(
         &self,
         groups: &Groups,
@@ -171,7 +174,8 @@ impl Control {
         caller: Caller,
         request: &ArchivedAdminRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        // A region's commands were checked on arrival.
+        // Commands from another region need no operator's certificate: their access rights were checked when they
+        // arrived.
         let connections = &requests.connections;
         if !connections.takes_commands(caller.conn) && connections.region(caller.conn).is_none() {
             return Err(Refusal::constant(
@@ -193,7 +197,8 @@ impl Control {
         if let Right::Node(denial) = right
             && !connections.is_node(caller.conn)
         {
-            // Released nodes reject `Supersede` without an error code.
+            // Earlier releases deny `Supersede` with an admin response instead of an error code, so this release does
+            // the same.
             return match command {
                 AdminCommand::Supersede(_) => {
                     Ok(requests.answer_or_reject(caller, Err(denial.into())))
@@ -216,7 +221,8 @@ impl Control {
                 accepted(self.system.drain_shards(groups, requests, &node_id, keeps))
             }
             AdminCommand::Maintenance { node_id, seconds } => {
-                // The request runs again when its item is chosen, and must compute the same end time.
+                // The end time is based on the request's arrival, not on the current time. The request runs again when
+                // its write is chosen, and must then compute the same end time.
                 let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;
                 let lead = once_chosen!(self.system.serve(groups, requests));
                 let SystemState { maintenance, context, placement, .. } = lead;
@@ -347,7 +353,8 @@ impl Control {
         })?;
         let known = lead.catalog.capacity(table);
         let partitions = known.map_or(0, |(_, partitions)| partitions);
-        // A standalone node splits partitions as they are used.
+        // A standalone node splits its partitions as they are used, so any number of partitions is enough for the
+        // wanted capacity.
         let enough = if is_clustered { partitions } else { usize::MAX };
         let checked = wanted.map_or(Ok(()), |wanted| wanted.check(enough, &caps));
         if let (Err(CapacityError::Partitions { needed, .. }), Some((capacity, _))) =
@@ -489,8 +496,8 @@ impl Groups {
             }
             None => match self.middle(here) {
                 Ok(cut) => cut,
-                // Items written since the last checkpoint are not in the tree yet, and there may
-                // be many.
+                // The B-tree has no midpoint. The partition may still have many items, because those written since the
+                // last checkpoint are not in the tree yet. So split at the middle of its hash range.
                 Err(NoMidpoint::Nowhere(reason @ NotDivided::NoMiddle)) => {
                     self.middle_hash(here).ok_or_else(|| split_refusal(&reason))?
                 }

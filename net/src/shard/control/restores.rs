@@ -32,10 +32,10 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 
 const POLL_NANOS: u64 = Nanos::PER_SECOND;
-/// How long a call waits for its result. This is less than a router waits for the response.
+/// How long a router's backup call waits here for a worker's result. It is shorter than the router's own timeout.
 const CALL_NANOS: u64 = 9 * Nanos::PER_SECOND;
 const CALLS_MAX: usize = 256;
-/// The maximum size of a stored job, which holds little more than one key.
+/// The maximum size of a restore job as the system group stores it. A job holds little more than one item key.
 const JOB_BYTES_MAX: usize = 32 * 1024;
 
 /// A router's call that has no result yet.
@@ -50,15 +50,18 @@ struct Pending {
     record: Option<Record>,
 }
 
-/// Passes backup calls from routers to the archiver that serves them. Both queues are in order of arrival.
+/// Passes backup calls from routers to the archive's workers, which poll for them. `calls` and `polls` are both in
+/// order of arrival.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Relay {
     calls: VecDeque<Pending>,
     polls: VecDeque<Caller>,
     last_id: u64,
-    /// The waiting request of the node's archiver, and the deleted tables that it already knows.
+    /// The archiver's long poll for table deletions, with the ids of the deleted tables that the archiver already
+    /// knows. None if no such poll is waiting.
     pub(super) deletion_watch: Option<(Caller, Vec<u64>)>,
-    /// Whether a call that needs an archive waits for the process to start the first one.
+    /// Whether the process starts an archive when a backup call first needs one, as `forebay dev` does. The call then
+    /// waits for the archive instead of failing.
     pub(in crate::shard) archives_on_demand: bool,
 }
 
@@ -81,7 +84,8 @@ impl Relay {
             return watch_at;
         }
         let mut answer_poll = |poll: Caller, call| {
-            // The listed jobs are only a hint. A worker takes a job by storing it with its own lease.
+            // The response lists the unfinished restore jobs only as a hint, and assigns none. A worker takes a job by
+            // storing it with the worker's own lease.
             let lead = system.leader().into_iter();
             let jobs = lead.flat_map(|lead| {
                 lead.catalog.restoring_tables().filter_map(|id| lead.catalog.job(id))
@@ -103,11 +107,12 @@ impl Relay {
         while let Some(poll) = polls.pop_front_if(is_due) {
             answer_poll(poll, None);
         }
-        // Without the leadership, end the polls, so that the workers poll the next leader.
+        // If this shard is stopping or no longer leads the system group, all waiting calls fail at once.
         let has_ended = groups.stopping || system.leader().is_none();
         let is_late = |it: &mut Pending| has_ended || now >= it.caller.arrived_at + CALL_NANOS;
         while let Some(late) = calls.pop_front_if(is_late) {
-            // A call that a worker has taken may still take effect.
+            // A call that no worker has taken had no effect, so it gets `Overloaded`. A call that a worker has taken
+            // may still take effect, so it gets `LeadershipLost`, which means that the outcome is unknown.
             let code =
                 if late.call.is_some() { ErrorCode::Overloaded } else { ErrorCode::LeadershipLost };
             let words = "the archive's worker did not respond; see `forebay archive status`";
@@ -155,7 +160,8 @@ impl Relay {
                 "too many backup calls are waiting",
             ));
         }
-        // Ids follow the wall clock, so a result for an earlier leader matches no call here.
+        // Call ids follow the wall clock. A worker's late result for a call of an earlier leader therefore matches no
+        // call here.
         let id = (self.last_id + 1).max(groups.unix_millis(caller) << 16);
         self.last_id = id;
         let record = requests.recorder.running.clone();
@@ -165,8 +171,8 @@ impl Relay {
 }
 
 impl Control {
-    /// Executes a restore command, and responds only with chosen state. A request that writes runs again once its write
-    /// is chosen, and then changes nothing.
+    /// Executes a restore command. The response shows only state that is chosen. A request that writes runs a second
+    /// time once its write is chosen. The second execution changes nothing, and sends the response.
     pub(super) fn restore_command(
         &mut self,
         groups: &mut Groups,
@@ -255,7 +261,8 @@ impl Control {
         }
         let max = lead.context.partitions_max();
         let counted = settings.extended.as_mut().map(|it| it.count_partitions(caps, max.into()));
-        // A restore must also succeed in a cluster that is too small for its warm throughput.
+        // Only an import fails if the table's warm throughput needs more partitions than the cluster allows. A restore
+        // must succeed even then.
         if settings.restore.as_ref().is_some_and(|it| it.is_import()) {
             counted.transpose().map_err(NotStored::Invalid)?;
         }

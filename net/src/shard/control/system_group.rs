@@ -7,8 +7,8 @@
 //!                           the table as ACTIVE: logged, chosen ─► response
 //! ```
 //!
-//! The system group's members are always on shard 0 of their nodes. In a cluster, its leader sends
-//! a [`TableStep`](forebay_core::message::peer::TableStep) to every shard that founds one of the
+//! The system group's members are always on shard 0 of their nodes. In a cluster, its leader sends a
+//! [`TableStep`](forebay_core::message::peer::TableStep) to every shard that gets an initial member of one of the new
 //! table's groups.
 //!
 //! Every step is idempotent. A new leader loads the group's items and continues, and a shard that
@@ -43,7 +43,7 @@ use crate::shard::request::Requests;
 use crate::shard::request::waiting::{Request, Wait};
 use crate::shard::{Caller, Unreadable};
 
-/// Partitions whose descriptions are read from the system group in one turn.
+/// The number of partition descriptions after which a new leader stops loading the system group for this turn.
 const READ_AT_ONCE: usize = 32;
 /// The interval between attempts to read a corrupt page, which a peer may repair.
 const DAMAGED_NANOS: u64 = Nanos::PER_SECOND;
@@ -77,7 +77,7 @@ pub(in crate::shard) struct System {
     pub(in crate::shard) balances: bool,
     /// A fixed hash seed for all new tables. With None, each table gets a random one.
     pub(in crate::shard) hash_seed: Option<[u8; 16]>,
-    /// The factor by which simulations shorten the delays before rebalancing.
+    /// The factor by which simulations shorten the delays before rebalancing. It is 1 in production.
     pub(in crate::shard) haste: u64,
     pub(in crate::shard) encryption: crate::replication::NodeEncryption,
     random_seed: u64,
@@ -112,7 +112,7 @@ impl System {
         self.lead.as_deref_mut()
     }
 
-    /// Whether this shard leads, and all its writes that requests can see are chosen.
+    /// Whether this shard leads the system group, and every write that a response could reveal is chosen.
     pub(super) fn is_chosen(&self, groups: &Groups) -> bool {
         self.leader().is_some_and(|lead| !lead.context.has_writes())
             && self.last_write.is_none_or(|last| groups.is_settled(last))
@@ -136,7 +136,7 @@ impl System {
             balances: self.balances,
             unix_millis_at_zero: groups.context.unix_millis_at_zero,
         };
-        // The next term must generate different ids.
+        // Advance the seed, so that the next term generates different ids.
         self.random_seed = self.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
         let mut lead = SystemState::new(begin);
         lead.placement.hasten(self.haste);
@@ -150,7 +150,7 @@ impl System {
         lead
     }
 
-    /// Whether this shard of a cluster lacks the lease of the system group.
+    /// Whether this shard is in a cluster, and has a member of the system group that does not hold the leader's lease.
     fn has_lapsed(&self, groups: &Groups, now: Nanos) -> bool {
         let system = groups.cluster().zip(self.group);
         system.is_some_and(|(replication, group)| !replication.holds_lease(group, now))
@@ -181,8 +181,8 @@ impl System {
                     continue;
                 }
                 Err(refusal) if refusal.code == ErrorCode::DiskFull => refusal,
-                // There is no space right now, or another shard is about to lead and will
-                // continue.
+                // The store has no space right now, so the write is tried again later. Or another shard is about to
+                // become the leader, and continues the work.
                 Ok(None) | Err(_) => return lead.context.write_later(write),
             };
             let Some(table) = lead.no_room(write) else { return };
@@ -193,11 +193,12 @@ impl System {
         }
     }
 
-    /// Returns the state machine if this shard can serve table requests. If the state has writes
-    /// that are not chosen yet, also returns the mark that a response must wait for.
+    /// Returns the state machine if this shard can serve table requests. If the state includes writes that are not
+    /// chosen yet, also returns the log position that a response must wait for.
     ///
-    /// A request that another can undo must also wait for that mark before it changes anything. Otherwise two such
-    /// requests would undo each other whenever they run again, and neither would end.
+    /// If one request can undo another's change, each must also wait for that log position before it changes anything.
+    /// A request runs again when its own write is chosen. Without the wait, two such requests would undo each other
+    /// every time that they run again, and neither would end.
     pub(in crate::shard) fn serve(
         &mut self,
         groups: &mut Groups,
@@ -300,7 +301,8 @@ pub(super) fn no_space_for_records() -> Refusal {
 }
 
 impl Control {
-    /// Whether there is more to do at once for the system group or its orders.
+    /// Whether the shard needs another turn at once, for the system group's state machine or for the orders that its
+    /// leader has sent to this shard.
     pub(in crate::shard) fn has_work(&self, groups: &Groups, now: Nanos) -> bool {
         let is_running = !groups.stopping && groups.store.failure().is_none();
         is_running && (self.system.is_busy(now) || self.orders.is_busy())
@@ -328,7 +330,7 @@ impl Control {
         {
             match groups.create_alone(GroupId::SYSTEM, &[]) {
                 Ok((group, _)) => self.system.group = Some(group),
-                // A new store rejects the creation only if it has failed, which requests then report.
+                // A new store rejects the creation only if the store has failed. Later requests report that failure.
                 Err(_) => assert!(groups.store.failure().is_some(), "a fresh store has room"),
             }
         }
@@ -344,8 +346,8 @@ impl Control {
         payload: &[u8],
     ) -> Option<()> {
         let description = read_description(payload)?;
-        // After a split, the lineage has the group's range. The stored description still shows the
-        // unsplit partition.
+        // After a split, only the group's lineage (its split history) has the current key range and epoch. The stored
+        // table description still shows the partition before the split.
         let (range, epoch) = match groups.store.groups.lineage(group) {
             Some(lineage) => (lineage.range().clone(), lineage.epoch()),
             None => {
@@ -418,8 +420,8 @@ impl Control {
         let from = groups.me();
         for order in orders {
             let (to, message) = match order {
-                // **Rule (identity).** Without the lease, another leader may have placed the initial members elsewhere.
-                // The order will be repeated.
+                // **Rule (identity).** Do not order a table's initial members without the lease: another leader may
+                // already have placed them on other shards. The state machine repeats the order later.
                 Order::Found { .. } if self.system.has_lapsed(groups, now) => continue,
                 Order::Found { to, part: description } => {
                     let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));

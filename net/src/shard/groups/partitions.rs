@@ -18,16 +18,16 @@ use crate::partition::{Agenda, Blocked, ItemWrite, Log, Mark, Partition, Propose
 use crate::refusal::{RETRY_NANOS, Refusal};
 use crate::replication::Proposal;
 
-/// The most partitions that one timer serves in one turn.
+/// The most partitions whose timers of one kind (trim or sweep) run in one turn.
 const TIMERS_AT_ONCE: usize = 64;
 
-/// The partitions that were loaded in their current terms.
+/// The partitions that this shard leads and has loaded. A partition stays loaded until its term of leadership ends.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Partitions {
     loaded: IdMap<GroupOrdinal, Partition>,
     /// The loaded partitions that may have served transactions.
     pub(in crate::shard) with_locks: BTreeSet<GroupOrdinal>,
-    /// Groups that have just become leaders here, and whose partitions are not loaded yet.
+    /// The groups whose member here has just become the leader, and whose partitions are not loaded yet.
     pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
 }
 
@@ -103,8 +103,8 @@ impl Groups {
         is_braked
     }
 
-    /// Proposes a row that needs no change record: a reserved row, or an item of the system group. None if the write
-    /// must stall.
+    /// Proposes a write that the change log does not record: a reserved row, or an item of the system group. Returns
+    /// the write's log position, or None if the write cannot be proposed now and must be tried again later.
     pub(in crate::shard) fn propose_row(
         &mut self,
         group: GroupOrdinal,
@@ -145,7 +145,8 @@ impl Groups {
         refusal.into()
     }
 
-    /// Runs `propose`, whose entries may use at least the part of the disk's reserve that `claim` allows.
+    /// Runs `propose` with a `claim`, which says how much of the disk's reserved space an entry may use. The entries
+    /// that `propose` makes get at least that claim.
     pub(in crate::shard) fn claiming<T>(
         &mut self,
         claim: Claim,
@@ -157,7 +158,8 @@ impl Groups {
         proposed
     }
 
-    /// Whether the group has reserved rows, inherits some, or may have some in flight.
+    /// Whether the group's writes must go through a `Partition`. They must if the group has reserved rows, inherits
+    /// some from a split, or may have some in flight.
     #[inline(always)]
     pub(in crate::shard) fn needs_partition(&self, group: GroupOrdinal) -> bool {
         self.store.may_have_records(group)
@@ -248,8 +250,9 @@ impl Groups {
         partition.load_queue(&mut log).map(|()| (partition, log))
     }
 
-    /// Loads the partitions of new leaders, which may have records to deliver or transactions to recover although no
-    /// client writes. Returns when to try again.
+    /// Loads the partitions of the groups that have just got their leader here. This does not wait for a client's
+    /// write, because a partition may already have records to deliver or transactions to recover. Returns when to try
+    /// again.
     pub(in crate::shard) fn load_new_partitions(&mut self) -> Option<Nanos> {
         for group in std::mem::take(&mut self.partitions.unloaded) {
             let replica = self.replica(group);

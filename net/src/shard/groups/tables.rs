@@ -56,7 +56,8 @@ pub(in crate::shard) struct Table {
     tenant: Tenant,
     /// Whether the table is deleted, so that only the archive and prepared transactions still need it.
     pub(in crate::shard) is_retired: bool,
-    /// False for a derived or retired table, and for [`HOME_TABLE`].
+    /// Whether requests may name items of this table. False for a derived table (an index or streams), for a deleted
+    /// table, and for [`HOME_TABLE`], which stores the decisions of transactions.
     has_items: bool,
     /// The table's partitions on this shard, in key order.
     partitions: Vec<LocalPartition>,
@@ -99,9 +100,8 @@ impl Table {
 
     /// Finds the group that serves `position`, and its key range, if the group is on this shard.
     ///
-    /// **Rule (the key decides).** A client that sends an old epoch has an outdated table
-    /// description. Once a newer one is published, the client is told to fetch it, even by the
-    /// shard that serves the key.
+    /// **Rule (the key decides).** A client that sends an old partition epoch has an outdated table description. Once a
+    /// newer description is published, the client is told to fetch it, even if this shard serves the key.
     #[inline(always)]
     pub(in crate::shard) fn partition_at(
         &self,
@@ -113,8 +113,9 @@ impl Table {
         if epoch != 0 && epoch < found.described {
             return Err(Refusal::outdated(epoch, found.epoch));
         }
-        // The range recorded here is too wide if the partition has just split, or if an older release ordered this
-        // member: its orders round the range to whole hashes.
+        // The range in `found` can be wider than the range in the store. That happens just after a split. It also
+        // happens if an older release ordered this member's creation, because that release rounds ranges to whole
+        // hashes. The request then waits until the range is updated.
         match store.groups.lineage(found.group) {
             Some(lineage) if lineage.epoch() != found.epoch || *lineage.range() != found.range => {
                 Err(Refusal::at_fence(found.group))
@@ -135,7 +136,7 @@ impl Table {
         self.partition_at(store, Position::At(key), epoch).map(|(group, _)| group)
     }
 
-    /// Rejects requests for a retired table.
+    /// Rejects a request if the table is deleted, and is kept only for the archive and prepared transactions.
     pub(in crate::shard) fn check_exists(&self) -> Result<(), Refusal> {
         match self.is_retired {
             true => Err(Refusal::constant(
@@ -167,13 +168,15 @@ pub(in crate::shard) struct Tables {
     by_id: IdMap<TableId, Table>,
     /// Each group's table and first key. A split leaves the parent's first key unchanged.
     by_group: IdMap<GroupOrdinal, (TableId, Separator)>,
-    /// The tables that were created closed to clients for a restore, until this shard learns that they are open.
+    /// The tables that were created for a restore, and take no clients' writes yet. A table stays in the set until this
+    /// shard learns that it is open.
     pub(in crate::shard) closed: BTreeSet<TableId>,
     pub(in crate::shard) siblings: Option<Siblings>,
-    /// The writer of the node's directory of partitions. None until the shard knows its address in a cluster.
+    /// This shard's handle for the directory in which a node's shards list their partitions for each other. None until
+    /// the shard knows its address in a cluster.
     publisher: Option<Arc<Publisher>>,
     unpublished: VecDeque<Change>,
-    /// The groups that may have left since the [journal](super::watch) was updated.
+    /// The groups that may have left this shard since the [journal](super::watch) of change queues was last updated.
     pub(super) withdrawn: BTreeSet<GroupOrdinal>,
 }
 
@@ -189,7 +192,8 @@ impl Tables {
         }
     }
 
-    /// Updates the directory. Returns false if changes remain.
+    /// Applies this shard's pending changes to the node's directory of partitions. Returns false if changes remain for
+    /// a later turn.
     pub(in crate::shard) fn publish(&mut self) -> bool {
         if let Some(publisher) = self.publisher.as_ref().filter(|_| !self.unpublished.is_empty()) {
             publisher.apply(&mut self.unpublished);
@@ -211,16 +215,19 @@ impl Tables {
         self.unpublished.extend(listed.map(|(id, first)| Change::Remove(*id, first.clone())));
     }
 
-    /// The redirect to the shard of this node that has taken over from the removed member here.
+    /// The redirect for a group whose member on this shard was removed. It names the shard of this node that now holds
+    /// the partition. None if the node's directory lists no such shard.
     pub(super) fn redirect_to_successor(&self, group: GroupOrdinal) -> Option<Refusal> {
         let (publisher, (id, first)) = self.publisher.as_ref().zip(self.by_group.get(&group))?;
-        // Withdraw this shard's entry first. Otherwise two removed members would redirect to each other.
+        // Remove this shard's entry from the node's directory first. Otherwise two shards with removed members could
+        // redirect to each other.
         publisher.apply(&mut VecDeque::from([Change::Remove(*id, first.clone())]));
         publisher.redirect(*id, Position::At(first.as_bytes()), 0)
     }
 
-    /// Adds a table that only other shards of this node hold, so that a handler can find the request's key and
-    /// redirect. Returns whether it did: the caller must then remove the table.
+    /// Temporarily adds a table that only other shards of this node hold. With the table's description, a handler can
+    /// compute the request's key and redirect the client. Returns true if the table was added. The caller must then
+    /// remove it after the handler has run.
     pub(in crate::shard) fn add_foreign(&mut self, id: TableId) -> Result<bool, Refusal> {
         let is_foreign = |_: &_| id.0 != 0 && !self.by_id.contains_key(&id);
         let Some(publisher) = self.publisher.as_ref().filter(is_foreign) else { return Ok(false) };
@@ -229,7 +236,8 @@ impl Tables {
         Ok(true)
     }
 
-    /// Rejects a client's write to a closed table. Clients retry, because the table may have opened a moment ago.
+    /// Rejects a client's write to a table that a restore or a copy from another region is still filling. The error is
+    /// retryable, because the table may have opened a moment ago without this shard knowing yet.
     #[inline(always)]
     pub(in crate::shard) fn check_is_open(&self, group: GroupOrdinal) -> Result<(), Refusal> {
         if self.closed.is_empty()
@@ -251,19 +259,22 @@ impl Tables {
         })
     }
 
-    /// The tenant that the table's writes are charged to when the store shares its merge rate among tables.
+    /// The tenant that the table's writes are charged to. A *tenant* is a table together with its indexes and streams.
+    /// The store shares its write throughput among tenants.
     pub(in crate::shard) fn tenant(&self, id: u64) -> Tenant {
         self.by_id.get(&TableId(id)).map_or_else(Tenant::default, |table| table.tenant)
     }
 
-    /// Closes a table to clients. Returns whether it was open before.
+    /// Marks a table as deleted, so that clients can no longer use it. Its partitions stay for the archive and for
+    /// prepared transactions. Returns false if the table is unknown or was already marked.
     pub(in crate::shard) fn retire(&mut self, id: TableId) -> bool {
         let Some(table) = self.by_id.get_mut(&id) else { return false };
         table.has_items = false;
         if std::mem::replace(&mut table.is_retired, true) {
             return false;
         }
-        // A client concludes that a table is gone only if no node redirects it.
+        // Remove the partitions from the node's directory, which is the source of redirects. A client concludes that a
+        // table is gone only if no node redirects it.
         for group in Vec::from_iter(table.partitions.iter().map(|partition| partition.group)) {
             self.withdraw(group);
         }
@@ -324,8 +335,8 @@ impl Tables {
         }
     }
 
-    /// Updates the group's range and epoch from the store. Splits that a member passed by snapshot
-    /// produce no event.
+    /// Updates the group's key range and epoch from the store. This is needed because a member that receives a snapshot
+    /// can skip split entries, and the shard gets no event for those splits.
     pub(in crate::shard) fn follow(&mut self, store: &Store, group: GroupOrdinal) {
         if self.by_group.contains_key(&group)
             && let Some(lineage) = store.groups.lineage(group)

@@ -1,5 +1,5 @@
-//! The journal of changes to the change queues that are led here. The delivery services (pumps) and the index
-//! coordinator poll it. An idle queue adds no entries.
+//! A journal that lists which of the change queues led by this shard have changed. The delivery services (pumps) and
+//! the index coordinator poll the journal. An idle queue adds no entries.
 //!
 //! | event | readers learn |
 //! |---|---|
@@ -21,23 +21,25 @@ use crate::partition::{LocalTables, Partition};
 /// How often the status of a busy queue is reported.
 const STATUS_NANOS: u64 = Nanos::PER_SECOND;
 
-/// An entry of the journal, with a group's id.
+/// An entry of the journal: a group's queue has a new status, or new records. The number is the group's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::shard) enum News {
     Status(u64),
     Records(u64),
 }
 
-/// The tombstones that an index's partition has stored in this term, and may not purge yet.
+/// The tombstones that an index's partition has stored in this term, and is not yet allowed to purge.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tombstones {
-    /// The estimated number of tombstones. It is inexact, because raising the purge floor usually frees only some.
+    /// The estimated number of tombstones. It is inexact because a rise of the *floor*, the version below which
+    /// tombstones may be purged, usually frees only some of them.
     count: u64,
     newest_version: u64,
     floor: u64,
 }
 
-/// The changes that the services which follow this shard's queues have yet to read.
+/// The journal of this shard's change queues, which the delivery services poll, and the state needed to keep it up to
+/// date.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Watch {
     pub(in crate::shard) journal: ChangeOrder<News>,
@@ -50,7 +52,7 @@ pub(in crate::shard) struct Watch {
     serial: u64,
     /// The requested index verifications, by group id and target table, each with the time at which it lapses.
     pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
-    /// When the requests that wait for the queues run again in any case.
+    /// The time at which the requests that wait for a change queue run again, even if no queue has changed.
     pub(in crate::shard) check_at: Nanos,
 }
 
@@ -59,7 +61,8 @@ impl Watch {
         Watch { journal: ChangeOrder::new(random_seed), ..Watch::default() }
     }
 
-    /// A rising number that orders the responses, which may overtake each other.
+    /// The next serial number for a response about change queues. The numbers rise, so a service can order responses
+    /// that have overtaken each other.
     pub(in crate::shard) fn next_serial(&mut self, now: Nanos) -> u64 {
         self.serial = now.0.max(self.serial + 1);
         self.serial
@@ -107,7 +110,8 @@ impl Groups {
         self.watch.touched.insert(group);
         if has_records {
             self.agenda.has_news = true;
-            // A global table reports its full status, because only that shows which regions lack the records.
+            // For a global table, report the full status instead of only "new records". Only the status shows which
+            // regions lack the records.
             match self.watch.listed.get(&group).filter(|_| !is_global) {
                 Some(id) => self.watch.journal.note(News::Records(*id)),
                 None => self.agenda.report_status(group),
@@ -115,7 +119,8 @@ impl Groups {
         }
     }
 
-    /// Whether the group's queue is loaded here, or waits for its parent's configuration.
+    /// Whether the journal reports on the group. It does if the table is not deleted, and the group's change queue is
+    /// loaded here or waits for its parent's configuration after a split.
     pub(in crate::shard) fn is_followed(&self, group: GroupOrdinal) -> bool {
         self.tables.table_of(group).is_some()
             && !self.tables.is_retired(group)
@@ -134,8 +139,8 @@ impl Groups {
         changed.append(&mut self.agenda.unreported);
         for group in changed {
             let is_led = self.tables.table_of(group).is_some() && self.leads(group);
-            // Loading can fail, for example on a full disk. For a running queue, it also applies the current cluster
-            // version.
+            // `load_queue` is also called for a queue that is already loaded, because it applies the current cluster
+            // version. Loading can fail, for example on a full disk, and is then tried again at the next report.
             let is_unloaded = is_led
                 && (self.queue(group).is_some() || self.replica(group).may_have_queue())
                 && self.load_queue(group).is_err();
@@ -156,8 +161,9 @@ impl Groups {
         }
     }
 
-    /// The stream partitions to report when a disk is full. The coordinator then deletes disabled streams, even if no
-    /// client writes to them.
+    /// The stream partitions whose status must be reported because a disk here or at a peer is full. Empty if no disk
+    /// is full. The report lets the index coordinator delete disabled streams to free space, even if no client writes
+    /// to them.
     fn full_streams(&self) -> Vec<GroupOrdinal> {
         if !self.store.pages.is_short_of_space(self.now)
             && !self.cluster().is_some_and(|it| it.members.full_disks.knows_full_peer())

@@ -6,11 +6,11 @@
 //!                                                                └─► each Get waits for its page
 //! ```
 //!
-//! Reading an item that is in no CPU cache waits for several memory accesses, each of which takes
-//! longer than the rest of the request. Overlapped, they cost little more than one. The shard
-//! therefore only locates a Get when its frame arrives, and reads it together with the next few,
-//! before the turn's other work. The result is the state at that moment, which lies between request
-//! and response. Gets and writes on one connection have no guaranteed order.
+//! Reading an item that is in no CPU cache waits for several memory accesses, each of which takes longer than the rest
+//! of the request. If the accesses of several Gets overlap, they cost little more than those of one Get. So when a
+//! Get's frame arrives, the shard only finds its partition. It reads the item together with those of the next few Gets,
+//! before the turn's other work. The Get returns the state at the moment of that read, which lies between its request
+//! and its response. Gets and writes on one connection have no guaranteed order.
 
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
@@ -66,7 +66,7 @@ enum End {
     Answered,
     Wait(PageRef),
     Damaged,
-    /// Large earlier replies have filled the connection's outbox.
+    /// The Get must wait, because large earlier responses have filled the connection's outbox.
     Deferred,
 }
 

@@ -20,16 +20,20 @@ use crate::shard::groups::Groups;
 use crate::shard::groups::watch::News;
 use crate::shard::request::dispatch::Outcome;
 
-/// The most bytes of one partition's records in a response while the disk is full. A batch is stored twice until all of
-/// it is delivered, so the unfinished batches of a few partitions could otherwise hold the whole reserve.
+/// The most bytes of one partition's records in a response while the disk is full. Until a whole batch is delivered,
+/// its records take space both in the queue and at their destination. With large batches, a few partitions could
+/// therefore use up the disk's whole reserve.
 const FULL_READ_BYTES_MAX: usize = 4 << 10;
 /// The response size at which no further partition is added.
 const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
-/// The response size below which a read waits for missing pages, so that a backlog on disk is delivered in batches too.
+/// The response size below which a read of records waits for uncached pages, instead of returning what it has. A
+/// backlog that is on disk is thus delivered in large batches too.
 const COLD_BYTES_MIN: usize = 64 << 10;
-/// How long a larger response waits for the pages of a partition with few records in it, which would fall behind.
+/// How long a response that is already large enough still waits for uncached pages, if they belong to a partition that
+/// has contributed few records. Without this wait, that partition's delivery would fall behind the others.
 const COLD_WAIT_NANOS: u64 = 20 * Nanos::PER_MILLI;
-/// The fixed size that a journal page counts for each entry, on top of its contents. This bounds the work of one turn.
+/// The bytes that each journal entry or partition adds to the counted size of a response, on top of its contents.
+/// Entries without contents thus count too, which bounds the work of one turn.
 const ENTRY_BYTES: usize = 128;
 /// How long a service's long poll waits for a change.
 const FOLLOW_NANOS: u64 = Nanos::PER_SECOND / 2;
@@ -39,8 +43,8 @@ pub(in crate::shard) fn may_wait(groups: &Groups, caller: Caller) -> bool {
     groups.now.since(caller.arrived_at) < FOLLOW_NANOS && !groups.stopping
 }
 
-/// Reads a page of the journal. `visit` gets each entry's group, unless that has left this shard, and returns the bytes
-/// that it has added.
+/// Reads a page of the journal of change queues, from `cursor` on. `visit` is called for each entry, with the entry's
+/// group, or None if the group has left this shard. It returns the number of bytes that it has added to the response.
 fn read_journal(
     groups: &mut Groups,
     cursor: JournalCursor,
@@ -90,8 +94,9 @@ pub(super) fn changed_tables(groups: &mut Groups, cursor: JournalCursor) -> Jour
     page
 }
 
-/// Reads the records for a [`ChangeRequest::Read`](forebay_core::message::ChangeRequest::Read). Returns a page to wait
-/// for, if the response would be too small without it.
+/// Reads the records for a [`ChangeRequest::Read`](forebay_core::message::ChangeRequest::Read) into `reply`. Returns an
+/// uncached B-tree page if the response is too small, and the request should wait for that page. None means that the
+/// response can be sent.
 pub(super) fn read_all(
     groups: &mut Groups,
     caller: Caller,
@@ -148,10 +153,12 @@ fn read_one(
     acknowledge(groups, group, wanted.consumer, wanted.delivered)?;
     update_brake(groups, group, wanted, before);
     let (partition, log) = groups.loaded(group);
-    // A record that only logs the cursors is not delivered, because acknowledging it would cause another such record.
+    // If the consumer is not behind, return nothing, although records that only log the cursors may follow its cursor.
+    // Acknowledging such a record would move the cursor, and so cause another such record.
     if partition.queue().behind().all(|it| it != wanted.consumer) {
         partition.is_watched = true;
-        // The reader still uses the shared cursor: it does not know that the upgrade gave each consumer its own.
+        // This reader still uses the one cursor that all consumers shared before an upgrade. Report the queue's status,
+        // from which the reader learns that each consumer now has its own cursor.
         if wanted.consumer == Consumer::All && partition.queue().behind().next().is_some() {
             log.agenda.report_status(group);
         }
@@ -164,7 +171,8 @@ fn queue_position(groups: &Groups, group: GroupOrdinal, consumer: Consumer) -> u
     groups.queue(group).and_then(|it| it.cursor(consumer)).map_or(0, |it| it.position)
 }
 
-/// Tightens or releases the brake on a partition's writes, after an acknowledgement has moved a cursor from `before`.
+/// Updates the *brake*, which limits clients' writes to a partition while its index or stream lags. It is called after
+/// an acknowledgement, and `before` is the cursor's earlier position.
 fn update_brake(groups: &mut Groups, group: GroupOrdinal, read: &LogRead, before: u64) {
     let records = queue_position(groups, group, read.consumer) - before;
     let (now_micros, queue) = (groups.unix_micros(), groups.loaded(group).0.queue());
@@ -173,7 +181,8 @@ fn update_brake(groups: &mut Groups, group: GroupOrdinal, read: &LogRead, before
     }
 }
 
-/// Moves a cursor of a running queue.
+/// Moves the consumer's cursor in a configured queue to `delivered`, the position and the timestamp of the last
+/// delivered record. Does nothing for None.
 pub(super) fn acknowledge(
     groups: &mut Groups,
     group: GroupOrdinal,
@@ -188,7 +197,8 @@ pub(super) fn acknowledge(
     let (partition, log) = &mut groups.loaded(group);
     partition.acknowledge(log, consumer, delivered)?;
     groups.watch.touched.insert(group);
-    // Report the new status, because backfills and copies to other regions can begin now.
+    // The record that logged the queue's configuration has now been delivered. Report the new status, because backfills
+    // and copies to other regions wait for that.
     if was_waiting && !awaits_start(groups) {
         groups.agenda.report_status(group);
     }

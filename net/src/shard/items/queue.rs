@@ -27,7 +27,8 @@ use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::scheduler::Class;
 
-/// The approximate maximum size of the records or rows in one response. More would make the turn too long for clients.
+/// The approximate maximum size of the records or rows in one response. A larger response would make the turn so long
+/// that it delays clients' requests.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 /// The most rows that one request reads or writes.
 pub(super) const ROWS_MAX: usize = 512;
@@ -37,7 +38,7 @@ const PREFETCHED_MAX: usize = 64;
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl Items {
-    /// Handles every request but those for the catalog or for one partition.
+    /// Handles a `ChangeRequest`, except the variants `Catalog` and `Partition`, which have their own handlers.
     pub(in crate::shard) fn change(
         &mut self,
         groups: &mut Groups,
@@ -92,7 +93,8 @@ impl Items {
         let group = groups.running(id).filter(|it| groups.tables.table_of(*it).is_some());
         let group = group.ok_or_else(Refusal::not_here)?;
         let is_apply = matches!(request, Apply { .. } | Fill { .. });
-        // This response omits the status, which would be most of its size on the link to another region.
+        // The response to `Sums` omits the queue's status. It travels to another region, and the status would be most
+        // of its size.
         let is_sums =
             matches!(request, Global(it) if matches!(it.get(), ArchivedGlobalRequest::Sums { .. }));
         // The responses to these requests depend on entries that may be in flight, so they wait until those are chosen.
@@ -163,8 +165,8 @@ impl Items {
             ArchivedPartitionRequest::Check(json) => {
                 return super::check::serve(groups, group, json, reply);
             }
-            // **Rule (free space).** On a full disk, no tick record is logged while a consumer lags: it could not be
-            // trimmed.
+            // **Rule (free space).** A tick is a record that only logs the time. On a full disk, no tick is logged
+            // while a consumer lags, because the tick's row could not be trimmed until that consumer has caught up.
             ArchivedPartitionRequest::Tick
                 if groups.replica(group).lacks_space(0)
                     && groups.queue(group).is_some_and(|it| it.behind().next().is_some()) =>
@@ -256,7 +258,8 @@ pub(super) fn check_key(
     groups.readable_key(group, key).map(|()| table)
 }
 
-/// Starts to read the pages that the first of these keys need. Returns the last of those pages.
+/// Starts to read the uncached pages that the first `PREFETCHED_MAX` of these keys need. Returns the last of those
+/// pages, or None if no page is missing.
 pub(super) fn prefetch<'a>(
     groups: &mut Groups,
     group: GroupOrdinal,
@@ -275,7 +278,9 @@ pub(super) fn prefetch<'a>(
     last
 }
 
-/// How long a disabled stream is kept on a full disk while another replica is absent. This is longer than a reboot.
+/// How long a partition with a full disk waits for an absent replica, which may return with free space, before it
+/// reports itself as full. That report makes the index coordinator delete disabled streams. The time is longer than a
+/// reboot.
 const PATIENCE_NANOS: u64 = 600 * forebay_core::time::Nanos::PER_SECOND;
 
 pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
@@ -286,10 +291,11 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
         status.tombstones = groups.watch.tombstones(group, queue.config());
         let stats = groups.store.groups.stats(group);
         status.size = Some((stats.items, stats.bytes));
-        // A prepared transaction may still commit.
+        // `final_position` promises that no write of this region follows it. Withhold it while the partition has locks,
+        // because a prepared transaction may still commit.
         status.final_position.take_if(|_| partition.locks.count() > 0);
-        // This flag makes the coordinator delete disabled streams, so one full replica must not set it while writes
-        // continue.
+        // This flag makes the index coordinator delete disabled streams. So it is set only if full disks stop the
+        // group's writes, and not if one replica is full while a majority still has space.
         status.is_disk_full = groups.replica(group).is_disk_full()
             && groups
                 .cluster()

@@ -40,7 +40,8 @@ impl Items {
                 Err(Refusal::constant(ErrorCode::InvalidRequest, "the load has too many items"))
             }
             ArchivedRestoreRequest::Load { deadline_unix_millis, batch } => {
-                // A stalled request comes here again, so this check precedes every proposal.
+                // Check that the restore job's lease has not expired. A request that had to wait runs this code again,
+                // so the check precedes every proposal.
                 let left_millis =
                     deadline_unix_millis.to_native().checked_sub(groups.unix_micros() / 1000);
                 let is_closed = groups.tables.closed.contains(&TableId(batch.table.to_native()));

@@ -1,7 +1,7 @@
 //! Recognises a [stamped write](forebay_core::retry) that was executed before, and repeats its response.
 //!
-//! The check runs each time that the write's handler does, also after a wait. So it always happens in the same turn as
-//! the write's proposal.
+//! The check runs every time that the write's handler runs, also after a wait. The check and the write's proposal
+//! therefore always happen in the same turn.
 
 use forebay_core::admission::Units;
 use forebay_core::digest::Digest;
@@ -33,7 +33,8 @@ pub(super) fn all_attributes(item: ItemRef<'_>) -> Result<Option<Vec<u8>>, Refus
 }
 
 impl Items {
-    /// Checks the stamp of the write of `self.key`, if it has one. None means that the write is to be executed.
+    /// Checks whether the write of `self.key` was executed before, if the write has a *stamp*: the id and leader term
+    /// that a router attaches. Returns None if the write is to be executed, and otherwise the request's outcome.
     #[inline(always)]
     pub(super) fn check_stamp(
         &mut self,
@@ -49,7 +50,8 @@ impl Items {
         self.look_up(groups, requests, caller, group, select)
     }
 
-    /// Whether this is the usual case: a first attempt, stamped with the current term, that no retry has overtaken.
+    /// Whether the write can be executed without a lookup, which is the usual case. It must be a first attempt, its
+    /// stamp must name the leader's current term, and no retry of it may have arrived earlier.
     fn is_new(&self, groups: &Groups, group: GroupOrdinal) -> bool {
         let (Stamp { attempt, term }, replica) = (self.stamp, groups.replica(group));
         let lacks =
@@ -73,8 +75,8 @@ impl Items {
         select: Select<'_>,
     ) -> Result<Option<Outcome>, Refusal> {
         let (attempt, key) = (self.stamp.attempt, self.key.as_bytes());
-        // Check the leadership before the version: a follower that is cut off may not know that the upgrade is
-        // finished.
+        // Check the leadership before the cluster version. A follower that is cut off may not know that the upgrade is
+        // finished, and would wrongly reject the write as unsupported.
         groups.readable_key(group, key)?;
         if !groups.replica(group).has_version(ClusterVersion::WRITE_IDS) {
             let words = "writes with ids require cluster version 16";
@@ -122,7 +124,8 @@ impl Items {
         Ok((self.stamp.term != term).then(|| respond_absent(requests, caller, absent)))
     }
 
-    /// Repeats the response of the write that the retry record describes. None if its returned values are gone.
+    /// Repeats the response of the earlier attempt that the retry record describes. Returns None if that response
+    /// returned attributes of an item that has changed since then, so that the response cannot be rebuilt.
     fn repeat_response(
         &mut self,
         groups: &mut Groups,
@@ -169,7 +172,7 @@ fn respond_absent(requests: &mut Requests, caller: Caller, absent: Absent) -> Ou
     requests.connections.reply_by(caller.conn, |out| {
         frame::append_payload(out, encoding, header, &envelope, |_| {})
     });
-    // The router sends the write again, so this counts as a redirect.
+    // The router reacts to this response by sending the write again, so the metrics count it as a redirect.
     requests.count_refusal(caller, ErrorCode::NotLeader);
     Outcome::Done
 }

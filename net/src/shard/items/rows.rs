@@ -1,8 +1,8 @@
 //! Stores a service's batch of rows: those of an index or a stream, or another region's writes.
 //!
 //! A batch keeps its progress while it waits for pages or space, so that it costs one round trip and few WAL writes. A
-//! batch that is throttled or [overdue](Groups::is_overdue) reports how many rows it has stored, and the service sends
-//! the rest again.
+//! batch ends early if it is throttled, or has waited so long that it is [overdue](Groups::is_overdue). Its response
+//! then says how many rows it has stored, and the service sends the rest again.
 
 use forebay_core::changes::Cause;
 use forebay_core::derived::Row;
@@ -25,12 +25,12 @@ use crate::shard::scheduler::Class;
 
 /// The number of rows that an overdue background batch may store although the shard has no spare capacity.
 const OVERDUE_ROWS: usize = 32;
-/// How long another region's batch may wait before it is overdue: half of its sender's timeout, because the rest of the
-/// batch would cross the link again.
+/// How long a batch from another region may wait before it ends early with a partial result. The time is long, half of
+/// the sender's timeout, because the rest of the batch would have to cross the link between the regions again.
 const REMOTE_PATIENCE_NANOS: u64 = 10 * forebay_core::time::Nanos::PER_SECOND;
 
-/// The number of a batch's first rows that are stored or outdated. A change of leader may drop them, so the count is
-/// valid for one term.
+/// The progress of a batch: how many of its first rows were proposed, or skipped as outdated. A change of leader may
+/// drop proposed rows, so the count is valid only in `term`.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::shard) struct StoredRows {
     count: usize,
@@ -43,12 +43,13 @@ pub(super) struct Batch<'a> {
     pub(super) group: GroupOrdinal,
     pub(super) class: Class,
     pub(super) rows: &'a [Archived<(Vec<u8>, Vec<u8>)>],
-    /// The progress of earlier runs. None in the request's first run.
+    /// The progress that the request made before it had to wait. None when its handler runs for the first time.
     pub(super) stored: Option<StoredRows>,
 }
 
 impl Batch<'_> {
-    /// Passes the rows to `store` in order. Fails only if it has stored none, or has to wait.
+    /// Passes the rows to `store` in order, and puts the number of stored rows in `reply`. Returns an error only if no
+    /// row was stored, or if the request has to wait.
     pub(super) fn store(
         self,
         groups: &mut Groups,
@@ -68,7 +69,8 @@ impl Batch<'_> {
             prefetch(groups, group, class.reader(), rows[at..].iter().map(|it| &it.0[..]))
         };
         let (mut at, mut result) = (first, Ok(()));
-        // Prefetch first. Otherwise each cached row before a missing one would be logged on its own.
+        // Read all missing pages before storing any row. Otherwise the batch would stop at each missing page, and the
+        // few rows before that page would need a WAL write of their own.
         if stored.is_none()
             && rows.len() > 1
             && let Some(page) = fetch(groups, 0)
@@ -83,8 +85,8 @@ impl Batch<'_> {
             match &mut result {
                 Ok(()) => at += 1,
                 Err(NotLogged::Later(Outcome::Fetch(page, _))) => {
-                    // After a run without progress, fetch only this row's page: prefetched ones could evict it from the
-                    // cache.
+                    // Prefetch the pages of the following rows too. But if no row was stored since the last wait, wait
+                    // only for this row's page: the prefetched pages could evict it from the cache.
                     *page = fetch(groups, at).filter(|_| at > first).unwrap_or(*page);
                 }
                 Err(_) => {}
@@ -118,7 +120,8 @@ impl Items {
     ) -> Result<(), NotLogged> {
         let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
-        // **Rule (index floor).** Ignore a row older than the floor: a tombstone that supersedes it may be purged.
+        // **Rule (index floor).** Ignore a row whose version is below the index's floor. Tombstones below the floor may
+        // have been purged, so storing the row could bring back a deleted one.
         if row.version < floor && !planted::has(Bug::IgnoreFloor) {
             return Ok(());
         }

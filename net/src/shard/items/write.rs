@@ -50,8 +50,9 @@ fn refuse_return_values(wanted: ArchivedReturnValues) -> Result<(), Refusal> {
     }
 }
 
-/// Checks that a key is not locked or held, before a write reads its item. A condition must not fail on a value that a
-/// committed transaction is about to replace.
+/// Checks, before a write reads its item, that no transaction has locked the key, and that no request which spans
+/// several turns has reserved it. Without the lock check, a condition could fail on a value that a committed
+/// transaction is about to replace.
 #[inline]
 fn check_unlocked(groups: &mut Groups, group: GroupOrdinal, key: &[u8]) -> Result<(), Blocked> {
     if groups.agenda.holds.has(key) {
@@ -85,7 +86,7 @@ fn returned(
     })
 }
 
-/// Adds the indexes' units to a write's acknowledgement.
+/// Adds to a write's response the capacity units that the write has consumed in each index, and in the `table`.
 #[inline(always)]
 fn with_index_units(then: Then, indexes: &[IndexUnits], table: Units) -> Then {
     if indexes.is_empty() {
@@ -108,8 +109,8 @@ pub(in crate::shard) struct BatchProgress {
     consumed: Units,
     /// The log position of the last proposed write in each group.
     marks: Vec<Mark>,
-    /// Whether this shard serves any of the keys, and the redirect for the first key that it does
-    /// not serve.
+    /// Whether this shard serves any of the batch's keys. The next field, `elsewhere`, holds the redirect for the first
+    /// key that it does not serve.
     serves: bool,
     elsewhere: Option<Box<Refusal>>,
 }
@@ -150,7 +151,8 @@ impl BatchProgress {
     /// Returns the first log position that the response must wait for, and the response.
     pub(in crate::shard) fn answer(mut self, groups: &Groups, caller: Caller) -> (Mark, Request) {
         if groups.is_clustered() {
-            // Clients take `ShuttingDown` for one write of a batch as final, although the next leader can serve it.
+            // Replace `ShuttingDown` with `NotLeader`. Clients do not retry a batch's write that has failed with
+            // `ShuttingDown`, although the next leader could serve it.
             let stopped =
                 self.outcomes.iter_mut().filter(|it| **it == ErrorCode::ShuttingDown as u16);
             stopped.for_each(|it| *it = ErrorCode::NotLeader as u16);
@@ -390,10 +392,11 @@ impl Items {
                 return Outcome::after(Blocked::Stalled, Some(Progress::Writes(batch)));
             }
             let item = (!operation.delete).then_some(&operation.bytes[..]);
-            // A restored item may nest deeper than a new one.
+            // Use the lenient `validate` here, because a restored item may nest deeper than a new item may.
+            // `check_batch` has already applied the stricter limit to a client's batch.
             self.key_of(groups, table, operation, ItemRef::validate)?;
-            // `check_batch` has checked the client's epoch. It no longer matters once the batch
-            // has started.
+            // Epoch 0 skips the check of the client's partition epoch. `check_batch` has made that check, and the epoch
+            // no longer matters once the batch has started.
             let located =
                 groups.tables.get(table)?.group_for(&groups.store, self.key.as_bytes(), 0);
             match located
@@ -508,8 +511,8 @@ impl Items {
         Ok(Target { table: TableId(id), group })
     }
 
-    /// Reads the current item of `self.key` into `self.old` and evaluates `condition` on it. Also charges the turn's
-    /// budget for the `update` that follows.
+    /// Reads the current item of `self.key` into `self.old`, and evaluates `condition` on it. Also charges the turn's
+    /// CPU budget for `update`, the estimated work of the update expression that the caller applies next.
     fn evaluate(
         &mut self,
         groups: &mut Groups,
@@ -543,7 +546,8 @@ impl Items {
         let bytes = self.old.len();
         let steps = condition.as_ref().map_or(0, |condition| condition.work().steps(bytes));
         if !self.budget.take(pass_steps(bytes) + steps + update.steps(bytes)) {
-            // The copy of the item is wasted, but still counts against the budget.
+            // The turn's budget is too small for the evaluation, so the item is read again in a later turn. Copying it
+            // has still cost time, which is charged.
             self.budget.charge(pass_steps(bytes));
             return Ok(next_turn(groups, self.evaluation));
         }
@@ -626,8 +630,8 @@ impl Items {
         if with_old { Then::Attributes(self.old.clone()) } else { Then::Written }
     }
 
-    /// Proposes a request's single write. `then` is the response to send when the write is chosen.
-    /// Its attributes come from the item `source`, or else from the old item.
+    /// Proposes a request's single write. `then` is the response to send when the write is chosen. `source` is the item
+    /// from which the response's attributes were taken. None means the old item.
     #[inline(always)]
     fn write(
         &mut self,

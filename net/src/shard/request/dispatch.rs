@@ -5,9 +5,9 @@
 //!   frame ─► envelope, kind ─► rights ─► admit ─► overload ─► throttle ─► lane ─► handler ─► Outcome
 //! ```
 //!
-//! Responses on one connection can be sent in any order. Writes start in the order in which they
-//! were sent, unless one of them has to wait or meets one that does. A client that needs an order
-//! must wait for the first response.
+//! Responses on one connection can be sent in any order. Writes start in the order in which they were sent, unless a
+//! write has to wait, or is queued behind another write that waits. A client that needs an order must wait for the
+//! first response before it sends the second request.
 
 use forebay_client::guard;
 use forebay_core::expression::work::Evaluation;
@@ -98,13 +98,16 @@ pub(in crate::shard) enum Progress {
     Gets(Gets),
     /// The operations that a BatchWrite has proposed so far.
     Writes(BatchProgress),
-    /// The partly evaluated condition of a Put, a Delete or an Update.
+    /// The partly evaluated condition of a Put, a Delete or an Update. The `Hold`, if any, keeps other writes off the
+    /// item until the evaluation continues.
     Condition(Evaluation, Option<Hold>),
-    /// A step of a transaction.
+    /// A partly executed step of a transaction. The `Hold`, if any, keeps other writes off its keys until the step
+    /// continues.
     Transact(Slices, Extents, Option<Hold>),
-    /// A service's batch of rows.
+    /// The rows that a delivery service's batch has stored so far.
     Rows(StoredRows),
-    /// A request that may get an audit record.
+    /// The sender of a request that may get an audit record. It is saved because the connection may close while the
+    /// request waits.
     Audited(Sender),
 }
 
@@ -206,7 +209,8 @@ impl Shard {
         }
     }
 
-    /// Handles a frame that may have an envelope.
+    /// Handles a frame that may have an *envelope*: optional fields around the message, such as a write's stamp.
+    /// Rejects the frame if the envelope is malformed.
     #[inline(never)]
     fn open_frame(&mut self, conn: ConnId, arrival: &Arrival<'_>, now: Nanos) {
         if let Some((frame, envelope)) = &arrival.open() {
@@ -260,7 +264,8 @@ impl Shard {
         };
         if caller.kind == Kind::DescribeNode {
             self.requests.connections.note_offer(conn, frame);
-            // A handshake precedes admission, because a refusal would make the shard look like an older release.
+            // A handshake is answered before admission control. If the shard rejected it, the client would take the
+            // shard for an older release without handshakes.
             if guard::is_request(frame) {
                 return self.handshake(caller, frame);
             }
@@ -276,8 +281,8 @@ impl Shard {
             || caller.is_stamped() && !self.requests.connections.is_node(conn)
         {
             let words = compat::unsupported(kind, frame.message_version, "server");
-            // A tagged request gets `InvalidRequest`: after `UnsupportedVersion`, a router would repeat it without the
-            // tag.
+            // A *tag* names the router's client, for the audit log and for access checks. A request with a tag gets
+            // `InvalidRequest`, because after `UnsupportedVersion` a router would repeat it without the tag.
             let code = tag.map_or(ErrorCode::UnsupportedVersion, |_| ErrorCode::InvalidRequest);
             return self.requests.refuse(caller, &Refusal::new(code, words));
         }
@@ -318,7 +323,8 @@ impl Shard {
             Kind::Put if wait.is_none() => {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
-            // Reject this before it can wait for space, so that the audit log still gets its sender.
+            // Reject an unauthorized restore here, before it can wait for space. After a wait its connection may be
+            // closed, and the audit log would not know the sender.
             Kind::Restore if !requests.connections.takes_commands(conn) => Err(not_an_operator()),
             _ if requests.recorder.watches(kind, frame.payload) => {
                 let progress = Progress::Audited(requests.connections.sender(conn, tag));
@@ -327,7 +333,8 @@ impl Shard {
             _ => return self.throttle_and_run(caller, frame.payload, wait),
         };
         if outcome.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::UnknownTable) {
-            // Another shard of this node may have the table.
+            // The fast paths know only this shard's tables. Run the request again on the general path, which redirects
+            // it if another shard of this node has the table.
             return self.run(caller, Payload::Arrived(frame.payload), None);
         }
         self.apply_outcome(caller, Payload::Arrived(frame.payload), outcome);
@@ -340,7 +347,7 @@ impl Shard {
     fn handshake(&mut self, caller: Caller, frame: &Frame<'_>) {
         let Shard { requests, groups, .. } = self;
         requests.connections.identify(caller.conn, &identity::reply(groups));
-        // A router probes its path with further handshakes, which are no clients' requests.
+        // A router repeats the handshake to probe its network path. Those repetitions are not counted as requests.
         if !requests.connections.is_router(caller.conn) {
             requests.connections.set_router(caller.conn, guard::is_from_router(frame));
             requests.count_request(caller.kind);
@@ -380,7 +387,8 @@ impl Shard {
             return Err(Refusal::constant(ErrorCode::ShuttingDown, "the node is stopping"));
         }
         if self.groups.store.failure().is_some() {
-            // These requests are about this node, so a redirect would be wrong.
+            // `not_started` redirects the client to another replica. `DescribeNode` and admin commands are about this
+            // very node, so they get a plain failure instead.
             return Err(match kind {
                 Kind::DescribeNode | Kind::Admin => Refusal::failed(),
                 _ => self.groups.not_started(),
@@ -433,7 +441,8 @@ impl Shard {
         if let Some(Progress::Condition(_, hold) | Progress::Transact(.., hold)) =
             progress.as_deref_mut()
         {
-            // The request releases its own hold on keys, so that it does not wait for itself.
+            // While it waited, the request kept other writes off its keys. Release the keys now, or the request would
+            // block itself.
             drop(hold.take());
         }
         let table = TableId(table_named(caller, payload)?);
@@ -451,7 +460,8 @@ impl Shard {
         payload: &[u8],
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        // A batch pays for each of its items when it validates that item.
+        // A batch is not charged to the turn's CPU budget here. It is charged for each item when it validates that
+        // item.
         let is_batch = matches!(caller.kind, Kind::BatchWrite | Kind::Restore);
         self.items.begin_request(if is_batch { 0 } else { payload.len() }, progress.as_deref());
         if caller.has_saved_stamp {
@@ -537,7 +547,8 @@ impl Shard {
                     feed::check_certificate(requests, caller)?;
                 }
                 let request = message::<ArchivedChangeRequest>(payload)?;
-                // The request is read in place, because a batch of rows may run many times.
+                // A partition request is used in its serialized form, without deserializing it, because the handler of
+                // a batch of rows may run many times.
                 if let ArchivedChangeRequest::Partition(group, request) = request {
                     let request = (GroupId(group.to_native()), request);
                     return items.change_partition(groups, requests, caller, request, progress);

@@ -1,16 +1,15 @@
-//! Suspends requests that cannot finish yet, and resumes them. The response to every write is sent
-//! from here.
+//! Suspends requests that cannot finish yet, and resumes them. The response to a proposed write is sent from here, when
+//! the write is chosen.
 //!
-//! A request that misses the page cache waits with a copy of its payload. When the page arrives,
-//! the request runs again from the start, against the state at that time. (A Query, Scan or
-//! BatchGet continues after the last key that it read.) This is correct whatever changed meanwhile,
-//! because the first run decided nothing.
+//! A request that misses the page cache waits with a copy of its payload. When the page arrives, the request runs again
+//! from the start, against the state at that time. (A Query, Scan or BatchGet continues after the last key that it
+//! read.) This is correct whatever has changed meanwhile, because the interrupted execution had no effect.
 //!
 //! A write for which the store has no space right now waits in its [lane](crate::shard::scheduler).
 //!
-//! **Rule (fence).** A request for a key that a split is moving waits until the fence ends. If
-//! the fence's queue is full, the request gets `NotLeader` with a retry delay, which clients of
-//! every version retry until their timeout.
+//! **Rule (fence).** A proposed split puts a *fence* before the keys that it gives to the child. A request for such a
+//! key waits until the split has finished or is abandoned. If too many requests wait at fences, the request gets
+//! `NotLeader` with a retry delay. Clients of every version retry that error until their timeout.
 
 use forebay_core::ids::Slot;
 use forebay_core::message::{
@@ -33,11 +32,12 @@ use crate::shard::{Caller, Shard};
 /// How often the requests that wait for change queues check their deadlines.
 const QUEUES_CHECK_NANOS: u64 = Nanos::PER_SECOND / 4;
 
-/// The time after which a result page ends early. Many Scans that share a shard would otherwise all time out, and none
-/// would finish. The Rust client repeats a read after 2.5 s. For the DynamoDB API, a router joins such pages.
+/// The time after which a Query or a Scan returns the items that it has so far, as a short page. Otherwise many Scans
+/// that share a shard would all time out, and none would finish. The limit is below the 2.5 s after which the Rust
+/// client repeats a read. For the DynamoDB API, a router joins the short pages.
 const PAGE_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
-/// The most reads that may wait for outboxes. A connection with thousands of unanswered requests would stay paused
-/// forever.
+/// The most reads that may wait for space in their connections' outboxes. Further reads are rejected, because a
+/// connection with thousands of unanswered requests would stay paused forever.
 const DEFERRED_MAX: usize = 1_024;
 
 fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
@@ -63,8 +63,8 @@ impl Shard {
                 return self.suspend(wait, caller, payload, progress);
             }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
-                // Writes of tables above their share get no priority for page reads, because they wait for the merge
-                // anyway.
+                // Page reads get priority if they are for a read request, or for a write to a table that is within its
+                // share of the write throughput. Any other table's write has to wait for the checkpoint's merge anyway.
                 let (store, tables) = (&mut self.groups.store, &self.groups.tables);
                 let goes_first = is_read(caller.kind)
                     || caller.table != 0
@@ -171,7 +171,8 @@ impl Shard {
             Some(Progress::Gets(gets)) if gets.is_started() && refusal.fence.is_none() => {
                 self.items.reply_gets(&mut self.requests, caller, gets)
             }
-            // **Rule (waiting writes).** Each write of the batch gets its own outcome.
+            // **Rule (waiting writes).** The writes that were already proposed may take effect, so the batch cannot
+            // fail as a whole. Each write gets its own outcome.
             Some(Progress::Writes(batch)) if batch.has_begun() || refusal.fence.is_none() => {
                 let (mark, request) = batch.cut_short(refusal.code).answer(&self.groups, caller);
                 self.wait(Wait::Chosen(mark), request);
@@ -180,8 +181,8 @@ impl Shard {
         }
     }
 
-    /// Adds a request to the waiting table. If it waits for a slot from a term that has ended, it
-    /// fails instead.
+    /// Adds a request to the table of waiting requests. If the request waits for a slot from a term of leadership that
+    /// has ended, it fails instead.
     #[inline(always)]
     fn wait(&mut self, wait: Wait, request: Request) {
         if let Wait::Chosen(Mark::Slot(group, _, term)) = wait {
@@ -227,7 +228,8 @@ impl Shard {
                 );
             }
             Then::Batch(outcomes, mut marks) => {
-                // Another group's entries may have been applied before this one's.
+                // The batch has written to several groups. Skip the log positions that were reached while it waited for
+                // this group, and wait for the next one.
                 while marks.pop_if(|mark| self.groups.is_settled(*mark)).is_some() {}
                 if let Some(next) = marks.pop() {
                     let then = Then::Batch(outcomes, marks);
@@ -235,8 +237,8 @@ impl Shard {
                 }
                 self.requests.connections.answer(caller, &BatchWriteReply { outcomes });
             }
-            // **Rule (fence).** The client retries at the group that owns the key after the
-            // split.
+            // **Rule (fence).** The response depends on a key that a split is giving to the child. Reject the request
+            // instead, so that the client retries at the group that owns the key after the split.
             Then::Derived(derived)
                 if self.groups.replica(derived.group).is_fenced(&derived.key) =>
             {
@@ -272,7 +274,8 @@ impl Shard {
         let mut queue = self.requests.waiting.take(over);
         while let Some(request) = self.requests.waiting.next(&mut queue) {
             self.resume(request);
-            // A control-plane step can queue another step whose log position is already reached.
+            // A resumed control-plane step can queue another step whose log position is already reached. So look at the
+            // queue again.
             if queue.is_empty() && matches!(over, Wait::Chosen(_)) {
                 queue = self.requests.waiting.take(over);
             }
@@ -324,7 +327,8 @@ impl Shard {
         (self.requests.waiting.counts().queues > 0).then_some(self.groups.watch.check_at)
     }
 
-    /// Runs the splits and the requests that wait for locks. Returns when to check again.
+    /// Resumes the splits and the requests that wait for transactions' locks to be released. Returns when to check
+    /// again.
     pub(in crate::shard) fn resume_lock_waits(&mut self) -> Option<Nanos> {
         self.groups.propose_deferred_splits();
         if self.requests.waiting.counts().locks == 0 {
@@ -337,8 +341,8 @@ impl Shard {
         Some(check_at)
     }
 
-    /// Continues the requests that have yielded, until this turn's budget is spent. Tables take turns, and so do the
-    /// requests of each table.
+    /// Continues the requests that have yielded because an earlier turn's CPU budget was spent, until this turn's
+    /// budget is spent. Tables are served round-robin, and so are the requests of each table.
     pub(in crate::shard) fn resume_slices(&mut self) {
         self.items.budget.renew();
         while !self.items.budget.is_spent()
@@ -349,7 +353,8 @@ impl Shard {
             };
             let is_overdue = self.groups.now.since(caller.arrived_at) >= PAGE_NANOS_MAX
                 && matches!(progress.as_deref(), Some(Progress::Page(page)) if page.is_started());
-            // Full responses would pile up for a client that is not reading them.
+            // End a read early if it has taken too long, if the shard is stopping, or if its client is not reading
+            // responses. In the last case, full-size responses would pile up in memory.
             if is_read(caller.kind)
                 && (is_overdue
                     || self.groups.stopping
@@ -359,7 +364,8 @@ impl Shard {
                 continue;
             }
             let before = self.items.metering.admission.served_halves();
-            // The request bypasses the queue of stalled writes, which would cost it this turn's budget.
+            // Call `dispatch` instead of `run`. `run` could put a write behind the stalled writes, and the write would
+            // lose its chance to use this turn's budget.
             let outcome = self.dispatch(caller, &payload, progress);
             self.apply_outcome(caller, Payload::Copied(payload), outcome);
             let halves = self.items.metering.admission.served_halves() - before;
@@ -369,8 +375,8 @@ impl Shard {
         self.items.budget.renew();
     }
 
-    /// Responds with what a read has gathered so far. A read without a result waits until its client reads responses
-    /// again.
+    /// Ends a read early, and responds with what it has gathered so far. A read that has gathered nothing waits
+    /// instead, if possible, until its client reads responses again.
     fn end_read(&mut self, caller: Caller, payload: Payload<'_>, progress: Option<Box<Progress>>) {
         let may_wait = self.requests.connections.kept(caller.conn).is_some()
             && self.requests.waiting.counts().outbox < DEFERRED_MAX;

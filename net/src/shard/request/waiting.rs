@@ -12,9 +12,9 @@
 //! [`Waiting::can_queue`] enforces the limits. They include the requests in the [scheduler](crate::shard::scheduler)'s
 //! lanes, which are only counted here.
 //!
-//! **Rule (waiting writes).** Requests at a fence have separate limits, so they cannot crowd out
-//! other requests. A leader whose disk hangs keeps its fence for as long as the hang lasts, and
-//! serves the lower half meanwhile.
+//! **Rule (waiting writes).** Requests that wait for a split to finish (*at a fence*) have separate limits, so they
+//! cannot crowd out other requests. Such a wait can be long. A leader whose disk hangs cannot finish its split for as
+//! long as the hang lasts, and meanwhile still serves the lower half of the keys.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -39,11 +39,11 @@ use crate::shard::scheduler::{Class, Lane};
 const STALLED_MAX: usize = 8_192;
 /// The most requests that may wait for their turn.
 const SHARING_MAX: usize = 32_768;
-/// The most requests that may wait at fences.
+/// The most requests that may wait for splits to finish.
 const FENCED_MAX: usize = 2_048;
-/// The most bytes of requests that may wait at fences.
+/// The most bytes of requests that may wait for splits to finish.
 const FENCED_BYTES_MAX: usize = 8 << 20;
-/// The number of replies waiting for chosen entries at which new requests are rejected.
+/// The most responses that may wait for their log entries to be chosen. At this number, the shard rejects new requests.
 pub(super) const CHOSEN_MAX: usize = 65_536;
 /// Bytes of payloads and partial responses that may be held, over all connections. Together with
 /// unsent responses, this is most of a shard's fixed memory.
@@ -60,8 +60,8 @@ pub(in crate::shard) enum Wait {
     Share(Lane),
     /// A page from the disk.
     Page(PageId),
-    /// Space in the store, or the end of a change of members or leader. The shard queues such a write as
-    /// [`Wait::Stalled`].
+    /// Space in the store, or the end of a change of members or leader. Handlers return this variant, and the shard
+    /// converts it to [`Wait::Stalled`] when it queues the write.
     Space,
     /// Space in the store, behind the earlier writes of this lane.
     Stalled(Lane),
@@ -75,14 +75,16 @@ pub(in crate::shard) enum Wait {
     Table(TableId),
     /// New records in a change queue, or their delivery. The request also runs again after a while.
     Queues,
-    /// The removal of a transaction's lock, or a time after its commit. The request also runs again after a while.
+    /// The release of a transaction's lock, or the passing of a commit time that may be ahead of this node's clock. The
+    /// request also runs again after a while.
     Locks,
-    /// A later turn, for the next slice of a request for this table.
+    /// A later turn, because this turn's CPU budget is spent. The number is the id of the request's table.
     Turn(u64),
 }
 
 impl Wait {
-    /// Whether a client's write that waits here counts as stalled.
+    /// Whether this is a wait in which clients' writes are stalled: for space in the store, or for a lagging index or
+    /// stream.
     pub(in crate::shard) fn is_client_stall(self) -> bool {
         matches!(self, Wait::Stalled(Lane { class: Class::Client, .. }))
     }
@@ -120,9 +122,11 @@ pub(in crate::shard) enum Then {
     Written,
     /// A write is acknowledged with these attributes.
     Attributes(Vec<u8>),
-    /// A write is acknowledged with its attributes, if any, and the trailer with its indexes' units.
+    /// A write is acknowledged with the capacity that it has consumed. The fields are the attributes to return, if any,
+    /// each index's units as JSON, and the table's units.
     Indexed(Box<(Option<Vec<u8>>, String, Units)>),
-    /// A batch gets these outcomes, once these other groups' log positions are reached too.
+    /// A BatchWrite gets its response, with one outcome for each write. The marks are log positions in other groups,
+    /// which the response must also wait for.
     Batch(Vec<u16>, Vec<Mark>),
     /// A response that depends on entries in flight is sent.
     Derived(Box<Derived>),
@@ -193,8 +197,8 @@ pub(in crate::shard) struct Counts {
     /// Bytes that count against [`HELD_BYTES_MAX`].
     pub(in crate::shard) held_bytes: usize,
     fence_bytes: usize,
-    /// The bytes of requests that wait for outboxes. They are counted separately, so that a client that reads no
-    /// responses takes no memory from others. Its connection is paused instead.
+    /// The bytes of requests that wait for space in their connections' outboxes. They do not count in `held_bytes`, so
+    /// a client that reads no responses takes no memory from other clients. That client's connection is paused instead.
     outbox_bytes: usize,
 }
 
@@ -257,7 +261,8 @@ struct Queues {
     /// The requests that wait for slots to be chosen, indexed by group.
     slots: Vec<Queue>,
     others: HashMap<Wait, Queue>,
-    /// The tables that have a queue for [`Wait::Turn`], which may be empty. The first is served next.
+    /// The tables that have a queue for [`Wait::Turn`], in the order in which they are served. A listed table's queue
+    /// may be empty.
     turns: VecDeque<u64>,
 }
 
@@ -290,7 +295,7 @@ pub(in crate::shard) struct Waiting {
     queues: Queues,
     counts: Counts,
     pool: Vec<SendBuf>,
-    /// The time of the current event, at which waits end.
+    /// The time of the event that the shard is handling. It is recorded as the end time of a wait.
     pub(super) now: Nanos,
 }
 
@@ -312,8 +317,8 @@ impl Waiting {
         found
     }
 
-    /// Whether the shard has finished every request that it can finish alone. Outboxes and table
-    /// changes depend on others.
+    /// Whether the shard has finished every request that it can finish by itself. Requests that wait for an outbox or
+    /// for a table's creation or deletion do not count, because they depend on a client or on other shards.
     pub(in crate::shard) fn is_drained(&self) -> bool {
         let Counts { share, space, outbox, table, .. } = self.counts;
         self.nodes.len() - self.free.len() + share + space == outbox + table
@@ -325,7 +330,8 @@ impl Waiting {
             && self.counts.held_bytes < HELD_BYTES_MAX
     }
 
-    /// Whether waiting requests use a quarter of their limits.
+    /// Whether the stalled writes have reached a quarter of their limit, or the waiting requests hold a quarter of
+    /// their memory limit.
     pub(in crate::shard) fn is_crowded(&self) -> bool {
         self.counts.space >= STALLED_MAX / 4 || self.counts.held_bytes >= HELD_BYTES_MAX / 4
     }
@@ -349,13 +355,14 @@ impl Waiting {
             Wait::Fence(_) => {
                 counts.fence < FENCED_MAX && counts.fence_bytes + bytes <= FENCED_BYTES_MAX
             }
-            // These are bounded where requests arrive.
+            // These waits need no limit here, because the shard stops taking new requests before they grow too large.
             Wait::Chosen(_) | Wait::Outbox(_) | Wait::Table(_) => true,
         }
     }
 
-    /// Whether a read's partial result may wait for a turn. Reads leave memory for writes: they can end early, and
-    /// writes can only fail.
+    /// Whether a read may keep a partial result of this size while it waits for a later turn. Reads may use only about
+    /// half of the memory limit, and leave the rest to writes. A read that is denied can return a short result, whereas
+    /// a write could only fail.
     pub(super) fn can_hold_result(&self, bytes: usize) -> bool {
         self.counts.held_bytes + bytes.min(HELD_BYTES_MAX / 4) < HELD_BYTES_MAX / 2
     }
@@ -422,9 +429,9 @@ impl Waiting {
         request
     }
 
-    /// Detaches the requests whose wait `over` ends, for [`Waiting::next`]. A request that has to
-    /// wait again joins a new queue, so it is not seen twice. For [`Wait::Chosen`], stops at the
-    /// first request with a later mark.
+    /// Detaches the requests whose wait is ended by the event `over`. The caller takes them from the returned queue
+    /// with [`Waiting::next`]. A request that has to wait again joins a new queue, so the caller does not see it twice.
+    /// For [`Wait::Chosen`], detaching stops at the first request that waits for a later log position.
     pub(in crate::shard) fn take(&mut self, over: Wait) -> Queue {
         let Wait::Chosen(reached) = over else {
             return self.queues.others.remove(&over).unwrap_or_default();

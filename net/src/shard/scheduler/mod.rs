@@ -39,10 +39,11 @@ use crate::shard::request::dispatch::{message, table_named};
 /// The kinds of requests that have separate lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Class {
-    /// Writes that follow from acknowledged ones: rows of indexes and streams, commits, aborts, cursors and the
-    /// archive's bookkeeping records.
+    /// Writes that the shard owes because of writes that it has already acknowledged: rows of indexes and streams,
+    /// commits, aborts, cursors and the archive's bookkeeping records.
     Owed,
-    /// Backfills, restores, imports and sweeps. While clients' writes wait, these get only their guaranteed minimum.
+    /// Background writes: backfills, restores, imports and sweeps of expired rows. While clients' writes wait, this
+    /// class gets only a guaranteed minimum rate.
     Elastic,
     /// Clients' writes, and those of other regions.
     Client,

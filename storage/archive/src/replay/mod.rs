@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Memory is bounded by [`Limits`](crate::archive::Limits). Temporary files hold the writes since the snapshot. This
-//! code shares nothing with the storage engine, so it can serve as the reference replica. [`Work`](crate::Work)
-//! spreads the same steps over key ranges and nodes.
+//! code shares nothing with the storage engine, so its result is an independent reference against which the live
+//! replicas are verified. [`Work`](crate::Work) spreads the same steps over key ranges and nodes.
 
 mod differences;
 mod recipe;
@@ -40,12 +40,14 @@ pub struct Replay {
 }
 
 impl Archive {
-    /// Prepares the table's items at a time. This reads every object that they need, so missing data fails here.
+    /// Prepares a replay of the table's items as of `time_micros`. This reads every archive object that the items need,
+    /// so missing data causes an error here, and not in a later read.
     pub async fn replay(&self, timeline: &Timeline, time_micros: u64) -> Result<Replay, Error> {
         self.replay_recipe(&timeline.recipe(time_micros)?).await
     }
 
-    /// Like [`Archive::replay`], for a recipe that is already chosen.
+    /// Like [`Archive::replay`], for a `recipe` that is already chosen. A recipe names the snapshot and the records
+    /// that give the table's items at one time.
     pub async fn replay_recipe(&self, recipe: &Recipe) -> Result<Replay, Error> {
         let (source, _) = Source::scan(self, recipe).await?;
         let mut items = source.items(&[]).await?;
@@ -53,7 +55,8 @@ impl Archive {
         Ok(Replay { totals: items.plain_totals, source })
     }
 
-    /// The values after a key, as replicas store them. For a global table, they include versions and tombstones.
+    /// Streams the recipe's values whose keys follow `after`, in the form in which replicas store them. For a global
+    /// table, that form includes versions and tombstones.
     pub async fn stored_items(&self, recipe: &Recipe, after: &[u8]) -> Result<Items, Error> {
         Source::scan(self, recipe).await?.0.items(after).await
     }
@@ -91,7 +94,7 @@ impl Replay {
     }
 }
 
-/// The inputs of a merge.
+/// The inputs from which a replay merges the items: a snapshot, and the sorted writes since that snapshot.
 pub(crate) struct Source {
     archive: Archive,
     time_micros: u64,
@@ -133,8 +136,8 @@ impl Source {
 pub struct Items {
     snapshot: Reader,
     writes: Merger,
-    /// The key ranges, each with the digest of its items so far, as of the slot at which its live replica took a
-    /// digest.
+    /// The key ranges, each with the digest of its items that were read so far. The digest covers the items as of the
+    /// slot at which the range's live replica computed its own digest, so that the two can be compared.
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
     batch_bytes: usize,
@@ -190,7 +193,8 @@ impl Items {
         if self.is_plain { self.plain_totals } else { self.totals }
     }
 
-    /// The smallest key that the snapshot or the writes have next. The snapshot's reader must be filled.
+    /// The smaller of the snapshot's next key and the writes' next key. None at the end of both. The caller must first
+    /// call `fill` on the snapshot's reader.
     fn next_key(&self) -> Option<&[u8]> {
         self.snapshot
             .peek()
@@ -200,8 +204,8 @@ impl Items {
             .min()
     }
 
-    /// Consumes all versions of `key`, and leaves the last in `item`, which is empty if the key is absent. Returns the
-    /// time of the last write.
+    /// Consumes all versions of `key`, and leaves the newest in `item`. `item` is empty if the key is absent. Returns
+    /// the time of the key's last write, or None if there was no write since the snapshot.
     fn merge_key(&mut self, key: &[u8], item: &mut Vec<u8>) -> Result<Option<u64>, Error> {
         let starts_by = |(piece, _): &(Piece, Digest)| piece.range.first().as_bytes() <= key;
         while self.pieces.get(self.piece + 1).is_some_and(starts_by) {
@@ -236,7 +240,7 @@ impl Items {
         Ok(written_micros)
     }
 
-    /// The totals of the items that the stream has read from its snapshot or base.
+    /// The totals of the items that the stream has read from its starting state, before later writes are merged in.
     #[must_use]
     pub fn snapshot_totals(&self) -> Totals {
         self.snapshot.taken

@@ -14,8 +14,8 @@ use super::cluster_changes::find;
 use super::drain::cluster_around;
 use crate::cli::connection::Connection;
 
-/// The longest maintenance. Groups have only two storage replicas meanwhile, so a typing error must not last for
-/// months.
+/// The longest maintenance period that may be announced. The absent node's groups have only two storage replicas during
+/// the period, so a mistyped duration must not leave them like that for months.
 const SECONDS_MAX: u32 = 7 * 86_400;
 
 /// Parses `--for`. The unit is required.

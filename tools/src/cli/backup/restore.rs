@@ -59,7 +59,8 @@ pub(crate) struct Args {
 pub(crate) fn run(
     Args { table, to, skip, skip_keys, here, moment, connection, .. }: &Args,
 ) -> Result<(), Failure> {
-    // The nodes do not know which history the operator has chosen, so this process restores.
+    // If the operator has chosen one of two archived histories with `--history`, this process runs the restore itself,
+    // because the nodes do not know that choice.
     let here = &(*here || moment.history.choice().is_some());
     match table.as_ref().zip(to.as_ref()) {
         Some((table, to)) => block_on(restore(table, to, *here, moment, connection)),
@@ -95,7 +96,7 @@ async fn restore(
                 after.unwrap_or_default()
             ));
             compat::ensure_opens_without_ttl(&cluster, to).await?;
-            // The archive's definition may be older than the live one.
+            // Prefer the live table's definition for the note about TTL, because the archived definition may be older.
             let live = catalog
                 .live(table)
                 .await?
@@ -117,7 +118,7 @@ async fn restore(
         false => " and verified",
     };
     let advise = |mut error: BackupError| {
-        // Another process has taken over, and may have completed the restore.
+        // Another process has taken over the restore, and may have completed it. So do not add the advice to resume it.
         if error.fault == BackupFault::TableInUse {
             return error;
         }
@@ -147,7 +148,8 @@ async fn restore(
         console::note(&format!("{} of {source} restored to {to}{verdict}", counted(items, "item")));
         return Ok(());
     }
-    // A replay that lacks an object fails here, before a table exists.
+    // Open the reader before creating the table. If the archive lacks an object, the restore fails here, and leaves no
+    // table behind.
     let reader = Reader::open(&access, source.clone(), reading_progress()).await?;
     let totals = reader.totals;
     if let Some(mut found) = found {
@@ -172,7 +174,8 @@ async fn restore(
     Ok(())
 }
 
-/// The job of the closed table `name`; None if the name is free.
+/// The job of the unfinished restore into table `name`. None if no table has that name. Any other table with that name
+/// is an error.
 async fn unfinished_job(cluster: &SystemClient, name: &str) -> Result<Option<Job>, Failure> {
     let origin = match cluster.occupant(name).await? {
         Occupant::None => return Ok(None),

@@ -1,4 +1,5 @@
-//! Keeps the [holds](Hold) of backups and exports, and decides whether a table may be deleted
+//! Keeps the [holds](Hold) of backups and exports, and decides whether a table may be deleted. A *hold* records that an
+//! unfinished backup or export uses a table. A table must not be deleted if such a job would lose items that it needs
 //! (**Rule (accepted backups)**).
 
 use forebay_client::availability::is_internal_table;
@@ -11,14 +12,16 @@ use crate::cluster::archive::protocol::{Hold, HoldCommand};
 use crate::cluster::items::{HOLDS_KEY, json_item};
 use crate::cluster::{Archiving, Catalog, Context};
 
-/// The size up to which new holds may fill the item. The rest is reserved for their `secured_micros`.
+/// The size up to which new holds may fill the system group's item that stores all holds. The remaining space is
+/// reserved, because each hold grows when its `secured_micros` is set.
 const ADDED_BYTES_MAX: usize = 256 << 10;
 
 /// All holds, oldest first. A hold keeps a table from being deleted while a backup or an export needs it.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     pub(crate) all: Vec<Hold>,
-    /// Whether the holds differ from the stored item. Before cluster version 16 there is no item.
+    /// Whether the holds have changed since they were last stored in the system group. Before cluster version 16, holds
+    /// exist only in the leader's memory.
     is_unstored: bool,
 }
 
@@ -46,8 +49,9 @@ impl Archiving {
                 }
                 with_id(&all, Some(&hold.id))
             }
-            // Before this version holds are not stored, so the next leader would not know that one is secured. It must
-            // therefore stay unsecured, and keep blocking the table's deletion.
+            // Securing a hold means that its job no longer needs the table. Before `GUARDED_DELETION`, holds are not
+            // stored, so the next leader would not know that a hold was secured. The hold must therefore stay
+            // unsecured, and keep blocking the table's deletion.
             HoldCommand::Secure { id: Some(_), .. }
                 if context.check_version(ClusterVersion::GUARDED_DELETION).is_err() =>
             {
@@ -79,15 +83,17 @@ impl Archiving {
         found
     }
 
-    /// Fails, with a message for the user, if deleting the active table would delete items that a job needs. An
-    /// archived table's partitions stay until the archive has their last writes, and they serve the job too.
+    /// Fails, with a message for the user, if deleting the active table would delete items that a backup or an export
+    /// needs. An archived table can always be deleted. Its partitions stay until the archive has their last writes, and
+    /// the archive then has what the job needs.
     pub fn check_deletable(&self, catalog: &Catalog, id: TableId) -> Result<(), String> {
         let is_archived = catalog.settings(id).is_some_and(|it| it.is_archived())
             && catalog.table(id).is_some_and(|it| !is_internal_table(&it.name));
         if is_archived { Ok(()) } else { self.check_unneeded(catalog, id) }
     }
 
-    /// Fails if a job needs the table's partitions. Stopping the archive ends all its jobs.
+    /// Fails if an unfinished backup or export still needs the table's partitions. Always succeeds while archiving is
+    /// off, because stopping the archive ends all backups and exports.
     pub fn check_unneeded(&self, catalog: &Catalog, id: TableId) -> Result<(), String> {
         let needs_table = |it: &&Hold| it.table == id.0 && it.secured_micros.is_none();
         let hold = self.holds.all.iter().find(needs_table);

@@ -1,6 +1,7 @@
-//! The cluster's archive: an item of the system group with its settings and claims, and the archivers' polls. A *claim*
-//! is a numbered marker that the cluster logs before it writes to its archive folder. An unknown claim there reveals a
-//! *fork*: a copy of the cluster is using the same folder.
+//! The system group's state for the cluster's archive: the stored item with the archive's settings and claims, and the
+//! polls of the nodes' archivers. A *claim* is a numbered marker that the cluster logs before it writes to its folder
+//! in the archive. If the folder contains a claim that the cluster does not know, a copy of the cluster is using the
+//! same folder. That situation is called a *fork*.
 
 mod holds;
 pub(crate) mod protocol;
@@ -23,25 +24,29 @@ use crate::cluster::archive::protocol::{
 use crate::cluster::items::{ARCHIVE_KEY, ARCHIVED_KEY, archive_item, archived_item};
 use crate::cluster::{Catalog, Context, SystemState, system_key};
 
-/// The size at which a page of table definitions ends. An unchanged table counts as [`UNCHANGED_BYTES`].
+/// The size at which a page of table definitions ends. A table whose definition the requester already has is listed
+/// only by its id, and counts as [`UNCHANGED_BYTES`].
 const PAGE_BYTES: usize = 16 << 10;
 const UNCHANGED_BYTES: usize = 32;
-/// A margin for clock skew: a write that follows a claim may have a timestamp this much earlier than the claim's.
+/// A margin for clock skew. A write that happened after an archive claim (see the module's documentation) may have a
+/// timestamp up to this much earlier than the claim's.
 const STAMP_ERROR_MICROS: u64 = 2_000_000;
 /// The age at which an archiver's report is outdated. Archivers report every second.
 const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
-/// The most nodes whose data directory ids are stored. The item with the ids is logged again for every claim.
+/// The most nodes whose data directory ids are stored in the archive's item. The limit keeps the item small, because
+/// the whole item is logged again for every claim.
 const DIRECTORIES_MAX: usize = 16;
-/// The most tables whose archived times fit in one item.
+/// The most tables whose restorable times are stored. All the times must fit in one item of the system group.
 const ARCHIVED_MAX: usize = 10_000;
 
-/// The cluster's record of what its archive holds, which lets it notice if archived data vanishes.
+/// The cluster's own record of what its archive contains. With this record, the cluster can notice if data vanishes
+/// from the archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
     /// The archive's URL, and the id of the cluster's folder in it.
     place: (String, [u8; 16]),
-    /// See [`ArchiveState::archived`].
+    /// The tables' restorable times: see [`ArchiveState::archived`].
     tables: BTreeMap<u64, u64>,
 }
 
@@ -51,7 +56,7 @@ pub struct Archiving {
     pub(super) stored: Option<ClusterArchive>,
     pub(super) archived: Archived,
     pub(super) holds: holds::Holds,
-    /// The board through which the nodes' archivers share their tasks.
+    /// The shared task queue through which the nodes' archivers offer tasks to each other, and take them.
     pub board: Board,
     /// Each archiver's last report and its time of arrival, by node id.
     pub(super) reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
@@ -59,9 +64,9 @@ pub struct Archiving {
     is_original: bool,
     /// A random number that identifies this leader's term.
     token: u64,
-    /// Counts this term's changes of tables.
+    /// The number of times that a table was changed or deleted during this leader's term.
     changes: u64,
-    /// The number of the last change of each table that has changed in this term.
+    /// For each table that has changed during this leader's term, the value of `changes` at the table's last change.
     changed: BTreeMap<TableId, u64>,
 }
 
@@ -90,9 +95,11 @@ impl Archiving {
         self.stored.as_ref()
     }
 
-    /// **Rule (fork).** Moves to a new archive folder before the first claim, if a majority of the nodes has reported
-    /// and all of those run on copied files. One node with its own files shows that the others were only moved or
-    /// restored.
+    /// Compares the data directory ids that the nodes have reported with the stored ids, to detect a cluster that runs
+    /// on copied files. **Rule (fork).** A copy must not write to the original's archive folder. So the cluster moves
+    /// to a new folder before its first claim, if a majority of the nodes has reported and all of those run on copied
+    /// files. If even one node has its original files, the cluster is the original, and the other nodes were only moved
+    /// or restored.
     pub fn check_directories(
         &mut self,
         context: &mut Context,
@@ -132,12 +139,15 @@ impl Archiving {
         self.store(context, archive)
     }
 
-    /// Whether the cluster may run on copied files, so that claims must wait for [`Archiving::check_directories`].
+    /// Whether the leader has yet to rule out that the cluster runs on copied files. If so, the cluster makes no claim
+    /// on its archive folder until [`Archiving::check_directories`] has decided.
     pub fn may_be_copy(&self) -> bool {
         !self.is_original && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
     }
 
-    /// Marks a folder that the cluster left in a fork as adopted. Fails if the cluster has not left that folder.
+    /// Marks an archive folder that the cluster left in a fork as adopted. Adoption is an operator's confirmation that
+    /// no other cluster needs the folder, so this cluster lets its contents expire. Fails if the cluster has not left
+    /// that folder.
     pub fn adopt_folder(
         &mut self,
         context: &mut Context,
@@ -151,8 +161,9 @@ impl Archiving {
         self.store(context, archive)
     }
 
-    /// Starts archiving with these settings, unless the cluster already archives to another URL. A shorter retention is
-    /// not applied here. A standalone node's id serves as its cluster id.
+    /// Starts archiving with these settings, unless the cluster already archives to another URL. If the settings have a
+    /// shorter retention than the stored one, the stored retention stays: only `note_archiver` shortens it. A
+    /// standalone node's id serves as its cluster id.
     pub fn start(
         &mut self,
         context: &mut Context,
@@ -163,7 +174,7 @@ impl Archiving {
         settings
             .full_read_days
             .take_if(|_| context.check_version(ClusterVersion::ARCHIVE_CATALOG).is_err());
-        // The node's last report describes its previous configuration.
+        // Discard the node's last report, because it describes the node's previous configuration.
         self.reports.remove(&node_id);
         let Some(mut archive) = self.archive().cloned() else {
             let cluster_id = context.topology.as_ref().map_or(node_id, |list| list.cluster_id);
@@ -183,7 +194,9 @@ impl Archiving {
         self.store(context, ClusterArchive { is_on: true, settings, ..archive })
     }
 
-    /// Applies the changes to the archived times, and returns the times of all tables.
+    /// Updates the stored record of the tables' restorable times, and returns all its entries. A change with the value
+    /// None removes its entry. Does nothing and returns no entries if the cluster has left the archive folder
+    /// `cluster_id`, or if the cluster version is too old.
     pub fn remember(
         &mut self,
         context: &mut Context,
@@ -225,11 +238,12 @@ impl Archiving {
         Ok(())
     }
 
-    /// Returns the archive's state with one more claim, and its key and item. None if the cluster has left the folder
+    /// Prepares the next claim on the archive folder, without storing it. Returns the archive's state with the new
+    /// claim, and the key and the encoded item that store that state. None if the cluster has left the folder
     /// `cluster_id`.
     ///
-    /// The shard proposes the item itself, so that table requests never wait behind claims, and then calls
-    /// [`Archiving::claimed`].
+    /// The shard proposes the item directly, instead of adding it to the queue of writes, so that table requests never
+    /// wait behind claims. The shard then calls [`Archiving::claimed`].
     pub fn next_claim(
         &self,
         context: &Context,
@@ -254,7 +268,8 @@ impl Archiving {
         self.archive().filter(|archive| archive.cluster_id == cluster_id).cloned()
     }
 
-    /// **Rule (fork).** Moves to a new archive folder, unless the cluster has already left the folder `cluster_id`.
+    /// Moves the cluster to a new archive folder, unless the cluster has already left the folder `cluster_id`. **Rule
+    /// (fork).** A cluster and its copy must never write to the same folder.
     pub fn fork(
         &mut self,
         context: &mut Context,
@@ -278,7 +293,9 @@ impl Archiving {
         self.archive().is_some_and(|archive| archive.is_on)
     }
 
-    /// One page of table definitions, for the copy that every node keeps for `forebay recover`.
+    /// Returns one page of table definitions, starting after the table id `after`. Every node keeps a copy of the
+    /// definitions for `forebay recover`. A table that has not changed since the generation `known` is listed only by
+    /// its id.
     pub fn definitions(&self, catalog: &Catalog, known: Generation, after: u64) -> DefinitionsPage {
         let (mut page, mut bytes, mut after) = (Vec::new(), 0, TableId(after));
         while bytes < PAGE_BYTES
@@ -317,7 +334,8 @@ impl SystemState {
         }
     }
 
-    /// **Rule (archive drain).** Shortens the retention once no node's configuration has a longer one.
+    /// Records the report of a node's archiver. **Rule (archive drain).** The retention is shortened only when every
+    /// node has recently reported a shorter one. The longest reported retention then applies.
     pub fn note_archiver(&mut self, report: ArchiverReport, now: Nanos) -> Result<(), String> {
         let sender = report.node_id;
         self.archiving.reports.insert(sender, (now, report));

@@ -1,4 +1,5 @@
-//! Tables that are being restored. Such a table is ACTIVE for replica repair and splits, but closed to clients.
+//! Tables that are being restored. Such a table has the status ACTIVE, so its replicas are repaired and its partitions
+//! can split. But the table is closed to clients until the restore is complete.
 
 use forebay_core::ids::TableId;
 use forebay_core::item::Item;
@@ -8,11 +9,12 @@ use forebay_core::version::ClusterVersion;
 use crate::cluster::archive::protocol::StoredJob;
 use crate::cluster::{Catalog, Chosen, Context, Order, SystemState};
 
-/// The most tables that may be restored at a time, as in DynamoDB. Every poll of a node lists them.
+/// The most tables that may be restored at a time, as in DynamoDB. The response to every node's poll lists all of these
+/// tables.
 pub const RESTORES_MAX: usize = 50;
 
-/// An attribute of the table description that a shard stores with a member. It says that the table was closed to
-/// clients, as far as the shard last knew.
+/// The name of an attribute in the table description that a shard stores with each of its members. The attribute means
+/// that the table was closed to clients for a restore, as far as the shard last knew.
 pub const CLOSED: &str = "closed";
 
 /// Adds the attribute [`CLOSED`] to a table description if `is_closed`.
@@ -21,8 +23,8 @@ pub fn mark_closed(description: Item, is_closed: bool) -> Item {
 }
 
 impl Catalog {
-    /// Whether the table's new members are created [`CLOSED`]. That needs a cluster version in which every leader of
-    /// the system group can open them again.
+    /// Whether the table's new members are created [`CLOSED`] to clients. They are if the table is being restored, and
+    /// if the cluster version ensures that every possible leader of the system group can open them again.
     pub fn closes_members(&self, context: &Context, id: TableId) -> bool {
         self.is_closed(id) && context.check_version(ClusterVersion::COMPLETENESS).is_ok()
     }
@@ -50,7 +52,8 @@ impl Catalog {
 }
 
 impl SystemState {
-    /// Replaces the job of a closed table whose settings have this revision. None opens the table.
+    /// Replaces the stored job of a table that is being restored. Does nothing unless the table's settings still have
+    /// the given revision. A `job` of None ends the restore, and opens the table to clients.
     pub fn store_job(&mut self, id: TableId, revision: u64, job: Option<String>, now_micros: u64) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         let is_current =

@@ -1,14 +1,17 @@
-//! Deleted tables whose last writes wait for the archive (**Rule (archive drain)**).
+//! Deleted tables whose last writes have yet to reach the archive. The partitions of such a table stay until the
+//! archive has those writes (**Rule (archive drain)**).
 //!
 //! ```text
 //!   DELETING ─┬─ flushed within 3 s ────────────────────────────────────────────────────► dropped
 //!             └─ partitions closed to clients ─► retired: the name is free ─► flushed ──► dropped
 //! ```
 //!
-//! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only the archive's reads of their
-//! change logs. A lost quorum or the end of archiving drops it without a *flush* (archiving its last writes), and so do
-//! full disks on the majority of a partition's replicas, unless a backup or an export still needs it. A table that is
-//! being dropped is retired too, while its [last holders](crate::cluster::tables::changes) have yet to confirm.
+//! A *retired* table is a deleted table that has given up its name, but whose partitions still exist. Its item is
+//! stored under [`retired_name`]. Its partitions serve only the archive's reads of their change logs. To *flush* a
+//! table is to archive its last writes. A table is dropped without a flush if a partition has lost its quorum, or if
+//! archiving ends. It is also dropped if the majority of a partition's replicas have full disks, unless a backup or an
+//! export still needs the table. A table that is already being dropped is retired too, while its [last
+//! holders](crate::cluster::tables::changes) (the shards that still have its members) have yet to confirm the drop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +25,15 @@ use crate::cluster::archive::protocol::retired_name;
 use crate::cluster::tables::homes::HomeDrain;
 use crate::cluster::{Archiving, Catalog, Chosen, Context, Order, SystemState, node_of};
 
-/// How long DeleteTable waits for the archive: well below the clients' default timeout of five seconds.
+/// How long DeleteTable waits for the archive to get the table's last writes. The wait is well below the clients'
+/// default timeout of five seconds.
 const FLUSH_WAIT_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// The interval between orders to retire: while DeleteTable waits, and afterwards. The later orders reach restarted
-/// shards and detect full disks.
+/// The intervals at which the leader repeats its order to close a deleted table's partitions to clients. The first
+/// interval applies while DeleteTable waits, and the second after the table's name is free. The later orders reach
+/// shards that have restarted, and detect full disks.
 const AGAIN_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 
-/// How long the archive may keep the space of a deleted table on full disks.
+/// How long a deleted table may keep its space on full disks, while it waits for the archive to get its last writes.
 const FULL_WAIT_NANOS: u64 = 30 * Nanos::PER_SECOND;
 
 /// The DELETING tables whose partitions the archive or transactions still need.
@@ -42,14 +47,16 @@ pub struct Lingering {
 #[derive(Debug)]
 pub(crate) struct Unflushed {
     pub due_at: Nanos,
-    /// The shards whose members have logged the table's retirement.
+    /// The shards whose members have logged that the table's partitions are closed to clients.
     closed: BTreeSet<Peer>,
-    /// The times of the first and the last of consecutive reports of full disks.
+    /// The times of the first and the latest report in the current series of reports that the table's disks are full.
+    /// None if no such series has begun.
     full: Option<(Nanos, Nanos)>,
 }
 
 impl Archiving {
-    /// Records the time of a table's deletion in its settings, because the table's change feeds continue past it.
+    /// Records the time of a table's deletion in its settings. The archive cannot tell that time from the table's
+    /// change feeds, because they continue after the deletion.
     pub fn date_deletion(
         &self,
         context: &Context,
@@ -70,7 +77,8 @@ impl Lingering {
         self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
     }
 
-    /// Whether the table's partitions may stay for long, and so need their lost members replaced.
+    /// Whether the table is deleted but its partitions may stay for a long time, because the archive or transactions
+    /// still need them. The lost members of such a table must be replaced.
     pub fn contains(&self, catalog: &Catalog, id: TableId) -> bool {
         catalog.is_retired(id) && self.unflushed.contains_key(&id)
             || self.home_drain.as_ref().is_some_and(|it| it.table == id)
@@ -104,8 +112,9 @@ impl SystemState {
         }
     }
 
-    /// Stores that the table no longer waits for the archive, and then drops it. Otherwise the next leader would wait
-    /// for dropped partitions.
+    /// Stores that the table no longer waits for the archive. The table's partitions are dropped once that write is
+    /// chosen. In the opposite order, the next leader could wait for the archive to read partitions that no longer
+    /// exist.
     pub(crate) fn drop_drained(&mut self, id: TableId, now: Nanos) {
         let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
         let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
@@ -130,8 +139,9 @@ impl SystemState {
         self.table_flushed(id, now);
     }
 
-    /// Handles a report that a majority of a retired partition's replicas has no free space. A working archive still
-    /// gets some time to take the last writes.
+    /// Handles a report that a partition of a deleted table has no free space on a majority of its replicas. Once such
+    /// reports have continued for `FULL_WAIT_NANOS`, the table is dropped without its last writes, unless a backup or
+    /// an export needs it. The delay gives a working archive time to get those writes.
     pub fn retired_lacks_space(&mut self, id: TableId, now: Nanos) {
         let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         let ongoing = wait.full.filter(|(_, last)| now.since(*last) < FULL_WAIT_NANOS);
@@ -152,7 +162,8 @@ impl SystemState {
         }
     }
 
-    /// Picks one table whose order is due, and orders its shards to close its partitions to clients.
+    /// Picks one deleted table that waits for the archive and whose timer is due, and orders its shards to close its
+    /// partitions to clients. If the wait cannot succeed, the table is dropped instead.
     pub(crate) fn retire_one(&mut self, now: Nanos) {
         let (is_archiving, version) =
             (self.archiving.is_on(), self.context.check_version(ClusterVersion::COMPLETENESS));
@@ -176,8 +187,8 @@ impl SystemState {
         self.context.orders.extend(holders.map(|to| Order::Retire { to, table: id }));
     }
 
-    /// Handles a shard's confirmation that its members have logged the table's retirement. The name is freed once no
-    /// client can write to the table.
+    /// Handles a shard's confirmation that its members have logged that the deleted table is closed to clients. The
+    /// table's name is freed once no client can write to the table.
     pub fn partitions_retired(&mut self, id: TableId, from: Peer) {
         let Some(wait) = self.lingering.unflushed.get_mut(&id) else { return };
         wait.closed.insert(from);
@@ -188,7 +199,8 @@ impl SystemState {
         let open = holders().filter(|peer| !self.lingering.unflushed[&id].closed.contains(peer));
         let (nodes, open) =
             (BTreeSet::from_iter(holders().map(node_of)), BTreeSet::from_iter(open.map(node_of)));
-        // One node may be missing: each of its groups has a member elsewhere that has seen the retirement chosen.
+        // The confirmation of one node may be missing. Each group of that node has a member on another node, which has
+        // confirmed that the entry that closes the partition is chosen.
         if open.len() > usize::from(nodes.len() > 1) {
             return;
         }

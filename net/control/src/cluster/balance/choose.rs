@@ -1,5 +1,6 @@
-//! Chooses the next moves among the shards of one column (see the parent module), in this order: leader transfers,
-//! replicas on draining nodes, replicas that share a zone, and other replicas for balance.
+//! Chooses the next moves among the shards of one *column*: the shards of all nodes whose numbers are equal modulo the
+//! smallest node's shard count. Moves are chosen in this order: leader transfers, replicas on draining nodes, replicas
+//! that share a zone, and other replicas for balance.
 //!
 //! ```text
 //!   most ─┐  ┌─ a fifth more than the least, and by more than its largest member?
@@ -9,8 +10,8 @@
 //!   t ██                 in units    moves the fewest bytes for what it relieves
 //! ```
 //!
-//! Each move brings the two shards closer in bytes and capacity units combined. The sum of squares falls with every
-//! move, so rebalancing terminates.
+//! Each move reduces the difference between the two shards' loads, in bytes and capacity units combined. So the sum of
+//! the squared loads falls with every move, and rebalancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -23,30 +24,34 @@ use forebay_core::time::Nanos;
 use super::{Balance, FULL_BYTES, LEAD_UNITS, Load, MEMBER_BYTES, ZoneRule, shard_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
-/// The most leader transfers that one pass begins.
+/// The most leader transfers that one balancing pass begins.
 const LEADS_AT_ONCE: usize = 8;
-/// A leader with more than 1/`LEAD_PART` of its shard's capacity units is the last to leave that shard in a pass. A
-/// table's capacity takes up to a second to follow its traffic, so it would lie idle at a shard that loses most of its
-/// traffic at once.
+/// Once a balancing pass has moved a leader with more than 1/`LEAD_PART` of its shard's leader load, no further leader
+/// leaves that shard in the same pass. The reason is that a table's capacity is divided among the shards, and takes up
+/// to a second to follow the traffic. A shard that lost most of its traffic at once would keep capacity that it cannot
+/// use.
 const LEAD_PART: u64 = 10;
-/// The interval between passes over leaders. By then, each requested transfer has been reported or has failed.
+/// The interval between the balancing passes that move leaders. Within this time, each requested transfer has been
+/// reported or has failed.
 const LEADS_NANOS: u64 = Nanos::PER_SECOND;
 /// How long a group is exempt from further leader transfers after one was requested, unless its node is draining.
 const LEAD_REST_NANOS: u64 = 60 * Nanos::PER_SECOND;
-/// The pause after a pass that found nothing to move in a column. A finished snapshot transfer ends it early.
+/// The pause before a column of shards is examined again, after a balancing pass found nothing to move in it. A
+/// finished snapshot transfer ends the pause early.
 const REST_NANOS: u64 = Nanos::PER_SECOND;
-/// The most member moves that one pass begins.
+/// The most member moves that one balancing pass begins.
 pub(super) const MEMBERS_AT_ONCE: usize = 16;
 /// How many of the most loaded and of the least loaded shards are compared.
 pub(super) const COMPARED: usize = 4;
-/// The most groups that are examined for one move, if the first suitable group is good enough.
+/// The number of groups after which the search for one move stops, provided that it has found a suitable group.
 pub(super) const EXAMINED_MAX: usize = 128;
-/// How long rebalancing does not move a group back to a shard that it has moved the group from.
+/// How long after moving a group off a shard the balancer refuses to move the group back to that shard.
 pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
 /// The capacity units a second below which a shard counts as idle.
 pub(super) const UNITS_MIN: u64 = 1000;
-/// When traffic is balanced, a member stays if its capacity units are below 1/`WORTH_PART` of both the units to be
-/// moved and the units of the shard's busiest member. Moving it would gain too little.
+/// A threshold for balancing by traffic. A member is not moved if its capacity units are below 1/`WORTH_PART` of the
+/// units that should leave its shard, and also of the units of the shard's busiest member. Moving so quiet a member
+/// would gain too little.
 const WORTH_PART: u64 = 16;
 
 /// A move that the balancer has chosen.
@@ -68,16 +73,18 @@ pub(crate) enum Move {
 pub(crate) struct PassInput<'a> {
     /// Whether a shard is alive.
     pub(crate) is_alive: &'a dyn Fn(Peer) -> bool,
-    /// Whether the leading zones let the group's leadership move from the first zone to the second.
+    /// Whether the setting of preferred zones for leaders lets the balancer move the group's leadership from the first
+    /// zone to the second.
     pub(crate) may_lead: &'a dyn Fn(GroupId, Az, Az) -> bool,
-    /// Whether members and leaders are rebalanced: no replica is lost, nothing has changed for a while, and the setting
-    /// is on. Drains proceed in any case.
+    /// Whether members and leaders are rebalanced. True if the setting is on, no replica is lost, and nothing has
+    /// changed for a while. Drains proceed even if this is false.
     pub balances: bool,
-    /// Whether members that share a zone may move to a free zone. Always true if `balances` is.
+    /// Whether a member that shares its zone with another member of its group may move to a zone without one. Always
+    /// true if `balances` is true.
     pub(crate) spreads: bool,
 }
 
-/// A shard's load, including the moves that this pass has chosen so far.
+/// A shard's load, including the moves that the current balancing pass has chosen so far.
 #[derive(Clone, Copy, Debug)]
 struct ShardView {
     peer: Peer,
@@ -89,11 +96,12 @@ struct ShardView {
     /// Bytes and capacity units, indexed by [`BYTES`] and [`UNITS`].
     load: [u64; 2],
     lead_units: u64,
-    /// Whether the shard keeps its remaining leaders in this pass: see [`LEAD_PART`].
+    /// Whether no further leader may leave the shard in this balancing pass, because a busy one has just left: see
+    /// [`LEAD_PART`].
     keeps_leads: bool,
 }
 
-/// A member move: the group, and the indexes of its source and its target among the pass's shards.
+/// A member move: the group, and the indexes of the source shard and the target shard in the list of `ShardView`s.
 type Found = (GroupId, usize, usize);
 
 pub(super) const BYTES: usize = 0;
@@ -104,8 +112,9 @@ pub(super) fn exceeds(most: u64, least: u64) -> bool {
     most.saturating_mul(5) > least.saturating_mul(6)
 }
 
-/// Whether moving `weight` between shards with the loads `from` and `to` improves the balance by more than noise.
-/// Without the margin, one of several equal groups would move back and forth forever.
+/// Whether moving the load `weight` from a shard with the load `from` to a shard with the load `to` clearly improves
+/// the balance. The difference between the shards must exceed `weight` by at least a quarter. Without that margin, one
+/// of several equal groups would move back and forth forever.
 fn pays(from: u64, to: u64, weight: u64) -> bool {
     from >= to + weight + weight / 4
 }
@@ -114,14 +123,17 @@ pub(super) fn weight(load: Load) -> [u64; 2] {
     [load.bytes + MEMBER_BYTES, load.units]
 }
 
-/// How much the sum of squared loads falls if `weight` moves between two shards, relative to the squared mean.
+/// The improvement in balance if the load `weight` moves between shards with the loads `from` and `to`. The result is
+/// half the decrease in the sum of the squared loads, divided by the square of `mean`. It is negative if the balance
+/// gets worse.
 pub(super) fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
     let (from, to, weight, mean) = (from as f64, to as f64, weight as f64, mean.max(1) as f64);
     weight * (from - to - weight) / (mean * mean)
 }
 
 impl Balance {
-    /// Runs one balancing pass over one column, and appends the chosen moves.
+    /// Runs one balancing pass, and appends the chosen moves. A pass first plans moves between shard numbers. If it
+    /// begins none, it examines the column of shards (see the parent module) that has been due the longest.
     pub(crate) fn next(&mut self, now: Nanos, input: &PassInput<'_>, moves: &mut Vec<Move>) {
         self.begun.clear();
         self.renumber(
@@ -177,7 +189,8 @@ impl Balance {
             if self.begun.is_empty() { now + REST_NANOS } else { now };
     }
 
-    /// Whether every member that can leave a shared zone has done so. Rebalancing waits for that.
+    /// Whether every member that shares a zone with another member of its group, and that can move to a free zone, has
+    /// done so. Moves for balance wait until this is true.
     fn is_spread(&self) -> bool {
         self.crowded.is_empty() || self.columns.iter().all(|column| column.is_spread)
     }
@@ -193,7 +206,7 @@ impl Balance {
         Move::Member { group, from: views[from].peer, to: views[to].peer }
     }
 
-    /// The live shards of a column, in ascending order.
+    /// The loads of the live shards in a column (see the parent module), sorted by `Peer`.
     fn views(&self, column: usize, input: &PassInput<'_>) -> Vec<ShardView> {
         let nodes = self.nodes.iter().enumerate().filter(|(_, node)| node.exists);
         let shards = nodes.flat_map(|(place, node)| {
@@ -229,13 +242,14 @@ impl Balance {
         zones
     }
 
-    /// The groups with a member on that shard.
+    /// The groups that have a member on the shard `peer`, each with its load.
     pub(super) fn members_of(&self, peer: Peer) -> impl Iterator<Item = (GroupId, Load)> {
         let members = self.shard(peer).into_iter().flat_map(|shard| &shard.members);
         members.map(|(id, load)| (*id, *load))
     }
 
-    /// The next leader transfer: away from a draining node, or from the shard with the highest leader load.
+    /// Chooses the next leader transfer, as (group, old leader's shard, new leader's shard). Leaders leave draining
+    /// nodes first, and then the shards with the highest leader load.
     fn next_lead(
         &self,
         views: &mut [ShardView],
@@ -284,7 +298,8 @@ impl Balance {
                 break;
             }
             let group = &self.groups[&id];
-            // A new leader of the system group would have to rebuild the balancer's state.
+            // The system group's leadership moves only for a drain, because a new leader would have to rebuild the
+            // balancer's state.
             let stays = id == GroupId::SYSTEM && !from.drains;
             let rests = |(at, _): &(Nanos, bool)| !from.drains || now.since(*at) < 2 * LEADS_NANOS;
             if stays || group.leader != Some(from.peer) || self.asked.get(&id).is_some_and(rests) {
@@ -332,7 +347,8 @@ impl Balance {
         None
     }
 
-    /// The next member that shares its zone with another, and the least loaded shard in a zone without a member.
+    /// The next member that shares its zone with another member of its group, and the least loaded shard in a zone
+    /// where the group has no member.
     fn next_crowded(&self, views: &[ShardView], is_ready: fn(&ShardView) -> bool) -> Option<Found> {
         let waits = self.crowded.iter().filter(|id| !self.begun.contains(*id));
         let here = waits.filter_map(|id| {
@@ -370,8 +386,8 @@ impl Balance {
         for of in [BYTES, UNITS] {
             let mut order = all.clone();
             order.sort_unstable_by_key(|at| (views[*at].load[of], views[*at].peer));
-            // While the emptiest shards are busy receiving snapshots, shards above the mean do not become targets
-            // instead.
+            // Only shards at or below the mean load are targets. While those are busy receiving snapshots, the move
+            // waits instead of going to a fuller shard.
             let takes = |view: &ShardView| {
                 !view.busy && view.load[of] <= means[of] && has_space(view.free_bytes, 0)
             };
@@ -405,10 +421,11 @@ impl Balance {
         let (most, least) = (from_load[of], to_load[of]);
         let members = || self.members_of(from);
         let largest = members().map(|(_, load)| weight(load)[of]).max()?;
-        // A difference within the size of the largest member is good enough.
+        // No member moves if the difference between the two shards is at most the load of the source's largest member.
         let beyond = most.saturating_sub(largest).checked_sub(least).filter(|more| *more > 0)?;
         let wanted = ((5 * most - 6 * least) / 11).min(beyond.div_ceil(2)).max(1);
-        // Do not fill the target beyond the mean load, or it would have to pass the member on.
+        // Do not fill the target shard beyond the mean load. Otherwise a later move would have to take the member off
+        // that shard again.
         let wanted = match means[of].checked_sub(least) {
             Some(room) if room > 0 => wanted.min(room),
             _ => wanted,

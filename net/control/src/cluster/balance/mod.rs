@@ -6,22 +6,26 @@
 //!   shards: liveness, free space     ┘                    └─► Refusal: why a node cannot be drained
 //! ```
 //!
-//! This is a state machine without I/O, and it keeps no plan. [`super::placement`], which executes the moves, tells
-//! it where each group's members will be after the moves in progress, and the next moves follow from that.
+//! The balancer is a state machine without I/O, and it keeps no plan. [`super::placement`] executes the moves, and
+//! tells the balancer where each group's members will be after the moves in progress. The balancer chooses the next
+//! moves from those locations.
 //!
-//! **Alignment.** Shard numbers that are equal modulo the smallest node's count form a *column*. A group is *aligned*
-//! if its members are in one column, and have the same number on nodes of the same size. That bounds a shard's peers.
+//! **Alignment.** A *column* consists of the shards, on all nodes, whose numbers are equal modulo the shard count of
+//! the smallest node. A group is *aligned* if its members are in one column, and have the same shard number on nodes
+//! with the same shard count. Keeping groups aligned limits the number of other shards with which a shard shares
+//! groups.
 //!
-//! **What is balanced.** A shard is compared with the other shards of its column, to move one member between nodes,
-//! and with the other shards of its node, to move a group to another number. In a cluster with three zones, a shard
-//! is compared only within its zone. A shard is overloaded, in bytes, capacity units or leaders, if it has a fifth
-//! more than another and the difference exceeds its largest member. Only overloaded shards give up members, a move
-//! must bring both shards closer, and a group does not soon return to a shard that it left.
+//! **What is balanced.** A shard is compared with the other shards of its column, to move one member between nodes. It
+//! is also compared with the other shards of its node, to move a whole group to another shard number. In a cluster with
+//! three zones, a shard is compared only within its zone. Load is measured in bytes, in capacity units and in leaders.
+//! A shard is overloaded if it has a fifth more load than another shard, and the difference exceeds the load of its
+//! largest member. Only overloaded shards give up members. A move must reduce the difference between the two shards. A
+//! group does not soon return to a shard that it left.
 //!
-//! **Order.** Lost replicas are replaced before any rebalancing. Leaders move before replicas, because that copies
-//! no data. A shard receives one replica at a time. With three zones, groups that have two members in one zone are
-//! spread before any replica moves for balance. Members share a zone after a zone was lost, if the cluster had fewer
-//! zones, or if the group lost a member during a move.
+//! **Order.** Lost replicas are replaced before any rebalancing. Leaders move before replicas, because a leader
+//! transfer copies no data. A shard receives one replica at a time. With three zones, a group that has two members in
+//! one zone moves one of them to the third zone before any replica moves for balance. Two members can be in one zone
+//! because a zone was lost, because the cluster had fewer zones, or because the group lost a member during a move.
 //!
 //! | file | contents |
 //! |---|---|
@@ -50,11 +54,13 @@ use crate::cluster::nodes::topology::{node_of, peer_of};
 pub(crate) use choose::{Move, PassInput};
 pub(crate) use zones::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 
-/// A member's fixed cost on top of its size, so that empty members are spread too.
+/// The bytes that each member adds to its shard's load on top of its real size, so that empty members are spread over
+/// the shards too.
 const MEMBER_BYTES: u64 = 1 << 20;
 /// The free space below which a disk counts as full.
 const FULL_BYTES: u64 = 64 << 20;
-/// A leader's fixed cost on top of its group's capacity units.
+/// The capacity units that each leader adds to its shard's leader load on top of its group's traffic, so that idle
+/// leaders are spread over the shards too.
 const LEAD_UNITS: u64 = 100;
 
 /// The number of load reports in the moving average. Leaders report at different moments, so with fewer reports a
@@ -80,20 +86,24 @@ pub(crate) struct Seat {
     pub number: u32,
 }
 
-/// Where a group's members will be once the moves in progress are done.
+/// The balancer's view of a group: its load, its leader, and where its members will be once the moves in progress are
+/// done.
 #[derive(Clone, Copy, Debug, Default)]
 struct Group {
     places: [Peer; MEMBERS_MAX],
     len: u8,
-    /// The member that has yet to receive the state.
+    /// The shard of the new member that has yet to receive the group's data, if there is one.
     incoming: Option<Peer>,
-    /// Whether `incoming` stands in for an absent member. It reserves space, but may get no data for a long time.
+    /// Whether `incoming` is a *stand-in*: a log replica that votes in place of an absent member, and gets the data
+    /// only if that member stays away. Disk space is reserved for a stand-in, although it may get no data for a long
+    /// time.
     has_stand_in: bool,
     /// Whether all members exist and are reachable. Only then may they move.
     is_intact: bool,
     leader: Option<Peer>,
     load: Load,
-    /// Whether `load.units` was reported for the group's current key range.
+    /// Whether `load.units` comes from a report about the group's current key range. False before the first report, and
+    /// after a split until the next report.
     is_weighed: bool,
 }
 
@@ -105,17 +115,18 @@ impl Group {
 
 #[derive(Debug, Default)]
 struct Shard {
-    /// The shard's groups with their loads, so that choosing among thousands needs few lookups.
+    /// The groups that have a member on the shard. Each group's load is copied here, so that choosing among thousands
+    /// of members needs few lookups in `Balance::groups`.
     members: BTreeMap<GroupId, Load>,
     bytes: u64,
     units: u64,
-    /// The units of the groups that the shard leads.
+    /// The shard's leader load: the capacity units of the groups that it leads, plus `LEAD_UNITS` for each of them.
     lead_units: u64,
     /// The number of members that are receiving a snapshot.
     incoming: u32,
-    /// The total size of those members' groups.
+    /// The total size of the groups whose member on this shard has yet to receive its data.
     incoming_bytes: u64,
-    /// The disk's number. It is equal for the shards of a node that share a disk.
+    /// The number of the shard's disk within its node. Shards that share a disk have the same number.
     drive: u16,
     /// The free space on the shard's disk, if known.
     free_bytes: Option<u64>,
@@ -135,13 +146,15 @@ struct Node {
     shards: Vec<Shard>,
 }
 
-/// The times of a column's next passes.
+/// The balancer's timers and state for one column of shards (see the module's documentation).
 #[derive(Clone, Copy, Debug, Default)]
 struct Column {
     members_at: Nanos,
-    /// The time by which the last leader transfers will have been reported, so that the next pass can run.
+    /// The earliest time for the column's next leader transfers. By then, the previous transfers will have been
+    /// reported.
     leads_at: Nanos,
-    /// Whether the last pass found no member that could leave a shared zone.
+    /// Whether the column's last balancing pass found no member that shares a zone with another member of its group,
+    /// and could move to a free zone.
     is_spread: bool,
 }
 
@@ -157,15 +170,16 @@ pub struct Balance {
     groups: BTreeMap<GroupId, Group>,
     /// The groups with two members in one zone. Empty if the rule is [`ZoneRule::Any`].
     crowded: BTreeSet<GroupId>,
-    /// The state of each column (see the module's documentation). The smallest node has one shard in each.
+    /// The state of each column of shards (see the module's documentation). There are as many columns as the smallest
+    /// node has shards.
     columns: Vec<Column>,
     /// The groups with a requested leader transfer: the time of the request, and whether it is still pending.
     asked: BTreeMap<GroupId, (Nanos, bool)>,
-    /// The groups for which the current pass has begun a member move.
+    /// The groups for which the current balancing pass has begun a member move.
     begun: BTreeSet<GroupId>,
     /// Shards that rebalancing has moved a group from, and the time until which the group may not return.
     left: BTreeMap<(GroupId, Peer), Nanos>,
-    /// Whether the cluster version lets groups change their shard numbers.
+    /// Whether the cluster version allows a group's members to move to shards with another shard number.
     pub(crate) changes_numbers: bool,
     misaligned: BTreeSet<GroupId>,
     renumbering: renumber::Renumbering,
@@ -209,8 +223,10 @@ impl Balance {
         self.nodes.get(place).is_some_and(|node| node.drains)
     }
 
-    /// Records where a group's members will be once its moves are done. `incoming` has yet to receive the state. The
-    /// members of a group that is not intact do not move. Returns whether a requested leader transfer has completed.
+    /// Records the shards (`places`) on which a group's members will be once its moves are done. `incoming` is the
+    /// shard of a member that has yet to receive the data. `is_intact` says whether all members exist and are
+    /// reachable; the balancer moves members only if they do. Returns whether a leader transfer that the balancer
+    /// requested has now completed.
     pub fn hold(
         &mut self,
         id: GroupId,
@@ -233,7 +249,9 @@ impl Balance {
         is_led_anew && self.asked.get_mut(&id).is_some_and(|(_, is_open)| std::mem::take(is_open))
     }
 
-    /// Records whether the group's incoming member is a stand-in, whose shard can take other members meanwhile.
+    /// Records whether the group's incoming member is a *stand-in*: a log replica that votes in place of an absent
+    /// member, and gets no data for now. A stand-in does not make its shard count as busy, so the shard can receive
+    /// other members meanwhile.
     pub(crate) fn set_stand_in(&mut self, id: GroupId, has_stand_in: bool) {
         if self.groups.get(&id).is_some_and(|it| it.has_stand_in != has_stand_in)
             && let Some(group) = self.leave(id)
@@ -253,8 +271,8 @@ impl Balance {
         self.enter(id, group);
     }
 
-    /// Restarts a group's load average after a split, as for the new half. Otherwise the group would weigh as much as
-    /// both halves for half a minute, and leaders would move away and back.
+    /// Restarts a group's load average after a split, so that the next report replaces the average. Otherwise the group
+    /// would seem to carry the traffic of both halves for half a minute, and leaders would move away and back.
     pub fn divided(&mut self, id: GroupId) {
         if let Some(group) = self.groups.get_mut(&id) {
             group.is_weighed = false;
@@ -291,7 +309,8 @@ impl Balance {
         self.asked.remove(&id);
     }
 
-    /// Frees up to `count` groups, so that a large state is dropped in steps. Returns whether more remain.
+    /// Frees the memory of up to `count` groups, so that a large balancer can be dropped in small steps. Returns
+    /// whether more remains to be freed.
     pub fn free_some(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = self.groups.pop_last());
         let mut shards = self.nodes.iter_mut().flat_map(|node| &mut node.shards);
@@ -302,8 +321,9 @@ impl Balance {
         has_members || !self.groups.is_empty()
     }
 
-    /// Chooses the member to remove from a group that has one too many. A member that shares its node or breaks the
-    /// zone rule goes first. Ties go to a draining node, then to any member but the newest, then to the fuller shard.
+    /// Chooses the member to remove from a group that has one too many. If some members share a node, or exceed the
+    /// number of voters allowed in their zone, only those are candidates. Among the candidates, a member on a draining
+    /// node is preferred, then any member but the newest, and then the member on the fuller shard.
     pub(crate) fn leaver(&self, id: GroupId, seats: &[Seat]) -> Option<Peer> {
         let shares = |seat: &Seat| {
             let others = || seats.iter().filter(|other| other.peer != seat.peer);
@@ -315,7 +335,8 @@ impl Balance {
         let newest = seats.iter().map(|seat| seat.number).max();
         let may_go = seats.iter().filter(|seat| !is_crowded || shares(seat));
         let rank = |seat: &&Seat| {
-            // The group's own size is left out: it counts where the last choice put it, and would reverse that choice.
+            // Compare the shards without this group's own size. That size is counted on the shards that the previous
+            // choice kept, so including it would reverse that choice.
             let bytes = self.shard(seat.peer).map_or(0, |shard| {
                 shard.bytes - shard.members.get(&id).map_or(0, |own| own.bytes + MEMBER_BYTES)
             });
@@ -325,7 +346,8 @@ impl Balance {
         may_go.max_by_key(rank).map(|seat| seat.peer)
     }
 
-    /// The number and the size of the members on a node's shards from `number` on, once the moves in progress are done.
+    /// Returns the count and the total bytes of the members that the node with the index `place` will have once the
+    /// moves in progress are done. Only the shards from the shard number `number` on are counted.
     pub(crate) fn held_by(&self, place: usize, number: u16) -> (u64, u64) {
         let shards = self.nodes.get(place).into_iter().flat_map(|node| &node.shards);
         let held = shards.skip(number.into()).map(|shard| {
@@ -358,7 +380,8 @@ impl Balance {
         self.nodes.get(node_of(peer)).map(|node| node.az)
     }
 
-    /// The member on the fuller shard, of two that share a zone. None if zones do not restrict placement.
+    /// Of the group's members that share a zone with another member, the one on the fullest shard. None if no members
+    /// share a zone, or if zones do not restrict placement.
     fn beside_another(&self, group: &Group) -> Option<Peer> {
         let shares = |place: &Peer| {
             let mut others = group.places().iter().filter(|other| *other != place);
@@ -377,7 +400,8 @@ impl Balance {
         } else if self.changes_numbers {
             self.misaligned.contains(&id) || stay.clone().all(|it| self.are_aligned(*it, to))
         } else {
-            // Older releases do not redirect between shards, so only one member may have another number.
+            // The cluster may run older releases, which do not redirect requests between shards. So all members but one
+            // must stay on the group's shard number, which is the lowest number among its members.
             let number = group.places().iter().map(|it| it.shard()).min().unwrap_or(to.shard());
             to.shard() == number
                 || to.shard() > number && stay.clone().all(|it| it.shard() == number)
@@ -390,8 +414,8 @@ impl Balance {
         self.fits_node_under(self.zone_rule, group, (from, true), to)
     }
 
-    /// Like `fits_node`, under a given zone rule. A member that `is_running` keeps its vote until its successor has
-    /// one.
+    /// Like `fits_node`, but under the given zone rule. `is_running` says whether the member on `from` is up. A running
+    /// member keeps its vote until its replacement has a vote.
     fn fits_node_under(
         &self,
         rule: ZoneRule,
@@ -399,7 +423,8 @@ impl Balance {
         (from, is_running): (Peer, bool),
         to: usize,
     ) -> bool {
-        // A zone must not hold three voters, even during the move.
+        // A zone must not hold three voters, even during the move. So under `Pairs`, a running member that is about to
+        // leave still counts for its zone.
         let ignored = Some(from).filter(|_| !is_running || rule != ZoneRule::Pairs);
         group.places().iter().all(|place| node_of(*place) != to)
             && self.members_near(group, ignored, to) < rule.voters_max()

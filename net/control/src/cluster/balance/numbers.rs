@@ -1,5 +1,5 @@
-//! Shard numbers on nodes of different sizes: which ones are aligned, and which shard of a node is the best for a
-//! new member.
+//! Shard numbers on nodes with different shard counts: which shards are aligned with each other (see the parent
+//! module), and which shard of a node is the best for a new member.
 //!
 //! ```text
 //!   the group's number    0 1 2 3 4 5
@@ -23,7 +23,7 @@ impl Balance {
         self.columns.len().max(1) as u16
     }
 
-    /// How many of a node's shards can hold the first members of a new group.
+    /// How many shards of the node with the index `place` can hold the initial members of a new group.
     pub(crate) fn usable_shards(&self, place: usize) -> u16 {
         if self.changes_numbers { self.size(place) } else { self.column_count() }
     }
@@ -32,7 +32,7 @@ impl Balance {
         (0..self.size(place)).map(move |number| shard_of(place, number))
     }
 
-    /// Whether the shard exists, and its node is not about to give it up.
+    /// Whether the shard exists, and is not one of the shards that are being drained to reduce its node's shard count.
     pub(crate) fn is_kept(&self, peer: Peer) -> bool {
         peer.shard().0 < self.size(node_of(peer))
     }
@@ -47,7 +47,8 @@ impl Balance {
         free_bytes.is_none_or(|bytes| has_space(bytes, self.load(id).bytes))
     }
 
-    /// The shard on which the node at `place` holds the groups with this shard number.
+    /// Maps a group's shard number to a shard of the node with the index `place`. If the node has too few shards for
+    /// that number, the number wraps around within its column, as in the module's diagram.
     pub fn fold(&self, place: usize, number: u16) -> Peer {
         let (columns, column) = (self.column_count(), number % self.column_count());
         let rows = self.size(place).saturating_sub(column).div_ceil(columns).max(1);
@@ -64,11 +65,13 @@ impl Balance {
                 && self.are_in_one_column(one, other)
     }
 
-    /// The number of shards in `beside` that are not aligned with `peer`.
+    /// The number of shards in `beside` that are not aligned with `peer`. `beside` lists the shards of a group's other
+    /// members. The parent module defines alignment.
     pub(crate) fn misfits(&self, peer: Peer, beside: &[Peer]) -> usize {
         let fits = |other: Peer| match self.is_kept(other) {
             true => self.are_aligned(peer, other),
-            // The other member is about to move within its column.
+            // The other member's shard is being drained, so that member is about to move to another shard of its
+            // column. Only the column must match.
             false => self.are_in_one_column(peer, other),
         };
         beside.iter().filter(|other| !fits(**other)).count()
@@ -78,7 +81,8 @@ impl Balance {
         places.iter().all(|place| self.misfits(*place, places) == 0)
     }
 
-    /// The bytes and units of an average shard. Dividing by them makes the two measures comparable.
+    /// The mean bytes and the mean capacity units of a shard. Dividing a shard's two loads by these means makes them
+    /// comparable.
     pub(crate) fn means(&self) -> [u64; 2] {
         let count: u64 = self.nodes.iter().map(|node| u64::from(node.size)).sum();
         let shards = self.nodes.iter().flat_map(|node| &node.shards);
@@ -87,7 +91,9 @@ impl Balance {
         [bytes.max(MEMBER_BYTES), units.max(UNITS_MIN)]
     }
 
-    /// A shard's bytes and units as one number. It ignores the system group and differences that no client notices.
+    /// A shard's load as one number: the sum of its bytes and its capacity units, each relative to its mean. The system
+    /// group's member is left out. Both loads are rounded down first, so that differences too small for clients to
+    /// notice do not count.
     pub(crate) fn pressure(&self, peer: Peer, means: [u64; 2]) -> u64 {
         let Some(shard) = self.shard(peer) else { return 0 };
         let system = shard.members.get(&GroupId::SYSTEM).copied().map_or([0; 2], weight);
@@ -97,7 +103,9 @@ impl Balance {
         part(shard.bytes, BYTES, MEMBER_BYTES) + part(shard.units, UNITS, UNITS_MIN)
     }
 
-    /// The node's best shard for a member of a group whose other members are `beside`.
+    /// Chooses the shard of the node with the index `place` for a new member of a group whose other members are on the
+    /// shards `beside`. Shards that are not full are preferred, then aligned shards, and then those with the lowest
+    /// load. None if no shard is usable.
     pub(crate) fn best_shard(
         &self,
         place: usize,

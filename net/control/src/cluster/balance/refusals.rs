@@ -1,7 +1,8 @@
 //! Checks whether a node can be drained: there must be enough other nodes, in enough zones, with enough free space.
 //!
-//! When an operator requests the drain, the check finds a place for every member, trying the nodes with the most
-//! free space first. It runs again when a member finds no place, because nodes may have failed or filled up since.
+//! When an operator requests the drain, the check finds a destination for every member, trying the nodes with the most
+//! free space first. The check runs again if a member later has no destination, because nodes may have failed or filled
+//! up since the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +61,8 @@ pub enum Refusal {
         /// The group of the member that cannot move.
         group: GroupId,
     },
-    /// A member would have to share a zone, and would exceed the disk limit for shared zones.
+    /// A member would have to share a zone with another member of its group, and would fill a disk in that zone beyond
+    /// `FILL_PERCENT_MAX`.
     #[error(
         "its member of group {group} would have to share an AZ, and would fill a disk there beyond \
          {FILL_PERCENT_MAX} %: free up disk space, or add a node (`forebay admin join`)"
@@ -154,7 +156,8 @@ impl Balance {
             let here = shard_of(place, number as u16);
             for id in shard.members.keys() {
                 let group = &self.groups[id];
-                // Without a leader's report, a group lists both a member and its replacement.
+                // Skip a group that already has a replacement for a member. Until its leader has reported, such a group
+                // lists both the old member and the replacement.
                 if group.places().len() > MEMBERS_WANTED {
                     continue;
                 }

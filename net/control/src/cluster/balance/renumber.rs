@@ -1,13 +1,15 @@
-//! Chooses the moves between shard numbers, in this order: groups that have begun to change their number, members of
-//! draining shards, misaligned groups, and groups on a node's overloaded shards.
+//! Chooses the moves that take members to shards with another shard number. The order is: groups that have begun to
+//! change their number, members of draining shards, groups that are not aligned (see the parent module), and groups on
+//! a node's overloaded shards.
 //!
 //! ```text
 //!   A0 B0 C0 ─► A0 B3 C0 ─► A0 B3 C3 ─► A3 B3 C3      one member at a time, the leader last
 //! ```
 //!
-//! A group's new number is kept only in memory. The system group's next leader finds a misaligned group, and aligns
-//! it with the fewest moves. If that needs a dead shard, the group waits, so that one failed drive does not empty
-//! the same shard numbers on the other nodes.
+//! A group's target shard number is kept only in memory. If the system group's leader changes during the moves, the
+//! next leader finds a misaligned group, and aligns it with the fewest moves. If those moves need a dead shard, the
+//! group waits instead of choosing another number. Otherwise one failed drive would empty the shards with the same
+//! numbers on all other nodes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,13 +26,13 @@ use super::{Balance, Move, PassInput, node_of, shard_of};
 
 /// The interval between two planning passes. Each pass compares the shards of one node.
 const PLAN_NANOS: u64 = 150 * Nanos::PER_MILLI;
-/// The most groups that change their number at a time.
+/// The most groups that may be moving to another shard number at a time.
 const TARGETS_MAX: usize = 256;
 
 /// The groups that are moving to another shard number.
 #[derive(Debug, Default)]
 pub(super) struct Renumbering {
-    /// The groups' new numbers.
+    /// The shard number to which each group is moving.
     targets: BTreeMap<GroupId, u16>,
     /// Groups whose renumbering is postponed, and until when.
     postponed: BTreeMap<GroupId, Nanos>,
@@ -39,11 +41,11 @@ pub(super) struct Renumbering {
     next_misaligned: GroupId,
 }
 
-/// The shards as they will be when all groups have their new numbers.
+/// A forecast of the shards' loads, as they will be when all planned moves between shard numbers are done.
 struct Outlook<'a> {
     is_alive: &'a dyn Fn(Peer) -> bool,
     means: [u64; 2],
-    /// The bytes and units of the shards that gain or lose members.
+    /// The expected bytes and capacity units of the shards that gain or lose members.
     loads: BTreeMap<Peer, [u64; 2]>,
     /// The shards that gain a member.
     reserved: BTreeSet<Peer>,
@@ -155,7 +157,8 @@ impl Balance {
         gains.sum()
     }
 
-    /// Moves one member off each draining shard, unless it can leave its node within its column.
+    /// Moves one member off each draining shard. On a draining node, a member is skipped if a shard of the same column
+    /// on another node can take it, because the `choose` module makes those moves.
     fn evacuate(&mut self, outlook: &mut Outlook<'_>, moves: &mut Vec<Move>) {
         for place in 0..self.nodes.len() {
             let node = &self.nodes[place];
@@ -215,7 +218,8 @@ impl Balance {
         }
     }
 
-    /// Gives new numbers to groups on the overloaded shards of the next node.
+    /// Picks the next node in round-robin order, and assigns new shard numbers to groups on that node's overloaded
+    /// shards.
     fn spread(&mut self, outlook: &mut Outlook<'_>, now: Nanos) {
         let count = self.nodes.len();
         let mut in_turn = (0..count).map(|step| (self.renumbering.next_node + step) % count);
@@ -245,7 +249,8 @@ impl Balance {
         let is_free = |(peer, load): &&(Peer, [u64; 2])| {
             load[of] <= means[of] && self.takes_members(*peer) && !outlook.reserved.contains(peer)
         };
-        // Skip a shard whose excess comes from a single large or hot member: moving that only shifts the problem.
+        // Skip a shard whose excess load comes from a single large or busy member. Moving that member would only
+        // overload another shard.
         let can_give = |(peer, load): &&(Peer, [u64; 2])| {
             let rest = |(_, member)| load[of].saturating_sub(weight(member)[of]);
             self.members_of(*peer).map(rest).all(|rest| rest > shards[0].1[of])

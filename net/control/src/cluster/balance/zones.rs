@@ -9,7 +9,8 @@ use forebay_core::paxos::{Az, VOTERS_PER_AZ_MAX};
 use super::{Balance, Group, node_of};
 use crate::cluster::placement::MEMBERS_WANTED;
 
-/// Replicas that share a zone or replace stalled ones fill a disk only up to this share. The rest is left for the clients' writes.
+/// The percentage up to which a new replica may fill a disk, if the replica shares a zone with another member of its
+/// group or replaces a stalled replica. The rest of the disk is left for clients' writes.
 pub(crate) const FILL_PERCENT_MAX: u64 = 80;
 
 /// The zones in which a group's new voter may be placed.
@@ -38,7 +39,8 @@ impl ZoneRule {
 /// The inputs of the [`ZoneRule`], apart from the nodes and their drains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ZoneFacts {
-    /// Whether zones restrict placement even if only two are listed.
+    /// Whether zones restrict placement even if the node list has only two zones. They do in a cluster that has had
+    /// three zones.
     pub(crate) spreads: bool,
     /// Whether the setting and the cluster version allow two voters in one zone.
     pub(crate) may_share: bool,
@@ -91,7 +93,7 @@ impl Balance {
         usable.map(|(_, node)| node.az).collect()
     }
 
-    /// The listed zones whose nodes are all lost or draining.
+    /// The zones of the node list whose nodes are all draining, or have been unusable for the rebuild delay.
     pub fn lost_zones(&self) -> BTreeSet<Az> {
         let usable = self.usable_zones(None);
         let listed = self.nodes.iter().filter(|node| node.exists).map(|node| node.az);
@@ -103,19 +105,22 @@ impl Balance {
         self.crowded.len()
     }
 
-    /// How many of the group's members, apart from the one on `except`, are in the zone of the node at `place`.
+    /// How many of the group's members, apart from the one on `except`, are in the zone of the node with the index
+    /// `place`.
     pub(super) fn members_near(&self, group: &Group, except: Option<Peer>, place: usize) -> usize {
         let members = group.places().iter().filter(|it| Some(**it) != except);
         members.filter(|it| self.az(**it) == Some(self.nodes[place].az)).count()
     }
 
-    /// Returns a test for whether a shard of the node can take the group within [`FILL_PERCENT_MAX`]. The replicas that
-    /// are queued for a disk count as stored. A disk of unknown size sets no limit.
+    /// Returns a function that tells whether a shard of the node with the index `place` can take a replica of the group
+    /// without filling its disk beyond [`FILL_PERCENT_MAX`]. Replicas that have yet to be copied to the disk count as
+    /// already stored. A disk of unknown size sets no limit.
     pub(crate) fn space_within_limit(&self, place: usize, id: GroupId) -> impl Fn(Peer) -> bool {
         self.space_for(place, self.load(id).bytes)
     }
 
-    /// Whether the replicas that are queued for the shard's disk still fit within [`FILL_PERCENT_MAX`].
+    /// Whether the shard's disk stays within [`FILL_PERCENT_MAX`] when all replicas that have yet to be copied to it
+    /// have arrived.
     pub(crate) fn has_space_for_queue(&self, peer: Peer) -> bool {
         self.space_for(node_of(peer), 0)(peer)
     }
@@ -133,7 +138,8 @@ impl Balance {
         }
     }
 
-    /// Whether the disk limit for shared zones allows this move.
+    /// Whether the move respects `FILL_PERCENT_MAX`. That limit applies only if the new member would share a zone with
+    /// another member of its group.
     pub(super) fn may_fill(&self, id: GroupId, from: Peer, to: Peer) -> bool {
         self.zone_rule != ZoneRule::Pairs
             || self.members_near(&self.groups[&id], Some(from), node_of(to)) == 0

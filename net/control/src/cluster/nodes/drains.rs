@@ -1,5 +1,5 @@
-//! The nodes that operators have asked to drain. The list is an item of the system group, so a drain continues
-//! under any leader, and whether the node is up or down.
+//! The nodes that operators have asked to drain. The set is stored as an item of the system group, so a drain survives
+//! a change of that group's leader. A drain continues whether the node is up or down.
 //!
 //! [Rebalancing](crate::cluster::balance) moves the members off these nodes, and new partitions are placed elsewhere.
 
@@ -65,7 +65,8 @@ impl Drains {
             let name = name_of(place, &topology.nodes[place]);
             judged.map_err(|refusal| format!("{name} cannot be drained: {refusal}"))?;
         }
-        // Even an empty list is stored, because a deletion cannot carry an audit record.
+        // Store the list even if it is empty. The audit record of a change travels in the item that is written, so
+        // deleting the item would lose that record.
         context.store(DRAINS_KEY, drains_item(&nodes));
         self.set(context, placement, nodes);
         Ok(true)

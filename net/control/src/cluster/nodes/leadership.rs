@@ -1,7 +1,8 @@
 //! The cluster's settings for leaders: the lease duration, and the zones that are preferred for leaders.
 //!
-//! They are part of the [`Topology`], which a node stores before its shards use it. So a node has stored the longest
-//! lease before any of its shards grants it (**Rule (lease changes)**).
+//! These settings are part of the [`Topology`], which a node writes to disk before its shards use it. So a node has
+//! stored the longest lease duration before any of its shards grants a lease of that duration (**Rule (lease
+//! changes)**).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +19,12 @@ use crate::cluster::{Catalog, Context, Placement, Topology};
 
 const LEASE_MILLIS_MIN: u32 = (LivenessSettings::DEFAULT.lease_nanos / Nanos::PER_MILLI) as u32;
 const LEASE_MILLIS_MAX: u32 = (LEASE_NANOS_MAX / Nanos::PER_MILLI) as u32;
-/// The most tables with their own leading zones. The limit exists because every node sends the list to its clients.
+/// The maximum number of tables that can have their own preferred zones for leaders. The limit exists because these
+/// settings are part of the node list, which every node sends to its clients.
 const TABLES_MAX: usize = 256;
 
-/// The lease duration and the leading zones. Of two values, the one that compares greater is the newer.
+/// The lease duration, and the *leading zones*: the zones in which groups should have their leaders. Of two values, the
+/// one that compares greater is the newer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Leadership {
@@ -29,12 +32,13 @@ pub struct Leadership {
     pub revision: u64,
     /// The duration of the leases that shards grant to leaders.
     pub lease_millis: u32,
-    /// The longest lease that the cluster has ever had. A restarted shard waits this long for its earlier grants to
-    /// end.
+    /// The longest lease duration that the cluster has ever had. A restarted shard waits this long, so that all leases
+    /// that it granted before the restart have expired.
     pub longest_lease_millis: u32,
-    /// The zones that should lead, the preferred one first. Without any, leaders spread over all zones.
+    /// The zones in which groups should have their leaders, the most preferred first. If the list is empty, leaders
+    /// spread over all zones.
     pub zones: Vec<u16>,
-    /// The zones of the tables that do not follow the cluster's, by table name.
+    /// Overrides of `zones` for single tables, by table name.
     pub tables: BTreeMap<String, Vec<u16>>,
 }
 
@@ -54,22 +58,25 @@ impl Default for Leadership {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeadershipChange {
-    /// Sets the lease, in milliseconds.
+    /// Sets the lease duration, in milliseconds.
     Lease(u32),
-    /// Sets the cluster's leading zones.
+    /// Sets the zones in which groups should have their leaders, the most preferred first.
     Zones(Vec<u16>),
-    /// Sets the leading zones of the table with this name. With None, the table follows the cluster's again.
+    /// Sets the preferred zones for the leaders of the table with this name. With None, the table uses the cluster's
+    /// setting again.
     TableZones(String, Option<Vec<u16>>),
 }
 
 impl Leadership {
-    /// Whether no operator has changed anything. Such settings are not stored, so older releases can read the list.
+    /// Whether the settings were never changed by an operator. Unchanged settings are omitted from the stored node
+    /// list, so older releases can read that list.
     #[must_use]
     pub fn is_default(&self) -> bool {
         self.revision == 0
     }
 
-    /// The lease, and the longest one so far, in nanoseconds. A value from a corrupt list is clamped.
+    /// The current lease duration and the longest one so far, in nanoseconds. Both are clamped to the valid range, in
+    /// case the stored node list is corrupt.
     #[must_use]
     pub fn leases_nanos(&self) -> (u64, u64) {
         let nanos = |millis: u32| {
@@ -88,7 +95,7 @@ impl Leadership {
         }
     }
 
-    /// The later of two versions.
+    /// Merges two versions of the settings: the newer version wins, but `longest_lease_millis` is the maximum of both.
     pub(super) fn later(&self, other: &Leadership) -> Leadership {
         let longest_lease_millis = self.longest_lease_millis.max(other.longest_lease_millis);
         Leadership { longest_lease_millis, ..self.max(other).clone() }
@@ -112,7 +119,8 @@ impl Leadership {
 }
 
 impl Topology {
-    /// The node list after the change. None if the settings already have that value.
+    /// Returns the node list with `change` applied to its lease and zone settings. None if the settings already have
+    /// that value.
     ///
     /// # Errors
     /// Returns a message for the operator if the change is invalid.
@@ -169,7 +177,8 @@ impl Topology {
 }
 
 impl Catalog {
-    /// Checks that an operator may give the table with this name zones of its own.
+    /// Checks that an operator may set preferred zones for the leaders of this table: the table must exist, and must
+    /// not be a derived table or the canary's table.
     pub fn check_has_own_leaders(&self, name: &str) -> Result<(), String> {
         let table = self.named(name).ok_or_else(|| format!("there is no table {name}"))?;
         let is_derived = self.settings(table.id).is_some_and(|it| it.derived.is_some());
@@ -180,7 +189,8 @@ impl Catalog {
     }
 }
 
-/// Passes the leading zones to placement, after they or the tables have changed.
+/// Passes the preferred zones for leaders to placement. It is called after those zones or the set of tables have
+/// changed.
 pub(in crate::cluster) fn apply_zones(
     context: &Context,
     catalog: &Catalog,

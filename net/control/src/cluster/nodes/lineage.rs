@@ -9,21 +9,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Topology;
 
-/// The part of a node list that is fixed when the cluster is created or recovered. Since cluster version 15.
+/// A cluster's alias and the clusters that it has replaced. This part of the node list is fixed when the cluster is
+/// created or recovered. Since cluster version 15.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
     /// See [`ClusterIdentity::alias`].
     pub alias: Option<ClusterId>,
-    /// The clusters that `forebay recover --replace` has superseded, and the standalone node that founded the first.
+    /// The ids of the clusters that `forebay recover --replace` has superseded. If the first of these clusters was
+    /// created from a standalone node, that node's id is listed too.
     pub predecessors: Vec<ClusterId>,
     /// The HOST:PORT of the superseded clusters' nodes, which must stop if they return.
     pub former: BTreeSet<String>,
 }
 
 impl Lineage {
-    /// The lineage of a new cluster. If a `standalone` node founds it, that node's clients accept the cluster as its
-    /// successor.
+    /// The lineage of a new cluster. `standalone` is the id of the standalone node from which the cluster is created,
+    /// if any. That node's clients then accept the cluster as the node's successor.
     #[must_use]
     pub fn founding(alias: Option<ClusterId>, standalone: Option<[u8; 16]>) -> Lineage {
         let predecessors = Vec::from_iter(standalone.map(|it| standalone_identity(it).id));
@@ -47,7 +49,7 @@ impl Lineage {
     }
 }
 
-/// A standalone node's identity, which a repair with `forebay recover` keeps.
+/// The identity that a standalone node presents to its clients. A repair with `forebay recover` does not change it.
 pub fn standalone_identity(node_id: [u8; 16]) -> ClusterIdentity {
     let id = ClusterId(origin_of(u128::from_be_bytes(node_id)).to_be_bytes());
     ClusterIdentity { is_upgraded: true, ..ClusterIdentity::of(id) }

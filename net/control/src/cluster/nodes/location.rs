@@ -1,7 +1,8 @@
 //! A node's host name and its changes of address, as the node list records them from cluster version 15 on.
 //!
-//! A node changes its own address without a leader, perhaps while the leader changes the rest of its entry. So the
-//! address has a counter of its own, and a merge keeps both changes.
+//! A node updates its own address in the list, without the system group's leader. That leader may change the rest of
+//! the node's entry at the same time. So the address has a version counter of its own, and a merge of the two lists
+//! keeps both changes.
 
 use std::net::SocketAddr;
 
@@ -21,7 +22,8 @@ pub struct Location {
     pub host: Option<String>,
     /// Whether the node's certificate contained that host name.
     pub is_certified: bool,
-    /// The node's previous client address. After a swap of addresses, another node of the cluster listens there.
+    /// The node's previous client address. If two nodes have swapped their addresses, the other node now listens at
+    /// this one.
     pub previous: Option<SocketAddr>,
 }
 
@@ -32,7 +34,8 @@ impl Location {
     }
 }
 
-/// The addresses for another shard count. Added shards get the consecutive ports after the last listed one.
+/// Shortens or extends a node's `listed` addresses to one for each of `shards` shards. Added shards get the consecutive
+/// ports after the last listed one.
 fn resized(listed: &[SocketAddr], shards: usize) -> Vec<SocketAddr> {
     let next = |at: &SocketAddr| Some(SocketAddr::new(at.ip(), at.port().checked_add(1)?));
     let further = std::iter::successors(listed.last().and_then(next), next);
@@ -56,7 +59,7 @@ impl TopologyNode {
         }
     }
 
-    /// The entry with addresses for this many shards.
+    /// A copy of this entry, with its address lists shortened or extended to `shards` shards.
     #[must_use]
     pub fn with_shards(&self, shards: usize) -> TopologyNode {
         let [native, peer] = [&self.native, &self.peer].map(|it| resized(it, shards));
@@ -75,7 +78,8 @@ impl TopologyNode {
         TopologyNode { native, peer, location, ..self.clone() }
     }
 
-    /// The [`Location`] of this node after it has moved to the addresses of `next`, and to its host name if it has one.
+    /// The [`Location`] of this node after it has moved to the addresses of `next`. The host name is that of `next`, or
+    /// stays unchanged if `next` has none.
     pub(crate) fn next_location(&self, next: &TopologyNode) -> Location {
         let named = if next.location.host.is_some() { &next.location } else { &self.location };
         let Location { serial, previous, .. } = self.location;
@@ -94,7 +98,8 @@ impl Topology {
         Some(self.nodes.get(node_of(peer))?.name_at(self.native(peer)?))
     }
 
-    /// The name in messages of the shard at this client address.
+    /// The name that messages use for the shard at this client address: `HOST:PORT` if its node's host name is known,
+    /// otherwise the address.
     #[must_use]
     pub fn name_at(&self, address: SocketAddr) -> String {
         let node = self.nodes.iter().find(|node| node.native.contains(&address));
@@ -107,14 +112,15 @@ impl Topology {
         self.place_of(node_id).map(|place| &self.nodes[place]).filter(|node| !node.is_gone())
     }
 
-    /// Whether the list may hold locations. An older release would drop them.
+    /// Whether the active cluster version allows `Location` fields in the node list. An older release would drop those
+    /// fields when it rewrites the list.
     #[must_use]
     pub fn has_locations(&self) -> bool {
         self.version >= ClusterVersion::IDENTITY
     }
 
-    /// The list with the addresses of `node`, and its host name if it has one. Another node may still be listed at
-    /// these addresses, because nodes can swap them.
+    /// Returns the node list in which the entry of `node` has the addresses of `node`, and its host name if it has one.
+    /// Another node may still be listed at these addresses, because nodes can swap addresses.
     ///
     /// # Errors
     /// The node was removed, or other nodes cannot reach such addresses.

@@ -1,4 +1,5 @@
-//! Announced maintenance. It is stored in an item of the system group, so it survives a change of leader.
+//! Maintenance periods that operators have announced for nodes. They are stored in an item of the system group, so they
+//! survive a change of that group's leader.
 //!
 //! [Placement](crate::cluster::placement) decides what maintenance means for the node's members.
 
@@ -13,8 +14,8 @@ use crate::cluster::{Context, Placement};
 /// The nodes in announced maintenance.
 #[derive(Debug, Default)]
 pub struct Maintenance {
-    /// The end of each node's maintenance, by node id. It is in Unix milliseconds, because the next leader has another
-    /// monotonic clock.
+    /// The end of each node's maintenance, by node id. It is in Unix milliseconds, because monotonic time would mean
+    /// nothing to the system group's next leader, which may run on another machine.
     pub until: BTreeMap<[u8; 16], u64>,
 }
 
@@ -47,7 +48,8 @@ impl Maintenance {
         nodes.insert(*node_id, context.unix_millis(until));
         nodes.retain(|_, until| context.unix_millis(now) < *until);
         if nodes != self.until {
-            // Even an empty list is stored, because a deletion cannot carry an audit record.
+            // Store the list even if it is empty. The audit record of a change travels in the item that is written, so
+            // deleting the item would lose that record.
             context.store(MAINTENANCE_KEY, maintenance_item(&nodes));
             self.until = nodes;
             self.apply(context, placement);

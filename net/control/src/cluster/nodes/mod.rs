@@ -28,7 +28,9 @@ pub fn name_of(place: usize, node: &TopologyNode) -> String {
     format!("{at} (index {place}, node {:032x})", u128::from_be_bytes(node.node_id))
 }
 
-/// The list with a new node added, or with the new addresses of a listed node. Clusters of `forebay dev` do not grow.
+/// Returns the node list with `node` added, or with its addresses updated if it is already listed. `replaces` is the id
+/// of a node that has lost its data, and that the new node replaces. `grows` is false in a cluster of `forebay dev`,
+/// where the call always fails.
 pub fn with_node(
     known: &Topology,
     node: TopologyNode,
@@ -53,8 +55,10 @@ pub fn with_node(
     list.map_err(|error| error.to_string())
 }
 
-/// The list with this binary's newest version active, once every node has `shown` that it supports that version.
-/// Otherwise the error has advice for each node. `missed` returns how long a shard has been silent.
+/// Returns the node list with this binary's newest cluster version active, or None if that version is active already.
+/// Fails unless every node supports the version; the error has advice for each node that does not. `shown` returns the
+/// newest version that the node with a given index is known to support. `missed` returns how long a shard has been
+/// silent.
 pub fn with_newest_version(
     known: &Topology,
     shown: impl Fn(usize) -> Option<ClusterVersion>,
@@ -127,8 +131,9 @@ impl Placement {
 }
 
 impl SystemState {
-    /// The list without a node that is permanently lost, and holds no member. `me` is the leader's own index in the
-    /// list.
+    /// Returns the node list without a node that is permanently lost, or None if the node was already removed. Fails if
+    /// the node is still running or holds a member. `me` is the index of the node that leads the system group. `grows`
+    /// is false in a cluster of `forebay dev`, where no node can be removed.
     pub fn without_node<'a>(
         &self,
         known: &Topology,

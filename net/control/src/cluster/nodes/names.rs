@@ -6,12 +6,13 @@
 //!                     its name gets into the list of nodes                  `forebay admin end-plain-text`
 //! ```
 //!
-//! A node's certificate name enters the list of nodes once, and never changes. From then on it belongs to that
-//! data directory, and a handshake under another name is rejected. Until then the node may present any
-//! certificate of the cluster's CA that is not another node's.
+//! A node's certificate name is recorded in the node list once. From then on the name belongs to that node's data
+//! directory, and the node's handshakes under another name are rejected. Until then the node may present any
+//! certificate of the cluster's CA that is not another node's. A recorded name changes only if an earlier node in the
+//! list has the same name.
 //!
-//! The list also records the end of plain text ([`Topology::secured`]), so a node that was down or has an old
-//! configuration cannot enable it again.
+//! The node list also records that plain-text connections have been disabled ([`Topology::secured`]). So a node that
+//! was down at the time, or has an old configuration, cannot enable them again.
 
 use crate::cluster::{Topology, TopologyError, TopologyNode};
 
@@ -46,7 +47,8 @@ pub enum NameError {
 }
 
 impl Topology {
-    /// Whether the node at `place` has presented a certificate name that its entry lacks or contradicts.
+    /// Whether `certified`, the certificate name that the node with the index `place` has presented, is missing from
+    /// its entry or differs from the name there. False if the node has presented no certificate.
     #[must_use]
     pub fn lacks_name(&self, place: usize, certified: Option<&str>) -> bool {
         let listed = self.nodes.get(place).and_then(|node| node.certified.as_deref());
@@ -68,12 +70,14 @@ impl Topology {
         let mut new = self.clone();
         let node = &mut new.nodes[place];
         let before = node.certified.replace(name.to_owned());
-        // Count a changed name as a move, because a merge of two lists prefers the entry with more moves.
+        // If the name has changed, increment the entry's change counter `moves`. A merge of two lists prefers the entry
+        // with the higher counter, so the new name wins.
         node.moves += u32::from(before.is_some_and(|before| before != name));
         Ok(new)
     }
 
-    /// The name listed for the node, unless an earlier node has it too.
+    /// The certificate name in the node's entry. None if it has none, or if a node with a lower index has the same
+    /// name.
     fn own_name<'a>(&self, node: &'a TopologyNode) -> Option<&'a str> {
         node.certified.as_deref().filter(|_| self.check_certificate(node).is_ok())
     }

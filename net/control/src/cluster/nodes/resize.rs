@@ -5,7 +5,8 @@
 //!   fewer   drain: `keeps` ─► `is_drained` ─► restart with fewer ─► the node updates its entry ─► deletes the files
 //! ```
 //!
-//! Every node stores the list, so it can check a lower count before it starts.
+//! Every node stores the list on its disk. So a node that is configured with fewer shards can check before it starts
+//! that the surplus shards are drained.
 
 use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_core::plural::counted;
@@ -21,12 +22,14 @@ use crate::cluster::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Resize {
-    /// The shards from this number on are being drained, and get no new members.
+    /// The number of shards that the node keeps, if an operator is draining the others. Shards with this number or a
+    /// higher one get no new members.
     pub keeps: Option<u16>,
     /// Whether the draining shards are empty.
     pub is_drained: bool,
-    /// The value of [`Topology::published_shards`] when the node got its shard count, if some node had fewer shards
-    /// than that. Otherwise 0.
+    /// The value of [`Topology::published_shards`] when the node got its current shard count. It is recorded only if
+    /// some node then had fewer shards than that value, which could otherwise no longer be derived from the list. 0 if
+    /// it is not recorded.
     pub published: u16,
 }
 
@@ -46,8 +49,9 @@ impl TopologyNode {
 }
 
 impl Topology {
-    /// An upper bound on the shard numbers that table descriptions have ever named. Clients may keep a description
-    /// forever, so every node lists a port for each of these numbers.
+    /// An exclusive upper bound on the shard numbers that have ever appeared in the table descriptions sent to clients.
+    /// A client may cache a description forever. So every node advertises a port for each of these numbers, even if the
+    /// node has fewer shards.
     #[must_use]
     pub fn published_shards(&self) -> usize {
         self.nodes.iter().map(|node| node.resize.published.into()).fold(self.shards(), usize::max)
@@ -75,8 +79,9 @@ impl Topology {
         if shards < needed { Err(TopologyError::Undrained { shards, listed }) } else { Ok(()) }
     }
 
-    /// The list with a drain of the node's shards from number `keeps` on, or without a drain if `keeps` is None.
-    /// Returns None if the list is unchanged. An error is a message for the operator.
+    /// Returns the node list in which the node keeps only its first `keeps` shards, and the others are being drained.
+    /// If `keeps` is None, such a drain is cancelled. Returns None if the list is unchanged. An error is a message for
+    /// the operator.
     pub fn keeping(
         &self,
         node_id: &[u8; 16],
@@ -120,8 +125,8 @@ impl Topology {
 }
 
 impl Context {
-    /// The list with the draining shards of the node at `place` marked as empty. None if `known` has changes that
-    /// placement has not seen.
+    /// Returns the node list in which the draining shards of the node with the index `place` are marked as empty. None
+    /// if `known` differs from the list with which placement has found them empty.
     pub fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
         let seen = self.topology.as_deref().filter(|seen| *seen == known)?;
         Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))

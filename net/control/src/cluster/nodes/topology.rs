@@ -8,9 +8,9 @@
 //!   place   0  1  2   ─────────────────────► 0  1  2  3   ────► A  B  –  D  E
 //! ```
 //!
-//! A node that lost its data rejoins with a new id, in a new place. Its old place stays in the list without
-//! addresses, as does that of a node that an operator removed. **A peer number always means the same data
-//! directory**, so a node is never mistaken for its former self.
+//! A node's index in the list is called its *place*. A node that lost its data rejoins with a new id, in a new place.
+//! Its old entry stays in the list without addresses, as does the entry of a node that an operator removed. **A peer
+//! number always means the same data directory**, so a node is never mistaken for its former self.
 //!
 //! # Which list is newer
 //! Two lists are merged ([`Topology::merged`]): each place takes the later entry (a removed node never returns),
@@ -18,11 +18,12 @@
 //! merge changes that other. This order is needed because release 3cbff81 compares only lengths, and drops unknown
 //! fields when it extends the list. Cluster version 1 tolerates that.
 //!
-//! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]). The
-//! entry with more moves is the later one. Its addresses come from the entry with the later [`Location`].
+//! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]), which
+//! increments the entry's counter `moves`. Of two versions of an entry, a merge takes the one with the higher counter.
+//! The addresses, however, come from the version with the later [`Location`].
 //!
-//! While version 1 is active, a removed node's empty place is also appended to the list, so that release 3cbff81
-//! notices the change ([`Topology::struck_out`]).
+//! While cluster version 1 is active, removing a node also appends a copy of its emptied entry to the list
+//! ([`Topology::struck_out`]). Release 3cbff81 notices a change only if the list gets longer.
 
 use std::net::SocketAddr;
 
@@ -69,7 +70,8 @@ pub struct TopologyNode {
     /// Changes of the node's shard count. Since cluster version 13.
     #[serde(default, skip_serializing_if = "Resize::is_none")]
     pub resize: Resize,
-    /// How often this entry has changed since the node joined.
+    /// The number of changes to this entry since the node joined. A merge of two lists prefers the entry with the
+    /// higher number. A node's own announcement of a new address is counted only in `location`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub moves: u32,
 }
@@ -105,8 +107,9 @@ impl TopologyNode {
         (&self.native, &self.peer) == (&other.native, &other.peer)
     }
 
-    /// The zone that the node names in handshakes. It never changes, because a peer that has missed a change of zone
-    /// would otherwise reject the link through which it could learn of that change.
+    /// The zone that the node names in handshakes: the zone in which it joined, even if it has changed its zone since.
+    /// A peer that has missed the change would reject a handshake with the new zone. That peer would then have no link
+    /// through which to learn of the change.
     #[must_use]
     pub fn handshake_az(&self) -> u16 {
         self.first_az.unwrap_or(self.az)
@@ -127,14 +130,14 @@ pub struct Topology {
     /// The active cluster version, which limits the messages and records that nodes may produce.
     #[serde(default, skip_serializing_if = "ClusterVersion::is_first")]
     pub version: ClusterVersion,
-    /// Whether plain text has ended permanently. Connections without a certificate are then rejected, whatever a node's
-    /// configuration says.
+    /// Whether plain-text connections have been disabled permanently. Connections without a certificate are then
+    /// rejected, whatever a node's configuration says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secured: bool,
     /// The cluster's alias and predecessors.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub lineage: Lineage,
-    /// The lease and the leading zones. Since cluster version 17.
+    /// The lease duration, and the preferred zones for leaders. Since cluster version 17.
     #[serde(default, skip_serializing_if = "Leadership::is_default")]
     pub leadership: Leadership,
     /// The node list. A node's index, also called its *place*, is never reused.
@@ -202,7 +205,7 @@ pub enum TopologyError {
         /// The shard count that the cluster expects.
         expected: usize,
     },
-    /// The node has fewer shards than before, and the others are not drained.
+    /// The node is configured with fewer shards than before, and the surplus shards are not drained.
     #[error(
         "the node cannot run with {} until the others are drained: start it with `shards = \
          {listed}`, and run `forebay admin drain NODE --keep-shards {shards}`",
@@ -337,8 +340,9 @@ impl Topology {
         Ok(new)
     }
 
-    /// Whether `node` names another zone than its entry, and may change its zone. That needs the cluster version with
-    /// replica moves, which separate members that come to share a zone.
+    /// Whether `node` names another zone than its entry in the list, and the cluster version allows that change. The
+    /// change can leave two members of a group in one zone. So it requires the cluster version with replica moves,
+    /// which can separate those members again.
     #[must_use]
     pub fn changes_zone(&self, node: &TopologyNode) -> bool {
         let listed = self.place_of(&node.node_id).map(|place| &self.nodes[place]);
@@ -376,8 +380,8 @@ impl Topology {
         Ok(new)
     }
 
-    /// Checks that no other node has this node's certificate. Links identify a node by it, so only one of the two
-    /// could ever connect.
+    /// Checks that no other node has this node's certificate name. Peer links identify a node by that name, so only one
+    /// of two nodes with the same name could ever connect.
     ///
     /// # Errors
     /// Another node has the same certificate name.
@@ -443,7 +447,8 @@ impl Topology {
         Ok(new)
     }
 
-    /// Whether this entry only repeats a removed node's earlier entry, for release 3cbff81.
+    /// Whether the entry at the index `place` is only a duplicate of a removed node's entry. A removal under cluster
+    /// version 1 appends such a duplicate, because release 3cbff81 notices a change only if the list gets longer.
     #[must_use]
     pub fn is_echo(&self, place: usize) -> bool {
         self.nodes.get(place).is_some_and(|node| self.place_of(&node.node_id) != Some(place))
@@ -469,7 +474,8 @@ impl Topology {
             cluster_id: self.cluster_id,
             version: self.version.max(other.version),
             secured: self.secured || other.secured,
-            // An older binary's `admin join` drops the lineage from the list that it gives a new node.
+            // Prefer the lineage that is not empty, because an older binary's `admin join` drops the lineage from the
+            // list that it gives a new node.
             lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
             leadership: self.leadership.later(&other.leadership),
             nodes: later.chain(rest.iter().cloned()).collect(),
@@ -493,12 +499,14 @@ impl Topology {
         serde_json::from_slice(json)
     }
 
-    /// A counter of joins, moves and removals. Of two lists, the newer one has the higher number.
+    /// A version number of the list, which counts its joins, changed entries and removals. Of two lists, the newer one
+    /// has the higher number.
     #[must_use]
     pub fn age(&self) -> u64 {
         let changes = |node: &TopologyNode| u64::from(node.moves) + u64::from(node.location.serial);
         let moves: u64 = self.current().map(changes).sum();
-        // A removal must outweigh all the moves that the removed node may have made.
+        // A removed node's changes no longer count in `moves`. So each removal adds 2^32, to make sure that the total
+        // still grows.
         self.nodes.len() as u64 + moves + ((self.former().count() as u64) << 32)
     }
 
@@ -527,12 +535,13 @@ impl Topology {
         azs.len() as u16
     }
 
-    /// The members that the system group begins with.
+    /// The system group's initial members: one on shard 0 of each of the first three nodes.
     #[must_use]
     pub fn system_founders(&self) -> Vec<(MemberId, Peer, Az)> {
         let founders = self.nodes.iter().take(FOUNDERS).enumerate();
         let founder = |(place, node): (usize, &TopologyNode)| {
-            // The member id is a hash of two random ids, so every founder computes the same one.
+            // The member id is a hash of the cluster's id and the node's id, so all nodes compute the same id without
+            // communicating.
             let id = Digest::of(&self.cluster_id, &node.node_id).0 as u64;
             (MemberId(id | 1), peer_of(place, ShardId(0)), Az(node.handshake_az()))
         };

@@ -14,7 +14,8 @@ use crate::cluster::{MEMBERS_WANTED, Topology};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     pub nodes: usize,
-    /// Whether a zone with running nodes cannot take all further replicas.
+    /// Whether the advice asks for nodes in other zones. That is the case if adding all missing nodes to some zone with
+    /// running nodes would exceed that zone's limit of voters.
     needs_other_zone: bool,
     /// Whether some listed nodes are down.
     has_absent_nodes: bool,
@@ -47,7 +48,9 @@ impl Topology {
         self.nodes.iter().map(|node| node.az).collect::<BTreeSet<_>>().len() >= MEMBERS_WANTED
     }
 
-    /// Whether zones restrict where a group's voters are: the cluster has three zones, or two are left of three.
+    /// Whether zones restrict where a group's voters may be. That is the case if the cluster has nodes in at least
+    /// three zones. It is also the case with two zones, if the cluster once had three and its version allows voters to
+    /// share a zone.
     pub(crate) fn spreads_over_zones(&self) -> bool {
         match self.azs() {
             0 | 1 => false,
@@ -56,7 +59,8 @@ impl Topology {
         }
     }
 
-    /// The nodes that the cluster lacks, given which listed nodes are up. `shares_zones` is the setting `share_zones`.
+    /// The nodes that the cluster lacks for three replicas of each group. None if it lacks none, or has never had three
+    /// nodes. `is_up` returns whether the node with a given index runs. `shares_zones` is the setting `share_zones`.
     pub fn shortage(&self, shares_zones: bool, is_up: impl Fn(usize) -> bool) -> Option<Shortage> {
         let zone_max = match self.spreads_over_zones() {
             true if shares_zones && self.version >= ClusterVersion::SHARED_ZONES => {

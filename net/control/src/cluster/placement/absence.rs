@@ -9,11 +9,10 @@
 //!
 //! The log replica `d` is the absent member's *stand-in*: it votes, but gets the data only if the delay ends.
 //!
-//! The absent member stays listed as a learner, so the configuration itself says which member the group waits for.
-//! A split or a move needs three storage replicas, so a group has no delay if its split waits, or if one of its
-//! voters is being drained.
-//! Without a delay, only members in announced maintenance are awaited. A member whose shard reports that it is
-//! gone, as after a drive failure, never is.
+//! The absent member stays listed as a learner, so the configuration itself says which member the group waits for. A
+//! split or a move needs three storage replicas. So a group skips the delay if it is waiting to split, or if one of its
+//! voters is being drained. If no delay is configured, groups wait only for members in announced maintenance. A group
+//! never waits for a member whose shard reports that the member is gone, as after a drive failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,24 +28,28 @@ use super::{MEMBERS_WANTED, Next, PROMOTE_RETRY_NANOS, Placement, RETRY_NANOS, n
 /// How long a shard counts as driveless after its last [`MemberStep::NoDrive`].
 const DRIVELESS_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
-/// How long a second replica must be silent before the rebuild begins early. A shorter silence may be a pause, and a
-/// rebuild that has begun is not stopped.
+/// How long a second replica of a group must be silent before the group stops waiting for its absent member, and begins
+/// the rebuild. A shorter silence may be only a pause, and a rebuild that has begun is not stopped.
 const DOUBT_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
 /// The absent members whose replacement is delayed.
 #[derive(Debug, Default)]
 pub struct Absences {
-    /// The delay, counted from the start of the absence.
+    /// How long a group waits for an absent member before it copies the data to a replacement, counted from the start
+    /// of the absence. None if there is no delay.
     pub rebuild_after_nanos: Option<u64>,
     /// Whether the cluster version allows demoting members.
     pub(super) may_demote: bool,
-    /// The stand-ins whose delays start in the next step, each with the absent member's shard.
+    /// The rebuild delays that the next step must start. Each has the group, the log replica that votes in place of the
+    /// absent member, and the absent member's shard.
     untimed: Vec<(GroupId, MemberId, Peer)>,
-    /// Each waiting group's stand-in, and the end of its delay.
+    /// For each group that waits for an absent member: the log replica that votes in that member's place, and the end
+    /// of the rebuild delay.
     delays: BTreeMap<GroupId, (MemberId, Nanos)>,
     /// The ends of the delays that are still running.
     timers: BTreeSet<(Nanos, GroupId)>,
-    /// When a second replica of each waiting group became unreachable or unfit.
+    /// For each group that waits for an absent member: since when a second storage replica has been unreachable,
+    /// stalled, or otherwise unhealthy.
     doubts: BTreeMap<GroupId, Nanos>,
     /// The time of the current step.
     now: Nanos,
@@ -64,7 +67,7 @@ impl Absences {
         self.driveless.get(&peer).map_or(0, |(since, _)| self.now.since(*since))
     }
 
-    /// Whether the shard responds, but can hold no member.
+    /// Whether the shard has recently reported that it has no drive. Such a shard responds, but can hold no member.
     pub(super) fn is_driveless(&self, peer: Peer) -> bool {
         self.driveless.contains_key(&peer)
     }
@@ -76,7 +79,8 @@ impl Absences {
         }
     }
 
-    /// Whether the stand-in's delay has ended. The first call starts the delay.
+    /// Whether the group's rebuild delay has ended. `stand_in` is the log replica that votes in place of the member on
+    /// the shard `absent`. The first call for a new `stand_in` starts the delay.
     fn is_overdue(&mut self, group: GroupId, stand_in: MemberId, absent: Peer) -> bool {
         let Some((_, end)) = self.delays.get(&group).filter(|(id, _)| *id == stand_in) else {
             self.untimed.push((group, stand_in, absent));
@@ -116,7 +120,8 @@ impl Placement {
             .extend(ended.map(|(_, group)| group).filter(|id| self.groups.contains_key(id)));
     }
 
-    /// Whether groups wait for this shard's members when it is silent.
+    /// Whether groups wait for this shard to return when it is silent, instead of rebuilding its members elsewhere at
+    /// once.
     fn may_return(&self, peer: Peer) -> bool {
         let has_delay = self.absences.may_demote && self.absences.rebuild_after_nanos.is_some();
         let stays = self.balance.is_kept(peer) && !self.balance.drains(node_of(peer));
@@ -139,7 +144,8 @@ impl Placement {
         self.may_return(member.peer) && self.would_complete(configuration, member)
     }
 
-    /// Whether the member is a learner, and the one storage replica that the group lacks.
+    /// Whether the member is a learner whose promotion would give the group its third storage replica, on a node and in
+    /// a zone that the placement rules allow.
     fn would_complete(&self, configuration: &Configuration, member: &Member) -> bool {
         configuration.is_learner(member.id) && !self.is_gone(member.peer) && {
             let storage = storage_replicas(configuration);
@@ -149,8 +155,9 @@ impl Placement {
         }
     }
 
-    /// The next step of a group that has all its `voters`, if a log replica stands in for a demoted member. None if
-    /// the log replica is to get the data.
+    /// The next action for a group that has all its `voters`, one of which is a log replica that votes in place of a
+    /// demoted, absent member. None if the group has no such log replica, or if the wait is over and the log replica
+    /// should get the data.
     pub(super) fn next_after_demotion(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
         let (leader, report) = self.groups[&id].report?;
         let (slot, configuration) = (report.at.slot, &report.at.configuration);
@@ -172,7 +179,8 @@ impl Placement {
         }
         self.set_spare(id, None);
         if self.is_working(peer) && !misses(&report, |member| member.id == demoted.id) {
-            // Most returning members only catch up from the log, so they do not queue like rebuilds.
+            // The absent member has returned. Most returning members only need to catch up from the log, so this
+            // promotion bypasses the limit of one rebuild per shard.
             let order = MemberStep::Promote { group: id, slot, member: demoted.id };
             return Some(Next::Order(leader, order, PROMOTE_RETRY_NANOS));
         }
@@ -203,7 +211,8 @@ impl Placement {
         (now.since(since) < DOUBT_NANOS).then_some(Next::Wait)
     }
 
-    /// Promotes a log replica to a storage replica. A group can do that even if no shard is free for a spare.
+    /// The action that promotes one of the group's log replicas to a storage replica, if one is on a working shard.
+    /// This needs no new member, so it is possible even if no shard can take one.
     pub(super) fn copy_without_spare(&self, voters: &[Member]) -> Option<Next> {
         let log =
             voters.iter().find(|it| it.role == MemberRole::Log && self.is_working(it.peer))?;

@@ -1,8 +1,8 @@
 //! Leader transfer after a split. The child starts with its parent's leader, so leadership then moves to the member
 //! whose shard leads the fewest groups.
 //!
-//! One group moves at a time, so that each choice uses current reports. If a leader cannot transfer because of
-//! another split or a membership change, the order is repeated for a while, and then abandoned.
+//! One group's leadership is transferred at a time, so that each choice uses current reports. If a leader cannot
+//! transfer because of another split or a membership change, the order is repeated for a while, and then abandoned.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ const AGAIN_NANOS: u64 = 500 * Nanos::PER_MILLI;
 #[derive(Debug, Default)]
 pub(super) struct SplitTransfers {
     groups: VecDeque<GroupId>,
-    /// When the first group's transfer is abandoned.
+    /// When the transfer for the first group in the queue is abandoned.
     until: Option<Nanos>,
     again_at: Nanos,
 }
@@ -42,8 +42,9 @@ impl Placement {
         }
     }
 
-    /// The member that should take over from `leader`, if its shard would then still lead fewer groups than `leader`
-    /// does now.
+    /// The shard to which `leader` should transfer the group's leadership: among the storage replicas in equally
+    /// preferred zones, the one whose shard leads the fewest groups. None unless that shard would then still lead fewer
+    /// groups than `leader` does now.
     fn less_busy_leader(&self, leader: Peer, report: &GroupReport) -> Option<Peer> {
         let leads = |peer: Peer| self.leads.get(&peer).copied().unwrap_or(0);
         let members = report.at.configuration.members().iter();

@@ -1,10 +1,12 @@
-//! Moves each group's leadership to the most preferred of its leading zones that has a member on a steady shard.
+//! Moves each group's leadership to its *leading zones*: the zones that an operator prefers for leaders. The target is
+//! the most preferred zone that has a member on a steady shard.
 //!
-//! A shard is *unsteady* while it is unreachable or stalled, and for a wait afterwards. Giving up a leadership to a less
-//! preferred zone, as a slow shard does, starts that wait too. The wait doubles with each relapse, so leaders do not
-//! follow a node that keeps failing.
+//! A shard is *unsteady* while it is unreachable or stalled, and for a waiting period afterwards. That period also
+//! starts when the shard loses a group's leadership to a less preferred zone, as a slow shard does. The period doubles
+//! with each further failure, so leaders do not keep returning to a node that keeps failing.
 //!
-//! The system group's leadership is not moved, because a new leader would forget those waits.
+//! The system group's leadership is not moved, because the waiting periods are only in its leader's memory, and a new
+//! leader would not know them.
 
 use std::collections::BTreeMap;
 
@@ -19,24 +21,28 @@ use super::{Next, Placement, node_of};
 
 /// The first and the longest wait before a recovered shard counts as steady.
 const WAIT_NANOS: (u64, u64) = (10 * Nanos::PER_SECOND, 320 * Nanos::PER_SECOND);
-/// A shard that has been steady for this long starts with the first wait again.
+/// After a shard has been steady for this long, its failures are forgotten, and its next failure causes the shortest
+/// wait again.
 const FORGIVEN_NANOS: u64 = 600 * Nanos::PER_SECOND;
-/// The interval between two orders to a leader that has not handed over.
+/// The interval between two orders to a leader that has not transferred its leadership yet.
 const RETRY_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
-/// The zones that should lead, the preferred one first.
+/// The zones in which groups should have their leaders, for the cluster and for single tables. Each list has the most
+/// preferred zone first.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeadingZones {
     pub(crate) cluster: Vec<Az>,
-    /// The tables that do not follow the cluster's zones.
+    /// The tables whose preferred zones override those in `cluster`.
     pub(crate) tables: BTreeMap<TableId, Vec<Az>>,
-    /// The canary's table, if any zones are set. The canary probes each shard through a partition that is led there, so
-    /// neither the leading zones nor the balancer may move that table's leaders to another zone.
+    /// The table of the canary, the cluster's availability probe. None if no preferred zones are set. The canary probes
+    /// each shard through a partition whose leader is on that shard. So neither the preferred zones nor the balancer
+    /// may move that table's leaders to another zone.
     pub(crate) canary: Option<TableId>,
 }
 
 impl LeadingZones {
-    /// The zone's position in the table's order. All zones that are not listed share the last one.
+    /// The position of `az` among the preferred zones for the table's leaders; 0 is the most preferred. All zones that
+    /// are not listed share the position after the last listed one.
     pub(super) fn rank(&self, table: Option<TableId>, az: Az) -> usize {
         let table = table.filter(|it| Some(*it) != self.canary);
         let zones = table.map_or(&[][..], |it| self.tables.get(&it).unwrap_or(&self.cluster));
@@ -98,7 +104,8 @@ impl Placement {
         self.leading_zones.rank(self.groups.get(&id).and_then(|it| it.table), az)
     }
 
-    /// Starts and ends the waits after which recovered shards count as steady. Runs after a liveness check.
+    /// Tracks the waiting period that a shard must pass after a failure before it gets leaders back. Restarts that
+    /// period for each shard that is not working, and ends the periods that have elapsed. Runs after a liveness check.
     pub(super) fn time_failures(&mut self, shards: impl Iterator<Item = Peer>, now: Nanos) {
         for peer in shards {
             if !self.is_working(peer) {
@@ -115,7 +122,8 @@ impl Placement {
         }
     }
 
-    /// Notes that the group's leadership has passed from one shard to another.
+    /// Notes that the group's leadership has passed from one shard to another. If it has passed to a less preferred
+    /// zone, that counts as a failure of the old leader's shard.
     pub(super) fn note_new_leader(&mut self, id: GroupId, from: Peer, to: Peer) {
         if let Some(now) = self.checked_at
             && self.leader_rank(id, to) > self.leader_rank(id, from)
@@ -142,7 +150,8 @@ impl Placement {
         let peers = current.map(|(_, member)| member.peer);
         let is_better =
             |peer: &Peer| self.leader_rank(id, *peer) < rank && self.is_fit_to_lead(*peer);
-        // A leader with a broken link to another member would hand the group back.
+        // Avoid a candidate that has a broken link to another member: as the leader, it would transfer the leadership
+        // away again.
         let is_cut = |peer: Peer| {
             let others = configuration.voters().map(|it| it.peer).filter(|it| self.is_working(*it));
             let mut links = others.flat_map(|other| [(peer, other), (other, peer)]);

@@ -8,15 +8,16 @@
 //! Capitals are voters, and `d` is the new member before it votes. `Learn` adds it as a learner, and `HandOver`
 //! transfers leadership.
 //!
-//! As in a repair, the next step follows from the group leader's last report: a learner gets the data and then a vote,
-//! and the surplus member is removed. So a move survives a change of the system group's leader, and a restart of
-//! any of its nodes. A member that was only created is forgotten when the leader that ordered it steps down, and
-//! its shard drops it.
+//! As in a repair, the next step follows from the last report of the group's leader: a learner gets the data and then a
+//! vote, and the surplus member is removed. So a move survives a change of the system group's leader, and a restart of
+//! any node that takes part. The exception is a new member that was created but not added to its group yet. It is
+//! forgotten when the system group's leader steps down, and its shard then drops it.
 //!
-//! Within a node, the group's leader responds to `Promote` by removing the old voter first.
+//! In a move between two shards of one node, the group's leader responds to `Promote` by removing the old voter first,
+//! so that the node never has two votes.
 //!
-//! No move starts or continues while a member of the group is unreachable, because four voters with one lost are
-//! worse than waiting.
+//! No move starts or continues while a member of the group is unreachable. Four voters with one unreachable would need
+//! all three others for a quorum, which is worse than waiting.
 
 use std::collections::BTreeMap;
 
@@ -33,13 +34,14 @@ use crate::cluster::nodes::topology::node_of;
 
 /// How long nodes and links must be stable before members and leaders are rebalanced.
 const CALM_NANOS: u64 = 10 * Nanos::PER_SECOND;
-/// How long a new leader waits before it rebalances. By then the groups have reported their loads.
+/// How long a new leader of the system group waits before it rebalances. By then the groups have reported their loads.
 const FIRST_NANOS: u64 = 30 * Nanos::PER_SECOND;
 
 /// A member move in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnderWay {
-    /// The shard that the member leaves, if that was planned.
+    /// The shard that the member leaves. None if this leader of the system group did not plan the move, and only
+    /// learned of it from a report.
     pub from: Option<Peer>,
     /// The shard that receives the new member.
     pub to: Peer,
@@ -68,7 +70,8 @@ pub(super) struct Moving {
     /// The times of the first step and of the latest one.
     began_at: Option<Nanos>,
     now: Nanos,
-    /// When a node or a link last failed or recovered. None if that was after the latest step.
+    /// When a node or a link last failed or recovered, or the node list changed. None means that the change is more
+    /// recent than the latest step, and the next step fills in the time.
     pub(super) changed_at: Option<Nanos>,
     under_way: BTreeMap<GroupId, UnderWay>,
     moved: Moved,
@@ -113,7 +116,9 @@ impl Placement {
         self.moving.haste.max(1)
     }
 
-    /// Whether a node's shards from this number on hold nothing that a group needs, or may be about to get.
+    /// Whether the shards from `number` on, of the node with the index `place`, can be given up. They must hold no
+    /// member, and no group's membership may be unreported or changing. All groups must also have three storage
+    /// replicas. Groups that are being deleted are exempt from the last two conditions.
     pub fn is_drained(
         &self,
         place: usize,
@@ -121,12 +126,13 @@ impl Placement {
         is_being_deleted: impl Fn(GroupId) -> bool,
     ) -> bool {
         self.members_from(place, number) == 0
-            // **Rule (trimming).** Removed replicas stay until their groups are complete.
+            // **Rule (trimming).** A removed replica's files must stay until its group has three storage replicas
+            // again, and these shards may still hold such files.
             && self.lacking.iter().all(|id| is_being_deleted(*id))
             && self.held_by(place).all(|(id, is_known)| is_known || is_being_deleted(id))
     }
 
-    /// The number of members on a node's shards from `number` on, and the size of their states.
+    /// The number of members on a node's shards from `number` on, and the size of their data in bytes.
     pub fn left_on(&self, place: usize, number: u16) -> (u64, u64) {
         let members = self.members_from(place, number);
         let (_, stay) = self.balance.held_by(place, number);
@@ -137,14 +143,15 @@ impl Placement {
         (members.into(), stay + leave)
     }
 
-    /// The number of groups that may lack a copy because of a drain. A node that is down or stalled loses its members
-    /// before their copies exist, and nothing records which groups those were. So every group counts that lacks a storage
-    /// replica, unless it still lists that replica's absent member.
+    /// The number of groups that may lack a replica because of a drain. When a drained node is down or stalled, its
+    /// members are removed before their replacements have the data. Nothing records which groups that affected. So this
+    /// counts every group that lacks a storage replica, except those that still list their absent member as a learner.
     #[must_use]
     pub fn groups_rebuilding(&self, is_being_deleted: impl Fn(GroupId) -> bool) -> u64 {
         let is_rebuilding = |group: &Group| {
             let Some((_, report)) = &group.report else {
-                // A new leader of the system group awaits the reports. A group without a quorum sends none.
+                // The group has not reported to this leader of the system group yet. Count it only if a majority of its
+                // shards are alive, because a group without a quorum will never report.
                 let responsive = group.peers.iter().filter(|it| !self.is_dead(**it));
                 return 2 * responsive.count() > group.peers.len();
             };
@@ -180,7 +187,7 @@ impl Placement {
         self.moving.moved
     }
 
-    /// Updates the balancer with where the group's members will be once its moves are done.
+    /// Tells the balancer which shards will hold the group's members once its moves are done.
     pub(super) fn settle(&mut self, id: GroupId) {
         let Some(group) = self.groups.get(&id) else { return };
         let Some((leader, report)) = &group.report else {
@@ -192,8 +199,9 @@ impl Placement {
         let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
         let mut seats: Vec<Seat> = members.iter().map(seat).collect();
         let mut logs = members.iter().filter(|member| member.role == MemberRole::Log);
-        // A stand-in that is subject to the disk limit must reserve its space, so it is preferred to the absent member,
-        // which is listed before it.
+        // Find the member that will receive the data, so that the balancer reserves disk space for it. Both an absent
+        // member and the log replica that votes in its place have the role `Log`, and the absent member is listed
+        // first. Prefer the voting one if its rebuild is subject to the limit on how full a disk may get.
         let reserves = |it: &&Member| {
             let near = configuration.voters().filter(|other| other.az == it.az);
             let shares_zone = self.balance.zone_rule() != ZoneRule::Any && near.count() > 1;
@@ -237,7 +245,8 @@ impl Placement {
         let members = configuration.members();
         let newest = members.iter().max_by_key(|member| member.number);
         let is_moving = members.len() > MEMBERS_WANTED;
-        // A voter without the state replaces a lost member, or stands in for one in maintenance.
+        // A voter without the data is part of a repair, not of a move: it replaces a lost member, or votes in place of
+        // one in maintenance.
         let is_healing = configuration.voters().any(|member| member.role == MemberRole::Log);
         if let Some(newest) = newest.filter(|_| is_moving && !is_healing) {
             let (from, to, since) = (group.leaves, newest.peer, self.moving.now);
@@ -305,7 +314,8 @@ impl Placement {
         }
     }
 
-    /// A member whose node has changed its zone, and the new zone.
+    /// Finds a member whose recorded zone is outdated, because its node has changed its zone. Returns the member's id
+    /// and the new zone.
     pub(super) fn in_another_zone(&self, members: &[Member]) -> Option<(MemberId, Az)> {
         members.iter().filter(|_| self.moving.is_possible).find_map(|member| {
             let node = self.nodes.get(node_of(member.peer)).filter(|node| node.shards > 0)?;
@@ -364,7 +374,8 @@ impl Placement {
         Next::Order(peer, order, RETRY_NANOS)
     }
 
-    /// The next action for a group that has one voter too many, all of which have the state.
+    /// The next action for a group that has one voter too many, when all voters have the data. It removes the surplus
+    /// voter, or first transfers the leadership if that voter leads.
     fn next_leaver(&mut self, id: GroupId, voters: &[Member]) -> Next {
         let group = &self.groups[&id];
         let (leader, report) = group.report.expect("it was decided by it");
@@ -386,7 +397,8 @@ impl Placement {
         };
         let heirs = voters.iter().filter(|member| member.peer != leader);
         let heir = heirs.min_by_key(leads).expect("there are four");
-        // Remember the choice. Other groups' moves change the loads, so choosing again could remove the new leader.
+        // Remember that the current leader is the member to remove. Other groups' moves change the loads, so choosing
+        // again after the transfer could pick the new leader.
         self.groups.entry(id).and_modify(|it| it.leaves = Some(leader));
         let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
         Next::Order(leader, order, RETRY_NANOS)

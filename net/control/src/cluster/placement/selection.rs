@@ -27,7 +27,8 @@ impl Placement {
         self.load.range(shards).map(|(_, members)| members).sum()
     }
 
-    /// The best shard for a new member of the group.
+    /// The best shard for a new member of the group, and its zone. `dead` is the member to replace, if it is still
+    /// listed. `left` has the voters that remain. None if no shard is suitable.
     pub(super) fn choose(
         &self,
         id: GroupId,
@@ -37,7 +38,7 @@ impl Placement {
         self.choose_with(id, dead, left, true)
     }
 
-    /// Whether the group would find a shard without the limit on how full a disk may get.
+    /// Whether a shard for the group's new member would be found if there were no limit on how full a disk may get.
     pub(super) fn lacks_only_space(
         &self,
         id: GroupId,
@@ -59,7 +60,8 @@ impl Placement {
         let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
         let replaces_stalled = self.replaces_stalled(id, dead);
         let shard_on = |place: usize| {
-            // The system group is small, and all others depend on it.
+            // The disk limit does not apply to the system group, because that group is small, and all others depend on
+            // it.
             let is_limited = limits_space
                 && id != GroupId::SYSTEM
                 && (replaces_stalled || is_pair(self.nodes[place].az));
@@ -70,8 +72,10 @@ impl Placement {
             let has_space = |peer: &Peer| limit.as_ref().is_none_or(|allows| allows(*peer));
             let own = dead.filter(|it| node_of(it.peer) == place && self.stays_on_shard(it));
             if let Some(own) = own {
-                // The group would not reach a new member there either. On a node that is just returning, that member
-                // would also keep a missed split from creating the real one.
+                // Skip the dead member's shard if the group has lost contact with it, because the group would not reach
+                // a new member there either. Also, a node that is just returning may have missed the split that created
+                // this group. A new member there would keep the shard from creating the real member when it applies
+                // that split.
                 Some(own.peer).filter(has_space).filter(|_| !self.is_lost_to(left, &own))
             } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
                 Some(peer_of(place, self.groups[&id].shard)).filter(has_space)
@@ -82,7 +86,8 @@ impl Placement {
             }
         };
         let rank = |(peer, az): &(Peer, Az)| {
-            // The dead member's zone is preferred, unless its return would make three voters there.
+            // Prefer the dead member's zone, unless zones are being shared and a remaining voter is in that zone too.
+            // If the dead member then returned, the zone would have three voters.
             let wrong_zone = dead.is_some_and(|dead| (dead.az == *az) == is_pair(*az));
             let drains = self.balance.drains(node_of(*peer));
             let leaves = drains || self.is_in_maintenance(*peer);
@@ -94,8 +99,8 @@ impl Placement {
         candidates.filter(|(peer, _)| self.is_free(id, *peer, left)).min_by_key(rank)
     }
 
-    /// Whether a replacement on the dead member's own node must be on the same shard, which may still have the data.
-    /// A silent shard may only be replaying its WAL for longer than the node's other shards.
+    /// Whether a replacement on the dead member's own node must be on the dead member's shard, which may still have the
+    /// data. A shard that is silent while the node's other shards respond may only need longer to replay its WAL.
     fn stays_on_shard(&self, dead: &Member) -> bool {
         self.balance.is_kept(dead.peer) && !self.absences.is_driveless(dead.peer)
     }
@@ -105,9 +110,10 @@ impl Placement {
         self.founders_beside(index, |_| 0)
     }
 
-    /// The shards for the initial members of a table's partition with this index. `of_table` counts the table's members
-    /// on a shard, because its partitions get their load at the same time. The first founder, which stands for election
-    /// first, is on another node each time.
+    /// The shards and zones for the initial members of the table's partition with this index. `of_table` returns how
+    /// many members of the same table a shard has. Shards with fewer are preferred, because a table's partitions all
+    /// get their load at the same time. The first member in the result stands for election first, so its node rotates
+    /// with `index`.
     pub(crate) fn founders_beside(
         &self,
         index: usize,
@@ -133,7 +139,9 @@ impl Placement {
         shards(number).map(founder).collect()
     }
 
-    /// The indexes of the nodes with the fewest members per shard.
+    /// Chooses up to three nodes for a new partition's initial members, and returns their indexes. It prefers the nodes
+    /// with the fewest members per shard, as far as the zones allow. Ties and the order of the result rotate with the
+    /// partition's `index`.
     fn founding_nodes(&self, index: usize) -> Vec<usize> {
         let nodes = self.nodes.len();
         let turn = |place: usize| (place + nodes - index % nodes) % nodes;
@@ -152,7 +160,8 @@ impl Placement {
         while chosen.len() < MEMBERS_WANTED {
             let az = |place: &usize| self.nodes[*place].az;
             let near = |place: &usize| chosen.iter().filter(|other| az(other) == az(place)).count();
-            // If members may share zones, a running node is preferred to a node in a zone without a member.
+            // If members may share zones, prefer a running node in a zone that already has a member to a node that is
+            // down in another zone.
             let unfitness = |place: &usize| {
                 let lost_zones = lost_zones.as_ref()?;
                 Some((self.live_shards(*place) == 0, lost_zones.contains(&az(place))))

@@ -1,9 +1,9 @@
 //! Stalled shards, which respond to heartbeats although a full or hung disk keeps them from following their leaders.
 //!
-//! Such a shard gets no new member. After the timeout for a dead shard, its members are replaced like absent ones
-//! (module `absence`), in the groups whose leaders report that they can do without them. The replacement must leave its
-//! disk at most [`FILL_PERCENT_MAX`](crate::cluster::balance::FILL_PERCENT_MAX) full, so disks that fill up everywhere
-//! start no rebuilds.
+//! A stalled shard gets no new member. After the timeout for a dead shard, its members are replaced like absent ones
+//! (module `absence`). That happens only in groups whose leaders report that they can do without the stalled member.
+//! The replacement must leave its own disk at most [`FILL_PERCENT_MAX`](crate::cluster::balance::FILL_PERCENT_MAX)
+//! full. So if all disks fill up together, no rebuilds start.
 
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
@@ -29,8 +29,8 @@ impl Placement {
         self.responsive.contains(&peer) && !self.is_stalled(peer)
     }
 
-    /// Whether the group's next member replaces a stalled one that no operator has asked to move. `dead` is the member
-    /// that is about to lose its vote.
+    /// Whether the group's next new member replaces a member on a stalled shard whose node is not being drained. `dead`
+    /// is the member that is about to lose its vote. If it is None, all the group's members are checked.
     pub(super) fn replaces_stalled(&self, id: GroupId, dead: Option<Member>) -> bool {
         let is_replaced = |peer| self.is_stalled(peer) && !self.balance.drains(node_of(peer));
         let replaces = match dead {
@@ -40,9 +40,9 @@ impl Placement {
         replaces && !planted::has(Bug::RebuildOntoFullDisk)
     }
 
-    /// Delays the rebuild on a stalled member's stand-in, whose disk may have filled up since it was chosen. None if
-    /// the rebuild has begun or may begin. A group that has also lost a replica rebuilds on any disk, as it would
-    /// without the stall.
+    /// Delays copying the data to the log replica that replaces a stalled member, because that log replica's disk may
+    /// have filled up since it was chosen. Returns None if the copy has begun or may begin. A group that also has an
+    /// unresponsive replica copies to any disk, as it would without the stall.
     pub(super) fn await_space(&mut self, id: GroupId, voters: &[Member]) -> Option<Next> {
         let stand_in = voters.iter().find(|it| it.role == MemberRole::Log)?.peer;
         let is_limited = id != GroupId::SYSTEM

@@ -11,8 +11,9 @@
 //! may share its zone with one other ([`ZoneRule::Pairs`]). Replacements, drains and new tables all follow that
 //! rule, and [`balance`](crate::cluster::balance) spreads the groups again when a third zone is usable.
 //!
-//! Nothing is stored. Every shard times its peers' absences, so the system group's next leader continues the delay.
-//! A leader that has just restarted knows less, and so waits longer. Any contact with a node restarts its delay.
+//! None of this state is stored. Every shard measures how long its peers have been absent, so the system group's next
+//! leader continues a running delay. A leader that has just restarted has observed less of the absence, and so waits
+//! longer. Any contact with a node restarts that node's delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,9 +29,11 @@ use super::{Placement, Seen, Topology, node_of, peer_of};
 use crate::cluster::balance::{FILL_PERCENT_MAX, ZoneFacts, ZoneRule};
 use crate::cluster::nodes::zones::Shortage;
 
-/// How long a new leader needs to learn all disks and the sizes of all groups. A group of unknown size counts as empty.
+/// How long a new leader of the system group needs to receive reports of all disks and of all groups' sizes. Until
+/// then, a group of unknown size counts as empty.
 const SIZES_KNOWN_NANOS: u64 = 15 * Nanos::PER_SECOND;
-/// Groups that have found no disk space try again after this long, plus [`RETRY_GROUP_NANOS`] for each of them.
+/// The interval at which groups that have found no disk space try again. It grows by [`RETRY_GROUP_NANOS`] for each
+/// such group.
 const RETRY_SPACE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 const RETRY_GROUP_NANOS: u64 = Nanos::PER_MILLI;
 
@@ -39,7 +42,7 @@ const RETRY_GROUP_NANOS: u64 = Nanos::PER_MILLI;
 pub(super) struct Zones {
     /// The setting `share_zones`.
     is_sharing_enabled: bool,
-    /// Whether the cluster version allows sharing.
+    /// Whether the cluster version allows two voters of a group to share a zone.
     is_sharing_supported: bool,
     /// See [`Topology::spreads_over_zones`].
     spreads: bool,
@@ -49,7 +52,7 @@ pub(super) struct Zones {
     first_check_at: Option<Nanos>,
     /// The time between the first liveness check and the last.
     observed_nanos: u64,
-    /// Groups that only the disk limit keeps from their third replica.
+    /// Groups that lack their third replica only because it would fill a disk beyond `FILL_PERCENT_MAX`.
     pub(super) short_of_space: BTreeSet<GroupId>,
     retry_at: Nanos,
 }
@@ -59,7 +62,7 @@ pub(super) struct Zones {
 pub enum Obstacle {
     /// Too few nodes are up.
     Nodes(Shortage),
-    /// A zone is down, but not lost yet.
+    /// A zone is down, but the rebuild delay has not passed yet, or the zone's nodes are in maintenance.
     Delay,
     /// This many groups have found no disk that would stay within [`FILL_PERCENT_MAX`].
     Space(usize),
@@ -115,7 +118,8 @@ impl Placement {
         }
     }
 
-    /// Whether groups leave a shared zone even if rebalancing is off.
+    /// Whether a group with two voters in one zone is spread over three zones again even if automatic rebalancing is
+    /// off.
     pub(super) fn always_spreads(&self) -> bool {
         self.zones.is_sharing_supported
     }
@@ -129,7 +133,8 @@ impl Placement {
         let mut lost_nodes = BTreeSet::new();
         for (place, node) in listed() {
             let first = peer_of(place, ShardId(0));
-            // Only this shard's link to the node may be broken, so check whether any other node reaches it.
+            // If this shard cannot reach the node, perhaps only that one link is broken. So check whether any other
+            // node reaches it.
             let reaches = |other| see(peer_of(other, ShardId(0))).reaches.contains(&first);
             if see(first).missed_nanos > 0 && listed().any(|(other, _)| reaches(other)) {
                 self.zones.reached_at.insert(place, now);
@@ -158,12 +163,14 @@ impl Placement {
         self.balance.zone_rule() == ZoneRule::Pairs || !self.stalled.is_empty()
     }
 
-    /// Whether the disk limit still waits for reports. It needs the sizes of the queued groups as well as the disks.
+    /// Whether rebuilds that are subject to the disk limit must wait, because this leader may not have all reports yet.
+    /// Checking the limit needs the disks' free space, and the sizes of the groups that are queued for each disk.
     pub(super) fn awaits_sizes(&self) -> bool {
         self.limits_space() && self.zones.observed_nanos < SIZES_KNOWN_NANOS
     }
 
-    /// Whether a vote for this learner would be the third in its zone, if only until another member has left.
+    /// Whether promoting this learner would give its zone a third voter, which the zone rule forbids even for the
+    /// moment until another member has left.
     pub(super) fn would_be_third_in_zone(
         &self,
         configuration: &Configuration,
@@ -192,7 +199,8 @@ impl Placement {
         Some(self.zones.short_of_space.len()).filter(|groups| *groups > 0).map(Obstacle::Space)
     }
 
-    /// Whether the shard shares no node with these members, and their zones leave room for it.
+    /// Whether a new member on the shard `peer` may join `members`: none of them is on the same node, and the shard's
+    /// zone has fewer of them than the zone rule allows.
     pub(super) fn fits_beside(&self, peer: Peer, members: &[Member]) -> bool {
         let node = node_of(peer);
         let is_near = |member: &&Member| self.nodes.get(node).is_some_and(|it| it.az == member.az);

@@ -19,7 +19,7 @@ impl Credentials {
         &self.pairings
     }
 
-    /// The cluster's name, if it is paired with `region`.
+    /// This cluster's region name. Fails if it has none, or if `region` is neither that name nor a paired region.
     pub fn name_for(&self, region: &str) -> Result<&str, NotStored> {
         let name = self.pairings.name.as_deref().ok_or(NotStored::Invalid(UNNAMED.to_owned()))?;
         if name != region && !self.pairings.peers.contains_key(region) {

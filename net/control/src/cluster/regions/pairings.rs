@@ -22,8 +22,8 @@ pub enum RegionCommand {
     List,
     /// Returns the pairings with their private keys. Requires a node's certificate.
     Fetch,
-    /// Replaces the pairing `old` with `new`, unless an operator has changed it meanwhile. The system leader's node
-    /// sends it. Since cluster version 16.
+    /// Replaces the pairing `old` with `new`, unless an operator has changed the pairing meanwhile. The node that leads
+    /// the system group sends this command. Since cluster version 16.
     Update {
         /// The other region.
         region: String,
@@ -32,8 +32,8 @@ pub enum RegionCommand {
         /// The pairing, updated with what the node has learned since.
         new: Box<Pairing>,
     },
-    /// Returns only the [`Pairing::issued`] of the region with this name, which sends the command. Since cluster
-    /// version 16.
+    /// Returns only the [`Pairing::issued`] of the region with this name. A paired region sends this command with its
+    /// own name, to fetch its newest certificates. Since cluster version 16.
     Issued(String),
 }
 
@@ -56,7 +56,7 @@ pub struct Pairing {
     pub nodes: Vec<String>,
     /// The certificates for the connection. None for plain text.
     pub tls: Option<RegionTls>,
-    /// The cluster that was at those addresses when the regions were paired.
+    /// The id of the cluster that responded at the addresses in `nodes` when the regions were paired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<ClusterId>,
     /// The HOST:PORT of the region's nodes at the last contact. Since cluster version 16.

@@ -9,11 +9,12 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Chosen, Context, Creations, Credentials, NewTable, NotStored, SystemState};
 
-/// The longest time that a greeting waits for its changes to be chosen. A greeting that seems older shows that the
-/// clock was set back.
+/// The longest time that handling a `Greeting` waits for its changes to be chosen. If a greeting's arrival time is
+/// further than this before the last recorded comparison, the clock must have been set back.
 const GREETING_MICROS_MAX: u64 = 30_000_000;
 
-/// Whether the change removes this region's replica, and that replica has no write which the others lack.
+/// Whether the change removes this region's replica of the global table, and the other regions already have all of that
+/// replica's writes.
 fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -> bool {
     let is_drained = matches!(change, ReplicaChange::Detach { region, lost_after_micros: None, .. } if *region == new.regions.region);
     !old.regions.is_detached()
@@ -21,8 +22,9 @@ fn leaves_without_loss(old: &Replicas, change: &ReplicaChange, new: &Replicas) -
         && (is_drained && old.regions.is_leaving || new.is_filling())
 }
 
-/// Adjusts `state` after a replica change: marks the table for deletion if its replica has left without loss.
-/// **Rule (region drain).** A table that awaits its deletion goes on rejecting writes.
+/// Adjusts `state` after a change of a global table's replicas. If `may_delete` is set, and this region's replica was
+/// removed without losing any write, marks the table for deletion. **Rule (region drain).** A table that awaits its
+/// deletion goes on rejecting writes.
 fn settle_deletion(
     before: &FeatureState,
     change: &ReplicaChange,
@@ -31,7 +33,8 @@ fn settle_deletion(
 ) {
     let Some((old, new)) = before.replicas.as_ref().zip(state.replicas.as_mut()) else { return };
     if new.awaits_deletion() {
-        // Undo the change. Even a greeting would clear `is_leaving` of a detached replica, and so admit writes.
+        // The table awaits its deletion, so undo the change. Even merging another region's `Greeting` would clear
+        // `is_leaving` of the removed replica, and the table would accept writes again.
         state.clone_from(before);
     } else if may_delete && leaves_without_loss(old, change, new) {
         new.safeguards.get_or_insert_default().awaits_deletion = true;
@@ -40,7 +43,8 @@ fn settle_deletion(
 }
 
 impl Credentials {
-    /// Records that a paired region has reached this cluster, which shows that its addresses for the cluster lead here.
+    /// Records that a paired region has contacted this cluster. That shows that the region's addresses lead to this
+    /// cluster, so this cluster is not a clone at other addresses.
     pub fn note_contact(&mut self, region: &str) {
         self.contacts.insert(region.to_owned());
     }
@@ -63,7 +67,8 @@ impl Creations {
         now_micros: u64,
     ) -> Result<(), NotStored> {
         context.check_version(ClusterVersion::GLOBAL_TABLES)?;
-        // Even if this clock is slow, no write here may be older than the lowest timestamp that other regions accept.
+        // Start no earlier than the source table's revision, which is a timestamp. Otherwise, if this node's clock is
+        // slow, writes here could be older than the lowest timestamp that other regions accept.
         let revision = now_micros.max(settings.feature_state.revision);
         let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
             NotStored::ReplicaGone(format!(
@@ -100,8 +105,8 @@ impl Creations {
 }
 
 impl SystemState {
-    /// Applies a change to a global table's replicas. The settings keep their revision, so that no user's update
-    /// conflicts with the change.
+    /// Applies a change to a global table's replicas. The revision of the table's settings is not incremented, so that
+    /// a user's concurrent update does not fail with a conflict.
     pub fn change_replicas(
         &mut self,
         id: TableId,
@@ -120,7 +125,8 @@ impl SystemState {
             ClusterVersion::NEWEST
         };
         let deletes_removed = self.credentials.pairings.deletes_removed;
-        // This check precedes the change, which forgets that the table awaits its deletion.
+        // Check that the table may be deleted before applying the change, because the change clears the flag that the
+        // table awaits its deletion.
         if deletes_removed && *change == (ReplicaChange::Dispose { deletes: true }) {
             self.archiving.check_deletable(&self.catalog, id).map_err(NotStored::Invalid)?;
         }
@@ -157,7 +163,8 @@ impl SystemState {
         Ok(())
     }
 
-    /// Adopts the newer parts of the table definition in another region's greeting, and records what still differs.
+    /// Compares the table's definition with the one that another region has sent with its `Greeting`. Adopts the parts
+    /// in which that definition is newer, and records which parts still differ.
     pub fn follow_definition(
         &mut self,
         id: TableId,
@@ -179,7 +186,8 @@ impl SystemState {
         }
         let is_adopted = !new.differing_parts(old).is_empty();
         if is_adopted {
-            // A user's concurrent update must not write the old definition back.
+            // Increment the revision, so that a user's concurrent update fails with a conflict instead of writing the
+            // old definition back.
             new.revision += 1;
             new.prune_throughput();
             new.feature_state.follow(&old.features, &new.features, arrived_micros);
@@ -195,8 +203,9 @@ impl SystemState {
         let parts = new.differing_parts(sent);
         let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;
         let mut peer = peers.get(&greeting.from).cloned().unwrap_or_default();
-        // A greeting is handled again once its changes are chosen. Without the age check, two greetings could undo each
-        // other forever.
+        // A `Greeting` is handled again once its changes are chosen. So record its result only if it arrived after the
+        // last recorded comparison, or if the clock was set back. Otherwise two greetings could overwrite each other's
+        // results forever.
         let age_micros = peer.compared_micros.checked_sub(arrived_micros);
         if peer.differing_parts != parts && age_micros.is_none_or(|it| it > GREETING_MICROS_MAX) {
             (peer.differing_parts, peer.compared_micros) = (parts, arrived_micros);

@@ -1,8 +1,9 @@
 //! Appends to the audit log, whose records are items of the system group.
 //!
-//! An entry writes one item. So the item that a request changes carries the request's record, in its attribute `audit`,
-//! and the next entries *file* the record as an item of its own. A new leader that finds a record unfiled does that
-//! before any other write. No change is therefore chosen without its record, and no such record without its change.
+//! A log entry writes only one item, so a change and a separate audit record cannot be written atomically. Instead, the
+//! item that a request changes carries the request's record in its attribute `audit`. The next entries then *file* the
+//! record: they store it as an item of its own. A new leader that finds an unfiled record files it before any other
+//! write. No change is therefore chosen without its record, and no record of a change without that change.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::audit::{Log, Record};
 use crate::cluster::items::{AUDIT_KEY, NODES_KEY, audit_key, json_item};
 use crate::cluster::{Context, Write, system_key};
 
-/// The number of records that each log keeps.
+/// The number of records that each of the two audit logs keeps. One log has the accepted changes, and the other has the
+/// denied and failed requests.
 pub(crate) const RECORDS_MAX: u64 = 50_000;
 /// The rate limit's interval for recorded denials and failures: a cluster records at most five a second.
 const REFUSAL_NANOS: u64 = 200 * Nanos::PER_MILLI;
@@ -25,17 +27,20 @@ const ATTRIBUTE: &str = "audit";
 /// The leader's state of the audit log.
 #[derive(Debug, Default)]
 pub struct Auditing {
-    /// Each log's last sequence number.
+    /// The last sequence number in each of the two audit logs, indexed by `Log`.
     last: [u64; 2],
-    /// The record of the request whose handler is running, until that changes an item.
+    /// The audit record of the request that is being handled. It is taken when it is attached to the request's first
+    /// write.
     pub request: Option<Record>,
-    /// Records that the next write of this key, for this table, will carry.
+    /// Audit records that wait for a write, each with the key and the table of that write. The next item that is
+    /// written under the key carries the record.
     bound: Vec<(KeyBuf, TableId, Record)>,
-    /// The newest record that an item carries. Used only while loading.
+    /// The newest audit record found in the attribute `audit` of any item. Used only while a new leader loads the
+    /// items.
     carried: Option<Record>,
-    /// The id of each shard's last batch.
+    /// The id of the last batch of audit records that each shard has sent for each log, to recognise a repeated batch.
     batches: BTreeMap<(Peer, Log), u64>,
-    /// The time before which no further denials are accepted.
+    /// The time before which the rate limit admits no further records of denied or failed requests.
     refusals_at: Nanos,
 }
 
@@ -54,7 +59,8 @@ impl Auditing {
         }
     }
 
-    /// Binds the running request's record to a new table's item, which is written only after its partitions' items.
+    /// Attaches the current request's audit record to the item of a new table. That item is not the request's first
+    /// write, because it is written after the items of the table's partitions.
     pub(crate) fn bind_creation(&mut self, table: TableId, name: &str) {
         let Some(record) = self.request.take() else { return };
         let mut key = KeyBuf::new();
@@ -62,13 +68,14 @@ impl Auditing {
         self.bound.push((key, table, record));
     }
 
-    /// Takes the record of a creation that was given up.
+    /// Removes and returns the audit record that was attached to a table's creation, after that creation was cancelled.
     pub fn unbind(&mut self, table: TableId) -> Option<Record> {
         self.bound.extract_if(.., |it| it.1 == table).next().map(|it| it.2)
     }
 
-    /// Returns the item with the audit record that it must carry, if there is one. A record that does not fit is only
-    /// stored as an item of its own.
+    /// Returns a copy of `item` with the audit record that waits for `key` in its attribute `audit`. None if no record
+    /// waits, or if the item would become too large. In the second case, the record is stored only as an item of its
+    /// own.
     pub fn stamp(&self, key: &KeyBuf, item: &[u8]) -> Option<Vec<u8>> {
         let bound = self.bound.iter().find(|it| it.0 == *key).map(|it| &it.2);
         let record = bound.or(self.request.as_ref().filter(|_| is_node_list(key)))?;
@@ -79,8 +86,8 @@ impl Auditing {
 }
 
 impl Context {
-    /// Binds the running request's record to its first write. No client-visible write was queued when the request
-    /// began.
+    /// Attaches the current request's audit record to the request's first write. No client-visible write was queued
+    /// when the request began, so the first such write in the queue belongs to the request.
     pub fn bind_request(&mut self) {
         if self.audit.request.is_some()
             && let Some(write) = self.writes.iter().find(|it| it.shows && it.item.is_some())
@@ -90,7 +97,8 @@ impl Context {
         }
     }
 
-    /// Binds a record to the write that was queued last, which no request has asked for.
+    /// Attaches an audit record to the write that was queued last. This is for changes that the cluster makes by
+    /// itself, without a request.
     pub(crate) fn bind_own_change(&mut self, action: &str, detail: &str, now: Nanos) {
         let unix_millis = self.unix_millis(now);
         let sender = crate::audit::Sender::new("cluster", None);
@@ -98,23 +106,26 @@ impl Context {
         self.audit.bound.extend(self.writes.back().map(|it| (it.key.clone(), it.table, record)));
     }
 
-    /// Files all records that are bound to this key, after its item was proposed. A record that stayed bound would
-    /// displace that of the next change.
+    /// Called after the item with this key was proposed. Queues all audit records that were attached to the key, to be
+    /// stored as items of their own. If a record stayed attached, the key's next write would carry it instead of its
+    /// own record.
     pub fn proposed(&mut self, key: &KeyBuf) {
         let bound = self.audit.bound.extract_if(.., |it| it.0 == *key).map(|it| it.2);
         let records = bound.chain(self.audit.request.take_if(|_| is_node_list(key))).collect();
         self.file(records);
     }
 
-    /// Files the record that the previous leader left unfiled, at the end of loading.
+    /// Called when a new leader has loaded all items. If an item carries an audit record that the previous leader did
+    /// not store as an item of its own, queues that write.
     pub(crate) fn file_carried(&mut self) {
         let last = self.audit.last[Log::Changes as usize];
         let unfiled = self.audit.carried.take().filter(|it| it.sequence > last);
         self.file(unfiled.into_iter().collect());
     }
 
-    /// Stores a shard's batch of audit records, unless the rate limit or a full log forbids that. Returns true if an
-    /// earlier call has stored it.
+    /// Queues the writes for a shard's batch of audit records. Does nothing while client-visible writes are queued, or
+    /// if the batch exceeds the rate limit for denials. Returns true only if the batch is empty, or an earlier call has
+    /// already queued it.
     pub fn file_batch(&mut self, from: Peer, id: u64, records: Vec<Record>, now: Nanos) -> bool {
         let Some(log) = records.first().map(Record::log) else { return true };
         if self.audit.batches.get(&(from, log)) == Some(&id) {
@@ -131,7 +142,8 @@ impl Context {
         false
     }
 
-    /// Queues the records' writes ahead of all other writes. None of those others files a record.
+    /// Numbers the audit records, and queues their writes ahead of all other writes. The queue holds no write of an
+    /// earlier audit record, so the records stay in order.
     fn file(&mut self, records: Vec<Record>) {
         let write = |key, item| Write { key, item, table: TableId(0), then: None, shows: true };
         let mut writes = Vec::new();
@@ -139,7 +151,8 @@ impl Context {
             let log = record.log();
             self.audit.last[log as usize] += 1;
             record.sequence = self.audit.last[log as usize];
-            // The deletion comes first, so that a change of leader cannot skip it.
+            // If the audit log is full, delete its oldest record. The deletion comes before the new record, so that a
+            // change of leader between the two writes cannot skip the deletion.
             if record.sequence > RECORDS_MAX {
                 writes.push(write(audit_key(log, record.sequence - RECORDS_MAX), None));
             }
@@ -150,7 +163,8 @@ impl Context {
     }
 }
 
-/// Whether this is the node list's key. The shard proposes that item itself, while the request's handler runs.
+/// Whether this is the key of the node list's item. That item bypasses the write queue: the shard proposes it directly,
+/// while the request is being handled.
 fn is_node_list(key: &KeyBuf) -> bool {
     KeyRef::trusted(key.as_bytes()).partition_key() == NODES_KEY.as_bytes()
 }

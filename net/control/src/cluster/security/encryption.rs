@@ -1,9 +1,11 @@
 //! Tracks the active cluster key, and whether all drives are encrypted. Both are stored with the access keys.
 //!
-//! A key becomes active when it is the last in every node's key file, so no node writes what another cannot read.
-//! One node of three or more may be silent instead. If it returns without the key, it serves items but uploads nothing.
-//! Secrets are wrapped as their items are written, and unwrapped as they are loaded. A leader that lacks the key keeps
-//! them wrapped: it can list and remove them, but neither send nor add any. It transfers its leadership if it can.
+//! A cluster key becomes active when it is the last key in every node's key file, so no node writes what another cannot
+//! read. In a cluster of three or more nodes, the activation may proceed without one silent node. If that node returns
+//! without the key, it serves items but uploads nothing to the archive. Secrets are wrapped (encrypted with the cluster
+//! key) when their items are written, and unwrapped when they are loaded. A system group leader that lacks the key
+//! keeps the secrets wrapped. It can list and remove them, but can neither send nor add any. It transfers its
+//! leadership to a node with the key if it can.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +30,8 @@ const KEY_MISSING: &str = "the system group's leader lacks the cluster key of th
 const KEY_NOT_ACTIVE: &str = "no cluster key is active until all nodes run with the same key file (see `forebay admin \
                               encryption`); try again";
 
-/// How long an activation waits for the only node without a report. A new leader has no reports yet.
+/// How long the activation of a cluster key waits for the one node that has not reported its keys. The wait is needed
+/// because a new leader has no reports yet, even from healthy nodes.
 const SILENCE_NANOS: u64 = 10 * Nanos::PER_SECOND;
 
 /// A node's encryption settings, as it read them at its start.
@@ -50,7 +53,8 @@ impl NodeEncryption {
 
 /// An item with secrets.
 pub(crate) trait Secrets: Clone {
-    /// Calls `replace` with each owner and its secret. The secret stays unchanged if that returns None.
+    /// Calls `replace` with each secret's owner (an access key's id, or a region's name) and the secret, and stores the
+    /// result. A secret stays unchanged if `replace` returns None.
     fn replace_secrets(&mut self, replace: impl FnMut(&str, &str) -> Option<String>);
 }
 
@@ -94,14 +98,15 @@ pub struct Credentials {
     pub(crate) access_keys: AccessKeys,
     pub(super) access: AccessList,
     pub(crate) pairings: Pairings,
-    /// The regions that have contacted this leader. The set is not stored, because a copy of the cluster must not have
-    /// it.
+    /// The paired regions that have contacted this leader. The set is kept only in memory. If it were stored, a clone
+    /// of the cluster would inherit it, and would send writes to those regions.
     pub(in crate::cluster) contacts: BTreeSet<String>,
     /// The rights of certificates, including changes that are not chosen yet.
     pub policy: Arc<Policy>,
-    /// The leader's own keys, which must be set before the items are loaded.
+    /// The encryption settings of the leader's own node. They must be set before the system group's items are loaded,
+    /// because loading decrypts the secrets.
     pub node: NodeEncryption,
-    /// Why no key could be activated at this revision of the access keys.
+    /// The last failure to activate a cluster key: the revision of the access keys at that time, and the error.
     failure: Option<(u64, String)>,
     /// The nodes of which this leader lacks a recent report, and since when.
     silent_since: BTreeMap<[u8; 16], Nanos>,
@@ -113,7 +118,8 @@ impl Credentials {
         item
     }
 
-    /// Returns the item in its stored form while `key` is active: with its secrets wrapped.
+    /// Returns the item in the form in which it is stored: with its secrets encrypted (*wrapped*) by the active cluster
+    /// key `key`, if there is one. Fails if this node lacks that key.
     pub(crate) fn wrapped<T: Secrets>(&self, item: &T, key: Option<KeyId>) -> Result<T, String> {
         let (mut item, mut lacks_key) = (item.clone(), false);
         item.replace_secrets(|owner, secret| {
@@ -125,7 +131,7 @@ impl Credentials {
         if lacks_key { Err(KEY_MISSING.to_owned()) } else { Ok(item) }
     }
 
-    /// Fails if this leader could not unwrap the secrets.
+    /// Fails if any secret is still encrypted, because this leader lacked its cluster key when it loaded the secret.
     pub fn check_unwrapped(&self) -> Result<(), String> {
         let of_keys = self.access_keys.keys.iter().map(|it| it.secret.expose());
         let of_regions =
@@ -137,7 +143,8 @@ impl Credentials {
         }
     }
 
-    /// The shard that should lead instead, because its node has the active key and this one does not.
+    /// The shard that should take over the system group's leadership: shard 0 of the node that sent `report`, if that
+    /// node has the active cluster key and this node does not.
     pub fn successor_with_key(&self, context: &Context, report: &ArchiverReport) -> Option<Peer> {
         let key = self.access_keys.cluster_key?;
         let place = context.topology.as_ref()?.place_of(&report.node_id)?;
@@ -145,7 +152,8 @@ impl Credentials {
             .then(|| peer_of(place, ShardId(0)))
     }
 
-    /// Fails if a new secret would reach the WAL unwrapped, although a node has a key.
+    /// Fails if some node has a cluster key, but no key is active yet. A new secret would then be written to the WAL
+    /// unencrypted.
     pub(crate) fn check_new_secret(
         &self,
         context: &Context,
@@ -159,9 +167,10 @@ impl Credentials {
         if is_pending { Err(Rejected::temporary(KEY_NOT_ACTIVE)) } else { Ok(()) }
     }
 
-    /// Whether another cluster key may become active. A key file that lacks the active key may be there by mistake.
-    /// Once that is corrected, the objects archived with its key would be unreadable, and the feeds would have dropped
-    /// their records.
+    /// Whether another cluster key may become active. It may not while any secret cannot be decrypted. Nor may it while
+    /// the archive is on and this node's key file lacks the active key, because that file may have been installed by
+    /// mistake. Once the operator restored the right file, the objects archived with the mistaken key would be
+    /// unreadable. The change feeds would already have dropped the records in those objects.
     fn may_replace_key(&self, archiving: &Archiving) -> bool {
         let own = self.node.keys.ids();
         let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));
@@ -199,14 +208,16 @@ impl Credentials {
         let key =
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());
-        // Do not retry a failed activation until the access keys change: wrapping them all takes milliseconds.
+        // Do not retry a failed activation until the access keys change, because each attempt encrypts all their
+        // secrets, which takes milliseconds.
         let revision = self.access_keys.revision;
         if let Some(key) = key.filter(|_| self.may_replace_key(archiving))
             && self.failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
         {
             result = self.activate(context, key, now);
         }
-        // This write comes second, because the item's first write carries the activation's audit record.
+        // Update `drives_encrypted` only after the activation. Both write the same item, and its first write carries
+        // the activation's audit record.
         if drives_encrypted != self.access_keys.drives_encrypted {
             let next = AccessKeys { drives_encrypted, ..self.access_keys.clone() };
             result = self.store_keys_item(context, next, now);
@@ -217,7 +228,8 @@ impl Credentials {
     }
 
     fn activate(&mut self, context: &mut Context, key: KeyId, now: Nanos) -> Result<(), String> {
-        // The access keys come last, so that the next leader repeats an interrupted activation.
+        // Write the access keys' item last, because it records which key is active. If the activation is interrupted
+        // before that write, the next leader repeats it.
         if self.pairings.peers.values().any(|it| it.tls.is_some()) {
             self.store_pairings(context, self.pairings.clone(), Some(key))?;
         }

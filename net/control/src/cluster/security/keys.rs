@@ -33,7 +33,8 @@ impl Credentials {
         &self.access_keys
     }
 
-    /// Encodes an item in which `keys` replace the `stored` ones. None if the stored keys are at least as new.
+    /// Encodes the access keys' item for a restore, with `keys` and `revision` in place of those in `stored`. None if
+    /// the stored revision is at least as new.
     pub fn restored_item(
         node: &NodeEncryption,
         stored: Option<Known>,

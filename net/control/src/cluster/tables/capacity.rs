@@ -6,8 +6,8 @@
 //!   the leader or the members change ──────────────┘ at once
 //! ```
 //!
-//! Shards keep the limit only in memory, and messages can be lost. So once a limit was set, the leader repeats it
-//! for as long as the table exists.
+//! Shards keep the limit only in memory, and messages can be lost. So once a limit was set, the system group's leader
+//! resends it for as long as the table exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +20,12 @@ use forebay_core::version::ClusterVersion;
 
 use crate::cluster::{Catalog, Chosen, Context, Order, Rejected, SLICE, SystemState};
 
-/// The first and the longest interval between a table's notices.
+/// The first and the longest interval at which a table's `CapacityNotice` is resent.
 const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
 
-/// The most partitions whose weights are summed. More would stall the shard. Beyond this, each shard leads so many
-/// partitions that their count is just as accurate.
+/// The most partitions for which a table's `CapacityNotice` includes the sum of their weights. Summing more would stall
+/// the shard. In a larger table, each shard leads so many partitions that sharing the capacity by their count is just
+/// as accurate.
 const WEIGHED_PARTITIONS_MAX: usize = 4096;
 
 /// A table's capacity, as the system group's leader sends it to the shards.
@@ -40,7 +41,8 @@ pub struct CapacityNotice {
     pub on_demand_max: [u64; 2],
     /// See [`Throughput::warm_partitions`].
     pub warm_partitions: u64,
-    /// The most that may remain of the table's initial burst capacity. Older releases ignore it.
+    /// An upper bound on the burst capacity that remains from the table's creation, in seconds of its provisioned rate.
+    /// Older releases ignore it.
     pub initial_burst_seconds: u64,
 }
 
@@ -49,9 +51,10 @@ pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool
     record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
 }
 
-/// The remaining initial burst capacity. A provisioned table of the DynamoDB API begins with its full burst capacity,
-/// and so does each of its indexes. The initial burst shrinks with age, because the table's own savings take its place.
-/// A limit that an operator has set begins without any.
+/// The burst capacity that remains from the table's creation, in seconds of its provisioned rate. A provisioned table
+/// of the DynamoDB API begins with its full burst capacity, and so does each of its indexes. The amount shrinks as the
+/// table ages, because the unused capacity that the table accumulates replaces it. None if nothing remains, or if an
+/// operator has set the limit: such a limit begins without burst capacity.
 fn initial_burst_seconds(catalog: &Catalog, id: TableId, unix_millis: u64) -> Option<u64> {
     let table = catalog.get(id)?;
     let base = catalog.get(table.settings.derived.as_ref().map_or(id, |it| TableId(it.table)))?;
@@ -70,7 +73,8 @@ pub(crate) struct CapacityNotices {
 }
 
 impl CapacityNotices {
-    /// Restarts the table's notices, because its capacity or its shards have changed.
+    /// Makes the table's `CapacityNotice` due at `now`, and resets its resend interval. It is called when the table's
+    /// capacity or its shards have changed.
     pub(crate) fn begin(&mut self, table: TableId, now: Nanos) {
         self.set(table, now, AGAIN_NANOS.0);
     }
@@ -100,12 +104,13 @@ impl CapacityNotices {
         }
     }
 
-    /// Queues one slice of the notices that are due.
+    /// Queues the orders for up to `SLICE` tables whose `CapacityNotice` is due.
     pub(crate) fn send_due(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
         for _ in 0..SLICE {
             let Some(id) = self.next(now) else { return };
             let known = catalog.get(id).filter(|t| t.record.status == TableStatus::Active);
-            // A restore is not charged to the table's capacity.
+            // Send no limit while the table is closed to clients, so that the writes of a restore are not charged to
+            // the table's capacity.
             let known = known.filter(|_| !catalog.is_closed(id));
             let Some(table) = known.filter(|it| has_notice(&it.record, &it.settings)) else {
                 self.tables.remove(&id);

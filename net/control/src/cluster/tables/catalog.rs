@@ -1,7 +1,7 @@
 //! All tables and their partitions, in the memory of the shard that leads the system group.
 //!
-//! No operation scans all tables or all of a table's partitions: each costs at most logarithmic time. A caller that
-//! needs all of them iterates in slices.
+//! Lookups and updates do not scan all tables or all of a table's partitions: a search takes at most logarithmic time.
+//! A caller that needs all tables or partitions should process a few in each turn, so that it does not stall the shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -24,9 +24,11 @@ use crate::cluster::{Context, Placement};
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub record: PartitionRecord,
-    /// The slot of the stored membership. No leader creates the group's members again from an earlier one.
+    /// The slot of the membership that is durable in the system group. No later leader of the system group creates the
+    /// group's members again from an earlier membership.
     pub written: Slot,
-    /// The epoch of the stored key range; 0 until the first record is chosen.
+    /// The epoch of the key range that is durable in the system group. A partition's epoch rises whenever its range
+    /// changes. 0 until the partition's first record is chosen.
     pub recorded: u64,
 }
 
@@ -37,7 +39,7 @@ pub struct Partitions {
     list: Vec<Box<Partition>>,
     /// The number of members on each shard.
     holders: BTreeMap<Peer, u32>,
-    /// The number of adjacent partitions that leave a gap, or overlap.
+    /// The number of pairs of neighbours in `list` whose key ranges leave a gap or overlap.
     breaks: usize,
 }
 
@@ -98,7 +100,8 @@ impl Partitions {
         self.list.binary_search_by(|it| it.record.range.first().cmp(range.first())).ok()
     }
 
-    /// Replaces an older partition with the same first key by `new`. Returns the index and the old record.
+    /// Replaces the partition that has the same first key as `new`, and a lower epoch, by `new`. Returns the index and
+    /// the old record, or None if there is no such partition.
     pub fn replace(&mut self, new: &PartitionRecord) -> Option<(usize, PartitionRecord)> {
         let at = self.beginning_like(&new.range).filter(|at| self.get(*at).epoch < new.epoch)?;
         let record = PartitionRecord { range: self.get(at).range.clone(), ..new.clone() };
@@ -125,12 +128,14 @@ impl Partitions {
             }
             let mut all: Vec<PartitionRecord> = all.into_values().collect();
             all.sort_by(|a, b| a.range.first().cmp(b.range.first()).then(b.epoch.cmp(&a.epoch)));
-            // A recovery writes a new group's record before it deletes the old one's.
+            // If two groups begin at the same key, keep the one with the higher epoch. Both can be stored, because
+            // `forebay admin recover` writes the new group's record before it deletes the old group's.
             all.dedup_by(|old, new| {
                 old.range.first() == new.range.first() && old.epoch < new.epoch
             });
             for at in 1..all.len() {
-                // A split gave the upper part to the next partition, whose record is written first.
+                // End each range where the next one begins. They overlap after an interrupted split, because the
+                // child's record is written before the parent's shortened one.
                 let (before, next) = (all[at - 1].range.clone(), all[at].range.first().clone());
                 if before.end().is_none_or(|end| next < *end)
                     && let Some(left) = KeyRange::new(before.first().clone(), Some(next))
@@ -185,7 +190,7 @@ pub struct Table {
     pub record: TableRecord,
     pub settings: TableSettings,
     pub partitions: Partitions,
-    /// The status in the table's last write. It takes effect when that write is chosen.
+    /// The status in the most recent write of the table's item. It takes effect when that write is chosen.
     pub(crate) logged: TableStatus,
     /// Whether the table's item is in the old format, which contains the partitions.
     pub(crate) is_inline: bool,
@@ -210,13 +215,16 @@ struct Place {
 pub struct Catalog {
     tables: BTreeMap<TableId, Table>,
     names: BTreeMap<String, TableId>,
-    /// Tables that are being restored. A table leaves the set when the write that opens it to clients is chosen.
+    /// Tables that are closed to clients: they are being restored, or are new replicas of global tables that still lack
+    /// items. A table leaves the set when the write that opens it is chosen.
     pub closed: BTreeSet<TableId>,
-    /// Deleted tables that have given up their names.
+    /// Deleted tables that are still in the catalog, but under a generated name, so that a new table can use the
+    /// original name.
     pub(crate) retired: BTreeSet<TableId>,
-    /// Each group's table and first hash. This includes groups whose tables are not in `tables` yet, or no longer.
+    /// Each group's table, and the first key hash of its partition. This includes groups whose tables are not in
+    /// `tables` yet, or no longer.
     groups: BTreeMap<GroupId, Place>,
-    /// Groups whose membership needs to be recorded.
+    /// Groups whose partition records have changed in memory, and still have to be written to the system group.
     pub(in crate::cluster) dirty: BTreeSet<GroupId>,
     pub(in crate::cluster) inline: InlineTables,
 }
@@ -235,7 +243,7 @@ impl Catalog {
         self.tables.get(&table)
     }
 
-    /// The next higher table id.
+    /// The lowest table id in the catalog that is greater than `table`.
     pub fn after(&self, table: TableId) -> Option<TableId> {
         self.tables.range((Bound::Excluded(table), Bound::Unbounded)).next().map(|(id, _)| *id)
     }
@@ -244,7 +252,8 @@ impl Catalog {
         self.tables.get_mut(&table)
     }
 
-    /// The name under which the table is stored and found.
+    /// The name under which the table is stored and found: its own name, or a generated one if the table is deleted and
+    /// has released its name.
     pub fn name_of(&self, record: &TableRecord) -> String {
         if self.retired.contains(&record.id) {
             retired_name(record.id.0)
@@ -310,7 +319,8 @@ impl Catalog {
         self.find(group).map_or(0, |(table, index)| table.partitions.list[index].recorded)
     }
 
-    /// Notes that the group's record with this slot and epoch is chosen. Returns whether it is the group's first.
+    /// Notes that the group's record, with this membership slot and this epoch, is now chosen in the system group.
+    /// Returns whether it is the first record of the group to be chosen.
     pub fn write(&mut self, group: GroupId, slot: Slot, epoch: u64) -> bool {
         let Some(partition) = self.partition_mut(group) else { return false };
         partition.written = slot.max(partition.written);
@@ -334,7 +344,8 @@ impl Catalog {
         Some(&mut partitions.list[index])
     }
 
-    /// Applies the membership that the group's leader has reported. Returns whether it is newer.
+    /// Applies the membership that the group's leader has reported. Returns whether it was newer than the known one,
+    /// and has replaced it.
     pub(crate) fn learn(&mut self, group: GroupId, ballot: Ballot, at: &ConfigurationAt) -> bool {
         let Some(Place { table, hash }) = self.groups.get(&group).copied() else { return false };
         let Some(table) = self.tables.get_mut(&table) else { return false };
@@ -394,7 +405,8 @@ impl Catalog {
     /// A table's description for clients.
     pub fn describe(&self, context: &Context, table: TableId) -> Option<TableDescription> {
         let mut description = self.get(table).map(Table::describe)?;
-        // A client fails if none of the nodes that it knows has the shard number. Larger nodes redirect the client.
+        // Reduce each shard number to one that every node has, because a client fails if none of the nodes that it
+        // knows has the number. A node with more shards redirects the client to the right one.
         let common = context.shard_count().max(1) as u16;
         description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
         Some(description)
@@ -424,7 +436,8 @@ impl Catalog {
         self.retired.contains(&id)
     }
 
-    /// Whether the table is in the catalog, other than as a deleted table that absent shards have yet to drop.
+    /// Whether the table is in the catalog. A deleted table does not count if it is kept only until unreachable shards
+    /// have dropped their members.
     pub fn exists(&self, id: TableId) -> bool {
         self.settings(id).is_some_and(|it| !(it.history.is_drained && self.is_retired(id)))
     }
@@ -454,15 +467,17 @@ impl Catalog {
         index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
     }
 
-    /// Whether the table is [`HOME_TABLE`], and was deleted in order to be replaced. False after a cancelled creation,
-    /// which has no transactions to finish.
+    /// Whether the table is [`HOME_TABLE`], which holds the decisions of transactions, and is being deleted in order to
+    /// be replaced. False if the deletion only cancels the table's creation, because such a table has no transactions
+    /// to finish.
     pub(crate) fn is_replaced_home(&self, id: TableId) -> bool {
         self.get(id).is_some_and(|it| {
             it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()
         })
     }
 
-    /// Notes that a group's record is chosen. After the first one, placement maintains the group's members.
+    /// Notes that a group's record is chosen in the system group. If it is the group's first record, registers the
+    /// group with placement, which maintains its members from then on.
     pub(crate) fn record_chosen(
         &mut self,
         placement: &mut Placement,

@@ -5,16 +5,18 @@
 //!   delete ─► the table, DELETING ─► drop ─► … no quorum ─► retired ─► answer ─► … all gone ─► no table
 //! ```
 //!
-//! A large table's partitions are created (*founded*) in *parts*, a few at a time. Orders to other nodes can be
-//! lost, so they are repeated until all shards have responded. A table is active when a majority of each group's
-//! initial members exist.
+//! A group's initial members are its *founders*, and creating them *founds* the group. A large table's partitions are
+//! founded in batches called *parts*, a few parts at a time. Orders to other nodes can be lost, so they are repeated
+//! until all shards have responded. A table is active when a majority of each group's initial members exist.
 //!
-//! **Rule (no wait for a minority).** A deleted table is [retired](crate::cluster::archive::retired), which frees its
-//! name, once none of its groups can have a quorum. Its record stays until all holders have confirmed the drop,
-//! because the record makes every later leader repeat the order to a node that was absent.
+//! **Rule (no wait for a minority).** Once none of a deleted table's groups can have a quorum, the table is
+//! [retired](crate::cluster::archive::retired), which frees its name. Its record stays until all shards with members
+//! have confirmed that they dropped them. The record makes every later leader repeat the drop order to a node that was
+//! absent.
 //!
-//! A shard that has lost its WAL may have to decline its members. If a group can then have no majority, the creation is
-//! cancelled: the table is deleted, and the client is told to create it again.
+//! A shard that has lost its WAL may have to decline to create its members, because it may have created them before,
+//! and a member id must never be reused. If a group can then have no majority, the creation is cancelled: the table is
+//! deleted, and the client is told to create it again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -37,15 +39,17 @@ use crate::cluster::{
 
 /// The number of partitions in one order to a shard, if partitions are stored in items of their own.
 const PART: usize = 16;
-/// The most parts of one table that are being created at a time.
+/// The most batches of one table's partitions (`Part`s) that are being created at a time.
 const PARTS_AT_ONCE: usize = 16;
 /// The groups of a deleted table that are checked for a quorum in one turn.
 const CHECKED_AT_ONCE: usize = 256;
-/// How long an order may be unanswered before it is repeated. Once its groups have majorities, the interval doubles.
+/// How long an order may be unanswered before it is repeated. Once each group in the order has a majority of its
+/// initial members, the interval doubles with each repetition, up to `AGAIN_NANOS_MAX`.
 const AGAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
 const AGAIN_NANOS_MAX: u64 = 16 * AGAIN_NANOS;
-/// How long a shard's confirmation of new members stays valid while their groups have no majority. The shard may lose
-/// its data meanwhile.
+/// How long a shard's confirmation that it has created its members stays valid, while some group of the same order
+/// still lacks a majority. After this time all shards are asked again, because a shard may have lost its data since it
+/// confirmed.
 const RESPONSE_NANOS: u64 = Nanos::PER_SECOND;
 
 /// The time at which the order for one part of a table is repeated.
@@ -56,10 +60,11 @@ struct Due {
     part: GroupId,
 }
 
-/// Adjacent partitions that share one order, identified by the first one's group. A deletion has a single part.
+/// A batch of adjacent partitions that are created with one order to each shard. It is identified by the group of its
+/// first partition. A deletion has a single part, for the entire table.
 #[derive(Debug, Default)]
 struct Part {
-    /// The index of the first partition in the table. `len` is the number of partitions.
+    /// The index, within the table, of the part's first partition. `len` is the number of partitions in the part.
     at: usize,
     len: usize,
     /// The shards that have not confirmed the order.
@@ -83,14 +88,16 @@ pub struct Change {
     dropping: bool,
     /// Whether this deletion cancels a creation.
     is_cancelled: bool,
-    /// The first partition for which no order was sent yet. In a deletion, the first that may still have a quorum.
+    /// In a creation, the index of the first partition for which no order was sent yet. In a deletion, the index of the
+    /// first partition that may still have a quorum.
     next: usize,
     parts: BTreeMap<GroupId, Part>,
-    /// The number of parts with a group that has no majority yet.
+    /// The number of entries in `parts` in which some group still lacks a majority of its initial members.
     lacking: usize,
     /// Whether the write that ends the change has been queued.
     finished: bool,
-    /// Each founder's incarnation when it was first asked. None if an earlier leader may have asked.
+    /// Each shard's incarnation when it was first ordered to create members of this table. None if an earlier leader of
+    /// the system group may have sent such orders, so that these incarnations are unknown.
     first_incarnations: Option<BTreeMap<Peer, u64>>,
 }
 
@@ -114,8 +121,9 @@ pub struct Changes {
     due: BTreeSet<Due>,
     /// Active tables whose groups may still lack some of their initial members.
     pub(crate) unfounded: VecDeque<TableId>,
-    /// The deleted tables without a quorum that each shard has yet to drop. The shard gets one order for each interval
-    /// and each confirmation, so a long absence costs the same however many tables are deleted meanwhile.
+    /// For each shard, the deleted tables that it has yet to drop, and whose groups no longer have a quorum. A shard
+    /// gets one drop order per retry interval, and one more after each confirmation. So an absent shard causes the same
+    /// traffic however many tables are deleted meanwhile.
     undropped: BTreeMap<Peer, BTreeSet<TableId>>,
     remind_at: Nanos,
     answers: Vec<Answer>,
@@ -137,7 +145,8 @@ impl Changes {
             | (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
     }
 
-    /// Sends a part's order to the shards that have not confirmed it.
+    /// Sends the create or drop order for one `Part` of the table to the shards that have not confirmed it. `first` is
+    /// the group of the part's first partition.
     fn order(&self, context: &mut Context, catalog: &Catalog, id: TableId, first: GroupId) {
         let (Some(change), Some(table)) = (self.by_table.get(&id), catalog.get(id)) else {
             return;
@@ -153,15 +162,17 @@ impl Changes {
         context.orders.extend(part.waits_for.iter().map(found));
     }
 
-    /// Returns the shard's first incarnation that may have received an order to found the table's groups. The caller is
-    /// about to send one, and knows that the shard's incarnation is at least `heard`. **Rule (identity).** A shard that
-    /// has lost its WAL needs this proof.
+    /// Returns the earliest incarnation of the shard `to` that may have received an order to create this table's
+    /// members, or 0 if that is unknown. The caller is about to send such an order, and knows that the shard's
+    /// incarnation is at least `heard`. **Rule (identity).** A member id must never be reused. So a shard that has lost
+    /// its WAL creates the members only if this value shows that no earlier incarnation was asked to.
     pub fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {
         let first = self.by_table.get_mut(&id).and_then(|it| it.first_incarnations.as_mut());
         first.map_or(0, |first| *first.entry(to).or_insert(heard))
     }
 
-    /// Shifts the parts' positions after a split has inserted a partition, which needs no founders, at `place`.
+    /// Adjusts the partition indexes in the table's pending orders, after a split has inserted a partition at the index
+    /// `place`. The new partition needs no order, because the split creates its members.
     pub(crate) fn make_place(&mut self, id: TableId, place: usize) {
         let Some(change) = self.by_table.get_mut(&id) else { return };
         for part in change.parts.values_mut() {
@@ -239,7 +250,8 @@ impl Changes {
             if may_have_quorum(record, &part.waits_for) {
                 return false;
             }
-            // Neither replica repair nor a drain may wait for this group.
+            // The group has no quorum left. Remove it from placement, so that neither a replica repair nor a drain
+            // waits for it.
             placement.forget(record.group);
             change.next += 1;
         }
@@ -258,8 +270,9 @@ impl Changes {
         true
     }
 
-    /// Repeats one drop order to each shard that still holds a deleted table without a quorum. Returns some of the
-    /// orders that are obsolete, because their shards were removed from the cluster.
+    /// Resends one drop order to each shard that still holds a deleted table whose groups have no quorum. Shards that
+    /// were removed from the cluster get no order. For those, the function returns a limited number of (table, shard)
+    /// pairs, which the caller treats as confirmed.
     fn remind_holders(&mut self, context: &mut Context, now: Nanos) -> Vec<(TableId, Peer)> {
         let mut void = Vec::new();
         if self.undropped.is_empty() || now < self.remind_at {
@@ -277,7 +290,8 @@ impl Changes {
         void
     }
 
-    /// Notes that the shard has dropped the table. If that order was a repeated one, sends the shard its next order.
+    /// Notes that the shard has dropped the table. If the table was among the shard's entries in `undropped`, sends the
+    /// shard the drop order for its next table there.
     fn note_dropped(&mut self, context: &mut Context, id: TableId, from: Peer) {
         let Some(tables) = self.undropped.get_mut(&from) else { return };
         if !tables.remove(&id) {
@@ -291,8 +305,8 @@ impl Changes {
     }
 }
 
-/// Whether the group may choose an entry with only the members on these sorted shards. The record may lack the latest
-/// membership change, after which any two members can be a quorum.
+/// Whether the group might still choose an entry with only its members on `shards`, which must be sorted. The record
+/// may lack the latest membership change, so any two members on different nodes count as a possible quorum.
 fn may_have_quorum(record: &PartitionRecord, shards: &[Peer]) -> bool {
     let configuration = &record.members.configuration;
     let remains = |member: &Member| shards.binary_search(&member.peer).is_ok();
@@ -317,7 +331,8 @@ fn all_founders(table: &Table, at: usize, len: usize) -> Vec<Peer> {
     peers
 }
 
-/// Whether each group has a majority of founders that have not declined, and that `counts` selects.
+/// Whether each group of `part` has a majority of its initial members on shards that `counts` selects, and that have
+/// not declined to create them.
 fn has_majorities(table: &Table, part: &Part, counts: impl Fn(&Peer) -> bool) -> bool {
     table.partitions.some(part.at, part.len).all(|partition| {
         let made = founders(partition)
@@ -329,7 +344,8 @@ fn has_majorities(table: &Table, part: &Part, counts: impl Fn(&Peer) -> bool) ->
 }
 
 impl SystemState {
-    /// Places one slice of a new table's partitions. After the last one, adds the table to the catalog.
+    /// Chooses the shards for the next `SLICE` partitions of a new table. After the table's last partition, adds the
+    /// table to the catalog.
     pub(crate) fn create_some(&mut self) {
         let Some(mut creation) = self.creations.queue.pop_front() else { return };
         for _ in 0..SLICE.min(creation.count - creation.partitions.len()) {
@@ -364,7 +380,8 @@ impl SystemState {
     pub fn delete(&mut self, id: TableId) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         table.record.status = TableStatus::Deleting;
-        // The settings may have been copied from a deleted table.
+        // `is_drained` says that the deletion has nothing left to wait for. Clear it, because the settings may have
+        // been copied from a deleted table.
         table.settings.history.is_drained = false;
         let record = table.record.clone();
         self.changes.by_table.insert(id, Change { asked: true, ..Change::dropping() });
@@ -408,7 +425,7 @@ impl SystemState {
         }
     }
 
-    /// Continues the change whose [`Write`] is now chosen.
+    /// Continues the operation that has been waiting for a [`Write`], now that the write is chosen.
     pub fn chosen(&mut self, chosen: Chosen, now: Nanos) {
         match chosen {
             Chosen::Creating(id) => self.changes.asking.push_back(id),
@@ -457,7 +474,8 @@ impl SystemState {
         }
     }
 
-    /// Sends the orders for some more parts, and repeats the orders that have had no response.
+    /// Advances the creations and deletions of tables by a bounded amount of work: repeats the orders that have had no
+    /// response, and sends the orders for further partitions.
     pub(crate) fn ask_some(&mut self, now: Nanos) {
         for _ in 0..SLICE {
             let Some(due) = self.changes.due.first().copied().filter(|due| due.at <= now) else {
@@ -484,7 +502,8 @@ impl SystemState {
         }
     }
 
-    /// Sends the order for the next part of a new table, or checks the next groups of a deleted one.
+    /// Sends the order for the next batch of a new table's partitions. For a deleted table, checks whether its next
+    /// groups can still have a quorum.
     fn ask_next(&mut self, id: TableId, now: Nanos) {
         let Some(change) = self.changes.by_table.get_mut(&id) else { return };
         if change.dropping {
@@ -534,7 +553,8 @@ impl SystemState {
         self.advance_part(table, first);
     }
 
-    /// Handles a shard's confirmation of an order. Without `part`, the order was for the entire table.
+    /// Handles a shard's confirmation that it has created or, if `dropped` is set, dropped its members of a table.
+    /// `part` is the first group that the order covered, or None if the order was for the entire table.
     pub fn answered(&mut self, id: TableId, part: Option<GroupId>, from: Peer, dropped: bool) {
         let Some(change) = self.changes.by_table.get_mut(&id).filter(|c| c.dropping == dropped)
         else {
@@ -548,9 +568,11 @@ impl SystemState {
         self.advance_part(id, first);
     }
 
-    /// Handles a shard's response that it will never create its members of the part.
+    /// Handles a shard's response that it will never create the members that an order asked for. `part` is the first
+    /// group that the order covered, or None if the order was for the entire table.
     pub fn declined(&mut self, id: TableId, part: Option<GroupId>, from: Peer) {
-        // In an active table, the other founders replace those members.
+        // Record the refusal only while the table is being created. Once the table is active, each group has a quorum,
+        // and the missing member is replaced like a lost one.
         if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
             && let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| !it.finished)
             && let Some(first) = part.or_else(|| change.parts.keys().next().copied())
@@ -562,7 +584,8 @@ impl SystemState {
         self.answered(id, part, from, false);
     }
 
-    /// Deletes a table that is being created, if a group of the part can never have a quorum.
+    /// Cancels a table's creation by deleting the table, if a group of the `Part` that begins with `first` can never
+    /// have a quorum. Returns Some if the creation was cancelled.
     fn cancel_if_hopeless(&mut self, id: TableId, first: GroupId) -> Option<()> {
         self.context.check_version(ClusterVersion::COMPLETENESS).ok()?;
         let change = self.changes.by_table.get(&id).filter(|it| !it.dropping && !it.finished)?;
@@ -576,7 +599,8 @@ impl SystemState {
         tracing::warn!(
             "cancelling the creation of table {name}: too many of its nodes have lost data"
         );
-        // The deletion must not wait for the archive, which cannot read such a group.
+        // The deletion must not wait for the archive to read the table's last writes, because the archive cannot read a
+        // group without a quorum.
         table.settings.archive_disabled = true;
         self.delete(id);
         self.changes.by_table.get_mut(&id)?.is_cancelled = true;
@@ -600,10 +624,12 @@ impl SystemState {
                 return;
             }
             if context.check_version(ClusterVersion::COMPLETENESS).is_err() {
-                // Older releases cannot load a retired table, so it keeps its name.
+                // Older releases cannot load a deleted table that has released its name. So respond to the client, but
+                // keep the name until all members are dropped.
                 return changes.answer(context, catalog, id);
             }
-            // The next leader must not wait for the archive, even if that is started meanwhile.
+            // Record that the deletion has nothing left to wait for. Otherwise, if archiving is turned on meanwhile,
+            // the next leader would wait for the archive to read groups that have no quorum.
             catalog.get_mut(id).expect("just found").settings.history.is_drained = true;
             return self.retire(id);
         }
@@ -647,7 +673,8 @@ impl SystemState {
         }
     }
 
-    /// Stops waiting for the founders of a group whose membership has changed, because they will never be created.
+    /// Stops waiting for the initial members of a group whose membership has changed. Those that do not exist yet will
+    /// never be created.
     pub(crate) fn founders_replaced(&mut self, group: GroupId) {
         let Some((table, index)) = self.catalog.find(group) else { return };
         let id = table.record.id;

@@ -20,9 +20,10 @@ pub(crate) struct InlineTables {
     tables: BTreeSet<TableId>,
     /// The table that is being migrated, and how many of its partitions have items.
     taken: Option<(TableId, usize)>,
-    /// Tables whose membership needs to be recorded.
+    /// Tables whose items have to be rewritten, because the membership of one of their partitions has changed.
     pub(super) dirty: BTreeSet<TableId>,
-    /// The memberships in writes that are not chosen yet.
+    /// For each table whose item is being written: the group, membership slot and epoch of each partition in that
+    /// write. The entry is removed when the write is chosen.
     writing: BTreeMap<TableId, Vec<(GroupId, Slot, u64)>>,
     written_at: Nanos,
 }
@@ -58,7 +59,8 @@ impl Catalog {
 }
 
 impl SystemState {
-    /// Stores the memberships of one table in the old format, if that is due.
+    /// Rewrites the item of one old-format table whose memberships have changed, unless the last such write was less
+    /// than `WRITE_NANOS` ago.
     pub(super) fn write_inline(&mut self, now: Nanos) {
         if self.catalog.inline.write_at().is_none_or(|at| now < at) {
             return;
@@ -77,8 +79,8 @@ impl SystemState {
         self.write_table(&record, Some(Chosen::MembersOf(id)));
     }
 
-    /// Migrates one slice of partitions to their own items. After a table's last one, rewrites its item without
-    /// them.
+    /// Writes the next `SLICE` partitions of an old-format table as items of their own. After the table's last
+    /// partition, rewrites the table's item without the partitions.
     pub(crate) fn migrate_slice(&mut self) {
         if !self.catalog.is_migrating(&self.context) {
             return;

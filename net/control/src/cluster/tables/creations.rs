@@ -1,4 +1,5 @@
-//! New tables that are not in the catalog yet, because their partitions are still being placed, one slice per turn.
+//! New tables that are not in the catalog yet, because shards are still being chosen for their partitions, a few
+//! partitions in each turn of the event loop.
 
 use std::collections::VecDeque;
 
@@ -40,7 +41,7 @@ pub(crate) struct Creation {
 }
 
 impl Creation {
-    /// Chooses the key range and the founders of the next partition.
+    /// Chooses the key range and the initial members of the table's next partition.
     pub(super) fn new_partition(
         &self,
         context: &mut Context,
@@ -49,7 +50,8 @@ impl Creation {
         let index = self.partitions.len();
         let group = GroupId(context.random() | 1);
         let (first, last) = even_range(index as u64, self.count as u64);
-        // Adjacent partitions that a description lists as one range begin on the same shards.
+        // A table description has a limited number of ranges, so that of a large table lists adjacent partitions as one
+        // range. Such partitions get their initial members on the same shards.
         let place = index / partitions_a_range(self.count);
         let mut members = if index.is_multiple_of(partitions_a_range(self.count)) {
             placement.founders_beside(place, |peer| self.partitions.members_on(peer))
@@ -112,7 +114,8 @@ impl Creations {
         id
     }
 
-    /// Begins to create a table with these settings, an enforced capacity, and at least the partitions for that.
+    /// Begins to create a table with these settings. `enforced` is the capacity limit that its shards enforce, if any.
+    /// The table gets at least `partitions_min` partitions.
     pub fn create_with_settings(
         &mut self,
         context: &mut Context,
@@ -124,7 +127,8 @@ impl Creations {
         context.check_stores(&settings)?;
         settings.features.validate(&new.schema).map_err(NotStored::Invalid)?;
         let mut feature_state = FeatureState::default();
-        // A restored table's features begin when it opens.
+        // The indexes and the stream of a restored table are set up only when the restore ends, and the table opens to
+        // clients.
         if !settings.is_restoring() {
             let now_micros = new.created_unix_millis * 1000;
             feature_state.follow(&Features::default(), &settings.features, now_micros);
@@ -141,7 +145,8 @@ impl Creations {
         Ok(id)
     }
 
-    /// Begins to create a closed table with the hash seed and capacity of `source`.
+    /// Begins to create a table with the hash seed and capacity of `source`, for a restore or for a new replica of a
+    /// global table. Such a table is closed to clients until it has all its items.
     pub fn create_closed(
         &mut self,
         context: &mut Context,
@@ -177,8 +182,9 @@ impl Creations {
             || context.writes.iter().any(begins)
     }
 
-    /// The priority with which a write may use the disk's reserve. **Rule (free space).** A full disk rejects only new
-    /// tables. Writes are logged in order, so any other write that waited would block a deletion behind it.
+    /// The priority with which a write of the system group may use the disk's reserved space. **Rule (free space).** A
+    /// full disk rejects only the writes that create a table. All other writes get the highest priority: writes are
+    /// logged in order, so one that waited for space would block a table's deletion behind it.
     pub fn claim_of(&self, context: &Context, write: &Write) -> Claim {
         let creates = matches!(write.then, Some(Chosen::Creating(_)))
             || write.then.is_none() && self.begins(context, write.table);

@@ -6,8 +6,8 @@
 //!                                          └── 100 ms ──┘ while one of them is still changing
 //! ```
 //!
-//! Reconciling depends only on the catalog, so a new leader continues by reconciling every base table once. In the log,
-//! the writes of a reconciliation follow the writes that caused them, so they are never chosen without those.
+//! Reconciling depends only on the catalog, so a new leader continues by reconciling every base table once. A
+//! reconciliation's writes are logged after the change that caused them, so they are never chosen without that change.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -25,14 +25,14 @@ use crate::change_order::ChangeOrder;
 use crate::cluster::{Catalog, Chosen, Context, Creations, NewTable, NotStored, SystemState};
 
 const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
-/// The most partitions that a derived table begins with. Below this, it gets as many as its base table. It splits as it
-/// grows.
+/// The most partitions that a derived table begins with. Up to this limit, it gets as many partitions as its base table
+/// has. Its partitions split as it grows.
 const PARTITIONS_MAX: usize = 64;
 
 /// The pending work on derived tables.
 #[derive(Debug, Default)]
 pub struct Deriving {
-    /// Derived tables, and tables that have or had features.
+    /// All derived tables, and all base tables that have or had an index, a stream or TTL.
     listed: BTreeSet<TableId>,
     /// Pairs of a base table and one of its derived tables.
     by_base: BTreeSet<(TableId, TableId)>,
@@ -74,7 +74,8 @@ impl Deriving {
         };
         self.listed.insert(id);
         self.journal.note(id);
-        // A full disk cancels a derived table's creation. Beginning it again at once would flood the log.
+        // A change of a derived table does not cut its base table's retry delay short. A full disk cancels a derived
+        // table's creation, and beginning the creation again at once would flood the log.
         if base == id || !self.waiting.contains(&base) {
             self.due.insert(base);
         }
@@ -102,19 +103,20 @@ impl Deriving {
         self.listed.len()
     }
 
-    /// The tables of [`Deriving::listed_count`] that are active and not being restored, by ascending id.
+    /// The tables counted by [`Deriving::listed_count`] whose ids are greater than `id`, in ascending order. Tables
+    /// that are not active, or are being restored, are skipped.
     pub fn listed_after(&self, catalog: &Catalog, id: TableId) -> impl Iterator<Item = TableId> {
         let listed = self.listed.range((Bound::Excluded(id), Bound::Unbounded)).copied();
         listed.filter(|id| catalog.is_usable(*id))
     }
 
-    /// The changes of derived tables, and of tables that have or had features.
+    /// The ids of the tables that `listed_count` counts, in the order of their last changes.
     pub fn journal(&self) -> &ChangeOrder<TableId> {
         &self.journal
     }
 }
 
-/// The capacity that is enforced on a derived table. Only a global index has its own.
+/// The capacity limit that is enforced on a derived table. Only the table of a global secondary index has one.
 fn capacity_of(base: &TableRecord, derived: &Derived) -> Option<Capacity> {
     let enforced = base.capacity.filter(|capacity| *capacity != Capacity::Unmetered)?;
     let index = derived.index.as_ref().filter(|index| !index.is_local)?;
@@ -151,8 +153,8 @@ impl Creations {
 }
 
 impl SystemState {
-    /// Stores the index coordinator's progress report. The settings keep their revision, so that no user's update
-    /// conflicts with the report.
+    /// Stores the index coordinator's progress report. The revision of the table's settings is not incremented, so that
+    /// a user's concurrent update does not fail with a conflict.
     pub fn report_progress(&mut self, id: TableId, progress: &Progress) -> Result<(), NotStored> {
         let table = self.changeable(id)?;
         let mut state = table.settings.feature_state.clone();
@@ -164,7 +166,8 @@ impl SystemState {
         self.store_feature_state(id, state)
     }
 
-    /// Begins to delete a derived table, if it holds only disabled streams. The next stream gets a new one.
+    /// Begins to delete a derived table, if it holds only disabled streams. A stream that is enabled later gets a new
+    /// derived table.
     pub fn delete_derived(&mut self, id: TableId) -> Result<(), NotStored> {
         let table = self.changeable(id)?;
         let streams = table.settings.derived.as_ref().filter(|it| it.index.is_none());
@@ -181,7 +184,8 @@ impl SystemState {
         self.store_feature_state(base, state)
     }
 
-    /// Requests a new backfill of one index or of all, unless a backfill requested since `asked_micros` is in progress.
+    /// Requests a new backfill of the index named `only`, or of all the table's indexes if that is None. Does nothing
+    /// if each of those indexes is already running a backfill that was requested at or after `asked_micros`.
     pub fn rebuild(
         &mut self,
         id: TableId,
@@ -219,7 +223,8 @@ impl SystemState {
         Ok(())
     }
 
-    /// Reconciles one base table.
+    /// Takes the next base table that is due, and creates, updates or deletes its derived tables as needed. If they are
+    /// still changing, the table is checked again after `RETRY_NANOS`.
     pub(crate) fn derive_some(&mut self, now: Nanos) {
         let Deriving { due, waiting, retry_at, .. } = &mut self.deriving;
         if retry_at.take_if(|at| *at <= now).is_some() {
@@ -232,8 +237,8 @@ impl SystemState {
         }
     }
 
-    /// Creates, updates and deletes a base table's derived tables. Returns whether it has exactly those that it needs.
-    /// A later call restarts a creation that a full disk has cancelled.
+    /// Creates, updates and deletes a base table's derived tables. Returns whether the base table already has exactly
+    /// the derived tables that it needs. If a full disk has cancelled a creation, a later call begins it again.
     fn reconcile(&mut self, id: TableId) -> bool {
         let base = self.catalog.get(id).filter(|it| it.record.status != TableStatus::Deleting);
         let mut wanted = base.map_or_else(Vec::new, |base| {
@@ -290,7 +295,8 @@ impl SystemState {
                 }
                 continue;
             };
-            // `forebay recover` keeps a derived table even if its settings are lost.
+            // Another table has the derived table's name. If that table is not marked as derived, it is a leftover:
+            // `forebay recover` keeps a derived table even if its settings are lost. Delete it to free the name.
             if self.changeable(holder).is_ok_and(|table| table.settings.derived.is_none()) {
                 self.delete(holder);
             }

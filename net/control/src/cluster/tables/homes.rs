@@ -6,8 +6,9 @@
 //!            ─► ten minutes, until all tokens have expired ─► dropped ─► created again
 //! ```
 //!
-//! **Rule (lasting home).** Recovery releases a lock if the table of its transaction's home does not exist. So the
-//! table stays while any partition that can still serve has an unfinished commit. Until the drop, a new leader asks the
+//! **Rule (lasting home).** Transaction recovery releases a lock if the table that decides the lock's transaction does
+//! not exist. For a committed transaction, that would lose a write. So the table stays while any partition that can
+//! still serve has an unfinished commit. Until the table is dropped, each new leader of the system group asks the
 //! partitions again.
 
 use std::collections::BTreeMap;
@@ -26,23 +27,25 @@ use crate::cluster::{
     Catalog, Context, Creations, Lingering, NewTable, NotStored, Order, SystemState,
 };
 
-/// The most partitions that the table begins with. Below this, it gets one for each shard. Each partition's lease and
-/// sweep have a small cost.
+/// The most partitions that the table of transactions begins with. Up to this limit, it gets one partition for each
+/// shard of a node. The limit exists because each partition's lease and expiry sweep have a small cost.
 const PARTITIONS_MAX: usize = 64;
 const GROUPS_NAMED_MAX: usize = 16;
 /// The error of DeleteTable for a healthy table of transactions.
 pub const HEALTHY_HOME: &str = "transactions need this table, and each of its partitions has a quorum of \
     running nodes; if it has lost data nevertheless, run `forebay admin recover`, or `forebay admin replace-transactions`";
-/// How long a request token must be kept. A transaction may commit up to 30 s after its token was claimed.
+/// How long the record of a transaction's idempotency token must be kept. A transaction may commit up to 30 s after its
+/// token was registered, so that time is added to `RECEIPT_MICROS`.
 const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
 
-/// The state of the DELETING table of transactions, while its partitions exist.
+/// The progress of deleting the table of transactions. The table's partitions are dropped only when they have finished
+/// their transactions, and all request tokens have expired.
 #[derive(Debug)]
 pub(crate) struct HomeDrain {
     pub table: TableId,
     pub due_at: Nanos,
-    /// The partitions that have finished their transactions, as their leaders have reported them. The catalog may lack
-    /// the latest splits.
+    /// The partitions that have finished their transactions, each with the key range that its leader has reported. The
+    /// ranges are not taken from the catalog, because the catalog may lack the latest splits.
     drained: BTreeMap<GroupId, KeyRange>,
     /// The time at which all partitions had finished their transactions, or were lost.
     complete_at: Option<Nanos>,
@@ -59,8 +62,9 @@ impl HomeDrain {
 }
 
 impl Creations {
-    /// Creates [`HOME_TABLE`] again once its predecessor has freed the name. Released Rust clients keep the old id until
-    /// they find a new one.
+    /// Creates [`HOME_TABLE`] again, once the deleted table has freed the name. This does not wait for the next
+    /// transaction, because released versions of the Rust client keep using the old table's id until they find a new
+    /// table.
     pub(crate) fn recreate_home(&mut self, context: &mut Context, catalog: &Catalog, now: Nanos) {
         if catalog.named(HOME_TABLE).is_none() && !self.is_creating(HOME_TABLE) {
             let _ = self.create_home(context, context.unix_millis(now));
@@ -133,7 +137,8 @@ impl SystemState {
     /// Begins to replace [`HOME_TABLE`], which has this id.
     pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
         self.context.check_version(ClusterVersion::HOME_DRAINS)?;
-        // Only one such table can drain at a time, and `forebay recover` may have brought back an earlier one.
+        // Only one deleted table of transactions can be draining at a time. An earlier one may still be draining,
+        // because `forebay recover` may have brought it back.
         if self.lingering.home_drain.is_some() {
             return Err(NotStored::Busy);
         }
@@ -168,7 +173,9 @@ impl SystemState {
         self.replace_home(id, unix_millis).map(|()| true)
     }
 
-    /// Repeats the orders to the shards once a second, and drops the table when the drain is over.
+    /// Advances the deletion of the table of transactions, once a second. Repeats the order to stop deciding
+    /// transactions to the table's shards. Drops the table once all its partitions have finished or are lost, and the
+    /// request tokens have expired.
     pub(crate) fn drain_home(&mut self, now: Nanos) {
         let Some(drain) = self.lingering.home_drain.as_mut().filter(|it| it.due_at <= now) else {
             return;

@@ -9,8 +9,9 @@ use forebay_core::table::TableStatus;
 use crate::cluster::{Chosen, SystemState};
 
 impl SystemState {
-    /// Replaces the partition that has the same first key by a recovered one. None if the table is not active, or has a
-    /// newer partition there.
+    /// Puts the recovered partition `new` into its table, in place of the partition with the same first key, if there
+    /// is one. None if the table is not active or is in the old format, or if the partition at that key is at least as
+    /// new.
     pub fn replace_partition(&mut self, new: &PartitionRecord) -> Option<()> {
         if self.catalog.find(new.group).is_some() {
             return Some(());
@@ -23,7 +24,8 @@ impl SystemState {
         };
         let (record, definition) = (table.partitions.get(place).clone(), table.record.clone());
         self.catalog.know(&record);
-        // A leader that finds both items takes the one with the higher epoch.
+        // The new partition's item is written before the old one's is deleted. A later leader that finds both items
+        // takes the one with the higher epoch.
         let then = Chosen::Members(record.group, record.members.slot, record.epoch);
         self.context.write_partition(&record, Some(then));
         if let Some(old) = old {
@@ -38,8 +40,9 @@ impl SystemState {
         Some(())
     }
 
-    /// Resynchronises a table's indexes, stream and replicas after data loss. `lost` has the affected base and derived
-    /// tables, each with whether one of its ranges restarts empty.
+    /// Resynchronises a table's indexes, stream and replicas in other regions after data loss. `lost` has the affected
+    /// base and derived tables. A table's flag is true if one of its key ranges has lost all its data, and restarts
+    /// empty.
     pub fn resync(&mut self, base: TableId, lost: &BTreeSet<(TableId, bool)>, now_micros: u64) {
         let Some(mut state) = self.catalog.settings(base).map(|it| it.feature_state.clone()) else {
             return;
@@ -53,8 +56,8 @@ impl SystemState {
             {
                 Some(Some(index)) => {
                     state.rebuild(Some(&index.name), now_micros);
-                    // An emptied index would miss items of any age, so it serves no reads until its backfill is
-                    // complete.
+                    // An index with an emptied key range lacks even old items, not only recent ones. So it serves no
+                    // reads until its backfill is complete.
                     if let Some(it) = state.indexes.get_mut(&index.name).filter(|_| *is_emptied) {
                         it.progress.backfilled = 0;
                     }
@@ -63,7 +66,8 @@ impl SystemState {
                 _ => {}
             }
         }
-        // This fails for a table that is being restored or deleted, which has no consumers.
+        // Storing fails for a table that is being restored or deleted. That is harmless, because no index, stream or
+        // region reads such a table's changes.
         let _ = self.store_feature_state(base, state);
     }
 }

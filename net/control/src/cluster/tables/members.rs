@@ -1,8 +1,8 @@
 //! Records each partition's members in the system group, as the groups' leaders report them.
 //!
-//! The groups' logs are authoritative, and a report from a later slot replaces the record. A member may be dropped
-//! only when the record is as new as the configuration that excludes it. So an initial member that was replaced is
-//! never created again.
+//! Each group's own log is authoritative, and a report from a later slot replaces the system group's record. A shard
+//! may drop a member only when that record is as new as the configuration that excludes the member. Otherwise, the old
+//! record could cause a replaced initial member to be created again.
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::item::{Item, ItemRef, ValueRef};
@@ -16,11 +16,13 @@ use forebay_core::time::Nanos;
 
 use crate::cluster::{Catalog, Chosen, Context, Placement, SLICE, Seen, SystemState, mark_closed};
 
-/// Attributes of a new member's description, which otherwise has only hashes: the partition's boundaries, if they
-/// lie within a partition key. Older releases ignore them.
+/// The names of the attributes that add a partition's exact boundaries to the description that a new member stores. The
+/// rest of the description gives the range only as hashes, which cannot express a boundary between two items of one
+/// partition key. Older releases ignore these attributes.
 const BOUNDARIES: [&str; 2] = ["first_key", "end_key"];
 
-/// Adds to a member's description the boundaries of `range` that lie within a partition key.
+/// Adds to a member's description those boundaries of `range` that hashes cannot express, because they lie between
+/// items of one partition key.
 pub fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
     for (name, boundary) in BOUNDARIES.into_iter().zip([Some(range.first()), range.end()]) {
         if let Some(boundary) = boundary.filter(|it| it.divides_hash()) {
@@ -69,7 +71,8 @@ impl Catalog {
 }
 
 impl Placement {
-    /// The membership orders that are due, and whether more will follow soon.
+    /// Runs one step of placement. Returns the membership orders that are due, each with its recipient, and whether
+    /// more groups need checking soon.
     pub fn heal<'a>(
         &mut self,
         context: &mut Context,
@@ -112,7 +115,7 @@ impl SystemState {
         true
     }
 
-    /// Records one slice of the reported memberships.
+    /// Queues the writes for up to `SLICE` partition records whose memberships have changed.
     pub(crate) fn write_members(&mut self, now: Nanos) {
         for _ in 0..SLICE {
             let Some(group) = self.catalog.dirty.pop_first() else { break };

@@ -21,13 +21,13 @@ pub enum NotStored {
     },
     /// The table does not exist.
     UnknownTable,
-    /// The table is being created, restored, deleted or converted.
+    /// The table is being created, restored, deleted, or migrated from the old item format.
     Busy,
     /// A concurrent change was stored first.
     Conflict,
     /// The settings are invalid. The text is a message for the user.
     Invalid(String),
-    /// Like `Invalid`, because this region has lost its replica of a global table.
+    /// This region has lost its replica of a global table. As with `Invalid`, the text is a message for the user.
     ReplicaGone(String),
 }
 
@@ -87,8 +87,8 @@ impl SystemState {
         Ok(table)
     }
 
-    /// Stores the next revision of a table's settings, and its capacity if `enforced` has one. Returns false if exactly
-    /// these settings are stored already, which makes the request idempotent.
+    /// Stores the next revision of a table's settings. If `enforced` is set, it becomes the table's capacity limit.
+    /// Returns false if exactly these settings are stored already, which makes the request idempotent.
     pub fn store_settings(
         &mut self,
         id: TableId,

@@ -1,5 +1,5 @@
-//! Records split partitions in the system group. Every shard with a member of a half reports it until it is
-//! recorded.
+//! Records split partitions in the system group. Every shard with a member of the parent or the child reports that
+//! partition until it is recorded.
 //!
 //! ```text
 //!   every member's shard ── table, range, epoch, members ─► Later     not yet: report again
@@ -7,13 +7,13 @@
 //!                        ◄─ drop the member ───────────────┘ Gone      the table was deleted
 //! ```
 //!
-//! **Rule (unknown groups).** A group that names an existing table is recorded, whichever shard reports it
-//! and in whatever order. While the table is being deleted, its shards are told to wait, and once it is gone they
-//! drop their members. So a deletion also covers groups that were never recorded.
+//! **Rule (unknown groups).** A reported group is recorded if its table exists, whichever shard reports it, and in
+//! whatever order the reports arrive. While the table is being deleted, the reporting shards are told to wait. Once the
+//! table is gone, they are told to drop their members. So a deletion also covers groups that were never recorded.
 //!
-//! **Every key always has a partition.** A split gives away the upper part, so a partition ends where the next one
-//! begins. The child's record is written before the parent's shorter one. A reader between the two writes finds an
-//! overlap, in which the partition that starts later wins.
+//! **Every key always has a partition.** A split gives the upper part of the parent's range to the child, so a
+//! partition ends where the next one begins. The child's record is written before the parent's shortened record. A
+//! reader between the two writes finds an overlap, in which the partition with the higher first key wins.
 
 use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
@@ -42,7 +42,8 @@ impl SystemState {
                 self.creations.queue.iter().any(|creation| creation.record.id == reported.table);
             return if begins { SplitVerdict::Later } else { SplitVerdict::Gone };
         };
-        // A table whose item still contains its partitions is migrated first.
+        // The shard must report again later if the table is not active, or if its item still contains its partitions.
+        // Such a table is migrated before a split is recorded.
         if table.record.status != TableStatus::Active || table.is_inline || epoch == 0 {
             return SplitVerdict::Later;
         }
@@ -52,7 +53,8 @@ impl SystemState {
         if is_new {
             let rival = table.partitions.beginning_like(&reported.range);
             if rival.is_some_and(|at| table.partitions.get(at).epoch > epoch) {
-                // A recovery has replaced the group. Its shard may now ask whether to drop the member.
+                // `forebay admin recover` has replaced the reported group by a newer one. Respond `Recorded`, so that
+                // the shard stops reporting, and may ask whether to drop its member.
                 return SplitVerdict::Recorded(epoch);
             }
             let Some(place) = table.partitions.insert(reported.clone()) else {
@@ -74,7 +76,8 @@ impl SystemState {
         }
         let Some((table, index)) = self.catalog.find(group) else { return SplitVerdict::Later };
         let known = table.partitions.get(index);
-        // After `Recorded`, the shard may refer clients to the table's description, which must then list both halves.
+        // After `Recorded`, the shard may tell clients to fetch the table's description, which must then list both the
+        // parent and the child. So wait until the catalog has the reported range, or a later one.
         let is_range_recorded = known.epoch > epoch || known.range == reported.range;
         let recorded = self.catalog.recorded(group);
         if is_range_recorded && recorded >= epoch {

@@ -13,7 +13,8 @@ use crate::frame::Frame;
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
 /// The polling interval until the first list of keys has arrived.
 const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
-/// Marks the correlation id of a poll. The other bits are the time at which it was sent.
+/// The bit that is set in the correlation id of a poll for access keys. The id's other bits hold the time at which the
+/// poll was sent.
 const POLL_BIT: u64 = 1 << 63;
 
 /// The cached access keys, and the state of their polling.
@@ -74,7 +75,8 @@ impl Router {
         }
     }
 
-    /// Takes a MemDS server's response to a poll. An error changes nothing: the server has no list yet.
+    /// Handles a MemDS server's response to a poll for access keys. An error response is ignored, because it only means
+    /// that the server has not received the keys yet.
     pub(in crate::router) fn keys_polled(&mut self, frame: &Frame<'_>) {
         let (Some(answer), Some(access)) = (AdminAnswer::in_frame(frame), &mut self.http.access)
         else {

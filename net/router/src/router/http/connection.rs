@@ -1,4 +1,5 @@
-//! One HTTP connection: it reads a request, waits for the call, sends the response, and only then reads the next.
+//! One HTTP connection. It reads a request, waits until the request's `Call` has produced a response, sends that
+//! response, and only then reads the next request.
 
 use forebay_core::time::Nanos;
 use forebay_dynamodb::Call;
@@ -47,7 +48,7 @@ pub(super) struct Connection {
     pub(super) work_bytes: usize,
     /// The CORS headers for the next response.
     pub(super) cors_headers: Option<String>,
-    /// The memory that [`super::Http`] has counted for this connection.
+    /// The bytes of this connection's memory that are currently included in the thread's total in [`super::Http`].
     pub(super) counted_bytes: usize,
     pub(super) has_input_ended: bool,
     pub(super) begun: Option<Begun>,
@@ -147,15 +148,17 @@ impl Connection {
         }
         self.work_bytes = 0;
         if let State::Sending { keep_alive } = self.state {
-            // An idle connection that is overdue is closed at its next poll.
+            // Without keep-alive, the deadline is set to now. The next poll then finds an idle connection past its
+            // deadline, and closes it.
             (self.state, self.deadline) =
                 (State::Idle, if keep_alive { now + IDLE_NANOS } else { now });
         }
         self.has_input() || self.has_input_ended || self.is_overdue(now)
     }
 
-    /// Advances the connection. Returns the next request, or an error response that ends the connection. Without
-    /// `has_memory`, large requests are rejected before they are complete.
+    /// Advances the connection. Returns the next complete request, or an error response that ends the connection, or
+    /// None if there is neither. `has_memory` is false if the thread has reached its memory limit. A large request is
+    /// then rejected before all of it has arrived.
     pub(super) fn poll(
         &mut self,
         has_memory: bool,
@@ -205,14 +208,16 @@ impl Connection {
         None
     }
 
-    /// Begins a call. The connection has no deadline meanwhile, because every task of a call has its own.
+    /// Stores the `Call` that executes the current request. The connection has no deadline while the call runs, because
+    /// each request that the call sends to a shard or to MemDS has its own deadline.
     pub(super) fn begin_call(&mut self, call: Call, framing: Framing) {
         self.last_throttle = None;
         (self.state, self.deadline) =
             (State::Calling { call: Box::new(call), framing }, Nanos(u64::MAX));
     }
 
-    /// Leaves the response to the worker thread or the health check. Returns the call, if one has begun.
+    /// Makes the connection wait for a response that the worker thread or the health check will produce. If the
+    /// connection has a running `Call`, that call is moved out and returned.
     pub(super) fn await_response(&mut self) -> Option<(Box<Call>, Framing)> {
         self.deadline = Nanos(u64::MAX);
         match std::mem::replace(&mut self.state, State::Waiting) {
@@ -228,14 +233,16 @@ impl Connection {
         }
     }
 
-    /// Drops a call whose client has left during its injected latency.
+    /// Closes the connection if its client has disconnected while the call waits out a delay from fault injection. That
+    /// drops the call.
     pub(super) fn close_if_abandoned(&mut self, fx: &mut Effects) {
         if self.has_input_ended && self.call().is_some_and(|(call, _)| call.is_delayed()) {
             self.close(fx);
         }
     }
 
-    /// The call of a closed connection, if that call must still finish.
+    /// Consumes a closed connection. Returns its call if the call must finish even without a client, as a transaction
+    /// must in order to release its locks.
     pub(super) fn into_unfinished_call(self) -> Option<Box<Call>> {
         match self.state {
             State::Calling { call, .. } if call.must_finish() => Some(call),

@@ -6,9 +6,10 @@
 //!                  └───────────────── queue of completions ◄────────────────────┘
 //! ```
 //!
-//! Events only buffer; [`Router::serve_http`] does the work once a turn. A task may complete inside `submit`, so
-//! completions pass through a queue. A transaction goes on after its client has disconnected, so that its locks do not
-//! wait for recovery.
+//! The handlers of socket events only buffer their input. [`Router::serve_http`] does the work, once in each turn of
+//! the event loop. A call's task may complete before `submit` has returned, so results reach the call through a queue
+//! instead of directly. A transaction continues after its client has disconnected, so that its locks are not held until
+//! transaction recovery releases them.
 
 pub(super) mod access;
 mod admit;
@@ -46,7 +47,8 @@ use door::{Door, Verdict};
 
 /// The index of the HTTP port among a router thread's listeners.
 pub(super) const LISTENER: usize = 1;
-/// The bytes of requests that one turn handles. Replies and the worker's results each have the same budget.
+/// The bytes of requests that one turn of the event loop handles. The shards' replies and the worker thread's results
+/// each have a separate budget of the same size.
 const TURN_BYTES: usize = 256 * 1024;
 /// The size up to which a request to a shard is never deferred to a later turn.
 const SMALL_BYTES: usize = 4 * 1024;
@@ -57,9 +59,11 @@ const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
 const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
 
-/// The clock for call timeouts. `forebay dev` [pauses `now` during a stall](crate::ring::skip_stalls), but transaction
-/// receipts still expire by wall time. Adding 1/30 of the pause makes a transaction's 10 s timeout last at most 300 s,
-/// half of a receipt's lifetime (**Rule (receipts)**).
+/// Returns the time by which the timeouts of API calls are measured. `forebay dev` [pauses `now` during a
+/// stall](crate::ring::skip_stalls) of the process. But the receipt that proves a transaction's commit still expires by
+/// the wall clock, and the transaction must time out before its receipt expires (**Rule (receipts)**). This clock
+/// therefore advances by 1/30 of each pause. A transaction's 10 s timeout then lasts at most 300 s, which is half of a
+/// receipt's lifetime.
 fn call_time(now: Nanos) -> Nanos {
     now + crate::ring::skipped_nanos() / 30
 }
@@ -85,9 +89,11 @@ pub(super) struct Http {
     ignored_members: BTreeSet<String>,
     /// The connections, indexed by slot.
     connections: Vec<Option<Box<Connection>>>,
-    /// Transactions whose connections have closed, each with the bytes that are counted for it.
+    /// The transactions that must still finish although their connections have closed. Each entry has the closed
+    /// connection's id, the call, and the bytes that the call contributes to `held_bytes`.
     orphans: Vec<(ConnId, Box<Call>, usize)>,
-    /// Calls that began in a former cluster. All their further requests fail.
+    /// The connections whose running calls began before the router switched to another cluster. All further requests of
+    /// these calls fail, so that none reaches the new cluster.
     stale_calls: HashSet<ConnId>,
     pub(super) door: Door,
     /// [`Door::is_jammed`] after the last turn, for the handshaker.
@@ -100,7 +106,8 @@ pub(super) struct Http {
     held_bytes: usize,
     /// The worker thread for large bodies. None while the API is not served.
     pub(super) worker: Option<worker::Worker>,
-    /// The calls on the worker, each with the bytes that are counted for it after its connection has closed.
+    /// The connections whose calls have moved to the worker thread. The value is 0 while the connection is open. After
+    /// the connection has closed, the value is the bytes that its call still contributes to `held_bytes`.
     offloaded: HashMap<ConnId, usize>,
     /// The memory that the worker's jobs hold. Jobs can outlive their connections.
     job_bytes: usize,
@@ -117,7 +124,8 @@ impl Http {
         connection.filter(|connection| connection.id == conn)
     }
 
-    /// Applies `change` and counts the connection's memory again. None if `conn` is no HTTP connection.
+    /// Applies `change` to a connection, and then updates the connection's part of the thread's memory total. Returns
+    /// None if `conn` is not an HTTP connection.
     fn update<T>(&mut self, conn: ConnId, change: impl FnOnce(&mut Connection) -> T) -> Option<T> {
         let connection = self.get(conn)?;
         let result = change(connection);
@@ -196,7 +204,8 @@ impl Http {
         }
     }
 
-    /// Drops the access keys, and keeps the running calls from reaching the next cluster.
+    /// Prepares for a switch to another cluster. Drops the cached access keys, and marks the running calls, so that
+    /// none of their further requests reaches the new cluster.
     pub(super) fn forget_cluster(&mut self) {
         self.access = self.access.as_ref().map(|it| Access::new(it.unix_seconds));
         let calling = self.connections.iter().flatten().filter(|it| it.is_calling());
@@ -228,7 +237,8 @@ impl Http {
         self.held_bytes.max(self.job_bytes) + bytes <= HELD_BYTES_MAX
     }
 
-    /// Whether a response is being made or sent, or after a drain, a request is arriving.
+    /// Whether the thread has unfinished HTTP work, which means that a response is being produced or sent. Once a
+    /// graceful shutdown (drain) has begun, a partly received request also counts.
     pub(super) fn is_busy(&self) -> bool {
         let is_awaited = |it: &Connection| self.drain.has_begun() && it.has_input();
         !self.orphans.is_empty()
@@ -251,8 +261,8 @@ impl Http {
         );
     }
 
-    /// The next time at which there is work without an event. Deadlines need no timer, because a router thread wakes
-    /// every second.
+    /// The next time at which the thread has HTTP work even if no socket event arrives. The connections' deadlines are
+    /// not included, because a router thread wakes every second anyway.
     pub(super) fn wake_at(&self, now: Nanos) -> Option<Nanos> {
         let poll_at = self.access.as_ref().map(|access| access.poll_at);
         let timer = self
@@ -280,7 +290,8 @@ impl Http {
     }
 }
 
-/// The memory of a request's body. A signature covers the compressed body, so both forms are held.
+/// The bytes of memory that a request's body occupies. A compressed body is kept beside its decompressed form, because
+/// the request's signature covers the compressed bytes.
 fn body_bytes(request: &Request) -> usize {
     request.body.len() + request.compressed_body.as_ref().map_or(0, Vec::len)
 }
@@ -341,7 +352,9 @@ impl Router {
         let (framing, body_bytes) = (request.framing, body_bytes(&request));
         self.http.turn_bytes += body_bytes;
         let needs_worker = request.compressed_body.is_some() || self.http.is_large(body_bytes);
-        // After a drain the port is closed, and each connection brings at most one more request.
+        // Once a graceful shutdown (drain) has begun, only health checks (GET) are rejected. Other requests are still
+        // served, because their number is bounded: the port is closed, and each connection brings at most one more
+        // request.
         let is_rejected = match self.http.drain.has_begun() {
             true => matches!(request.method, Method::Get),
             false => self.stop_by.is_some(),
@@ -423,7 +436,8 @@ impl Router {
                 Task::Send(query) if query.kind == Kind::Lookup => {
                     self.find_boundaries(caller, &query.payload)
                 }
-                // An audited request is never deferred, because its sender is known only while the connection is open.
+                // A large request waits for a later turn if this turn's budget is used up. A request that goes into the
+                // audit log never waits, because the client's identity is known only while its connection is open.
                 Task::Send(request)
                     if !super::senders::is_audited(request.kind)
                         && self.http.turn_bytes >= TURN_BYTES
@@ -456,7 +470,8 @@ impl Router {
         }
     }
 
-    /// Builds the `Caller` of the table lookup that is the call's task with this index.
+    /// Builds the `Caller` that routes a reply back to the task with this `index` in the connection's call. The result
+    /// describes a table lookup. For other requests, `send` overwrites the kind and the related fields.
     fn caller(&self, origin: Origin, conn: ConnId, index: usize) -> Caller {
         let (correlation, asked_at) = (index as u64, self.now);
         Caller {
@@ -478,7 +493,8 @@ impl Router {
         self.http.turn_bytes += payload.len();
         self.context.metrics.asked(kind);
         let caller = Caller { kind, version, report, budget, ..caller };
-        // A failed probe fails no call, so it does not count against the table's availability.
+        // A probe is a speculative read with which a Query or a Scan skips empty partitions. Its failure does not fail
+        // the API call, so it gets table id 0, and is left out of the table's counts of responses.
         let table = if caller.is_probe() { 0 } else { table_of(kind, version, payload) };
         let mut caller = Caller { table, ..caller };
         if table != 0 {

@@ -1,12 +1,14 @@
-//! A router thread's worker thread, which does the work on large bodies (**Rule (bounded turns)**).
+//! The worker thread of a router thread. It parses and encodes large HTTP bodies, so that they do not block the
+//! router's event loop (**Rule (bounded turns)**).
 //!
 //! ```text
 //!   event loop ── job ──► worker: verify, decompress and parse; advance a call; compress
 //!              ◄─ what to do with the result ──┘
 //! ```
 //!
-//! Parsers and compressors cannot yield, and 16 MB of JSON would hold up the thread's other clients. Jobs run in order.
-//! A call that has moved to the worker stays there. If its client disconnects, it continues only to release locks.
+//! Parsers and compressors cannot yield, so 16 MB of JSON on the event loop would hold up that thread's other clients.
+//! The worker runs its jobs in order. A call that has moved to the worker stays there until it ends. If the call's
+//! client disconnects, the call continues only if it must release a transaction's locks.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -72,7 +74,7 @@ impl Worker {
 
 impl Jobs {
     fn run(&mut self, (job, bytes): (Job, usize)) {
-        // This fails only after the router has stopped.
+        // The send fails only if the router thread has stopped, and then the result is not needed.
         let _ = self.results.send((job(&mut self.state), bytes));
     }
 
@@ -104,7 +106,8 @@ impl Http {
         self.job_bytes += bytes;
     }
 
-    /// Keeps the connection from reading its next request while the worker holds `bytes` of this one.
+    /// Keeps the connection from reading its next request until the worker has finished with the current one. `bytes`
+    /// is the memory to count for the connection meanwhile.
     pub(super) fn await_worker(&mut self, conn: ConnId, bytes: usize) {
         self.update(conn, |connection| {
             connection.await_response();
@@ -138,7 +141,8 @@ impl Http {
         });
     }
 
-    /// Whether the connection's call is on the worker, or is large and moves there.
+    /// Whether the next step of the connection's call must run on the worker thread: either the call is already there,
+    /// or it holds enough bytes to move there now.
     pub(super) fn needs_worker(&mut self, conn: ConnId) -> bool {
         let bytes =
             self.get(conn).map_or(0, |it| if it.call().is_some() { it.work_bytes } else { 0 });
@@ -175,7 +179,8 @@ impl Router {
             if must_finish || router.http.owns(conn) {
                 return router.take_step(conn, step, framing, fx);
             }
-            // The call is dropped, because a write that is sent now could undo the client's next requests.
+            // The client has disconnected, so drop the call. A write that is sent now could take effect after the
+            // client's next requests, and undo them.
             router.http.end_orphan(conn);
             router.http.offload(0, move |state| drop(state.calls.remove(&conn)), |_, (), _| {});
         });

@@ -1,5 +1,5 @@
-//! The archive's worker threads. The pump and maintenance have separate threads, because a verification sorts for
-//! seconds at a time.
+//! A node's threads for the archive. The pump, which uploads the partitions' changes, has a different thread than the
+//! archive's maintenance, because a verification sorts for seconds at a time and would hold up the uploads.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,13 +28,14 @@ use crate::admin_client::transport::{Nodes, archived_cluster};
 use crate::archive::{block_on, open};
 use crate::exit::Failure;
 
-/// How long the pump keeps flushing after a stop.
+/// How long a node that is shutting down keeps uploading the remaining changes to the archive.
 const STOP_FLUSH: Duration = Duration::from_secs(5);
-/// The most deleted tables that are flushed at once.
+/// The most deleted tables whose last writes are uploaded to the archive concurrently.
 const FLUSHES_MAX: usize = 16;
 const FLUSH_PAUSE: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a directory is searched for staging files, and the age at which they are deleted.
+/// How often an archive in a local directory is searched for staging files, the temporary files that interrupted
+/// uploads leave behind. This is also the age at which such a file is deleted.
 const STAGING_PERIOD: Duration = Duration::from_secs(86_400);
 
 /// The archive that the workers write to, and the node that they work for.
@@ -57,7 +58,8 @@ enum Order {
     Finish,
 }
 
-/// The running worker threads. Dropping this ends them without a flush.
+/// The handle to a node's running archive threads. Dropping it ends the threads without uploading the remaining
+/// changes.
 pub(super) struct Workers {
     target: Arc<Target>,
     report: Arc<Report>,
@@ -65,9 +67,11 @@ pub(super) struct Workers {
     pump_ended: Receiver<()>,
     /// Stop signals. Dropping them ends the restores, tasks and verifications.
     _jobs: [oneshot::Sender<()>; 2],
-    /// Stop signals, while this node leads the system group. Dropping them ends maintenance and jobs.
+    /// The stop signals of the threads for archive maintenance and for backup jobs. Dropping the senders ends those
+    /// threads. None unless this node leads the system group.
     maintenance: Option<[oneshot::Sender<()>; 2]>,
-    /// Deleted tables whose flush was ordered. Dropping a sender ends that flush.
+    /// The deleted tables whose last writes are being uploaded to the archive, by table id. Dropping a table's sender
+    /// cancels its upload.
     flushing: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
@@ -111,8 +115,8 @@ impl Workers {
         &self.target
     }
 
-    /// Starts or ends verification, snapshots, retention, backups and transfers. They run while this node is the
-    /// system group's leader.
+    /// Starts the archive's maintenance if `leads` is true, and ends it otherwise. `leads` says whether this node leads
+    /// the system group. Maintenance covers verification, snapshots, retention, backups, exports and imports.
     pub(super) fn set_maintenance(&mut self, leads: bool) {
         if !leads {
             self.maintenance = None;
@@ -142,9 +146,11 @@ impl Workers {
         }
     }
 
-    /// Flushes these tables, and no others.
+    /// Starts uploading the last writes of these deleted tables to the archive, and cancels such uploads for all other
+    /// tables.
     pub(super) fn flush_deleted(&mut self, tables: &[u64]) {
-        // A restart of the pump's thread drops its flushes.
+        // A closed sender means that the table's upload is no longer running, for example because the pump's thread has
+        // restarted. Remove that entry too, so that the loop below orders the upload again.
         self.flushing.retain(|table, stop| tables.contains(table) && !stop.is_closed());
         for &table in tables {
             self.flushing.entry(table).or_insert_with(|| {
@@ -155,7 +161,7 @@ impl Workers {
         }
     }
 
-    /// Flushes for a bounded time, and ends the threads.
+    /// Uploads the remaining changes to the archive for at most `STOP_FLUSH`, and ends the threads.
     pub(super) fn finish(self) {
         let _ = self.orders.send(Order::Finish);
         let _ = self.pump_ended.recv_timeout(STOP_FLUSH + REPORT_INTERVAL);
@@ -179,7 +185,8 @@ impl Target {
         Rc::new(archived_cluster(self.id(), self.shards.clone()))
     }
 
-    /// The shards of all nodes that this node reaches, as nodes come and go.
+    /// Returns a client for the shards of all nodes that this node reaches. The client follows the cluster's list of
+    /// nodes as nodes join and leave.
     async fn all_nodes(&self) -> Rc<Shards> {
         let nodes = Nodes::around(self.shards.clone());
         // If the refresh fails, this node's own shards are used until the next one.
@@ -228,7 +235,8 @@ async fn pump(
     report: &Report,
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
-    // Flushes share this handle's claims, because a new claimant would first read the entire catalog.
+    // The pump and the flushes of deleted tables all use this one handle. A handle must claim the cluster's folder in
+    // the archive before it uploads, and a new handle would read the entire catalog before its first claim.
     let archive = target.open();
     let pump = Pump::new(archive.clone(), target.own_node(), target.pump_options());
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));
@@ -324,7 +332,8 @@ async fn maintain(
 }
 
 async fn delete_staging_files(target: &Target) {
-    // A search cannot be cancelled, so the first one waits. A leadership that keeps moving then starts none.
+    // Wait an hour before the first search, because a search cannot be cancelled. If the system group's leadership
+    // keeps moving between nodes, no node then starts a search.
     tokio::time::sleep(STAGING_PERIOD / 24).await;
     loop {
         let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);

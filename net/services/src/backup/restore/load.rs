@@ -1,4 +1,5 @@
-//! Loads items into a closed table with pipelined batches, and reads the digest of what it then holds.
+//! Loads items with pipelined batches into a table that is being restored and is still closed to clients. Afterwards,
+//! reads the digest of the table's items.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -21,10 +22,11 @@ use crate::runtime::{CallError, Reply, Request};
 
 /// The size at which a batch is complete. The item that reaches it is included.
 const BATCH_BYTES: usize = 128 * 1024;
-/// The most batches in flight. With items of the largest size, they are half of what a shard may hold for waiting
-/// requests.
+/// The most batches in flight. With items of the maximum size, this many batches take half of the memory that a shard
+/// allows for waiting requests.
 const BATCHES_IN_FLIGHT: usize = 32;
-/// The most batches in flight for each task of a job. Several tasks may load one shard.
+/// The most batches in flight for one task of a restore that is divided among all nodes. It is lower than
+/// `BATCHES_IN_FLIGHT`, because several tasks may load the same shard.
 const TASK_BATCHES_IN_FLIGHT: usize = 8;
 /// The number of hash ranges whose digests are read concurrently.
 const DIGEST_SEGMENTS: u64 = 16;
@@ -55,7 +57,9 @@ impl Batch {
     }
 }
 
-/// Runs a task's loads into the closed table with this name and id, whose runner [shares](Lease::share) its lease.
+/// Calls `work` with a `Loader` for the table with this name and id, which is being restored. The loads use the lease
+/// of the process that runs the restore, which [shares](Lease::share) it with the restore's tasks. `work` is cancelled
+/// if that lease can no longer be read.
 pub(crate) async fn under_shared_lease<T>(
     cluster: &SystemClient,
     name: &str,

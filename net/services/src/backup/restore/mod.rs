@@ -1,4 +1,5 @@
-//! The steps of a restore. [`create_closed`] stores the job, and any process may then [`complete`] it.
+//! The steps of a restore. [`create_closed`] creates the new table, closed to clients, and stores the restore's job in
+//! the table's settings. Any process may then [`complete`] the job.
 //!
 //! ```text
 //!   archive ─► Feeder's thread ─► batches in key order ─► Loader ─► closed table ─► digest compared ─► opened
@@ -78,7 +79,8 @@ pub async fn create_closed(
     let table = settings.add_to(TableRecord { name: name.to_owned(), ..record }.to_item());
     let table = table.to_bytes().expect("the source's item held the same");
     match cluster.describe(RestoreCommand::Create { table, bytes }).await {
-        // The request may have been sent again after a lost response.
+        // The table may exist because this very request was sent again after a lost response. That counts as success if
+        // the table's job has the same source.
         Err(error) if error.fault == BackupFault::TableExists && !is_for_nodes => {
             match cluster.occupant(name).await? {
                 Occupant::Unfinished(job) if job.source == source => Ok(()),
@@ -99,8 +101,8 @@ pub struct Reader {
     feeding: Shared<LocalBoxFuture<'static, Result<()>>>,
 }
 
-/// The sending end of a [`Reader`], which replays the archive. It sorts for a long time without yielding, so it must
-/// not run on the thread that renews the restore's lease.
+/// The sending end of a [`Reader`]. The feeder rebuilds the source's items from the archive. It sorts for a long time
+/// without yielding, so it must not run on the thread that renews the restore's lease.
 pub struct Feeder {
     prepared: oneshot::Sender<Totals>,
     started: oneshot::Receiver<Prefix>,
@@ -118,7 +120,7 @@ impl Feeder {
         while let Some(items) = items.next_batch().await.map_err(of_job)? {
             for (key, item) in items.iter() {
                 if let Some(full) = batch.add(KeyRef::trusted(key), item) {
-                    // A send fails only if the work is about to be cancelled.
+                    // A send fails only if the reader was dropped, and then this feeder is about to be cancelled too.
                     let _ = self.batches.send(full).await;
                 }
             }
@@ -169,8 +171,9 @@ impl Reader {
     }
 }
 
-/// Takes over the job of the closed table `name`, loads what is missing, verifies the table and opens it. `reader` is
-/// awaited under the lease. `show` gets the number of items that the current step has processed.
+/// Completes the restore to the closed table `name`: takes the job's lease, loads the missing items, verifies the
+/// table, and opens it to clients. The lease is already renewed while the future `reader` is awaited. `show` is called
+/// with the current step and the number of items that the step has processed.
 pub async fn complete(
     cluster: &SystemClient,
     name: &str,
@@ -213,7 +216,8 @@ fn compare((items, digest): (u64, Digest), archived: Totals) -> Result<()> {
     Err(BackupError::new(BackupFault::Corrupt, message))
 }
 
-/// Renews the lease while `work` loads and verifies, and until the table may open. Records a failure in the job.
+/// Runs `work`, which loads and verifies the table, and then waits until no load can take effect any more. The lease is
+/// renewed throughout. If `work` fails, the failure is recorded in the stored job.
 async fn conclude(lease: &Lease<'_>, work: impl Future<Output = Result<()>>) -> Result<()> {
     let work = async {
         lease.cluster.unless_reported(work.await).await?;
@@ -233,7 +237,8 @@ async fn conclude(lease: &Lease<'_>, work: impl Future<Output = Result<()>>) -> 
     let may_pass = matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull);
     job.failure = (!may_pass).then_some(message);
     if lease.job.replace(job.clone()) != job {
-        // If the failure is not stored, the next run only fails in the same way.
+        // Store the failure. An error here is harmless: the next attempt of the restore then merely fails in the same
+        // way.
         let _ = lease.renew().await;
     }
     Err(error)

@@ -24,9 +24,11 @@ use crate::backup::tasks::{Coordinator, Task};
 use crate::backup::{Access, Found, Result, Source, SystemClient, of_archive, of_job};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// The largest source that the command takes over from the nodes without `--here`. One process needs too long for more.
+/// The size of the largest restore that `forebay restore` takes over by itself when the nodes cannot begin it. One
+/// process would need too long for a larger restore, so the operator must ask for that with `--here`.
 const TAKEOVER_BYTES_MAX: u64 = 16 << 30;
-/// How long the nodes may fail to begin, for a transient cause, before the command takes over.
+/// How long transient errors may keep the nodes from beginning a restore before the `forebay restore` command does the
+/// restore itself.
 const TAKEOVER_PATIENCE: Duration = Duration::from_secs(180);
 
 /// Coordinates the nodes' loading and verification of the closed table `name`, and opens the table.
@@ -58,7 +60,9 @@ pub(super) async fn coordinate(
         recipe.check_snapshot(sum(of_snapshot)).map_err(of_job)?;
         let loaded = sum(loaded);
         lease.unshare();
-        // The random id keeps an earlier copy of the cluster from accepting the original's digests as its own.
+        // The digest tasks carry a random id, which is stored in the job. An earlier copy of this cluster lacks that id
+        // and chooses another. The copy thus cannot mistake the digests that the original has stored in the archive for
+        // its own.
         let known = lease.job.borrow().by_ranges.as_ref().and_then(|it| it.check);
         let check = known.unwrap_or_else(|| work.archive.runtime().random());
         update(&|it| (it.check, it.items) = (Some(check), Some(loaded.items)));
@@ -87,7 +91,8 @@ pub(super) async fn coordinate(
     lease.open().await
 }
 
-/// Loads one key range. Returns the totals of the range's items, and of its part of the snapshot.
+/// Loads one key range into the table with this name and id. Returns two totals: that of the loaded items, and that of
+/// the items that were read from the archive's snapshot for this range.
 pub(crate) async fn load(
     archive: &Archive,
     cluster: &SystemClient,
@@ -114,7 +119,8 @@ pub(crate) async fn load(
     Ok(try_join(feed, store).await?.0)
 }
 
-/// The count and digest of the closed table's items with these hashes.
+/// Reads the count and digest of the items whose key hashes are in the inclusive range `hashes`, from the table that is
+/// being restored.
 pub(crate) async fn digest(
     cluster: &SystemClient,
     (name, id): &(String, u64),
@@ -130,12 +136,15 @@ pub(crate) async fn digest(
 pub enum Delegated {
     /// The table is small, or the nodes cannot read its archive. The caller must restore it.
     Declined,
-    /// The table is open. Its number of items is unknown if the caller has missed the last seconds.
+    /// The nodes have restored the table, and it is open to clients. The field is the number of items. It is None if
+    /// the caller did not see the job's status in the last seconds of the restore, because that status is deleted with
+    /// the job.
     Restored(Option<u64>),
 }
 
-/// Lets the nodes restore a large source to the table `name`, or resume that, and waits. Only a new table needs
-/// `found`. `show` gets the progress in thousandths, and `note` gets the errors that do not end the wait.
+/// Has the cluster's nodes restore a large source to the table `name`, or resume such a restore, and waits for the
+/// result. `found` is needed only if the table must still be created. `show` is called with the progress in
+/// thousandths, and `note` with the errors that do not end the wait.
 pub async fn delegate(
     cluster: &SystemClient,
     access: &Access,
@@ -165,7 +174,8 @@ pub async fn delegate(
             match create_closed(cluster, Found { estimated_bytes, ..found.clone() }, name, true)
                 .await
             {
-                // The request may have been sent again after a lost response.
+                // The table may exist because this very request was sent again after a lost response. `watch` checks
+                // that the table's job has the same source.
                 Err(error) if error.fault == BackupFault::TableExists => {}
                 created => created?,
             }
@@ -176,7 +186,8 @@ pub async fn delegate(
     watch(cluster, name, (source, bytes), show, note).await
 }
 
-/// Waits for the nodes to restore a source of about `bytes`, or withdraws the job if they cannot begin.
+/// Waits until the nodes have restored `source`, whose estimated size is `bytes`. If the nodes cannot begin and the
+/// source is small enough, takes the job away from them and returns `Delegated::Declined`.
 pub(crate) async fn watch(
     cluster: &SystemClient,
     name: &str,
@@ -208,7 +219,8 @@ pub(crate) async fn watch(
             error = Some(BackupError::new(BackupFault::Unavailable, words));
         }
         match error {
-            // The operator may have removed the cause of an earlier failure.
+            // This error was stored before the wait began, and the operator may have removed its cause since. Clear the
+            // error, so that the nodes try again.
             Some(_) if watched.is_none() => {
                 job.failure = None;
                 let job = Some(job.to_json());
@@ -231,7 +243,8 @@ pub(crate) async fn watch(
                     .map_or(now, |it: (Duration, Duration)| it.0);
                 failing = Some((since, now));
                 let is_overdue = now > since + TAKEOVER_PATIENCE;
-                // The nodes may lack the rights, the keys or the space in the store that they need.
+                // The nodes have made no progress. They may lack the permissions, the encryption keys or the space that
+                // they need in the object store, so the command does the restore itself.
                 if permille == 0 && bytes <= TAKEOVER_BYTES_MAX && (is_lasting || is_overdue) {
                     note(&format!(
                         "the nodes cannot restore {name}, so this command does: {error}"
@@ -255,7 +268,8 @@ pub(crate) async fn watch(
     withdraw(cluster, name, source).await.map(|()| Delegated::Declined)
 }
 
-/// Takes an unfinished restore away from the nodes.
+/// Marks an unfinished restore so that the nodes no longer run it. Only the `forebay restore` command can then complete
+/// it.
 pub async fn withdraw(cluster: &SystemClient, name: &str, source: &Source) -> Result<()> {
     let mut lease = Lease::take(cluster, name, source).await?;
     let job = lease.job.get_mut();

@@ -18,18 +18,21 @@ use crate::backup::{Access, Result, Source, SystemClient, UNMARKED};
 use crate::runtime::scheduler::{self, JobKind, JobSet};
 
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed list request. A leader of an older release rejects every one.
+/// The pause after a failed request for the list of restore jobs. The pause is long because a system group's leader of
+/// an older release rejects every such request.
 const REJECTED_PAUSE: Duration = Duration::from_secs(10);
 /// How long a node waits, for each restore that it already runs, before it takes another. The least busy node thus
 /// takes the next one.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
-/// The most polls for which a node keeps a job after its own run has failed, while the job is still leased. If failing
-/// nodes passed the job around, it would never be reported as stalled.
+/// The most polls that a node waits before it retries a restore that has failed on it, while the job is still leased.
+/// The node keeps the job in its scheduler meanwhile. If each failing node dropped the job and left it to the next one,
+/// no node would ever report the job as stalled.
 const LEASED_LISTS_MAX: u32 = 30;
 /// The approximate cost of loading an item, relative to verifying it.
 const LOAD_WEIGHT: u64 = 9;
 
-/// Runs a node's restores from a real archive, each replay on a thread of its own. Never returns.
+/// Runs this node's share of the restores, with `run_restores`. Each small restore reads the archive on a thread of its
+/// own. Never returns.
 pub async fn serve_restores(cluster: &SystemClient, own: (&Archive, ClusterId), access: &Access) {
     let read = async |source: &Source, job: &scheduler::Job| {
         let source = source.clone();
@@ -61,8 +64,9 @@ pub async fn serve_restores(cluster: &SystemClient, own: (&Archive, ClusterId), 
     run_restores(cluster, own, read, report).await;
 }
 
-/// Runs a node's restores, and never returns. `read` replays a small source for a job. `report` gets the new table's
-/// name when it opens, and each failure.
+/// Runs this node's share of the restores, and never returns. `read` rebuilds the items of a source that is small
+/// enough for one node. `report` is called with the new table's name, the source and the result, after each success or
+/// failure.
 pub async fn run_restores(
     cluster: &SystemClient,
     (archive, id): (&Archive, ClusterId),
@@ -99,7 +103,7 @@ pub async fn run_restores(
         };
         let source = lease.job.borrow().source.clone();
         let result = match coordinator {
-            // Maintenance deletes the job's working folder in the archive.
+            // The job's working folder in the archive is not deleted here. The archive's maintenance deletes it.
             Some(coordinator) => {
                 let work = coordinator.work(archive, id, Owner::Restore(lease.table));
                 Box::pin(coordinate(lease, name, coordinator, &work)).await
@@ -143,7 +147,8 @@ pub async fn run_restores(
                 }
             }
         };
-        // The wait for the scheduler can take hours, during which another node may do the work.
+        // The restore can wait for hours in this node's scheduler. This future ends that wait if another node takes or
+        // finishes the job meanwhile.
         let while_needed = async {
             let is_needed = |it: Job| has_failed.get() || !is_leased(it);
             while is_stepping.get() || stored(table).is_some_and(is_needed) {
@@ -156,8 +161,9 @@ pub async fn run_restores(
     let _: ((), ()) = join(poll, set.run(&restore)).await;
 }
 
-/// Whether a node should start a worker for the job. After a permanent failure the table stays closed until an operator
-/// acts, so a worker keeps the job visible.
+/// Whether a node should start a worker for the restore job. That is the case if the job waits for a node, and also if
+/// it has failed permanently. A failed job's table stays closed until an operator acts, and the worker keeps showing
+/// the error among the node's jobs until then.
 fn needs_worker(job: &Job, unix_millis: u64) -> bool {
     job.waits_for_a_node(unix_millis) || job.is_for_nodes && job.failure.is_some()
 }

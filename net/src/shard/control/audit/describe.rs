@@ -1,6 +1,7 @@
 //! Writes the audit records of table requests, and of the admin commands that [`AdminCommand::operation`] marks.
 //!
-//! Records get only the fields that are named here: commands also hold secrets, and split points hold items' keys.
+//! An audit record gets only the fields that this module names explicitly. A whole command is never recorded, because
+//! commands can contain secrets, and split points contain items' keys.
 
 use forebay_client::availability::CANARY_TABLE;
 use forebay_core::archive::{Hold, HoldCommand};
@@ -247,8 +248,8 @@ impl Names<'_> {
             AdminCommand::MoveLeader { group, to } => {
                 let address = self.groups.cluster().and_then(|it| it.topology()?.native(Peer(to)));
                 let to = address.map_or(to.to_string(), |it| it.to_string());
-                // Do not record the leader transfers with which the canary moves a leader back to each shard after a
-                // restart.
+                // After a restart, the canary moves a leader of its own table back to each shard. Those leader
+                // transfers are not recorded.
                 about(self.table_of(group), &format!("group {group} to {to}"))
                     .filter(|it| !self.is_from_node || it.1.table != CANARY_TABLE)
             }

@@ -1,7 +1,8 @@
 //! Records requests in the [audit log](crate::audit), and reads it. [`describe`] decides which requests are changes.
 //!
-//! A record that no entry of the system group carries goes to that group's leader in a batch. The shard repeats the
-//! batch until it is chosen, so a change of leader can record it twice.
+//! Some audit records are stored by the system group's log entry that makes the change. The shard sends all other
+//! records to the system group's leader in batches. It repeats a batch until the batch is chosen, so a change of leader
+//! can store a batch twice.
 
 mod describe;
 
@@ -29,7 +30,7 @@ use describe::describe;
 const REPEAT_NANOS: u64 = 100 * Nanos::PER_MILLI;
 const PAGE_RECORDS: usize = 128;
 
-/// A shard's records on their way to the system group.
+/// A shard's audit records that the system group has not stored yet.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Recorder {
     pub(in crate::shard) is_on: bool,
@@ -166,7 +167,8 @@ impl Shard {
 }
 
 impl System {
-    /// The system group's leader, if the cluster's version has the audit log and the policy.
+    /// The shard that leads the system group, which stores audit records and the access policy. None if the leader is
+    /// unknown, if the cluster version has no audit log, or if this shard is stopping or has failed.
     pub(super) fn auditing_leader(&self, groups: &Groups) -> Option<Peer> {
         match groups.cluster() {
             _ if groups.stopping || groups.store.failure().is_some() => None,
@@ -184,7 +186,8 @@ impl System {
         records: Vec<Record>,
         now: Nanos,
     ) -> bool {
-        // Any client can cause denials, so their records must not use the space that is reserved for deletions.
+        // Any client can cause records of denied requests. On a full disk those records wait, so that they do not use
+        // the space that is reserved for deletions.
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
             && self.group.is_some_and(|group| groups.replica(group).lacks_space(0));
         let lead = self.leader_mut();
@@ -265,7 +268,7 @@ impl Control {
             if outbox.sent.is_some() && now < outbox.repeat_at {
                 continue;
             }
-            // Ids follow the wall clock, so that they differ from those before a restart.
+            // Batch ids follow the wall clock, so that they differ from the ids that this shard used before a restart.
             *last_id = groups.unix_micros().max(*last_id + 1);
             let (id, records) =
                 outbox.sent.get_or_insert_with(|| (*last_id, outbox.queue.take())).clone();

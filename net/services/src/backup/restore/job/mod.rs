@@ -1,12 +1,15 @@
-//! A restore's job, which the closed table's settings hold, and the lease under which one process runs it.
+//! The job of a restore, and the lease under which one process (the *runner*) executes it. The job is stored in the
+//! settings of the new table. That table is *closed* to clients until the restore ends.
 //!
-//! The runner renews its lease with every record of its progress. Each load request names the lease's end, and shards
-//! reject it after that. A table is opened only when all leases under which requests may still be in flight have ended,
-//! so no load can overwrite a client's write. A lease that a wrong clock has put far into the future is not awaited: an
-//! open table rejects its loads as too early.
+//! The runner renews its lease each time that it stores its progress. Each load request carries the lease's end as its
+//! deadline, and shards reject the request after that time. A table is opened to clients only when all leases under
+//! which requests may still be in flight have ended, so no load can overwrite a client's write. The runner does not
+//! wait for a lease whose end a wrong clock has put far into the future. That is safe because an open table rejects a
+//! load whose deadline is so far ahead.
 //!
-//! A runner may *share* its lease with the tasks of a large job. They read its end from the stored job, so the same
-//! wait covers their loads (**Rule (restore ranges)**).
+//! The runner of a large job may *share* its lease with the tasks that load the job's key ranges on all nodes. The
+//! tasks read the lease's end from the stored job, and use it as the deadline of their loads. Waiting for the lease to
+//! end therefore also ensures that no task's load is in flight when the table opens (**Rule (restore ranges)**).
 
 #[cfg(test)]
 mod tests;
@@ -26,13 +29,14 @@ const LEASE_MILLIS: u64 = 6_000;
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// A margin for the difference between the nodes' clocks.
 const CLOCK_MARGIN_MILLIS: u64 = 1_000;
-/// How long to wait for a name that is taken by a table being created or deleted.
+/// How long a restore waits when its target's name belongs to a table that is still being created or deleted.
 const NAME_PATIENCE: Duration = Duration::from_secs(10);
 const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a job may lack a runner before the waiting command reports that no node runs it.
+/// How long a job may be without a lease before the `forebay restore` command that waits for it reports that no node
+/// runs it.
 const NEGLECT_MILLIS: u64 = 30_000;
 
-/// The first items of a table, in key order.
+/// A restore's progress: it describes the first items of the table, in key order, up to `last_key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prefix {
     /// The key of the last of these items. Empty if there is none.
@@ -46,25 +50,30 @@ pub struct Prefix {
 pub struct Job {
     /// The table and the time, or the backup, to restore.
     pub source: Source,
-    /// Whether any node takes the job when it has no lease. Otherwise only `forebay restore` runs it.
+    /// Whether the cluster's nodes run the job: any node takes it while no process holds its lease. If false, only the
+    /// `forebay restore` command runs the job.
     pub is_for_nodes: bool,
     /// The items that are certainly loaded.
     pub loaded: Prefix,
-    /// Why the last run failed, if another run would fail too. The nodes leave such a job alone.
+    /// The error of the job's last attempt, if another attempt would fail in the same way. The nodes do not retry a job
+    /// that has such an error.
     pub failure: Option<String>,
-    /// A random id of the current run.
+    /// A random id of the process that currently runs the job. Each takeover of the job chooses a new id.
     runner: u64,
     lease_until_unix_millis: u64,
-    /// Whether tasks may load under the lease. Since cluster version 15.
+    /// Whether the tasks of a large restore, which run on all nodes, may load items under this job's lease. Since
+    /// cluster version 15.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_shared: bool,
-    /// The status of a restore that all nodes share. A command of an earlier release drops this, and loads all items
-    /// itself. Since cluster version 15.
+    /// The status of a large restore that is divided by key ranges among all nodes. None if one process loads all
+    /// items. A `forebay restore` command of an earlier release drops this field, and loads all items itself. Since
+    /// cluster version 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by_ranges: Option<Box<Ranges>>,
 }
 
-/// The status of a restore by ranges, for the command that waits for it. Its resumable progress is in the archive.
+/// The status of a restore that is divided by key ranges among all nodes. The `forebay restore` command reads this
+/// status while it waits. The progress from which the restore resumes is not stored here, but in the archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ranges {
     pub(super) permille: u64,
@@ -72,7 +81,7 @@ pub(super) struct Ranges {
     pub(super) items: Option<u64>,
     /// A random id of the verification of the loaded items.
     pub(super) check: Option<u64>,
-    /// Why the last run ended.
+    /// The error that ended the last attempt of the restore. The next attempt clears it.
     pub(super) error: Option<BackupError>,
 }
 
@@ -92,8 +101,9 @@ impl Job {
         }
     }
 
-    /// Whether the job has lacked a runner for too long. A new job has had no lease, so the caller must also have
-    /// `watched` it for that long.
+    /// Whether no process has run the job for `NEGLECT_MILLIS`. `unix_millis` is the current time, and `watched` is how
+    /// long the caller has observed the job. A new job has never had a lease, and so looks long expired. The result is
+    /// therefore true only if `watched` also exceeds `NEGLECT_MILLIS`.
     pub(super) fn is_neglected(&self, unix_millis: u64, watched: Duration) -> bool {
         self.lease_until_unix_millis + NEGLECT_MILLIS < unix_millis
             && watched > Duration::from_millis(NEGLECT_MILLIS)
@@ -119,12 +129,15 @@ fn has_ended(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis < now_unix_millis || is_far_ahead(until_unix_millis, now_unix_millis)
 }
 
-/// Whether the deadline is so far in the future that shards reject its loads for longer than any stays in flight.
+/// Whether a lease's end is implausibly far in the future, as after a wrong clock. An open table then rejects the loads
+/// with that deadline for longer than any request stays in flight.
 fn is_far_ahead(until_unix_millis: u64, now_unix_millis: u64) -> bool {
     until_unix_millis > now_unix_millis + 2 * LEASE_AHEAD_MILLIS_MAX
 }
 
-/// The time until which to wait for loads under this lease, and under all leases that end before it.
+/// Returns the time until which loads may still take effect, if they were sent under a lease that ends at
+/// `until_unix_millis` or earlier. That is normally the lease's end. If the end is implausibly far in the future, it is
+/// one lease duration from now.
 fn awaited_end(until_unix_millis: u64, now_unix_millis: u64) -> u64 {
     match is_far_ahead(until_unix_millis, now_unix_millis) {
         true => now_unix_millis + LEASE_MILLIS,
@@ -137,7 +150,7 @@ fn awaited_end(until_unix_millis: u64, now_unix_millis: u64) -> u64 {
 pub enum Occupant {
     /// The name is free.
     None,
-    /// A closed table, whose restore is unfinished.
+    /// The name belongs to a table whose restore is unfinished, and which is still closed to clients.
     Unfinished(Job),
     /// A table whose restore is complete.
     Restored(Restore),
@@ -167,14 +180,15 @@ impl SystemClient {
     }
 }
 
-/// A lease on a job that this process runs, or executes a task for.
+/// The lease on a restore job, which permits loading items into the job's table. Either this process holds the lease
+/// and runs the job, or it executes one of the job's tasks under another process's lease.
 pub(crate) struct Lease<'a> {
     pub(super) cluster: &'a SystemClient,
     pub(crate) table: u64,
     revision: Cell<u64>,
     /// The job as the next renewal will store it.
     pub(crate) job: RefCell<Job>,
-    /// Whether this is a task's view of another process's lease.
+    /// Whether another process holds the lease, and this process only executes one of the job's tasks under it.
     pub(super) is_borrowed: bool,
     /// The end of the stored lease.
     until_unix_millis: Cell<u64>,
@@ -185,7 +199,8 @@ pub(crate) struct Lease<'a> {
 }
 
 impl<'a> Lease<'a> {
-    /// Takes the job over. Its previous runner, if still alive, stops at its next renewal.
+    /// Takes the lease on the job that restores `source` to the table `name`, even if another process holds that lease.
+    /// The other process, if still alive, stops when it next tries to renew the lease.
     pub(crate) async fn take(
         cluster: &'a SystemClient,
         name: &str,
@@ -194,7 +209,8 @@ impl<'a> Lease<'a> {
         Lease::take_if(cluster, name, |job, _| job.source == *source).await?.ok_or_else(lost)
     }
 
-    /// Takes the job if it waits for a node.
+    /// Takes the lease on the restore job of the table `name`, if the job is meant for the nodes, has not failed
+    /// permanently, and is not leased. Returns None otherwise.
     pub(crate) async fn take_free(
         cluster: &'a SystemClient,
         name: &str,
@@ -217,7 +233,7 @@ impl<'a> Lease<'a> {
             }
             (job.runner, job.failure, job.is_shared) = (runner, None, false);
             match lease.renew().await {
-                // The previous runner has just renewed its lease.
+                // The previous holder has renewed the lease since the job was read. Read the job again, and retry.
                 Err(error) if error.fault == BackupFault::TableInUse => {}
                 renewed => return renewed.map(|()| Some(lease)),
             }
@@ -240,7 +256,8 @@ impl<'a> Lease<'a> {
         }))
     }
 
-    /// A task's view of the lease on the table with this name and id.
+    /// Reads the lease that another process holds on the restore job of the table with this name and id. A task of the
+    /// job uses the result for the deadlines of its loads.
     pub(crate) async fn borrow(
         cluster: &'a SystemClient,
         name: &str,
@@ -257,7 +274,8 @@ impl<'a> Lease<'a> {
         Ok(Lease { is_borrowed: true, ..lease })
     }
 
-    /// Keeps a borrowed lease current, also through a change of its runner, until the job is gone.
+    /// Reads another process's lease again periodically, so that this copy follows its renewals, even if a third
+    /// process takes the job over. Returns only with an error, for example once the job is gone.
     pub(super) async fn follow(&self, name: &str) -> BackupError {
         loop {
             self.cluster.runtime().sleep(RENEW_INTERVAL).await;
@@ -277,8 +295,9 @@ impl<'a> Lease<'a> {
         self.renew().await
     }
 
-    /// Stops sharing the lease at the next renewal. A duplicate of any task may still be loading, so loads may take
-    /// effect until the lease ends.
+    /// Stops sharing the lease with the job's tasks, from the next renewal on. Even after all tasks have finished, a
+    /// duplicate execution of one may still be loading. This function therefore records that loads may take effect
+    /// until the current lease ends.
     pub(crate) fn unshare(&self) {
         let job = &mut *self.job.borrow_mut();
         job.is_shared = false;
@@ -290,7 +309,9 @@ impl<'a> Lease<'a> {
         unix_millis + (self.cluster.runtime().elapsed() - at).as_millis() as u64
     }
 
-    /// The deadline for a load. A task waits while its job has no runner, instead of repeating its range.
+    /// Returns the deadline for a load request, which is the end of the lease. If the lease is another process's and
+    /// has almost expired, this waits until it is renewed. The task that loads a key range thus pauses, instead of
+    /// failing and loading its range again.
     pub(super) async fn deadline_unix_millis(&self) -> u64 {
         while self.is_borrowed
             && self.until_unix_millis.get() < self.now_unix_millis() + CLOCK_MARGIN_MILLIS
@@ -300,7 +321,8 @@ impl<'a> Lease<'a> {
         self.until_unix_millis.get()
     }
 
-    /// Notes that a load with this deadline got no response.
+    /// Records that a load request with this deadline has an unknown outcome. The load may take effect until that
+    /// deadline, so the table must not open earlier.
     pub(crate) fn doubt(&self, deadline_unix_millis: u64) {
         self.in_doubt_until_unix_millis.update(|until| until.max(deadline_unix_millis));
     }
@@ -340,7 +362,8 @@ impl<'a> Lease<'a> {
         self.store(None).await
     }
 
-    /// Stores the job if the revision is still current. Returns what is stored then.
+    /// Asks the system group to store `job` if the stored job's revision is still the one that this lease has last
+    /// seen. None ends the job. Returns the job that is stored afterwards, whether or not it was replaced.
     async fn offer(&self, job: Option<String>) -> Result<StoredJob> {
         let (table, revision) = (self.table, self.revision.get());
         let mut state = self.cluster.ask(RestoreCommand::Store { table, revision, job }).await?;
@@ -355,7 +378,9 @@ impl<'a> Lease<'a> {
             if stored.job == job {
                 return Ok(());
             }
-            // A renewal that was cancelled here may still have been stored.
+            // The revision was out of date. If the stored job still names this process as its runner, the cause was an
+            // earlier renewal of this process, which was cancelled locally but still stored. In that case, retry with
+            // the new revision.
             if Job::of(stored).is_none_or(|stored| stored.runner != self.job.borrow().runner) {
                 return Err(lost());
             }
