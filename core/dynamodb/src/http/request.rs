@@ -116,6 +116,7 @@ impl Request {
 
 /// What the input contains next.
 #[derive(Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
 pub enum Event {
     /// The client waits for [`CONTINUE`](super::CONTINUE) before it sends the body.
     Continue,

@@ -28,6 +28,7 @@ pub(crate) const GAC_PORT: u16 = 4650;
 
 /// A server that stores no data.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "a process reads one configuration")]
 pub enum Role {
     /// A router.
     Router(RouterConfig),
