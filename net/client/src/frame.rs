@@ -267,7 +267,7 @@ where
 /// Appends a message between shards as one frame.
 ///
 /// # Panics
-/// Under the same condition as [`append`].
+/// If the length of `out` is not a multiple of 16.
 pub fn append_peer<M>(out: &mut SendBuf, message: &M)
 where
     M: PeerMessage + for<'a> Serialize<FrameSerializer<'a>>,
@@ -279,7 +279,7 @@ where
 /// frame asks for that report.
 ///
 /// # Panics
-/// Under the same condition as [`append`].
+/// If the length of `out` is not a multiple of 16.
 pub fn append_asking<M>(out: &mut SendBuf, correlation: u64, message: &M)
 where
     M: Message + for<'a> Serialize<FrameSerializer<'a>>,
@@ -297,7 +297,7 @@ where
 /// Appends a reply in the encoding of older releases, with the capacity that the request has consumed.
 ///
 /// # Panics
-/// Under the same condition as [`append`].
+/// If the length of `out` is not a multiple of 16.
 pub fn append_consumed<M>(out: &mut SendBuf, correlation: u64, message: &M, consumed: Units)
 where
     M: Message + for<'a> Serialize<FrameSerializer<'a>>,
@@ -309,7 +309,7 @@ where
 /// Appends `message` and its envelope as one frame, in the connection's encoding.
 ///
 /// # Panics
-/// Under the same condition as [`append`].
+/// If the length of `out` is not a multiple of 16.
 pub fn append_with<M>(
     out: &mut SendBuf,
     encoding: Encoding,
@@ -326,7 +326,7 @@ pub fn append_with<M>(
 /// Appends an error with its cause, in the connection's encoding.
 ///
 /// # Panics
-/// Under the same condition as [`append`].
+/// If the length of `out` is not a multiple of 16.
 pub fn append_error(
     out: &mut SendBuf,
     encoding: Encoding,
@@ -339,7 +339,7 @@ pub fn append_error(
 /// Like [`append_with`], but the closure `payload` appends the message's bytes.
 ///
 /// # Panics
-/// Under the same condition as [`append`].
+/// If the length of `out` is not a multiple of 16.
 #[inline]
 pub fn append_payload(
     out: &mut SendBuf,

@@ -295,7 +295,7 @@ shard_metrics! {
     Counter connections_accepted;
     /// Connections refused because the limit was reached.
     Counter connections_refused;
-    /// Turns in which a lease expired after a read, so that the responses that rested on it were replaced by errors.
+    /// Event loop turns in which a lease expired after a read, so that the read's response was replaced by an error.
     Counter turns_beyond_lease;
     /// Connections open now.
     Gauge connections_open;
@@ -317,9 +317,9 @@ shard_metrics! {
     Gauge groups_at_risk;
     /// Groups led here whose acknowledged writes may be in one zone only, in a cluster that has had three zones.
     Gauge groups_in_one_zone;
-    /// Shards that this one finds far slower than the others, which may include itself.
+    /// Shards, possibly including this one, that this shard finds far slower than the others.
     Gauge shards_slow;
-    /// Shards that run but cannot follow their leaders, as this one sees them, which may include itself.
+    /// Shards, possibly including this one, that this shard sees running but unable to follow their leaders.
     Gauge shards_stalled;
     /// Members that wait for a snapshot, because their peers have trimmed the entries that they need.
     Gauge members_awaiting_snapshot;
@@ -351,7 +351,7 @@ shard_metrics! {
     Gauge groups_undecided;
     /// Whether this shard leads the system group of a cluster that has, or had, an archive.
     Gauge archive_configured;
-    /// Whether a call waits for `forebay dev` to start an archive.
+    /// Whether a request is waiting for `forebay dev` to start an archive on demand.
     Gauge archive_wanted;
     /// Whether this shard leads the system group of a cluster with roles or issuers, whose keys need renewing.
     Gauge access_upkeep_wanted;
@@ -373,17 +373,17 @@ shard_metrics! {
     Gauge transaction_partitions;
     /// Keys that transactions have locked in the partitions led here.
     Gauge transaction_locks;
-    /// The age of the oldest of those locks; 0 without locks.
+    /// The age of the oldest transaction lock in the partitions led here; 0 without locks.
     Gauge transaction_oldest_lock_nanoseconds;
     /// Steps of transactions, and plain writes, that another transaction's lock or write has cancelled.
     Counter transaction_conflicts;
-    /// How far the node's clock is from the cluster's time, which the shard uses instead; 0 up to a second.
+    /// How far the node's clock is from the cluster's time, which the shard uses instead; 0 if within a second.
     Gauge clock_error_nanoseconds;
-    /// How far the time has jumped, until the jump is undone or has lasted an hour; otherwise 0.
+    /// How far the cluster's time has jumped; 0 without a jump, and once a jump is undone or has lasted an hour.
     Gauge clock_jump_nanoseconds;
-    /// When the machine booted, since 1970, by the time before any such jump; 0 until the shard has checked its clock.
+    /// The machine's boot time since 1970, ignoring a recent clock jump; 0 until the shard has checked its clock.
     Gauge clock_boot_time_microseconds;
-    /// How far the timestamps of a partition led here are in the future; 0 up to two seconds.
+    /// How far the timestamps of a partition led here are in the future; 0 if by at most two seconds.
     Gauge timestamps_ahead_nanoseconds;
     /// Members that have stopped because their log contradicts their leader's.
     Gauge members_contradicted;
@@ -429,7 +429,7 @@ shard_metrics! {
     Counter link_greetings_timed_out;
     /// Connections without a handshake that were closed to admit newer ones.
     Counter link_strangers_evicted;
-    /// Ranges of entries cut short because the queue to a peer was full.
+    /// Ranges of log entries that were sent only in part, because the queue to a peer was full.
     Counter link_ranges_cut;
     /// Links that timed out because nothing was received.
     Counter links_silent;
@@ -485,7 +485,7 @@ shard_metrics! {
     Gauge overlay_active_bytes;
     /// Bytes in the overlay generation that is being merged.
     Gauge overlay_frozen_bytes;
-    /// Bytes that both generations may use.
+    /// Bytes that the overlay's two generations may use together.
     Gauge overlay_capacity_bytes;
     /// Capacity used by reads, in half units, as DynamoDB counts them.
     Counter consumed_read_half_units;
@@ -499,7 +499,7 @@ shard_metrics! {
     Counter reads_throttled;
     /// Writes throttled by their table's capacity.
     Counter writes_throttled;
-    /// Writes refused because too many of their table's were waiting on this overloaded shard.
+    /// Writes rejected because too many writes to the same table were waiting on this overloaded shard.
     Counter writes_shed;
     /// Retried writes that got the response of an earlier attempt, and were not executed again.
     Counter retries_recognised;
@@ -523,7 +523,7 @@ shard_metrics! {
     Counter pages_leaf_written_bytes;
     /// Bytes written as interior pages.
     Counter pages_interior_written_bytes;
-    /// Bytes written as leaves of change logs and other reserved rows.
+    /// Bytes written as B-tree leaves that hold change logs or other internal rows, instead of items.
     Counter pages_change_log_written_bytes;
     /// Bytes written as extents of large items and rows.
     Counter pages_extent_written_bytes;
@@ -549,7 +549,7 @@ shard_metrics! {
     Counter pages_moved_bytes;
     /// Free bytes on the shard's drive, which it shares with the other shards there; 0 if unknown.
     Gauge disk_available_bytes;
-    /// Size of that drive's file system, without its reserved blocks; 0 if unknown.
+    /// Size of the file system on the shard's drive, without its reserved blocks; 0 if unknown.
     Gauge disk_size_bytes;
     /// Since when the shard has run without its drive; 0 if it has one.
     Gauge drive_failed_since_boottime_nanoseconds;
@@ -591,11 +591,11 @@ shard_metrics! {
     Counter snapshot_served_bytes;
     /// Bytes of keys and items received for the current snapshot; 0 without one.
     Gauge snapshot_arrived_bytes;
-    /// System calls that entered the ring.
+    /// System calls that entered the shard's io_uring.
     Counter ring_enters;
-    /// Operations submitted to the ring.
+    /// Operations submitted to the shard's io_uring.
     Counter ring_submissions;
-    /// Completions taken from the ring.
+    /// Completions taken from the shard's io_uring.
     Counter ring_completions;
     /// Times that a multishot receive ran out of buffers.
     Counter ring_buffer_shortages;

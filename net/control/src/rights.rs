@@ -1,10 +1,9 @@
 //! The [`Policy`]: which certificates are restricted or revoked. The shards enforce the policy, also for clients that
 //! connect through a router.
 //!
-//! ```text
-//!   system group's leader ◄─ poll ─ shard 0 of each node ─► its other shards ◄─ poll ─ routers
-//!                                        └─► the file `rights`, for the next start
-//! ```
+//! Shard 0 of each node polls the system group's leader for the policy, and forwards it to the node's other shards.
+//! Those also poll, less often, in case shard 0 fails. The node saves the policy in the file `rights`, for its next
+//! start. Routers poll a shard.
 //!
 //! A router connects to the shards with a node's certificate, so a shard cannot see which client sent a forwarded
 //! request. The router therefore *tags* a request with its client's identity, if the request is audited or the client

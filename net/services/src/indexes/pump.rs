@@ -30,7 +30,7 @@ use crate::runtime::led::{Inbox, Led};
 use crate::ttl::Sweeps;
 use crate::verification;
 
-/// How often the pump checks which shards are its own.
+/// How often the pump lists the shards that it serves, normally its node's, to start watching any new one.
 const SHARDS_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 /// A failure to reach another region is logged only if the previous failure was at least this long ago. One outage thus

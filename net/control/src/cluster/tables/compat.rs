@@ -14,7 +14,7 @@ use crate::cluster::{Catalog, Chosen, Context, SLICE, SystemState};
 /// The minimum interval between writes of a table item that contains all its partitions.
 const WRITE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 
-/// Tables in the old format, whose items contain their partitions.
+/// Tables in the format before cluster version 3, in which one item of the system group describes all partitions.
 #[derive(Debug, Default)]
 pub(crate) struct InlineTables {
     tables: BTreeSet<TableId>,
